@@ -38,45 +38,48 @@ FAILURE_LINES = 30
 
 
 class InstallError(Exception):
-    """Something that the user can correct; the message names the fix."""
+    """An error that the user can correct. Its message names the fix."""
 
 
 class NvidiaGpus(NamedTuple):
-    """The driver's major version, and the compute capability of each GPU if the driver tells it."""
+    """The driver's major version, and the compute capability of each GPU if the driver reports it."""
 
     driver: int
     capabilities: tuple[float, ...] = ()
 
 
 def package_name(requirement: str) -> str:
-    """The normalized name at the start of a requirement."""
+    """Return the normalized package name of a requirement."""
     return re.sub(r"[-_.]+", "-", re.split(r"[^\w.-]", requirement.strip(), maxsplit=1)[0]).lower()
 
 
 def requirements(package: str, extra: str = "") -> list[str]:
-    """What an installed package requires, or what one of its extras adds. pip evaluates the remaining markers."""
-    found = []
+    """Return the requirements of an installed package, or those that `extra` adds.
+
+    Other environment markers are kept for pip to evaluate.
+    """
+    matching = []
     for text in metadata.requires(package) or ():
         marker = re.search(r"""(;|\sand)\s*extra == ['"]([^'"]+)['"]$""", text)
         if (marker[2] if marker else "") == extra:
-            found.append(text[: marker.start()] if marker else text)
-    return found
+            matching.append(text[: marker.start()] if marker else text)
+    return matching
 
 
 def pinned_versions(constraints: Path = HERE / "constraints.txt") -> dict[str, str]:
-    """The pinned version of each package, by normalized name."""
+    """Return the pinned version of each package, by normalized name."""
     lines = constraints.read_text("utf-8").splitlines() if constraints.exists() else []
     pins = (re.match(r"([\w.-]+)\s*==\s*([^\s;]+)", line) for line in lines)
     return {package_name(pin[1]): pin[2] for pin in pins if pin}
 
 
 def shell_line(*words: str) -> str:
-    """A command as it is typed on this system."""
+    """Join and quote a command for this system's shell."""
     return subprocess.list2cmdline(words) if sys.platform == "win32" else shlex.join(words)
 
 
 def system_install_command(debian: str, fedora: str = "", arch: str = "") -> str:
-    """The command that installs system packages here. The names default to Debian's."""
+    """Return the command that installs system packages here. The package names default to Debian's."""
     sudo = "sudo " if os.geteuid() else ""
     if not shutil.which("apt-get"):
         if shutil.which("dnf"):
@@ -87,19 +90,23 @@ def system_install_command(debian: str, fedora: str = "", arch: str = "") -> str
 
 
 def _output(command: Sequence[str]) -> str | None:
-    """What a command prints; None if it fails."""
+    """Run a command and return its standard output, or None if it fails."""
     try:
-        done = subprocess.run(command, capture_output=True, text=True, timeout=PROBE_TIMEOUT_S, check=False)
+        process = subprocess.run(command, capture_output=True, text=True, timeout=PROBE_TIMEOUT_S, check=False)
     except (OSError, subprocess.TimeoutExpired):
         return None
-    return done.stdout if done.returncode == 0 else None
+    return process.stdout if process.returncode == 0 else None
 
 
 def _pip_install(*arguments: str, python: str = sys.executable, quiet: bool = False) -> bool:
-    """Of pip's hundreds of lines it shows those that announce a wait, and the last ones if pip fails."""
+    """Run `pip install` and return whether it succeeded.
+
+    Only the lines that announce a slow step are shown. If pip fails, its last lines are shown too, unless `quiet` is
+    set.
+    """
     command = [python, "-u", "-m", "pip", "install", "--disable-pip-version-check", *arguments]
     errors = subprocess.DEVNULL if quiet else None
-    hidden = deque[str](maxlen=FAILURE_LINES)
+    last_lines = deque[str](maxlen=FAILURE_LINES)
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=errors, text=True, errors="replace") as pip:
         for line in pip.stdout or ():
             if re.match(r"\s*Downloading .*\((\d{2,}\.\d MB|[\d.]+ GB)\)|\s*Building wheel for .*started", line):
@@ -107,9 +114,9 @@ def _pip_install(*arguments: str, python: str = sys.executable, quiet: bool = Fa
             elif line.startswith("Installing collected packages:") and "," in line:
                 print(f"  Installing {line.count(',') + 1} packages", flush=True)
             elif not line.startswith("Requirement already satisfied"):
-                hidden.append(line)
+                last_lines.append(line)
     if pip.returncode and not quiet:
-        print("".join(hidden), end="", flush=True)
+        print("".join(last_lines), end="", flush=True)
     return pip.returncode == 0
 
 
@@ -117,20 +124,20 @@ def _pip_install(*arguments: str, python: str = sys.executable, quiet: bool = Fa
 
 
 def find_nvidia_gpus() -> NvidiaGpus | None:
-    """Asks `nvidia-smi`, which comes with the driver. Old ones do not know the compute capability."""
+    """Query `nvidia-smi`, and return None without a driver. Old drivers do not report compute capabilities."""
     program = shutil.which("nvidia-smi") or "/usr/lib/wsl/lib/nvidia-smi"
     for fields in ("driver_version,compute_cap", "driver_version"):
-        answer = _output([program, f"--query-gpu={fields}", "--format=csv,noheader"]) or ""
-        if rows := re.findall(r"^(\d+)\.[\d.]+(?:, (\d+\.\d+))?", answer, re.MULTILINE):
+        output = _output([program, f"--query-gpu={fields}", "--format=csv,noheader"]) or ""
+        if rows := re.findall(r"^(\d+)\.[\d.]+(?:, (\d+\.\d+))?", output, re.MULTILINE):
             return NvidiaGpus(int(rows[0][0]), tuple(float(capability) for _, capability in rows if capability))
     return None
 
 
 def choose_torch_build(gpus: NvidiaGpus | None) -> tuple[str, str]:
-    """The build for these GPUs, and the reason.
+    """Return the PyTorch build that suits these GPUs, and the reason for the choice.
 
     CUDA 13 needs driver 580 and compute capability 7.5. CUDA 12 needs driver 525, and only its 12.9 build has kernels
-    from 10.0 on.
+    for compute capability 10.0 and above.
     """
     if gpus is None:
         return "cpu", "no NVIDIA driver was found"
@@ -149,7 +156,7 @@ def choose_torch_build(gpus: NvidiaGpus | None) -> tuple[str, str]:
 
 
 def installed_torch_build() -> str | None:
-    """Such as `cpu`, `cu130` or `rocm7.1`, read without importing PyTorch. None if it is not installed."""
+    """Return the installed build, such as `cpu` or `cu130`, or None. This does not import PyTorch."""
     invalidate_caches()
     try:
         torch = metadata.distribution("torch")
@@ -162,10 +169,13 @@ def installed_torch_build() -> str | None:
     return local if local.startswith(("rocm", "xpu")) else "cpu"
 
 
-def resolve_torch_choice(choice: str, gpus: NvidiaGpus | None, present: str | None) -> tuple[str, str]:
-    """The build that `--torch` means here, and the reason. `auto` never replaces a GPU build; `cuda` does."""
-    if choice == "auto" and present not in (None, "cpu"):
-        return str(present), "it is installed"
+def resolve_torch_choice(choice: str, gpus: NvidiaGpus | None, installed_build: str | None) -> tuple[str, str]:
+    """Return the build that --torch selects on this machine, and the reason.
+
+    `auto` keeps an installed GPU build, whereas `cuda` may replace it.
+    """
+    if choice == "auto" and installed_build not in (None, "cpu"):
+        return str(installed_build), "it is installed"
     if choice == "auto" or (choice == "cuda" and gpus is not None):
         build, reason = choose_torch_build(gpus)
         if (choice, build) == ("cuda", "cpu"):
@@ -175,7 +185,7 @@ def resolve_torch_choice(choice: str, gpus: NvidiaGpus | None, present: str | No
 
 
 def torch_sources(build: str, version: str, index: str) -> list[list[str]]:
-    """pip's arguments for each place that may have this build, in the order in which they are tried.
+    """Return pip's arguments for each source that may have this build, in the order in which to try them.
 
     pip's own configuration comes first, so that a mirror or a folder of wheels is used without asking another host.
     `===` is needed because `==2.13.0` also matches `2.13.0+cpu`.
@@ -188,15 +198,18 @@ def torch_sources(build: str, version: str, index: str) -> list[list[str]]:
 
 
 def install_torch(choice: str, version: str, index: str, *, exact: bool) -> None:
-    """Installs PyTorch without its requirements. One that suits stays, at any version unless `exact`."""
-    present = installed_torch_build()
+    """Install PyTorch without its dependencies.
+
+    An installation of the right build is kept, unless `exact` is set and its version differs.
+    """
+    installed_build = installed_torch_build()
     if choice == "auto" and sys.platform != "linux":
-        build = present or "cpu"
+        build = installed_build or "cpu"
         reason = "a buyer needs no GPU"
     else:
-        build, reason = resolve_torch_choice(choice, find_nvidia_gpus(), present)
+        build, reason = resolve_torch_choice(choice, find_nvidia_gpus(), installed_build)
     print(f"PyTorch: the {build} build ({reason}).", flush=True)
-    if present == build and (not exact or metadata.version("torch").partition("+")[0] == version):
+    if installed_build == build and (not exact or metadata.version("torch").partition("+")[0] == version):
         return
     sources = torch_sources(build, version, index)
     for source in sources:
@@ -206,31 +219,35 @@ def install_torch(choice: str, version: str, index: str, *, exact: bool) -> None
     problem = f"the {build} build of PyTorch {version} is not available from pip's index or from {index}"
     if choice != "auto":
         raise InstallError(f"{problem} (fix: choose another --torch, or give a mirror with --torch-index URL)")
-    instead = f"the installed {present} build stays" if present else "PyPI's default build is installed instead"
-    print(f"warning: {problem}; {instead}. `cyxnode doctor` tells whether it can use a GPU.", file=sys.stderr)
+    fallback = (
+        f"the installed {installed_build} build stays"
+        if installed_build
+        else "PyPI's default build is installed instead"
+    )
+    print(f"warning: {problem}; {fallback}. `cyxnode doctor` tells whether it can use a GPU.", file=sys.stderr)
 
 
-# the environment of this interpreter
+# Completing the current environment
 
 
 def complete_environment(options: argparse.Namespace) -> None:
-    """Installs what the installed cyxnode requires. Missing packages get their tested versions."""
-    known = metadata.metadata("cyxnode").get_all("Provides-Extra") or []
-    if unknown := [extra for extra in options.extras if extra not in known]:
-        raise InstallError(f"--extras: there is no extra {unknown[0]!r} (fix: choose from {', '.join(known)})")
+    """Install the dependencies of the installed cyxnode. Missing packages get their tested versions."""
+    valid_extras = metadata.metadata("cyxnode").get_all("Provides-Extra") or []
+    if unknown := [extra for extra in options.extras if extra not in valid_extras]:
+        raise InstallError(f"--extras: there is no extra {unknown[0]!r} (fix: choose from {', '.join(valid_extras)})")
     if util.find_spec("pip") is None and _output([sys.executable, "-m", "ensurepip"]) is None:
         raise InstallError(f"this environment has no pip (fix: uv pip install --python {sys.executable} pip)")
-    wanted = [text for extra in ("", *options.extras) for text in requirements("cyxnode", extra)]
+    dependencies = [text for extra in ("", *options.extras) for text in requirements("cyxnode", extra)]
     pins = pinned_versions()
     if options.torch == "none":
-        wanted = [text for text in wanted if package_name(text) != "torch"]
+        dependencies = [text for text in dependencies if package_name(text) != "torch"]
     else:
         install_torch(options.torch, pins["torch"], options.torch_index.rstrip("/"), exact=options.exact)
     if not options.exact:
         for installed in metadata.distributions():
             pins.pop(package_name(installed.metadata["Name"] or ""), None)
     print("Installing the dependencies. The first time, this takes a few minutes.", flush=True)
-    libp2p = [text for text in wanted if package_name(text) == "libp2p"]
+    libp2p = [text for text in dependencies if package_name(text) == "libp2p"]
     with tempfile.TemporaryDirectory() as folder:
         constraints = Path(folder) / "constraints.txt"
         constraints.write_text("".join(f"{name}=={version}\n" for name, version in pins.items()))
@@ -238,24 +255,24 @@ def complete_environment(options: argparse.Namespace) -> None:
         if not _pip_install(*common, "--no-deps", *libp2p):
             raise InstallError("pip could not install py-libp2p (fix: see its message above)")
         invalidate_caches()
-        rest = [text for text in wanted if text not in libp2p]
+        rest = [text for text in dependencies if text not in libp2p]
         rest += [text for text in requirements("libp2p") if package_name(text) not in SKIPPED_REQUIREMENTS]
         if not _pip_install(*common, *rest):
             raise InstallError("pip could not install the dependencies (fix: see its message above)")
 
 
-# a virtual environment
+# Installing into a virtual environment
 
 
 def _version(python: str) -> str | None:
-    """Returns a version such as `3.14`, or `3.14t` for a free-threaded build. None if the interpreter does not run."""
+    """Return a version such as `3.14`, or `3.14t` for a free-threaded build. None if the interpreter does not run."""
     program = "import sys; print('%d.%d' % sys.version_info[:2] + 't' * ('t' in getattr(sys, 'abiflags', '')))"
-    answer = _output([python, "-c", program])
-    return answer.strip() if answer else None
+    output = _output([python, "-c", program])
+    return output.strip() if output else None
 
 
 def choose_python(chosen: str | None) -> str:
-    """Returns the interpreter of a new environment: the chosen one, this one, or the newest supported one on PATH."""
+    """Return the interpreter of a new environment: the chosen one, this one, or the newest supported one on PATH."""
     candidates = [chosen] if chosen else [sys.executable, *(f"python{version}" for version in reversed(PYTHONS))]
     for python in candidates:
         if _version(python) in PYTHONS:
@@ -275,12 +292,14 @@ def choose_python(chosen: str | None) -> str:
 
 
 def create_environment(folder: Path, chosen: str | None) -> str:
-    """The interpreter of the virtual environment in `folder`, which is created if there is none."""
-    inside = str(folder.absolute() / ("Scripts/python.exe" if sys.platform == "win32" else "bin/python"))
-    if _output([inside, "-m", "pip", "--version"]) is not None:
-        if chosen and _version(choose_python(chosen)) != _version(inside):
-            raise InstallError(f"--python: {folder} has Python {_version(inside)} (fix: delete it, or give --venv NEW)")
-        return inside
+    """Create the virtual environment in `folder` if necessary, and return the path of its interpreter."""
+    interpreter = str(folder.absolute() / ("Scripts/python.exe" if sys.platform == "win32" else "bin/python"))
+    if _output([interpreter, "-m", "pip", "--version"]) is not None:
+        if chosen and _version(choose_python(chosen)) != _version(interpreter):
+            raise InstallError(
+                f"--python: {folder} has Python {_version(interpreter)} (fix: delete it, or give --venv NEW)"
+            )
+        return interpreter
     if folder.exists() and not (folder / "pyvenv.cfg").exists() and (folder.is_file() or any(folder.iterdir())):
         raise InstallError(f"--venv: {folder} is not a virtual environment (fix: give a new or empty folder)")
     python = choose_python(chosen)
@@ -291,11 +310,11 @@ def create_environment(folder: Path, chosen: str | None) -> str:
         raise InstallError(f"{python} cannot create virtual environments (fix: {command})")
     if subprocess.run([python, "-m", "venv", str(folder)], check=False).returncode:
         raise InstallError(f"--venv: {folder} could not be created (fix: give a folder that you can write to)")
-    return inside
+    return interpreter
 
 
 def pip_source(source: str) -> str:
-    """What pip is given for a checkout, a wheel or a URL. A bare name is refused: pip would look for it on PyPI."""
+    """Convert a checkout, wheel or URL to pip's argument. A bare name is refused, as pip would search PyPI."""
     if re.match(r"https?://.*\.git(@[^/]+)?$|ssh://", source):
         return f"git+{source}"
     if re.match(r"(git\+\w+|https?|file)://", source):
@@ -307,7 +326,7 @@ def pip_source(source: str) -> str:
 
 
 def install_source(options: argparse.Namespace) -> None:
-    """Installs cyxnode alone, and leaves the dependencies to the installer of the version that was installed."""
+    """Install cyxnode without dependencies, then run its own installer for them and exit with its code."""
     source = pip_source(options.source or str(HERE))
     python = create_environment(options.venv or Path(".venv"), options.python)
     print("Installing cyxnode.", flush=True)
@@ -326,7 +345,6 @@ def _torch_choice(text: str) -> str:
 
 
 def parse_arguments(arguments: Sequence[str] | None = None) -> argparse.Namespace:
-    """The command line."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
     add("source", nargs="?", metavar="SOURCE", help="a checkout, a wheel or a git URL")
@@ -341,7 +359,7 @@ def parse_arguments(arguments: Sequence[str] | None = None) -> argparse.Namespac
 
 
 def main() -> None:
-    """Exits with 2 and one line for an error that the user can correct."""
+    """Run the installer. An error that the user can correct prints one line and exits with code 2."""
     options = parse_arguments()
     try:
         if options.source or not __package__:

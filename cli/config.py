@@ -58,56 +58,70 @@ def show(ctx: click.Context, words: tuple[str, ...], home: Path, as_json: bool) 
     every setting of a node.
     """
     command, path, arguments = _find_command(ctx.find_root(), words)
-    if ctx.get_parameter_source("home") is ParameterSource.COMMANDLINE and _has(command, "home"):
+    if ctx.get_parameter_source("home") is ParameterSource.COMMANDLINE and _has_parameter(command, "home"):
         arguments = ["--home", str(home), *arguments]
     settings = list(resolve(command, path, arguments, home))
     if as_json:
-        entries = {one.key: {"value": one.value, "source": one.source, "origin": one.origin} for one in settings}
+        entries = {
+            setting.key: {"value": setting.value, "source": setting.source, "origin": setting.origin}
+            for setting in settings
+        }
         click.echo(json.dumps(entries))
         return
     rows = [("key", "source", "value")]
-    for one in settings:
-        source = f"{one.source}: {one.origin.replace(f'{home}{os.sep}', '')}" if one.origin else one.source
-        rows.append((one.key, plain(source), f"({one.default_rule})" if one.default_rule else _text(one.value)))
+    for setting in settings:
+        source = (
+            f"{setting.source}: {setting.origin.replace(f'{home}{os.sep}', '')}" if setting.origin else setting.source
+        )
+        rows.append(
+            (
+                setting.key,
+                plain(source),
+                f"({setting.default_rule})" if setting.default_rule else _format_value(setting.value),
+            )
+        )
     click.echo("\n".join([f"settings of `cyxnode {' '.join(path)}`", *aligned(rows)]))
 
 
 def resolve(command: click.Command, path: Sequence[str], arguments: Sequence[str], home: Path) -> Iterator[Setting]:
-    """The settings that `command` would get. Values are checked, but no option acts: nothing is joined or created."""
+    """Yield the settings that `command` would get.
+
+    Values are validated, but no option's callback runs, so nothing is joined or created.
+    """
     ctx = click.Context(command, info_name=" ".join(("cyxnode", *path)))
-    given, _, _ = command.make_parser(ctx).parse_args(list(arguments))
-    options = {one.name: one for one in command.params if isinstance(one, click.Option) and not one.hidden}
+    parsed_flags, _, _ = command.make_parser(ctx).parse_args(list(arguments))
+    options = {param.name: param for param in command.params if isinstance(param, click.Option) and not param.hidden}
 
     def load(name: str | None) -> dict[str, FileValue]:
-        found = file_values(config_for(home, path, name), command, path)
-        ctx.default_map = {name: one.value for name, one in found.items()}
-        return found
+        entries = file_values(config_for(home, path, name), command, path)
+        ctx.default_map = {name: entry.value for name, entry in entries.items()}
+        return entries
 
     from_files = load(None)
-    if "name" in options:  # it selects the saved choices
-        from_files = load(options["name"].consume_value(ctx, given)[0])
+    if "name" in options:  # The identity determines which saved settings apply.
+        from_files = load(options["name"].consume_value(ctx, parsed_flags)[0])
     for option in options.values():
-        raw, source = option.consume_value(ctx, given)
+        raw, source = option.consume_value(ctx, parsed_flags)
         key = key_of(next(flag for flag in option.opts if flag.startswith("--")))
-        value = _masked(key, _converted(ctx, option, raw))
+        value = _mask_secrets(key, _convert(ctx, option, raw))
         rule = option.show_default if isinstance(option.show_default, str) and value in (None, []) else ""
         yield Setting(key, value, _SOURCES.get(source, "default"), _origin(option, source, from_files), rule)
 
 
 def _find_command(root: click.Context, words: Sequence[str]) -> tuple[click.Command, tuple[str, ...], list[str]]:
-    """The command that the leading words name, those words, and the remaining arguments."""
+    """Split `words` into the command that they name, that command's path, and its arguments."""
     command = root.command
     path = list[str]()
     rest = list(words) if words and not words[0].startswith("-") else [*UP, *words]
     while isinstance(command, click.Group):
-        inner = command.get_command(root, rest[0]) if rest else None
-        if inner is None:
+        subcommand = command.get_command(root, rest[0]) if rest else None
+        if subcommand is None:
             if path and command.invoke_without_command and (not rest or rest[0].startswith("-")):
                 break
             text = f"there is no command {' '.join([*path, rest[0]])!r}" if rest else f"{path[-1]} is a group"
             choices = ", ".join(" ".join([*path, name]) for name in command.list_commands(root))
             raise LocalError(text, field="command", fix=f"name one of {choices}")
-        command = inner
+        command = subcommand
         path.append(rest.pop(0))
     if isinstance(command, LinuxOnlyCommand):
         fix = "name a command that runs here, as in `cyxnode config show submit train`"
@@ -115,30 +129,32 @@ def _find_command(root: click.Context, words: Sequence[str]) -> tuple[click.Comm
     return command, tuple(path), rest
 
 
-def _has(command: click.Command, name: str) -> bool:
-    return any(one.name == name for one in command.params)
+def _has_parameter(command: click.Command, name: str) -> bool:
+    return any(parameter.name == name for parameter in command.params)
 
 
-def _converted(ctx: click.Context, option: click.Option, raw: Any) -> Any:
-    """The value as a user writes it, in JSON's types. Raises what the command would raise for a bad one."""
+def _convert(ctx: click.Context, option: click.Option, raw: Any) -> Any:
+    """Validate a value as the command would, and return it as a JSON value in the form that a user writes."""
     if not isinstance(raw, str | int | float | Path | list | tuple):
         return [] if option.multiple else None
     value = option.type_cast_value(ctx, raw)
     if isinstance(option, DeclaredOption):
         value = unparsed_values(ctx)[option.name]
-    return [_plain_value(one) for one in value] if option.multiple else _plain_value(value)
+    return [_plain_value(item) for item in value] if option.multiple else _plain_value(value)
 
 
 def _plain_value(value: Any) -> Any:
     return value if value is None or isinstance(value, str | int | float) else str(value)
 
 
-def _masked(key: str, value: Any) -> Any:
+def _mask_secrets(key: str, value: Any) -> Any:
     if isinstance(value, list):
-        return [_masked(key, one) for one in value]
+        return [_mask_secrets(key, item) for item in value]
     if not isinstance(value, str):
         return value
-    return REDACTED if _SECRET_KEY.search(key) else redact_url(value) if key == "rpc" or "://" in value else value
+    if _SECRET_KEY.search(key):
+        return REDACTED
+    return redact_url(value) if key == "rpc" or "://" in value else value
 
 
 def _origin(option: click.Option, source: ParameterSource, from_files: dict[str, FileValue]) -> str:
@@ -154,7 +170,10 @@ def _origin(option: click.Option, source: ParameterSource, from_files: dict[str,
             return ""
 
 
-def _text(value: Any) -> str:
+def _format_value(value: Any) -> str:
     if isinstance(value, bool):
         return str(value).lower()
-    return plain(" ".join(map(str, value)) if isinstance(value, list) else "" if value is None else str(value)) or "-"
+    if value is None:
+        return "-"
+    text = " ".join(map(str, value)) if isinstance(value, list) else str(value)
+    return plain(text) or "-"

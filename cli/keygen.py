@@ -1,4 +1,4 @@
-"""`cyxnode keygen`."""
+"""`cyxnode keygen`: generates the key of an identity."""
 
 from __future__ import annotations
 
@@ -14,7 +14,9 @@ from .options.settings import home_option
 
 @click.command()
 @home_option
-@click.option("--name", default="node", show_default=True, help="Identity, which is a folder in --home.")
+@click.option(
+    "--name", default="node", show_default=True, help="Identity to create: the folder in --home that gets the key."
+)
 @click.option(
     "--key", type=click.Path(path_type=Path, dir_okay=False), default=None, help="Write the key to this file instead."
 )

@@ -1,7 +1,7 @@
-"""The doctor, and what commands show."""
+"""Thresholds and limits of the command line."""
 
 # doctor
-CHECK_TIMEOUT_S = 60.0  # of one check; they run side by side
+CHECK_TIMEOUT_S = 60.0  # For each check. The checks run concurrently.
 DISK_FREE_MIN_BYTES = 1024**3
 DISK_FREE_WANTED_BYTES = 10 * 1024**3
 RPC_SLOW_S = 1.0

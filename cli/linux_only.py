@@ -1,4 +1,4 @@
-"""The commands of providers and of the chain, and what stands in for them on other systems."""
+"""Lists the commands that need Linux, and provides a placeholder for them on other systems."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ LINUX_SUBCOMMANDS = {"chain": ("run",), "network": ("create", "run", "stop")}
 
 
 class LinuxOnlyCommand(click.Command):
-    """Refuses whatever it is given. The real command's module may not even import here."""
+    """A placeholder that always fails with "needs Linux". The real command may not even be importable."""
 
     def __init__(self, *path: str) -> None:
         super().__init__(path[-1], help="Needs Linux.")
@@ -22,6 +22,6 @@ class LinuxOnlyCommand(click.Command):
 
 
 def replace_linux_subcommands(name: str, command: click.Command) -> None:
-    for inner in LINUX_SUBCOMMANDS.get(name, ()):
+    for subcommand in LINUX_SUBCOMMANDS.get(name, ()):
         assert isinstance(command, click.Group)
-        command.add_command(LinuxOnlyCommand(name, inner))
+        command.add_command(LinuxOnlyCommand(name, subcommand))

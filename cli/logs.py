@@ -1,7 +1,7 @@
-"""Structured logs on standard error: one event a line, for people (console) or for machines (json).
+"""Configures structured logging on standard error, with one event per line as text or JSON.
 
-Tracebacks are plain: they name files and lines, never the values of local variables, which may be secrets. What peers
-say stands in many events, and cannot move the cursor of who reads them, nor set the title of the window.
+Tracebacks never show local variables, which may hold secrets. Many events quote peers, so control characters are
+removed before they can act on the terminal.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from ..common.text import plain, plain_lines
 LEVELS = {"debug": 10, "info": 20, "warning": 30, "error": 40}
 
 
-def configure_logs(level: str, form: str) -> None:
-    """`level` is a key of LEVELS, `form` is 'console' or 'json'. Standard output stays free for results."""
+def configure_logs(level: str, log_format: str) -> None:
+    """Send logs to standard error. `level` is a key of LEVELS, and `log_format` is 'console' or 'json'."""
     shared: list[structlog.typing.Processor] = [
         structlog.contextvars.merge_contextvars,
         structlog.processors.add_log_level,
@@ -27,7 +27,7 @@ def configure_logs(level: str, form: str) -> None:
     ]
     renderer: list[structlog.typing.Processor] = (
         [structlog.processors.format_exc_info, structlog.processors.JSONRenderer()]
-        if form == "json"
+        if log_format == "json"
         else [_plain_event, structlog.dev.ConsoleRenderer(colors=sys.stderr.isatty(), exception_formatter=_traceback)]
     )
     structlog.configure(

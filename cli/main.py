@@ -54,7 +54,7 @@ COMMAND_GROUPS = {
         "run": ("node.run:run", "Run a node that sells compute and verifies other nodes' work."),
         "models": ("models.models:models", "Manage the language models that your nodes serve, and their prices."),
         "status": ("dashboard.dashboard:status", "Show slots, jobs and earnings, and why a node has no work."),
-        "dashboard": ("dashboard.dashboard:dashboard", "Show the same in a browser, with loss curves."),
+        "dashboard": ("dashboard.dashboard:dashboard", "Show slots, jobs, earnings and loss curves in a browser."),
     },
     "Keys and funds": {
         "keygen": ("keygen:keygen", "Generate a key."),
@@ -76,7 +76,7 @@ class LazyGroup(click.Group):
     """A group whose members are imported when they are called."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """Names, in the order of the table."""
+        """Return the command names in the order of COMMAND_GROUPS."""
         return list(COMMANDS)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
@@ -97,14 +97,14 @@ class LazyGroup(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """As click does, with the nearest names of the table for one that is unknown."""
+        """Resolve a command as click does, and suggest similar names for an unknown one."""
         try:
             return super().resolve_command(ctx, args)
         except click.exceptions.NoSuchCommand as error:
             raise click.exceptions.NoSuchCommand(error.command_name, possibilities=COMMANDS, ctx=ctx) from None
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """The help texts of the table, so that listing imports nothing."""
+        """List the commands with the summaries in COMMAND_GROUPS, so that none has to be imported."""
         width = max(map(len, COMMANDS))
         for role, commands in COMMAND_GROUPS.items():
             with formatter.section(role):
@@ -142,13 +142,13 @@ def cli(ctx: click.Context, log_level: str, log_format: str) -> None:
     config = load_config(default_home())
     check_tables(config, COMMANDS)
     follow_moves(default_home(), config.network.get("rpc", ""))
-    called = ctx.invoked_subcommand
-    if called is not None and (command := LazyGroup.get_command(ctx.command, ctx, called)) is not None:  # type: ignore[arg-type]
-        ctx.default_map = {called: default_map(config, command, (called,))}
+    name = ctx.invoked_subcommand
+    if name is not None and (command := LazyGroup.get_command(ctx.command, ctx, name)) is not None:  # type: ignore[arg-type]
+        ctx.default_map = {name: default_map(config, command, (name,))}
 
 
-def one_line(error: CyxError) -> str:
-    """What is wrong, where, and what to do about it."""
+def error_line(error: CyxError) -> str:
+    """Format an error as one line that says what is wrong and how to fix it."""
     if isinstance(error, TransactionUnknown | NotFinalYet):
         return f"error: {plain(str(error))}"
     if isinstance(error, RpcRefused):
@@ -163,7 +163,7 @@ def one_line(error: CyxError) -> str:
 
 
 def usage_line(error: click.ClickException) -> str:
-    """The same for a command line that click refuses."""
+    """Format one of click's usage errors as one line that points to the command's help."""
     path = error.ctx.command_path if isinstance(error, click.UsageError) and error.ctx is not None else "cyxnode"
     field = _field_of(error.param) if isinstance(error, click.BadParameter) and error.param is not None else None
     text = f"{field}: {error.message}" if field and error.message else error.format_message()
@@ -171,11 +171,11 @@ def usage_line(error: click.ClickException) -> str:
 
 
 def _field_of(parameter: click.Parameter) -> str | None:
-    """The name under which an error reports a parameter. A renamed option is reported as the user spelled it."""
+    """Return a parameter's name for an error message. A renamed option is reported as the user spelled it."""
     if not (former := getattr(parameter, "former", ())):
         return parameter.name
-    typed = {word.partition("=")[0] for word in sys.argv}
-    flag = next((flag for flag in former if flag in typed), parameter.opts[0])
+    typed_flags = {word.partition("=")[0] for word in sys.argv}
+    flag = next((flag for flag in former if flag in typed_flags), parameter.opts[0])
     return flag.lstrip("-").replace("-", "_")
 
 
@@ -190,13 +190,13 @@ def _incomplete_installation() -> LocalError | None:
 def _warning_line(
     message: Warning | str, category: type[Warning], filename: str, lineno: int, line: str | None = None
 ) -> str:
-    """Our own warnings name no source line. Those of libraries and job files keep theirs."""
-    place = "" if filename == "cyxnode" else f"{filename}:{lineno}: {category.__name__}: "
-    return f"warning: {place}{message}\n"
+    """Format a warning. Only warnings from libraries and job files show their source location."""
+    location = "" if filename == "cyxnode" else f"{filename}:{lineno}: {category.__name__}: "
+    return f"warning: {location}{message}\n"
 
 
 def main() -> None:
-    """Entry point: one line for a failure that we understand, a traceback for one that we do not."""
+    """Run the command line. An expected error prints one line, and an unexpected one prints a traceback."""
     tolerate_encoding(sys.stdout)
     warnings.formatwarning = _warning_line
     try:
@@ -219,7 +219,7 @@ def main() -> None:
             cause = _incomplete_installation() or cause
         if not isinstance(cause, CyxError):
             raise
-        click.echo(one_line(cause), err=True)
+        click.echo(error_line(cause), err=True)
         sys.exit(cause.exit_code)
     sys.exit(code if isinstance(code, int) else 0)
 

@@ -1,1 +1,4 @@
-"""A provider: its slots, models, owner's rules and metrics around the scheduler. `provider.open_provider` runs one."""
+"""Assembles a provider from the scheduler, compute slots, models, usage limits and metrics.
+
+The entry point is `provider.open_provider`.
+"""

@@ -1,7 +1,7 @@
 """The settings of a provider. Each is declared once, and is also an option of `cyxnode run` and `cyxnode up`.
 
-To add an option, add a field here and read it where it is used. A field that has a namesake in
-`scheduler.node.NodeSettings` reaches the scheduler by itself.
+To add an option, add a field here and read it where it is used. A field with the same name as one of
+`scheduler.node.NodeSettings` is passed to the scheduler automatically.
 """
 
 # ruff: noqa: RUF009 -- `setting` returns dataclass fields
@@ -40,13 +40,13 @@ if TYPE_CHECKING:
 REGION_MAX_CHARS = 64  # peers refuse a message with a longer one
 
 
-def _checked_region(text: str) -> str:
+def _parse_region(text: str) -> str:
     if len(text) > REGION_MAX_CHARS:
         raise LocalError(f"has {len(text)} characters", field="region", fix=f"use at most {REGION_MAX_CHARS}")
     return text
 
 
-def _checked_display_name(text: str) -> str:
+def _parse_display_name(text: str) -> str:
     if len(text) > DISPLAY_NAME_MAX_CHARS:
         fix = f"use at most {DISPLAY_NAME_MAX_CHARS}"
         raise LocalError(f"has {len(text)} characters", field="display_name", fix=fix)
@@ -57,7 +57,7 @@ def _checked_display_name(text: str) -> str:
 
 
 def _unless_default(ctx: click.Context, option: click.Parameter, value: int) -> int | None:
-    """None where the user chose nothing, so that another option may decide."""
+    """Return None if the user did not set the option, so that its value can depend on other options."""
     return None if ctx.get_parameter_source(option.name or "") is click.core.ParameterSource.DEFAULT else value
 
 
@@ -113,10 +113,10 @@ class ProviderConfig(PeerConfig):
     display_name: str = setting(
         "",
         "Name that all members of the network see for this node (default: none).",
-        parse=_checked_display_name,
+        parse=_parse_display_name,
         group=Heading.NETWORK,
     )
-    region: str = setting("", "Region to state in bids.", parse=_checked_region, group=Heading.JOB)
+    region: str = setting("", "Region to state in bids.", parse=_parse_region, group=Heading.JOB)
     upnp: bool | None = setting(
         None,
         "Have the router forward the port by UPnP (default: on, unless CYXNODE_UPNP=0 or --listen is loopback).",
@@ -135,7 +135,8 @@ class ProviderConfig(PeerConfig):
     )
     min_jurors: int = setting(
         ROLL_LEAST,
-        "Bid only if at least this many nodes can verify the job. An invite sets the network's default.",
+        "Bid for a job only if at least this many other nodes can verify it as jurors. This limits what the node "
+        "sells, not what you buy. An invite sets the default.",
         type=click.IntRange(0, 4096),
         former=("--judges-least",),
         group=Heading.JOB,
@@ -194,7 +195,7 @@ class ProviderConfig(PeerConfig):
     ray: str | None = setting(
         None,
         "Sell the machines of the Ray cluster at HOST:PORT (or `auto`) instead of this one. The hardware options then "
-        "apply to each machine, and --slots is the most slots that it gives.",
+        "apply to each machine, and --slots is the maximum per machine.",
         metavar="ADDRESS",
         parse=checked_ray_address,
         group=Heading.HARDWARE,

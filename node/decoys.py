@@ -1,6 +1,7 @@
-"""A node that works falsely at what its owner orders from it, and at nothing else: who signs that has not looked.
+"""Makes a node compute invalid results for its owner's decoy jobs, to expose jurors who approve without verifying.
 
-Which orders these are is written in a folder beside its journal, by their hashes, before they are announced.
+Before a decoy is announced, its order's hash is written as a marker file in the node's folder. All other jobs are
+computed correctly.
 """
 
 from __future__ import annotations
@@ -22,45 +23,48 @@ FOLDER = "decoys"
 
 
 class DecoyCompute(NodeCompute):
-    """`folder` is the node's."""
+    """A compute adapter that falsifies the orders that are marked as decoys in the node's `folder`."""
 
     def __init__(self, slots: SlotSet, models: Models | None, folder: Path) -> None:
         super().__init__(slots, models)
         self._folder = folder
 
     def work(self, order: Order) -> AbstractAsyncContextManager[WorkSession]:
-        """See the port."""
-        return super().work(spoiled(order) if is_marked(self._folder, order.encoded) else order)
+        """Open a work session, with a falsified order if it is a decoy."""
+        return super().work(falsify_order(order) if is_marked(self._folder, order.encoded) else order)
 
 
-def spoiled(order: Order) -> Order:
-    """With half of its learning rate: the states are real ones, and no step follows from the one before."""
-    asked = decode_order(order.encoded)
-    assert isinstance(asked, TrainOrder), "only trainings are ordered as decoys"
-    changed = replace(asked, learning_rate_nano=asked.learning_rate_nano // 2 or 2, optimizer_table=UNSET)
+def falsify_order(order: Order) -> Order:
+    """Return the order with half its learning rate.
+
+    The resulting training states look plausible, but no step matches the original order.
+    """
+    decoded = decode_order(order.encoded)
+    assert isinstance(decoded, TrainOrder), "only trainings are ordered as decoys"
+    changed = replace(decoded, learning_rate_nano=decoded.learning_rate_nano // 2 or 2, optimizer_table=UNSET)
     return Order(encode_order(changed), order.blobs, placement=order.placement)
 
 
-def _name(encoded: bytes) -> str:
-    """The same for every instalment of a training."""
+def _marker_name(encoded: bytes) -> str:
+    """Return the name of an order's marker file, which is the same for all instalments of a training job."""
     with suppress(RemoteError):
-        if isinstance(asked := decode_order(encoded), TrainOrder):
-            encoded = encode_order(replace(asked, first_step=0, first_state=asked.program, reference_entries=UNSET))
+        if isinstance(decoded := decode_order(encoded), TrainOrder):
+            encoded = encode_order(replace(decoded, first_step=0, first_state=decoded.program, reference_entries=UNSET))
     return order_hash(encoded).hex()
 
 
 def is_marked(folder: Path, encoded: bytes) -> bool:
-    """Whether an order is a decoy of the node with this folder."""
-    return (folder / FOLDER / _name(encoded)).exists()
+    """Return whether an order is marked as a decoy in the node's `folder`."""
+    return (folder / FOLDER / _marker_name(encoded)).exists()
 
 
 @contextmanager
 def marked_as_decoy(folder: Path, encoded: bytes) -> Iterator[None]:
-    """While the context is open, the node with this folder works falsely at this order."""
-    mark = folder / FOLDER / _name(encoded)
-    mark.parent.mkdir(parents=True, exist_ok=True)
-    mark.touch()
+    """Mark an order as a decoy in the node's `folder` while the context is open."""
+    marker = folder / FOLDER / _marker_name(encoded)
+    marker.parent.mkdir(parents=True, exist_ok=True)
+    marker.touch()
     try:
         yield
     finally:
-        mark.unlink()
+        marker.unlink()

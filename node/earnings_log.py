@@ -1,4 +1,4 @@
-"""The lines that a running node prints about its money: what it earned, and why it has no work."""
+"""Reports what a running node has earned or lost, and why it has no work."""
 
 from __future__ import annotations
 
@@ -14,44 +14,51 @@ if TYPE_CHECKING:
     from ..dashboard.node import NodeObserver
     from ..dashboard.status import Earnings
 
-IDLE_REPORT_S = 120.0  # without work, until it says why, and then between its looks for a new reason
+IDLE_REPORT_S = 120.0
+"""How long a node is idle before it reports why, and how often it then checks for new reasons."""
 
 
-async def report_earnings(observer: NodeObserver, say: Callable[[str], None]) -> None:
-    """Until cancelled. The first line also covers what arrived while the node was down."""
-    known = observer.earnings
+async def report_earnings(observer: NodeObserver, notify: Callable[[str], None]) -> None:
+    """Report changes in earnings and reasons for idleness until cancelled.
+
+    The first report includes the payments that arrived while the node was offline.
+    """
+    current = observer.earnings
     reasons = set[str]()
     due_s = trio.current_time() + IDLE_REPORT_S
     while True:
         await observer.synced.wait()
-        before = known
-        known = observer.earnings
-        lines = list(earnings_lines(before, known)) if before is not None and known is not None else []
-        if lines or observer.node.bidder.busy or observer.node.worker.runs:  # a claim holds no slot
+        previous = current
+        current = observer.earnings
+        lines = list(earnings_lines(previous, current)) if previous is not None and current is not None else []
+        # A contract that waits for its jurors occupies no slot, but still counts as work.
+        if lines or observer.node.bidder.busy or observer.node.worker.runs:
             reasons = set()
         elif trio.current_time() >= due_s:
             await observer.read_jurors()
             findings = observer.findings(await observer.slots())
-            lines = [f"no work: {one.text} {one.fix}".strip() for one in findings if one.code not in reasons]
-            reasons = {one.code for one in findings}
+            lines = [
+                f"no work: {finding.text} {finding.fix}".strip() for finding in findings if finding.code not in reasons
+            ]
+            reasons = {finding.code for finding in findings}
         else:
             continue
         due_s = trio.current_time() + IDLE_REPORT_S
         for line in lines:
-            say(plain(line))
+            notify(plain(line))
 
 
-def earnings_lines(before: Earnings, now: Earnings) -> Iterator[str]:
-    """What the record has gained between two readings."""
-    old = before.lifetime
-    new = now.lifetime
+def earnings_lines(previous: Earnings, current: Earnings) -> Iterator[str]:
+    """Yield lines for the gains and losses between two readings of the earnings record."""
+    old = previous.lifetime
+    new = current.lifetime
     gains = {
         "working": new.work_micro_cyx - old.work_micro_cyx,
         "serving tokens": new.inference_micro_cyx - old.inference_micro_cyx,
         "judging": new.judging_micro_cyx - old.judging_micro_cyx,
     }
-    if parts := [f"{format_cyx(amount)} CYX by {how}" for how, amount in gains.items() if amount > 0]:
-        sums = f"{format_cyx(now.today.earned_micro_cyx)} CYX today, {format_cyx(new.earned_micro_cyx)} in total"
-        yield f"earned {', '.join(parts)}; {sums}"
+    if parts := [f"{format_cyx(amount)} CYX by {activity}" for activity, amount in gains.items() if amount > 0]:
+        totals = f"{format_cyx(current.today.earned_micro_cyx)} CYX today, {format_cyx(new.earned_micro_cyx)} in total"
+        yield f"earned {', '.join(parts)}; {totals}"
     if (lost := new.lost_micro_cyx - old.lost_micro_cyx) > 0:
         yield f"lost {format_cyx(lost)} CYX of the stake; see `cyxnode wallet history`"

@@ -1,4 +1,4 @@
-"""The default of --mdns: whether a process announces itself on the LAN and listens there."""
+"""Decides whether a process uses mDNS to find peers on the LAN."""
 
 from __future__ import annotations
 
@@ -9,18 +9,26 @@ import psutil
 
 
 def wants_lan(host: str, choice: bool | None) -> bool:
-    """What holds for who listens at `host`: the choice, else whether it is seen on a LAN and from nowhere else."""
+    """Return whether a process that listens on `host` should use mDNS.
+
+    An explicit `choice` wins. Otherwise mDNS is on if the process is reachable from other machines, but only at private
+    addresses.
+    """
     if choice is not None:
         return choice
     family = {"0.0.0.0": socket.AF_INET, "::": socket.AF_INET6}.get(host)
     interfaces = psutil.net_if_addrs().values() if family else ()
-    hosts = [one.address for own in interfaces for one in own if one.family == family] if family else [host]
-    seen = [_ip(one) for one in hosts]
-    far = [ip for ip in seen if ip is not None and not (ip.is_loopback or ip.is_link_local)]
-    return bool(far) and None not in seen and all(ip.is_private for ip in far)
+    hosts = (
+        [entry.address for interface in interfaces for entry in interface if entry.family == family]
+        if family
+        else [host]
+    )
+    addresses = [_parse_ip(text) for text in hosts]
+    external = [ip for ip in addresses if ip is not None and not (ip.is_loopback or ip.is_link_local)]
+    return bool(external) and None not in addresses and all(ip.is_private for ip in external)
 
 
-def _ip(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+def _parse_ip(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
     try:
         return ipaddress.ip_address(text.partition("%")[0])
     except ValueError:

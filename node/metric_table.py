@@ -10,18 +10,21 @@ from .legacy.metrics import ROWS as FIRST_RELEASE_ROWS
 
 @dataclass(frozen=True, slots=True)
 class Metric:
-    """`who` serves it: every process, nodes only, or nodes whose machine has such a sensor."""
+    """The type, description and label names of a metric.
+
+    `scope` says which processes serve it: all, only nodes, or only nodes whose machine has the sensor.
+    """
 
     kind: Literal["gauge", "counter"]
     help: str
     labels: tuple[str, ...] = ()
-    who: Literal["all", "node", "machine"] = "all"
+    scope: Literal["all", "node", "machine"] = "all"
 
 
-def _table(who: Literal["all", "node", "machine"], *rows: tuple[str, ...]) -> dict[str, Metric]:
-    """A row is a name, its description and its labels. As in Prometheus, the name of a counter ends in `_total`."""
+def _table(scope: Literal["all", "node", "machine"], *rows: tuple[str, ...]) -> dict[str, Metric]:
+    """Build metrics from rows of (name, description, *labels). A name that ends in `_total` is a counter."""
     return {
-        f"cyxnode_{name}": Metric("counter" if name.endswith("_total") else "gauge", text, tuple(labels), who)
+        f"cyxnode_{name}": Metric("counter" if name.endswith("_total") else "gauge", text, tuple(labels), scope)
         for name, text, *labels in rows
     }
 
@@ -52,7 +55,7 @@ _NODE = _table(
     ("claims_open", "Claims waiting for approval."),
     ("claims_paid_total", "Claims paid."),
     ("claims_failed_total", "Claims that lost their deposit."),
-    ("reports_queued_total", "Closed contracts whose buyer could not be told."),
+    ("reports_queued_total", "Closed contracts whose buyer could not be notified."),
     ("verifications_running", "Claims of other nodes being verified."),
     ("peers_stored", "Peer addresses stored on disk."),
     ("partition_alarm", "1 while the network looks partitioned."),

@@ -34,8 +34,8 @@ METRICS_TIMEOUT_S = 5.0
 CHAIN_FIGURES_AGE_S = 15.0  # age at which the chain is read again for a scrape
 
 
-class FiguredTransport(Protocol):
-    """What Gauges needs of a transport; a Libp2pTransport has it."""
+class MeasuredTransport(Protocol):
+    """The part of Libp2pTransport that provides metrics."""
 
     @property
     def draining(self) -> bool: ...
@@ -45,9 +45,13 @@ class FiguredTransport(Protocol):
 
 @dataclass(slots=True)
 class Gauges:
-    """Reads one running process. `node` is None for a bootstrap node. `machine` reads what it stands on, and blocks."""
+    """Collects the metrics and the health of a running process.
 
-    transport: FiguredTransport
+    `node` is None for a bootstrap node. `machine` reads the hardware metrics, and is called in a thread because it
+    blocks.
+    """
+
+    transport: MeasuredTransport
     presence: PresenceService
     node: Node | None = None
     discovery: Discovery | None = None
@@ -58,7 +62,7 @@ class Gauges:
     _read_at_s: float = field(default=float("-inf"))
 
     def not_ready(self) -> str:
-        """Why this process is not ready for work; empty when it is."""
+        """Return why the process is not ready for work, or an empty string if it is."""
         if self.transport.draining:
             return "the process is shutting down"
         if self.node is None:
@@ -67,13 +71,13 @@ class Gauges:
             return "the chain does not answer"
         return "" if self.transport.connected() else "no peer is connected"
 
-    def trouble(self) -> str:
-        """What the operator should know although this process is well; empty when there is nothing."""
+    def health_warning(self) -> str:
+        """Return a warning for `/health`, or an empty string if there is none."""
         alarm = self.presence.split.alarm
         return f"the network may be partitioned: {alarm}" if alarm else ""
 
     async def refresh(self) -> None:
-        """Read the chain anew when what is known is old; a chain that is away costs METRICS_TIMEOUT_S at most."""
+        """Re-read the escrow account if the cached one is stale, waiting at most half of METRICS_TIMEOUT_S."""
         if self.node is None or trio.current_time() - self._read_at_s < CHAIN_FIGURES_AGE_S:
             return
         party = self.node.party
@@ -88,46 +92,49 @@ class Gauges:
         self._chain_ok = ok
 
     async def text(self) -> bytes:
-        """All metrics in Prometheus' text format."""
+        """Return all metrics in Prometheus's text format."""
         await self.refresh()
         machine = {} if self.machine is None else await trio.to_thread.run_sync(self.machine)
-        found = self.samples() | machine | await self._observed()
-        found |= {former: found[current] for former, current in RENAMED.items() if current in found}
+        samples = self.samples() | machine | await self._observer_samples()
+        samples |= {former: samples[current] for former, current in RENAMED.items() if current in samples}
         if self.node is not None:
-            found |= first_release_samples(self.node, found)
+            samples |= first_release_samples(self.node, samples)
         registry = CollectorRegistry()
-        registry.register(_Once(found))
+        registry.register(_SnapshotCollector(samples))
         return generate_latest(registry)
 
     def samples(self) -> Samples:
-        """The figures of now."""
+        """Return the current samples of the metrics that need no I/O."""
         figures = self.transport.figures()
-        found: Samples = {
+        samples: Samples = {
             "cyxnode_info": {(__version__,): 1},
             "cyxnode_ready": {(): float(not self.not_ready())},
-            **of_transport(figures),
-            **of_reach(figures.reach),
+            **transport_samples(figures),
+            **reachability_samples(figures.reach),
             "cyxnode_peers_live": {(): len(self.presence.alive())},
         }
         if self.node is not None:
-            found |= self._of_node(self.node)
-        return found | of_discovery(self.discovery) if self.discovery is not None else found
+            samples |= self._node_samples(self.node)
+        return samples | discovery_samples(self.discovery) if self.discovery is not None else samples
 
-    async def _observed(self) -> Samples:
-        """Earnings are left out while their record cannot be read: a zero would look like a reset."""
+    async def _observer_samples(self) -> Samples:
+        """Return the samples for earnings, slots and bids.
+
+        Earnings are omitted while their record is unreadable, because a zero would look like a counter reset.
+        """
         if (observer := self.observer) is None:
             return {}
         await observer.refresh()
         slots = await observer.slots()
         bids = observer.node.bidder.bid_log.counts
         return {
-            **(of_earnings(observer.earnings) if observer.earnings is not None else {}),
-            **of_slots(slots),
+            **(earnings_samples(observer.earnings) if observer.earnings is not None else {}),
+            **slot_samples(slots),
             "cyxnode_bids_total": {(outcome,): bids[outcome] for outcome in ("bid", "declined", "outbid", "won")},
             "cyxnode_no_work_reason": {(finding.code,): 1 for finding in observer.findings(slots)},
         }
 
-    def _of_node(self, node: Node) -> Samples:
+    def _node_samples(self, node: Node) -> Samples:
         counts = node.party.counts
         purse = self._purse
         return {
@@ -152,24 +159,24 @@ class Gauges:
         }
 
 
-def of_earnings(earnings: Earnings) -> Samples:
-    sums = earnings.lifetime
+def earnings_samples(earnings: Earnings) -> Samples:
+    totals = earnings.lifetime
     return {
-        "cyxnode_earned_micro_cyx": {(): sums.earned_micro_cyx},
+        "cyxnode_earned_micro_cyx": {(): totals.earned_micro_cyx},
         "cyxnode_earned_today_micro_cyx": {(): earnings.today.earned_micro_cyx},
         "cyxnode_earnings_micro_cyx_total": {
-            ("work",): sums.work_micro_cyx,
-            ("inference",): sums.inference_micro_cyx,
-            ("judging",): sums.judging_micro_cyx,
+            ("work",): totals.work_micro_cyx,
+            ("inference",): totals.inference_micro_cyx,
+            ("judging",): totals.judging_micro_cyx,
         },
-        "cyxnode_lost_micro_cyx_total": {(): sums.lost_micro_cyx},
-        "cyxnode_transaction_fees_lamports_total": {(): sums.fee_lamports},
+        "cyxnode_lost_micro_cyx_total": {(): totals.lost_micro_cyx},
+        "cyxnode_transaction_fees_lamports_total": {(): totals.fee_lamports},
     }
 
 
-def of_slots(slots: Sequence[SlotRow]) -> Samples:
-    """What a sensor does not tell is left out."""
-    found: Samples = {}
+def slot_samples(slots: Sequence[SlotRow]) -> Samples:
+    """Return the samples of each slot, omitting unavailable sensor readings."""
+    samples: Samples = {}
     for slot in slots:
         readings: list[tuple[str, tuple[str, ...], float | None]] = [
             ("info", (slot.kind, slot.name), 1),
@@ -184,12 +191,12 @@ def of_slots(slots: Sequence[SlotRow]) -> Samples:
         ]
         for name, labels, value in readings:
             if value is not None:
-                found.setdefault(f"cyxnode_slot_{name}", {})[slot.id, *labels] = float(value)
-    return found
+                samples.setdefault(f"cyxnode_slot_{name}", {})[slot.id, *labels] = float(value)
+    return samples
 
 
-def of_transport(figures: TransportFigures) -> Samples:
-    """The samples of a transport."""
+def transport_samples(figures: TransportFigures) -> Samples:
+    """Return the samples for connections, streams and gossip."""
     gossip = figures.gossip.items()
     return {
         "cyxnode_peers_connected": {(): figures.connected},
@@ -208,27 +215,27 @@ def of_transport(figures: TransportFigures) -> Samples:
 _REACHABLE = {ReachVerdict.REACHABLE: 1, ReachVerdict.UNREACHABLE: 0, ReachVerdict.UNKNOWN: -1}
 
 
-def of_reach(figures: ReachFigures) -> Samples:
-    """The samples of how a process is reached and what it does for others."""
+def reachability_samples(figures: ReachFigures) -> Samples:
+    """Return the samples for this process's reachability, and for the dial-backs and relaying that it provides."""
 
-    def by(counts: Mapping[str, int]) -> dict[tuple[str, ...], float]:
+    def by_label(counts: Mapping[str, int]) -> dict[tuple[str, ...], float]:
         return {(label,): count for label, count in counts.items()}
 
     return {
         "cyxnode_reachable": {(): _REACHABLE[figures.report.leaning]},
         "cyxnode_relay_reservations_held": {(): len(figures.report.relays)},
-        "cyxnode_dial_backs_total": by(figures.called_back),
-        "cyxnode_hole_punches_total": by(figures.upgraded),
+        "cyxnode_dial_backs_total": by_label(figures.called_back),
+        "cyxnode_hole_punches_total": by_label(figures.upgraded),
         "cyxnode_relay_reservations": {(): figures.reservations},
         "cyxnode_relay_circuits": {(): figures.circuits},
         "cyxnode_relay_bytes_total": {(): figures.relayed_bytes},
-        "cyxnode_relay_granted_total": by(figures.relay_granted),
-        "cyxnode_relay_refused_total": by(figures.relay_refused),
+        "cyxnode_relay_granted_total": by_label(figures.relay_granted),
+        "cyxnode_relay_refused_total": by_label(figures.relay_refused),
     }
 
 
-def of_discovery(discovery: Discovery) -> Samples:
-    """The samples of the DHT, of a rendezvous point, and of the LAN."""
+def discovery_samples(discovery: Discovery) -> Samples:
+    """Return the samples for the DHT, the rendezvous point and mDNS."""
     dht = discovery.dht
     point = discovery.point
     lan = discovery.lan
@@ -250,18 +257,18 @@ def _labelled(counts: Mapping[str, int], prefix: str) -> dict[tuple[str, ...], f
     return {(name.removeprefix(prefix),): count for name, count in counts.items() if name.startswith(prefix)}
 
 
-class _Once(Collector):
-    """Samples as the library wants them."""
+class _SnapshotCollector(Collector):
+    """A Prometheus collector for a fixed set of samples."""
 
     def __init__(self, samples: Samples) -> None:
         self._samples = samples
 
     def collect(self) -> Iterator[GaugeMetricFamily | CounterMetricFamily]:
-        """Each metric with its samples."""
+        """Yield one metric family per metric."""
         for name, values in self._samples.items():
             metric = METRICS[name]
-            family = GaugeMetricFamily if metric.kind == "gauge" else CounterMetricFamily
-            one = family(name, metric.help, labels=metric.labels)
+            family_type = GaugeMetricFamily if metric.kind == "gauge" else CounterMetricFamily
+            family = family_type(name, metric.help, labels=metric.labels)
             for labels, value in sorted(values.items()):
-                one.add_metric(labels, value)
-            yield one
+                family.add_metric(labels, value)
+            yield family

@@ -1,8 +1,7 @@
-"""The loopback HTTP port of a node or a bootstrap node: `/metrics`, `/health` (the process is alive, with any warning)
-and `/ready` (it can take work).
+"""Serves `/metrics`, `/health` (liveness, with any warning) and `/ready` for a node or a bootstrap node.
 
-It is loopback only because the metrics tell what a node earns and whom it knows. For other machines, put a proxy with
-a password in front.
+The server listens only on loopback, because the metrics reveal a node's earnings and peers. To reach it from other
+machines, put an authenticating proxy in front.
 """
 
 from __future__ import annotations
@@ -26,10 +25,13 @@ _PROMETHEUS = "text/plain; version=0.0.4; charset=utf-8"
 
 @asynccontextmanager
 async def open_metrics(
-    listen: tuple[str, int] | None, gauges: Gauges, more: Sequence[Route] = ()
+    listen: tuple[str, int] | None, gauges: Gauges, extra_routes: Sequence[Route] = ()
 ) -> AsyncIterator[str]:
-    """Serve these three paths and `more` while the context is open. Yields the URL, which is empty when `listen` is
-    None. Raises LocalError when it cannot listen there."""
+    """Serve the three monitoring paths and `extra_routes` while the context is open, and yield the URL.
+
+    If `listen` is None, nothing is served and the URL is empty. Raises LocalError if the address is not loopback or
+    cannot be bound.
+    """
     if listen is None:
         yield ""
         return
@@ -41,7 +43,7 @@ async def open_metrics(
         return Response(await gauges.text(), media_type=_PROMETHEUS)
 
     async def health(_: Request) -> Response:
-        warning = gauges.trouble()
+        warning = gauges.health_warning()
         return PlainTextResponse(f"ok; warning: {warning}\n" if warning else "ok\n")
 
     async def ready(_: Request) -> Response:
@@ -49,7 +51,7 @@ async def open_metrics(
         cause = gauges.not_ready()
         return PlainTextResponse(f"not ready: {cause}\n", 503) if cause else PlainTextResponse("ready\n")
 
-    app = loopback_app([Route("/metrics", metrics), Route("/health", health), Route("/ready", ready), *more])
+    app = loopback_app([Route("/metrics", metrics), Route("/health", health), Route("/ready", ready), *extra_routes])
     listeners = await open_listeners(*listen, field="metrics")
     async with plain_nursery() as nursery:
         nursery.start_soon(serve_asgi, app, listeners, LIMITS)

@@ -1,4 +1,4 @@
-"""The language models of a running node: their back ends and their memory."""
+"""Opens a running node's registry of language models, and sets their memory budget."""
 
 from __future__ import annotations
 
@@ -17,14 +17,15 @@ from ..executor.worker.sandbox import SandboxChoice
 from ..protocol.limits.shared import MICRO
 from .legacy.models import migrate_models
 
-MODELS_MEMORY_PPM = 250_000  # of the machine's memory for loaded models, unless the operator says otherwise
+MODELS_MEMORY_PPM = 250_000
+"""The default share of the machine's RAM for loaded models, in parts per million."""
 _log = structlog.get_logger()
 
 
-def memory_budget(mebibytes_wanted: int | None) -> int:
-    """Bytes that loaded models may have together."""
-    if mebibytes_wanted is not None:
-        return mebibytes_wanted * 1024**2
+def memory_budget(limit_mib: int | None) -> int:
+    """Return the bytes that all loaded models may use together."""
+    if limit_mib is not None:
+        return limit_mib * 1024**2
     return int(psutil.virtual_memory().total) * MODELS_MEMORY_PPM // MICRO
 
 
@@ -32,7 +33,7 @@ def memory_budget(mebibytes_wanted: int | None) -> int:
 async def open_models(
     runner: ProcessRunner, folders: list[Path], budget: int, sandbox: SandboxChoice = "auto"
 ) -> AsyncIterator[ModelRegistry]:
-    """The model registry of a running node. Records of release 0.1.0 are converted first."""
+    """Open a node's model registry, after migrating any records of release 0.1.0."""
     for path, reason in (await trio.to_thread.run_sync(migrate_models, folders)).items():
         _log.warning("a model is not served", record=str(path), reason=reason)
     sources = {kind: backend.open(runner, sandbox) for kind, backend in BACKENDS.items()}

@@ -1,4 +1,4 @@
-"""All that lets an owner watch a running node: its earnings record, the lines it prints, its metrics and dashboard."""
+"""Runs a node's monitoring: the earnings record, console reports, Prometheus metrics and the dashboard."""
 
 from __future__ import annotations
 
@@ -36,26 +36,29 @@ async def open_monitor(
     node: Node,
     discovery: Discovery,
     folder: Path,
-    place: Endpoints,
+    endpoints: Endpoints,
     listen: tuple[str, int] | None,
-    say: Callable[[str], None],
+    notify: Callable[[str], None],
 ) -> AsyncIterator[str]:
-    """Yields the URL of the dashboard and the metrics. Without `listen` it takes any free port."""
-    party = node.party
-    async with open_http_rpc(place.rpc, place.policy) as rpc, plain_nursery() as nursery:
-        sync = EarningsSync(EarningsRecord(folder), party.ledger, rpc, party.me)
-        observer = NodeObserver(node, sync, folder.name, place.rpc)
+    """Monitor `node` while the context is open, and yield the URL of its dashboard and metrics.
+
+    If `listen` is None, a free loopback port is used.
+    """
+    context = node.party
+    async with open_http_rpc(endpoints.rpc, endpoints.policy) as rpc, plain_nursery() as nursery:
+        sync = EarningsSync(EarningsRecord(folder), context.ledger, rpc, context.me)
+        observer = NodeObserver(node, sync, folder.name, endpoints.rpc)
         await nursery.start(observer.run)
-        nursery.start_soon(supervised, NO_JOB, report_earnings, observer, say)
+        nursery.start_soon(supervised, NO_JOB, report_earnings, observer, notify)
 
         async def report(_: Request) -> Response:
             return json_response(await observer.report())
 
-        watcher = NetworkWatcher(folder.parent, presence=node.presence, ledger=party.ledger)
+        watcher = NetworkWatcher(folder.parent, presence=node.presence, ledger=context.ledger)
         nursery.start_soon(supervised, NO_JOB, watcher.record_members)
         reader = HomeReader(folder.parent, nursery, own={folder.name: observer.report}, network=watcher)
         gauges = Gauges(
-            as_measured_transport(party.wire.transport), node.presence, node, discovery, read_machine, observer
+            as_measured_transport(context.wire.transport), node.presence, node, discovery, read_machine, observer
         )
         routes = [*dashboard_routes(reader), Route(NODE_PATH, report)]
         async with open_metrics(listen or ANY_PORT, gauges, routes) as url:

@@ -1,4 +1,4 @@
-"""The real ports of a provider: libp2p, the chain's RPC, the blob store and the journal."""
+"""Opens the real adapters behind a provider's ports: libp2p, the chain's RPC, the blob store and the journal."""
 
 from __future__ import annotations
 
@@ -18,18 +18,25 @@ from ..scheduler.node import Ports
 
 
 @asynccontextmanager
-async def open_ports(key: KeyPair, folder: Path, place: Endpoints, *, faucet: bool) -> AsyncIterator[Ports]:
-    """All real ports of an identity that no other process uses. `faucet` asks the local chain for SOL and CYX where
-    they are short."""
+async def open_ports(key: KeyPair, folder: Path, endpoints: Endpoints, *, faucet: bool) -> AsyncIterator[Ports]:
+    """Lock an identity and open its adapters.
+
+    Raises JournalInUse if another process is using the identity. With `faucet`, missing SOL and CYX are requested from
+    the network's faucet.
+    """
     lock = ProgramFiles(folder).host_lock
     if not lock.acquire():
         raise JournalInUse(folder / "journal")
     try:
         with closing(open_node_journal(folder / "journal")) as journal:
-            check_peers(folder, place, journal)
-            async with open_ledger(key, place, faucet=faucet) as (ledger, refill):
-                store = file_store(folder / "data", place.store_bytes or store_quota(folder), clock := SystemClock())
-                async with on_one_chain(ledger), libp2p_transport(key, place, journal, place.port).run() as transport:
+            check_peers(folder, endpoints, journal)
+            async with open_ledger(key, endpoints, faucet=faucet) as (ledger, refill):
+                clock = SystemClock()
+                store = file_store(folder / "data", endpoints.store_bytes or store_quota(folder), clock)
+                async with (
+                    on_one_chain(ledger),
+                    libp2p_transport(key, endpoints, journal, endpoints.port).run() as transport,
+                ):
                     yield Ports(
                         key,
                         transport,
@@ -38,7 +45,7 @@ async def open_ports(key: KeyPair, folder: Path, place: Endpoints, *, faucet: bo
                         journal,
                         clock,
                         SystemRandomness(),
-                        hubs=place.hubs,
+                        hubs=endpoints.hubs,
                         faucet=refill,
                     )
     finally:

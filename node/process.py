@@ -1,7 +1,7 @@
-"""How commands find and stop the node process of an identity.
+"""Lets commands find and stop the node process of an identity.
 
-The process holds a file lock, which the kernel releases however it ends, and keeps a record beside it. To stop it in
-good order, a command writes a drain request and sends SIGTERM.
+The process holds a file lock, which the kernel releases even after a crash, and writes its status next to it. For a
+graceful stop, a command writes a drain request and sends SIGTERM.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ Phase = Literal["starting", "ready", "stopping"]
 
 
 class NodeIsRunning(LocalError):
-    """Another process is the node of this identity."""
+    """Another process is already running the node of this identity."""
 
 
 class ProcessRecord(msgspec.Struct, frozen=True):
-    """`facts` is the node's ready line."""
+    """The status of a node process. `facts` holds the fields that it prints with --json when it is ready."""
 
     pid: int = 0
     phase: Phase = "starting"
@@ -39,18 +39,19 @@ class ProcessRecord(msgspec.Struct, frozen=True):
 
 
 class NodeProcess:
-    """The files of the node process of one identity, for that process and for others."""
+    """Manages the lock, status and drain files of an identity's node, from inside or outside that process."""
 
     def __init__(self, identity: Path) -> None:
         self._folder = identity / RUN_FOLDER
         self._lock = FileLock(self._folder / "node.lock")
-        self._record, self._drain = self._folder / "node.json", self._folder / "node.drain"
+        self._record_path = self._folder / "node.json"
+        self._drain_path = self._folder / "node.drain"
 
     # In the node's own process
 
     @contextmanager
     def claimed(self) -> Iterator[None]:
-        """Be the identity's node while the context is open. Raises NodeIsRunning if another process is."""
+        """Hold the node's lock while the context is open. Raises NodeIsRunning if another process holds it."""
         self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         for _ in range(LOCK_TRIES):
             if self._lock.acquire():
@@ -60,36 +61,36 @@ class NodeProcess:
             fix = "stop the other node with `cyxnode down`, or choose another --name"
             raise NodeIsRunning(f"{self._folder.parent} is in use by another process", field="data dir", fix=fix)
         try:
-            self._drain.unlink(missing_ok=True)
+            self._drain_path.unlink(missing_ok=True)
             self._write(ProcessRecord(os.getpid()))
             yield
         finally:
-            for path in (self._record, self._drain):
+            for path in (self._record_path, self._drain_path):
                 path.unlink(missing_ok=True)
             self._lock.release()
 
     def enter(self, phase: Phase, facts: dict[str, Any] | None = None) -> None:
-        """Tell other commands how far the node is. A full disk must not keep it from stopping in good order."""
+        """Publish the node's phase. Write errors are ignored, so that a full disk cannot prevent a graceful stop."""
         with suppress(LocalError):
             self._write(ProcessRecord(os.getpid(), phase, facts or self._read().facts))
 
     def drain_s(self) -> float:
-        """How long the node may stay for its juries after it was told to stop; 0 without a drain request."""
+        """Return how long a stopping node may take to finish its claims and juries, or 0 without a drain request."""
         try:
-            return min(DRAIN_MAX_S, max(0.0, float(self._drain.read_text())))
+            return min(DRAIN_MAX_S, max(0.0, float(self._drain_path.read_text())))
         except (OSError, ValueError):
             return 0.0
 
     # In other processes
 
     def find(self) -> ProcessRecord | None:
-        """The record of the running node, or None if none runs."""
+        """Return the status of the running node, or None if none is running."""
         return self._read() if self._lock.held_by_another() else None
 
     def request_stop(self, drain_s: float) -> None:
-        """Ask the node to stop. Harmless if it is stopping or gone: a second signal would end it abruptly."""
+        """Ask the node to stop. If it is already stopping, do nothing, since a second signal would abort it."""
         record = self.find()
-        if record is None or record.phase == "stopping" or self._drain.exists():
+        if record is None or record.phase == "stopping" or self._drain_path.exists():
             return
         if not self._holds_lock(record.pid):
             if self.find() is None:
@@ -97,27 +98,33 @@ class NodeProcess:
             fix = "stop it where it was started: it runs as another user, or in another container"
             raise LocalError(f"the node of {self._folder.parent} cannot be signalled from here", field="home", fix=fix)
         try:
-            write_atomically(self._drain, str(drain_s).encode())
+            write_atomically(self._drain_path, str(drain_s).encode())
         except OSError as error:
-            raise LocalError(f"{self._drain}: {error.strerror}", field="home", fix="free some disk space") from None
+            raise LocalError(
+                f"{self._drain_path}: {error.strerror}", field="home", fix="free some disk space"
+            ) from None
         with suppress(ProcessLookupError):
             os.kill(record.pid, signal.SIGTERM)
 
     def _holds_lock(self, pid: int) -> bool:
-        """A process ID alone may have been reused, or belong to another PID namespace."""
+        """Return whether `pid` has the lock file open. A stored PID may be reused or from another namespace."""
         try:
-            return pid > 0 and str(self._lock.path.resolve()) in {one.path for one in psutil.Process(pid).open_files()}
+            return pid > 0 and str(self._lock.path.resolve()) in {
+                file.path for file in psutil.Process(pid).open_files()
+            }
         except psutil.Error:
             return False
 
     def _read(self) -> ProcessRecord:
         try:
-            return msgspec.json.decode(self._record.read_bytes(), type=ProcessRecord)
+            return msgspec.json.decode(self._record_path.read_bytes(), type=ProcessRecord)
         except (OSError, msgspec.DecodeError):
             return ProcessRecord()
 
     def _write(self, record: ProcessRecord) -> None:
         try:
-            write_atomically(self._record, msgspec.json.encode(record), mode=0o600)
+            write_atomically(self._record_path, msgspec.json.encode(record), mode=0o600)
         except OSError as error:
-            raise LocalError(f"{self._record}: {error.strerror}", field="home", fix="free some disk space") from None
+            raise LocalError(
+                f"{self._record_path}: {error.strerror}", field="home", fix="free some disk space"
+            ) from None

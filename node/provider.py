@@ -43,7 +43,7 @@ from .owner.rules import Rule, rules_for
 from .ports import open_ports
 from .qualification import measure_cpu, qualify_gpus
 from .ray_slots import open_configured_slots
-from .reachability import forward_port, tell_changes
+from .reachability import forward_port, report_reachability
 from .uplink import uplink_bytes_per_s
 
 log = structlog.get_logger()
@@ -59,38 +59,40 @@ class Provider:
     ports: Ports
     models: ModelRegistry | None
     url: str
-    forwarding: PortForwarding  # at the start
+    forwarding: PortForwarding  # The state of the port forwarding at startup.
 
 
 @asynccontextmanager
 async def open_provider(
     config: ProviderConfig,
-    say: Callable[[str], None] = lambda line: None,
+    notify: Callable[[str], None] = lambda line: None,
     adjust: AdjustSettings | None = None,
     policy: SendPolicy | None = None,
     *,
     fixed_stake: bool = False,
 ) -> AsyncIterator[Provider]:
-    """Run a provider while the context is open. It prints nothing: `say` receives the lines for its owner.
-    On a network with a faucet, the node adds to its stake when it needs more, unless that is fixed.
+    """Run a provider while the context is open.
+
+    Nothing is printed; messages for the owner go to `notify`. On a network with a faucet, the node adds to its stake
+    when it needs more, unless `fixed_stake` is set.
 
     Await `provider.node.leave` before the context ends, so that others stop counting it as a juror.
     """
     check_simulated(config)
-    pair, folder = config.profile.identity()
+    key_pair, folder = config.profile.identity()
     peers = seeds(config.profile.home, config.bootstrap, folder)
     (host, port) = config.listen
     rpc = config.profile.rpc
     program = program_id(config.profile.program)
-    ways = DiscoveryModes(lan=wants_lan(host, config.mdns))
-    place = Endpoints(
+    discovery_modes = DiscoveryModes(lan=wants_lan(host, config.mdns))
+    endpoints = Endpoints(
         rpc,
         program,
         peers,
         host,
         port,
         deny_list=config.deny_list,
-        lan=ways.lan,
+        lan=discovery_modes.lan,
         policy=policy or SendPolicy(),
         hubs=allowed_hubs(config.hub, gated=config.gated_models),
         store_bytes=config.owner.disk_share,
@@ -102,44 +104,46 @@ async def open_provider(
     def is_audit(order: bytes) -> bool:
         return config.decoys and is_marked(folder, order)
 
-    async def adjusted(ports: Ports, compute: Compute) -> NodeSettings:
-        rules.extend(rules_for(config.owner, folder, compute.slots, Sensors()))  # before anything is staked
-        chosen = await adjust(settings, compute) if adjust else settings
+    async def final_settings(ports: Ports, compute: Compute) -> NodeSettings:
+        # An unreadable sensor must fail before anything is staked.
+        rules.extend(rules_for(config.owner, folder, compute.slots, Sensors()))
+        node_settings = await adjust(settings, compute) if adjust else settings
         if ports.journal.get(FIRST_RELEASE_KEY):
-            return replace(chosen, stake=await affordable_stake(ports.ledger, chosen.stake))
-        return chosen
+            return replace(node_settings, stake=await affordable_stake(ports.ledger, node_settings.stake))
+        return node_settings
 
     async with (
-        open_ports(pair, folder, place, faucet=config.faucet) as ports,
-        forward_port(as_measured_transport(ports.transport), host, config.upnp, say) as forwarding,
-        _open_compute(config, say) as (compute, registry),
-        open_node(ports, compute, await adjusted(ports, compute), registry, is_audit) as node,
-        RuleEnforcer(node, compute if isinstance(compute, NodeCompute) else None, rules, say).running(),
-        open_discovery(as_measured_transport(ports.transport), node.presence, ways, compute.pools[0]) as discovery,
-        open_monitor(node, discovery, folder, place, config.metrics, say) as url,
+        open_ports(key_pair, folder, endpoints, faucet=config.faucet) as ports,
+        forward_port(as_measured_transport(ports.transport), host, config.upnp, notify) as forwarding,
+        _open_compute(config, notify) as (compute, registry),
+        open_node(ports, compute, await final_settings(ports, compute), registry, is_audit) as node,
+        RuleEnforcer(node, compute if isinstance(compute, NodeCompute) else None, rules, notify).running(),
+        open_discovery(
+            as_measured_transport(ports.transport), node.presence, discovery_modes, compute.pools[0]
+        ) as discovery,
+        open_monitor(node, discovery, folder, endpoints, config.metrics, notify) as url,
         plain_nursery() as nursery,
     ):
         nursery.start_soon(
-            tell_changes, as_measured_transport(ports.transport), say, node.presence.announce_capability, port
+            report_reachability, as_measured_transport(ports.transport), notify, node.presence.announce_capability, port
         )
         if follower is not None:
             nursery.start_soon(follower.run, node.presence)
         cpu = next((slot for slot in compute.slots if slot.kind == "cpu"), None)
         if config.simulated is None and config.ray is None and not config.judge_only and cpu is not None:
-            nursery.start_soon(measure_cpu, node.bidder, cpu, arithmetic_of(config), lambda: bool(node.offers.paused))
+            nursery.start_soon(measure_cpu, node.bidder, cpu, cpu_settings_of(config), lambda: bool(node.offers.paused))
         yield Provider(node, ports, registry, url, forwarding)
         nursery.cancel_scope.cancel()
 
 
 def check_simulated(config: ProviderConfig) -> None:
-    """Raises LocalError for simulated work where stake is real."""
+    """Raise LocalError if --simulated is used outside the local chain, where it would lose real stake."""
     if config.simulated is not None and config.profile.program is not None:
         fix = "remove --simulated: jurors would not approve the results"
         raise LocalError("simulated work is allowed only on the local chain", field="simulated", fix=fix)
 
 
 def _settings(config: ProviderConfig, peers: tuple[str, ...]) -> NodeSettings:
-
     return filled_from(
         NodeSettings,
         config,
@@ -152,24 +156,25 @@ def _settings(config: ProviderConfig, peers: tuple[str, ...]) -> NodeSettings:
     )
 
 
-def arithmetic_of(config: ProviderConfig) -> CpuSettings:
-
+def cpu_settings_of(config: ProviderConfig) -> CpuSettings:
     return CpuSettings(config.instructions, config.threads or 1)
 
 
 @asynccontextmanager
 async def _open_compute(
-    config: ProviderConfig, say: Callable[[str], None]
+    config: ProviderConfig, notify: Callable[[str], None]
 ) -> AsyncIterator[tuple[Compute, ModelRegistry | None]]:
-    """Sandboxed processes that train, and the models of this identity and of all nodes of this home; or the stand-in of
-    simulations."""
+    """Open the sandboxed compute slots and the model registry, or a simulated adapter with --simulated.
+
+    The registry has this identity's models and those that the home's nodes share.
+    """
 
     if config.simulated is not None:
         log.warning("SIMULATED: this node does no real training")
         yield SimulatedCompute(unit_s=config.simulated), None
         return
 
-    def made(models: ModelRegistry | None) -> Compute:
+    def make_compute(models: ModelRegistry | None) -> Compute:
         if config.decoys:
             return DecoyCompute(slots, models, folder)
         return NodeCompute(slots, models)
@@ -190,14 +195,14 @@ async def _open_compute(
         log.warning(
             "GPU jobs run in a weakened sandbox (--disable-gpu-sandbox)", without=layer, risk=LAYER_RISKS[layer]
         )
-    opening = open_local_slots(plan) if config.ray is None else open_configured_slots(config, plan, say)
-    async with opening as (slots, runners):
-        await qualify_gpus(runners, arithmetic_of(config), folder, say)
+    slots_context = open_local_slots(plan) if config.ray is None else open_configured_slots(config, plan, notify)
+    async with slots_context as (slots, runners):
+        await qualify_gpus(runners, cpu_settings_of(config), folder, notify)
         runner = next(runner for runner in runners if not runner.slot.failure)
         if config.no_models:
-            yield made(None), None
+            yield make_compute(None), None
             return
         folders = registry_folders(config.profile.home, config.profile.name)
         budget = owner.memory_share(memory_budget(config.models_memory))
         async with open_models(runner, folders, budget, config.sandbox) as registry:
-            yield made(registry), registry
+            yield make_compute(registry), registry

@@ -1,4 +1,4 @@
-"""`python -m cyxnode.node.ray_agent CYXNODE TORCH PLAN`: what a Ray actor starts on a machine of the cluster.
+"""`python -m cyxnode.node.ray_agent CYXNODE TORCH PLAN`: the agent that a Ray actor starts on a cluster machine.
 
 It opens and measures the machine's slots as a node would, writes one byte to its standard input (the actor's socket),
 and serves the node. If the machine cannot be used, the last line of its standard error says why.
@@ -38,15 +38,18 @@ MEASURING_WAIT_S = 20.0  # a busy machine takes longer, and reports its throughp
 
 
 def agent_arguments(plan: SlotPlan) -> tuple[str, ...]:
-    """For Python on a machine. The agent chooses the plan's `scratch` itself."""
+    """Return the Python arguments that start an agent with `plan`. The agent chooses `scratch` itself."""
     encoded = msgspec.json.encode(replace(plan, scratch=None)).decode()
     return "-P", "-m", "cyxnode.node.ray_agent", *versions(), encoded
 
 
 @cache
 def versions() -> tuple[str, str]:
-    """Of cyxnode, with a digest of the code that computes, since two checkouts share a version number; and of torch
-    without its build, since a node on a CPU may have machines with GPUs."""
+    """Return the versions of cyxnode and torch, which must match between the node and its machines.
+
+    The cyxnode version includes a digest of the computing code, because different checkouts share a version number. The
+    torch version omits the build, because a CPU node may have GPU machines.
+    """
     root = Path(__file__).resolve().parents[1]
     digest = sha256()
     for file in sorted(file for package in ("executor", "protocol") for file in (root / package).rglob("*.py")):
@@ -55,14 +58,16 @@ def versions() -> tuple[str, str]:
 
 
 def main(cyxnode: str, torch: str, encoded_plan: str, *_: str) -> None:
-    for package, theirs, ours in zip(("cyxnode", "torch"), (cyxnode, torch), versions(), strict=True):
-        if theirs != ours:
-            sys.exit(f"it has {package} {ours}, and the node has {theirs} (fix: install the same version on both)")
+    for package, required, installed in zip(("cyxnode", "torch"), (cyxnode, torch), versions(), strict=True):
+        if required != installed:
+            sys.exit(
+                f"it has {package} {installed}, and the node has {required} (fix: install the same version on both)"
+            )
     if os.fork():  # Ray kills the children of an actor that ends, and this process has to clean up first
         os._exit(0)
     try:
         home = _private_folder()
-        # a copy: the actor reads our last line once standard input is closed
+        # Use a duplicate, because the actor reads our last error line as soon as standard input is closed.
         with socket.socket(fileno=os.dup(0)) as control, _run_folder(home) as folder:
             trio.run(_serve, control, msgspec.json.decode(encoded_plan, type=SlotPlan), home, folder)
     except (CyxError, OSError) as error:
@@ -76,14 +81,14 @@ async def _serve(control: socket.socket, plan: SlotPlan, home: Path, folder: Pat
         nursery.cancel_scope.cancel()
 
     scratch = folder / "scratch"
-    arithmetic = CpuSettings(plan.instructions, plan.threads or 1)
+    cpu_settings = CpuSettings(plan.instructions, plan.threads or 1)
     async with plain_nursery() as nursery:
         nursery.start_soon(end_with_actor)
         async with open_local_slots(replace(plan, scratch=scratch)) as (slots, runners):
-            await qualify_gpus(runners, arithmetic, home, print)
+            await qualify_gpus(runners, cpu_settings, home, print)
             if runners[0].slot.kind == "cpu":
                 measured = trio.Event()
-                nursery.start_soon(_measure_cpu, runners, arithmetic, measured)
+                nursery.start_soon(_measure_cpu, runners, cpu_settings, measured)
                 with trio.move_on_after(MEASURING_WAIT_S):
                     await measured.wait()
             control.send(b"r")
@@ -91,32 +96,39 @@ async def _serve(control: socket.socket, plan: SlotPlan, home: Path, folder: Pat
         nursery.cancel_scope.cancel()
 
 
-async def _measure_cpu(runners: list[ProcessRunner], arithmetic: CpuSettings, done: trio.Event) -> None:
-    """The slots are alike, so one stands for all. Without a figure the node bids by what its jobs show."""
+async def _measure_cpu(runners: list[ProcessRunner], cpu_settings: CpuSettings, done: trio.Event) -> None:
+    """Measure one CPU slot and apply the result to all, since they are identical.
+
+    If that fails, the node learns the throughput from its jobs.
+    """
     with suppress(DeviceFailed, TransientError):
-        figures = await measure_slot(runners[0].slot, arithmetic)
+        throughputs = await measure_slot(runners[0].slot, cpu_settings)
         for runner in runners:
-            runner.capacity.mflop_per_s = figures
+            runner.capacity.mflop_per_s = throughputs
     done.set()
 
 
 def _private_folder() -> Path:
-    """Not in /tmp, which is often RAM, nor in the user's home, which machines of a cluster often share."""
+    """Return a private working folder.
+
+    It is by default neither in /tmp, which is often in RAM, nor in the user's home, which the machines of a cluster
+    often share.
+    """
     home = Path(os.environ.get("TMPDIR") or "/var/tmp") / f"cyxnode-ray-{os.getuid()}"
     home.mkdir(mode=0o700, exist_ok=True)
-    found = home.lstat()
-    if found.st_uid != os.getuid() or found.st_mode & 0o077:
+    status = home.lstat()
+    if status.st_uid != os.getuid() or status.st_mode & 0o077:
         raise LocalError(f"{home} is not private to Ray's user", fix="remove it, or start Ray with another TMPDIR")
     return home
 
 
 @contextmanager
 def _run_folder(home: Path) -> Iterator[Path]:
-    """For this process's checkpoints and blobs. Those of agents that were killed are deleted here."""
+    """Yield a temporary folder for checkpoints and blobs, after deleting those that killed agents left behind."""
     with _locked(home):
-        for other in home.glob("run-*"):
-            with suppress(OSError), _locked(other, fcntl.LOCK_NB):
-                shutil.rmtree(other)
+        for old_folder in home.glob("run-*"):
+            with suppress(OSError), _locked(old_folder, fcntl.LOCK_NB):
+                shutil.rmtree(old_folder)
         folder = Path(tempfile.mkdtemp(prefix="run-", dir=home))
         fcntl.flock(os.open(folder, os.O_RDONLY), fcntl.LOCK_EX)  # until this process ends
     try:

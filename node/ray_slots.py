@@ -1,4 +1,4 @@
-"""`--ray ADDRESS`: the node's slots are those of a Ray cluster, and its own machine has none."""
+"""Implements `--ray ADDRESS`, with which a node sells the slots of a Ray cluster instead of its own."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ from .ray_agent import agent_arguments
 
 
 def open_configured_slots(
-    options: ProviderConfig, plan: SlotPlan, say: Callable[[str], None]
+    options: ProviderConfig, plan: SlotPlan, notify: Callable[[str], None]
 ) -> AbstractAsyncContextManager[tuple[SlotSet, list[ProcessRunner]]]:
-    """Raises LocalError for a rule of the owner that could not be enforced on other machines."""
+    """Open the cluster of --ray. Raises LocalError for an owner's rule that cannot be enforced remotely."""
     assert options.ray is not None
     for flag, value in (("max-temperature", options.owner.max_temperature), ("max-power", options.owner.max_power)):
         if value is not None:
@@ -31,21 +31,24 @@ def open_configured_slots(
     memory_bytes = options.memory and options.memory * MICRO
     if options.owner.max_memory is not None:
         memory_bytes = options.owner.memory_share(memory_bytes or options.owner.max_memory)
-    return open_ray_slots(options.ray, say, plan, memory_bytes)
+    return open_ray_slots(options.ray, notify, plan, memory_bytes)
 
 
 @asynccontextmanager
 async def open_ray_slots(
-    address: str, say: Callable[[str], None], plan: SlotPlan, memory_bytes: int | None = None
+    address: str, notify: Callable[[str], None], plan: SlotPlan, memory_bytes: int | None = None
 ) -> AsyncIterator[tuple[SlotSet, list[ProcessRunner]]]:
-    """As `open_local_slots`, with a plan that holds for each machine, whose jobs have at most `memory_bytes`. The one
-    runner is the node's own CPU: see `ClusterSlots`. Raises LocalError when the cluster cannot be reached."""
+    """Open a Ray cluster's slots, as `open_local_slots` does for this machine.
+
+    `plan` and the job memory limit `memory_bytes` apply to each machine. The only runner that is yielded is for the
+    node's own CPU (see `ClusterSlots`). Raises LocalError if the cluster is unreachable.
+    """
     assert plan.scratch is not None
     limits = MachineLimits(plan.device, plan.cpu_slots, plan.threads or 1, memory_bytes)
     settings = ClusterSettings(address, limits, partial(_arguments, plan), plan.scratch, plan.scratch_bytes)
     async with open_local_slots(replace(plan, device="cpu", cpu_slots=None)) as (_, runners):
         slots = ClusterSlots(runners[0])
-        async with open_ray_cluster(settings, slots, say):
+        async with open_ray_cluster(settings, slots, notify):
             yield slots, runners
 
 
@@ -57,7 +60,7 @@ def _arguments(plan: SlotPlan, reservation: RayReservation) -> tuple[str, ...]:
         cpu_slots=None if on_gpus else reservation.slots,
         pinned=False,
         memory_bytes=reservation.job_memory_bytes,
-        # a job that escapes there could run code on the whole cluster, so `auto` does not settle for less
+        # An escaped job could run code on the whole cluster, so `auto` requires bubblewrap here.
         sandbox="none" if plan.sandbox == "none" else "bubblewrap",
     )
     return agent_arguments(machine_plan)

@@ -1,4 +1,4 @@
-"""What a node says of how it can be reached, and what that means for what it earns."""
+"""Tells a node's operator whether peers can reach it, and how that affects its earnings."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ MAPPINGS = {
 
 
 class ReachableTransport(Protocol):
-    """What is needed of a transport; a Libp2pTransport has it."""
+    """The part of Libp2pTransport that reports reachability."""
 
     @property
     def reach_report(self) -> ReachReport: ...
@@ -36,36 +36,36 @@ class ReachableTransport(Protocol):
 
 
 def reach_scope(report: ReachReport) -> str:
-    """Who can dial, by the address that peers see."""
+    """Return a phrase such as "from the internet", based on the addresses that peers observe."""
     hosts = report.seen_as
     if any(is_public(host) for host in hosts):
         return "from the internet"
-    own = hosts and all(ipaddress.ip_address(host).is_loopback for host in hosts)
-    return "on this machine" if own else "in this network"
+    is_local = hosts and all(ipaddress.ip_address(host).is_loopback for host in hosts)
+    return "on this machine" if is_local else "in this network"
 
 
 def port_fix(port: int) -> str:
-    """The advice for a node that listens on `port` and cannot be dialled; 0 stands for any free port."""
+    """Return advice for an unreachable node that listens on `port`, where 0 means any free port."""
     if port:
         return f"forward TCP port {port} on your router to this machine, and listen on it (--listen 0.0.0.0:{port})"
     return "forward a TCP port on your router to this machine, and listen on it (--listen 0.0.0.0:4002)"
 
 
 def reachability_line(report: ReachReport, port: int = 0) -> str:
-    """One line for the operator of a node that listens on `port`."""
-    certain = "" if report.verdict is report.leaning else ", according to the one peer that has tried"
+    """Describe in one line the reachability of a node that listens on `port`."""
+    caveat = "" if report.verdict is report.leaning else ", according to the one peer that has tried"
     match report.leaning:
         case ReachVerdict.UNKNOWN:
             return "reachability is not known yet: fewer than two peers have tried to dial this node"
         case ReachVerdict.REACHABLE:
-            who = "every peer" if any(map(is_public, report.seen_as)) else "peers there"
-            return f"reachable {reach_scope(report)} at {report.seen_as[0]}{certain}: {who} can give it work"
+            audience = "every peer" if any(map(is_public, report.seen_as)) else "peers there"
+            return f"reachable {reach_scope(report)} at {report.seen_as[0]}{caveat}: {audience} can give it work"
         case ReachVerdict.UNREACHABLE:
-            return f"not reachable {reach_scope(report)}{certain}; {_relayed(len(report.relays))}; {port_fix(port)}"
+            return f"not reachable {reach_scope(report)}{caveat}; {_relay_text(len(report.relays))}; {port_fix(port)}"
 
 
-def _relayed(count: int) -> str:
-    """What unreachable means for the operator, by the number of relays."""
+def _relay_text(count: int) -> str:
+    """Describe the prospects of an unreachable node that has `count` relays."""
     if not count:
         return "no relay is available: only peers that it dials itself can give it work, so expect to earn little"
     carry = "a relay carries" if count == 1 else "relays carry"
@@ -74,25 +74,28 @@ def _relayed(count: int) -> str:
 
 @asynccontextmanager
 async def forward_port(
-    transport: Libp2pTransport, listen_host: str, upnp: bool | None, say: Callable[[str], None]
+    transport: Libp2pTransport, listen_host: str, upnp: bool | None, notify: Callable[[str], None]
 ) -> AsyncIterator[PortForwarding]:
-    """Have the router forward a running transport's port, and announce that address. `say` hears of later changes."""
+    """Ask the router to forward a transport's port, and announce the address. Later changes go to `notify`."""
 
-    def changed(forwarding: PortForwarding) -> None:
+    def on_change(forwarding: PortForwarding) -> None:
         transport.announce_forwarding(forwarding)
-        say(str(forwarding))
+        notify(str(forwarding))
 
-    async with forward_ports(listen_host, [transport.port], changed, enabled=upnp) as forwarding:
+    async with forward_ports(listen_host, [transport.port], on_change, enabled=upnp) as forwarding:
         transport.announce_forwarding(forwarding)
         yield forwarding
 
 
-async def tell_changes(
-    transport: ReachableTransport, say: Callable[[str], None], announce: Callable[[], Awaitable[None]], port: int = 0
+async def report_reachability(
+    transport: ReachableTransport, notify: Callable[[str], None], announce: Callable[[], Awaitable[None]], port: int = 0
 ) -> None:
-    """`announce` our addresses anew when they change, and say so once nothing has changed for a moment: no relay can
-    have been found yet when one is first needed. Until cancelled."""
-    said = reachability_line(transport.reach_report, port)
+    """Call `announce` when the relays change, and report changes in reachability, until cancelled.
+
+    A report waits until the state has settled, because a node that has just found itself unreachable has not had time
+    to find a relay.
+    """
+    last_line = reachability_line(transport.reach_report, port)
     relays = transport.reach_report.relays
     while True:
         changed = transport.reach_changed
@@ -102,7 +105,7 @@ async def tell_changes(
         with trio.move_on_after(REACH_SETTLES_S):
             await changed.wait()
             continue
-        if (line := reachability_line(transport.reach_report, port)) != said:
-            say(line)
-            said = line
+        if (line := reachability_line(transport.reach_report, port)) != last_line:
+            notify(line)
+            last_line = line
         await changed.wait()

@@ -1,4 +1,4 @@
-"""`cyxnode run --uplink`: the upload speed by which a node bids."""
+"""Determines the upload speed that a node assumes in its bids (--uplink)."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from ..protocol.errors import LocalError
 
 UPLINK_MBIT_MIN = 0.1
 UPLINK_MBIT_MAX = 1_000_000.0
-LOOPBACK_BYTES_PER_S = 25_000_000  # what one node process sends through an encrypted connection, cautiously
+LOOPBACK_BYTES_PER_S = 25_000_000  # A conservative estimate for one process over an encrypted connection.
 BYTES_PER_MBIT = 125_000
 
 
 def checked_uplink(mbit: float) -> float:
-    """The same speed in Mbit/s; LocalError for an impossible one."""
+    """Return `mbit`, a speed in Mbit/s, or raise LocalError if it is out of range."""
     if not (math.isfinite(mbit) and UPLINK_MBIT_MIN <= mbit <= UPLINK_MBIT_MAX):
         fix = f"give the upload speed in Mbit/s, from {UPLINK_MBIT_MIN:g} to {UPLINK_MBIT_MAX:,.0f}"
         raise LocalError(f"{mbit:g} is not allowed", field="uplink", fix=fix)
@@ -23,15 +23,17 @@ def checked_uplink(mbit: float) -> float:
 
 
 def uplink_bytes_per_s(mbit: float | None, listen_host: str, bootstrap: Sequence[str]) -> int:
-    """What the operator said; else the speed of loopback for a network on one machine; else 0, for unknown."""
+    """Return the configured speed, or that of loopback if the network is local, or else 0 for unknown."""
     if mbit is not None:
         return round(mbit * BYTES_PER_MBIT)
     return LOOPBACK_BYTES_PER_S if _is_loopback(listen_host) and is_on_loopback(bootstrap) else 0
 
 
 def is_on_loopback(bootstrap: Sequence[str]) -> bool:
-    """Whether there are bootstrap addresses, and all of them are on this machine's loopback interface."""
-    return bool(bootstrap) and all(one.count("/") > 2 and _is_loopback(one.split("/")[2]) for one in bootstrap)
+    """Return whether there are bootstrap addresses and all of them are loopback addresses."""
+    return bool(bootstrap) and all(
+        address.count("/") > 2 and _is_loopback(address.split("/")[2]) for address in bootstrap
+    )
 
 
 def _is_loopback(host: str) -> bool:

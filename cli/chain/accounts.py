@@ -1,4 +1,4 @@
-"""What the wallet commands take from an identity's journal: the accounts of its jobs."""
+"""Reads the costs of an identity's jobs from its journal, for the wallet commands."""
 
 from __future__ import annotations
 
@@ -19,16 +19,19 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class JobAccounts:
-    """The buyer's open contracts, the sum over all jobs, and each job's account by the ids of its contracts."""
+    """A buyer's open contracts, its total costs, and the costs of each job, keyed by the job's contract ids."""
 
     still_open: list[Contract]
     total: Money
     by_contract: dict[bytes, Money]
 
 
-async def own_accounts(profile: Profile, ledger: Ledger) -> JobAccounts | None:
-    """Settles the identity's abandoned contracts, and reads its jobs on this network. None if it has never bought
-    anything, or if that fails, which standard error then says: the wallet can be shown without its journal."""
+async def read_job_accounts(profile: Profile, ledger: Ledger) -> JobAccounts | None:
+    """Settle the identity's abandoned contracts, and return the costs of its jobs on this network.
+
+    Returns None if the identity has never bought anything. A failure prints a warning and also returns None, because
+    the wallet can be shown without the journal.
+    """
     from ...client.requester.accounts import update_accounts
     from ...scheduler.buyer.log.account import Money
 

@@ -1,4 +1,4 @@
-"""`cyxnode chain run | info | airdrop | deploy`."""
+"""The `cyxnode chain` group, with its commands `run`, `info` and `airdrop`."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from ...protocol.contract.accounts import Waits
 from ...protocol.units import MicroCyx, base58, format_cyx, parse_id
 from ..options.endpoint import endpoint_option
 from ..options.paying import paying_options, send_policy, sends_no_transaction
-from ..options.serving import ready_options, run_until_stopped, say_ready
+from ..options.serving import print_ready, ready_options, run_until_stopped
 from ..options.settings import CHAIN_PORT, chain_options, cyx_option, home_option, key_options, rpc_option
 from .deploy import deploy
 from .session import wait_for_finality
 
 QUICK = Waits(notice=25, judging=150, check_in=4_500, place_kept=150)
-"""A notice takes ten seconds, and judging a minute."""
+"""The deadlines of --quick, in slots: a notice takes ten seconds, and verification one minute."""
 
 
 @click.group()
@@ -73,12 +73,13 @@ def run_chain(
     from ...ledger.runtime.addresses import LOCAL_MINT
 
     behavior = None if endpoint is None else parse_behavior(endpoint)
-    addresses = [LOCAL_PROGRAM_ID]  # a chain keeps the address that it was created with; --program takes either
+    # A chain keeps the program address that it was created with. --program accepts both addresses.
+    addresses = [LOCAL_PROGRAM_ID]
 
     async def serve() -> None:
         async with trio.open_nursery() as nursery:
             data_dir = None if in_memory else home
-            serving = partial(
+            start_server = partial(
                 serve_chain,
                 host,
                 port,
@@ -89,17 +90,17 @@ def run_chain(
                 seed=seed,
                 on_first_program=lambda: addresses.insert(0, FIRST_LOCAL_PROGRAM_ID),
             )
-            url = await nursery.start(serving)
+            url = await nursery.start(start_server)
             program = base58(addresses[0])
             mint = base58(LOCAL_MINT)
-            deployed = {"deployed_at": base58(LOCAL_PROGRAM_ID)} if addresses[1:] else {}
-            say_ready(
+            extra_fields = {"deployed_at": base58(LOCAL_PROGRAM_ID)} if addresses[1:] else {}
+            print_ready(
                 as_json,
                 f"chain ready at {url}\n  program {'none' if bare else program}\n  CYX mint {mint}",
                 url=url,
                 program=None if bare else program,
                 mint=mint,
-                **deployed,
+                **extra_fields,
             )
 
     run_until_stopped(serve, until_stdin_closes=until_stdin_closes)
@@ -124,7 +125,7 @@ def chain_info(home: Path, rpc: str, program: str | None, as_json: bool) -> None
             reader = LedgerClient(client, KeyPair.generate(), program_id(program))
             config = await reader.config()
             slot = await reader.slot()
-            roll = await reader.roll(pool_id("float32"))
+            registry = await reader.roll(pool_id("float32"))
             if not client.slot_ms_measured:
                 click.echo("the cluster reports no slot time yet, so slot_ms and waits are assumed", err=True)
             fields = {
@@ -139,13 +140,16 @@ def chain_info(home: Path, rpc: str, program: str | None, as_json: bool) -> None
                 "deposit_divisor": config.deposit_divisor,
                 "verdict_slots": config.former_verdict_slots,
                 "waits": describe_waits(config.waits, reader.slot_ms),
-                "jurors": sum(place.until >= slot and place.memory_mb > 0 for place in roll.places),
+                "jurors": sum(
+                    registration.until >= slot and registration.memory_mb > 0 for registration in registry.places
+                ),
             }
             return with_standard_keys(fields)
 
-    facts = trio.run(read)
-    lines = [f"{name:20} {value}" for name, value in facts.items() if name != "verdict_slots"]  # kept for scripts
-    click.echo(json.dumps(facts) if as_json else "\n".join(lines))
+    info = trio.run(read)
+    # `verdict_slots` is obsolete. It remains in the JSON output for existing scripts.
+    lines = [f"{name:20} {value}" for name, value in info.items() if name != "verdict_slots"]
+    click.echo(json.dumps(info) if as_json else "\n".join(lines))
 
 
 @chain.command("airdrop")
@@ -164,7 +168,7 @@ def airdrop(home: Path, name: str, key: Path | None, rpc: str, to: str | None, c
 
     address = parse_id(to, field="to") if to else identity(home, name, key)[0].node_id
 
-    async def ask() -> None:
+    async def request_funds() -> None:
         async with open_http_rpc(rpc, send_policy()) as client:
             if sol:
                 await request_airdrop(client, address, sol * 1_000_000_000)
@@ -172,5 +176,5 @@ def airdrop(home: Path, name: str, key: Path | None, rpc: str, to: str | None, c
                 await request_tokens(client, address, cyx)
             await wait_for_finality(client)
 
-    trio.run(ask)
+    trio.run(request_funds)
     click.echo(f"{sol} SOL and {format_cyx(cyx)} CYX to {base58(address)}")

@@ -1,4 +1,4 @@
-"""`cyxnode chain deploy`: the program onto any cluster, in steps of which each may be interrupted."""
+"""`cyxnode chain deploy`: deploys the Solana program to a cluster, and resumes after an interruption."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ if TYPE_CHECKING:
 
 PROGRAM_KEY = "program.json"
 DEFAULT_SUPPLY = "1000000"
-DEPOSIT_DIVISOR_MAX = 255  # one byte of Config
+DEPOSIT_DIVISOR_MAX = 255  # The Config account stores it in one byte.
 
 
 @dataclass(frozen=True, slots=True)
 class DeployOptions:
-    """What `cyxnode chain deploy` is told."""
+    """The options of `cyxnode chain deploy`."""
 
     home: Path
     rpc: str
@@ -138,7 +138,7 @@ def deploy(options: DeployOptions) -> None:
     from ...ledger.deployment.network import deploy_network
     from ...ledger.deployment.waits import measure_slot_ms
 
-    plan = _plan(options)
+    plan = _make_plan(options)
     if plan.final and not options.yes:
         text = "--final: nobody will ever be able to fix or upgrade this program. Continue?"
         click.confirm(text, abort=True, err=True)
@@ -149,12 +149,12 @@ def deploy(options: DeployOptions) -> None:
             await wait_for_finality(client)
             return result, await measure_slot_ms(client, _warn)
 
-    facts = _facts(plan, *trio.run(run))
-    lines = [f"{name:21} {value}" for name, value in facts.items()]
-    click.echo(json.dumps(facts) if options.as_json else "\n".join(lines))
+    summary = _deployment_json(plan, *trio.run(run))
+    lines = [f"{name:21} {value}" for name, value in summary.items()]
+    click.echo(json.dumps(summary) if options.as_json else "\n".join(lines))
 
 
-def _plan(options: DeployOptions) -> DeploymentPlan:
+def _make_plan(options: DeployOptions) -> DeploymentPlan:
     from solders.keypair import Keypair
 
     from ...ledger.deployment.founding import program_elf
@@ -162,7 +162,7 @@ def _plan(options: DeployOptions) -> DeploymentPlan:
 
     payer = load_key(options.payer)
     path = options.program_key or options.home / PROGRAM_KEY
-    terms = _terms(options)
+    terms = _network_terms(options)
     if options.upgrade and not path.exists():
         fix = "give --program-key the file that the program was deployed with"
         raise LocalError(f"{path} does not exist", field="program-key", fix=fix)
@@ -171,7 +171,8 @@ def _plan(options: DeployOptions) -> DeploymentPlan:
     return DeploymentPlan(*keys, program_elf(), terms, upgrade=options.upgrade, final=options.final)
 
 
-def _terms(options: DeployOptions) -> NetworkTerms | None:
+def _network_terms(options: DeployOptions) -> NetworkTerms | None:
+    """Return the terms of the network to initialise, or None if the options ask for no new network."""
     from ...ledger.deployment.network import NetworkTerms
     from ...ledger.deployment.waits import parse_waits
 
@@ -180,9 +181,10 @@ def _terms(options: DeployOptions) -> NetworkTerms | None:
     if options.supply is not None and not options.create_mint:
         raise LocalError("applies only to a new mint", field="supply", fix="add --create-mint, or leave it out")
     if not options.initialise and not options.create_mint:
-        if options.wait or options.slot_ms or options.deposit_divisor:
-            field = "wait" if options.wait else "slot-ms" if options.slot_ms else "deposit-divisor"
-            raise LocalError("applies only to a new network", field=field, fix="add --initialise, or leave it out")
+        setup_options = {"wait": options.wait, "slot-ms": options.slot_ms, "deposit-divisor": options.deposit_divisor}
+        for field, value in setup_options.items():
+            if value:
+                raise LocalError("applies only to a new network", field=field, fix="add --initialise, or leave it out")
         return None
     if options.mint is None and not options.create_mint:
         raise LocalError("is missing", field="mint", fix="name the CYX mint with --mint ADDRESS, or add --create-mint")
@@ -201,16 +203,19 @@ def _terms(options: DeployOptions) -> NetworkTerms | None:
     )
 
 
-def _facts(plan: DeploymentPlan, result: DeploymentResult, slot_ms: int) -> dict[str, Any]:
+def _deployment_json(plan: DeploymentPlan, result: DeploymentResult, slot_ms: int) -> dict[str, Any]:
     from ...ledger.deployment.waits import describe_waits
 
+    initialised = "before" if result.config else "no"
+    if result.initialised_now:
+        initialised = "now"
     return {
         "program": str(plan.program.pubkey()),
         "verified_sha256": sha256(plan.elf).hexdigest(),
         "bytes": len(plan.elf),
         "transactions": result.transactions,
         "upgrade_authority": base58(result.upgrade_authority) if result.upgrade_authority else None,
-        "initialised": "now" if result.initialised_now else "before" if result.config else "no",
+        "initialised": initialised,
         "mint": base58(result.config.mint) if result.config else None,
         "mint_freeze_authority": base58(result.freeze_authority) if result.freeze_authority else None,
         "slot_ms": slot_ms,

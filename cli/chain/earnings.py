@@ -1,4 +1,4 @@
-"""What `wallet balance` shows of a node's earnings record."""
+"""Reads and formats a node's earnings for `cyxnode wallet balance`."""
 
 from __future__ import annotations
 
@@ -18,9 +18,11 @@ if TYPE_CHECKING:
     from .session import WalletSession
 
 
-async def own_earnings(folder: Path, wallet: WalletSession, purse: Purse | None) -> Earnings | None:
-    """Updates the record and reads it. None for a key that never was a node, or if that fails, which standard error
-    then says."""
+async def read_earnings(folder: Path, wallet: WalletSession, purse: Purse | None) -> Earnings | None:
+    """Update the node's earnings record from the chain, and return its totals.
+
+    Returns None if the key has never run a node. A failure prints a warning and also returns None.
+    """
     from ...dashboard.earnings import EarningsSync, blocking, now_ms
     from ...dashboard.limits import CHAIN_TIMEOUT_S
     from ...dashboard.record import EarningsRecord
@@ -28,31 +30,34 @@ async def own_earnings(folder: Path, wallet: WalletSession, purse: Purse | None)
     record = EarningsRecord(folder)
     sync = EarningsSync(record, wallet.ledger, wallet.rpc, NodeId(wallet.address))
     try:
-        known = await blocking(record.latest)
-        if purse is None or not (purse.stake or purse.done or (known is not None and known.state.is_node)):
+        latest = await blocking(record.latest)
+        if purse is None or not (purse.stake or purse.done or (latest is not None and latest.state.is_node)):
             return None
         await blocking(record.update, await sync.account(), now_ms(), is_node=True)
         with trio.move_on_after(CHAIN_TIMEOUT_S):
             await sync.update()
         return await sync.earnings()
     except CyxError as error:
-        click.echo(f"its earnings could not be read: {plain(str(error))}", err=True)
+        click.echo(f"the node's earnings could not be read: {plain(str(error))}", err=True)
         return None
 
 
 def earnings_lines(earnings: Earnings) -> list[str]:
-    sums = earnings.lifetime
+    totals = earnings.lifetime
     today = format_cyx(earnings.today.earned_micro_cyx)
     parts = {
-        "work": sums.work_micro_cyx + sums.undated_micro_cyx,
-        "inference": sums.inference_micro_cyx,
-        "judging": sums.judging_micro_cyx,
+        "work": totals.work_micro_cyx + totals.undated_micro_cyx,
+        "inference": totals.inference_micro_cyx,
+        "judging": totals.judging_micro_cyx,
     }
     sources = ", ".join(f"{name} {format_cyx(amount)}" for name, amount in parts.items())
     rows = [
-        ("earned", f"{format_cyx(sums.earned_micro_cyx)} CYX ({sources}), {today} CYX today"),
-        ("lost", f"{format_cyx(sums.slashed_micro_cyx)} CYX of the stake" if sums.slashed_micro_cyx else ""),
-        ("fees paid", f"{format_sol(sums.fee_lamports)} SOL; buyers refunded {format_sol(sums.refund_lamports)} SOL"),
+        ("earned", f"{format_cyx(totals.earned_micro_cyx)} CYX ({sources}), {today} CYX today"),
+        ("lost", f"{format_cyx(totals.slashed_micro_cyx)} CYX of the stake" if totals.slashed_micro_cyx else ""),
+        (
+            "fees paid",
+            f"{format_sol(totals.fee_lamports)} SOL; buyers refunded {format_sol(totals.refund_lamports)} SOL",
+        ),
         ("note", earnings.caveat),
     ]
     return [f"{name:12} {value}" for name, value in rows if value]

@@ -10,7 +10,7 @@ LOGGED_STEPS = 4
 
 
 class UploadProgress:
-    """On a terminal it rewrites one line. Elsewhere it prints the first state, and one line for each quarter."""
+    """A progress callback that rewrites one line on a terminal, and otherwise prints a line every 25 %."""
 
     def __init__(self) -> None:
         self._step = -1

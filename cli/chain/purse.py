@@ -1,4 +1,4 @@
-"""`cyxnode wallet deposit | withdraw | stake`: between a wallet, its purse, and the stake in it."""
+"""`cyxnode wallet deposit`, `withdraw` and `stake`: move funds between wallet, escrow balance and stake."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from ...protocol.contract.instructions import Deposit, Instruction, Stake, Withd
 from ...protocol.errors import CyxError, LocalError
 from ...protocol.units import Lamports, MicroCyx, format_cyx, parse_cyx, parse_sol
 from ..options.settings import profile_options
-from .session import ask, open_wallet, say_done, yes_option
+from .session import confirm_or_abort, open_wallet, print_transaction, yes_option
 from .text import purse_json
 
 if TYPE_CHECKING:
@@ -35,9 +35,15 @@ NO_SOL = Lamports(0)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def deposit(amount: str, sol: str, profile: Profile, yes: bool, as_json: bool) -> None:
     """Move AMOUNT CYX from the wallet to the escrow balance, which pays for jobs and stake."""
-    more = parse_cyx(amount, field="amount")
+    micro_cyx = parse_cyx(amount, field="amount")
     lamports = parse_sol(sol, field="sol")
-    _send(profile, [Deposit(more, lamports)], f"deposit {format_cyx(more)} CYX into escrow", yes=yes, as_json=as_json)
+    _send(
+        profile,
+        [Deposit(micro_cyx, lamports)],
+        f"deposit {format_cyx(micro_cyx)} CYX into escrow",
+        yes=yes,
+        as_json=as_json,
+    )
 
 
 @click.command()
@@ -48,9 +54,15 @@ def deposit(amount: str, sol: str, profile: Profile, yes: bool, as_json: bool) -
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def withdraw(amount: str, sol: str, profile: Profile, yes: bool, as_json: bool) -> None:
     """Move AMOUNT CYX from the escrow balance back to the wallet."""
-    less = parse_cyx(amount, field="amount")
+    micro_cyx = parse_cyx(amount, field="amount")
     lamports = parse_sol(sol, field="sol")
-    _send(profile, [Withdraw(less, lamports)], f"withdraw {format_cyx(less)} CYX from escrow", yes=yes, as_json=as_json)
+    _send(
+        profile,
+        [Withdraw(micro_cyx, lamports)],
+        f"withdraw {format_cyx(micro_cyx)} CYX from escrow",
+        yes=yes,
+        as_json=as_json,
+    )
 
 
 @click.command()
@@ -67,51 +79,63 @@ def withdraw(amount: str, sol: str, profile: Profile, yes: bool, as_json: bool) 
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def stake(amount: str, out: bool, profile: Profile, yes: bool, as_json: bool) -> None:
     """Add AMOUNT CYX to a node's stake, from its escrow balance, then its wallet, then the network's faucet."""
-    units = parse_cyx(amount, field="amount")
-    text = f"unstake {format_cyx(units)} CYX" if out else f"stake {format_cyx(units)} CYX"
-    wished: list[Instruction] = [Stake(-units if out else units)]
-    _send(profile, wished, text, yes=yes, as_json=as_json, fills=0 if out else units)
+    micro_cyx = parse_cyx(amount, field="amount")
+    text = f"unstake {format_cyx(micro_cyx)} CYX" if out else f"stake {format_cyx(micro_cyx)} CYX"
+    instructions: list[Instruction] = [Stake(-micro_cyx if out else micro_cyx)]
+    _send(profile, instructions, text, yes=yes, as_json=as_json, required_balance=0 if out else micro_cyx)
 
 
-def _send(profile: Profile, wished: list[Instruction], text: str, *, yes: bool, as_json: bool, fills: int = 0) -> None:
-    """One transaction, after a question on a terminal. `fills`: the purse must have so much first."""
-    pair, _ = profile.identity()
+def _send(
+    profile: Profile, instructions: list[Instruction], text: str, *, yes: bool, as_json: bool, required_balance: int = 0
+) -> None:
+    """Send `instructions` in one transaction, after asking for confirmation on a terminal.
 
-    async def work() -> None:
+    If the escrow balance is below `required_balance`, the same transaction first deposits the difference.
+    """
+    key_pair, _ = profile.identity()
+
+    async def transact() -> None:
         from ...client.network.funding import faucet_of
 
-        async with open_wallet(profile.rpc, profile.program, pair) as wallet:
-            purse = await wallet.ledger.purse(pair.node_id)
-            missing = max(0, fills - (purse.balance if purse is not None else 0))
-            if missing and load_config(profile.home).network.get("faucet") is True:
-                await faucet_of(wallet.rpc, wallet.ledger)(missing)  # after a refusal, `_check` names what is lacking
-            _check(purse, wished, (await wallet.ledger.wallet(pair.node_id)).micro_cyx, missing)
-            ask(f"{text}?", yes=yes)
-            filled = [Deposit(MicroCyx(missing), NO_SOL)] if missing else []
-            signature = await wallet.ledger.submit(*filled, *wished)
-            facts = await wallet.facts(signature)
-            after = None
-            with suppress(CyxError):  # the transaction has landed, whatever becomes of this read
-                after = await wallet.ledger.purse(pair.node_id)
-        said = f"\nescrow     {format_cyx(after.balance)} CYX, stake {format_cyx(after.stake)} CYX" if after else ""
-        say_done(as_json, f"done: {text}{said}", with_standard_keys({**facts, "purse": purse_json(after)}))
+        async with open_wallet(profile.rpc, profile.program, key_pair) as wallet:
+            purse = await wallet.ledger.purse(key_pair.node_id)
+            shortfall = max(0, required_balance - (purse.balance if purse is not None else 0))
+            if shortfall and load_config(profile.home).network.get("faucet") is True:
+                # If the faucet refuses, `_check_funds` reports the shortfall.
+                await faucet_of(wallet.rpc, wallet.ledger)(shortfall)
+            _check_funds(purse, instructions, (await wallet.ledger.wallet(key_pair.node_id)).micro_cyx, shortfall)
+            confirm_or_abort(f"{text}?", yes=yes)
+            top_up = [Deposit(MicroCyx(shortfall), NO_SOL)] if shortfall else []
+            signature = await wallet.ledger.submit(*top_up, *instructions)
+            summary = await wallet.transaction_summary(signature)
+            new_purse = None
+            with suppress(CyxError):  # The transaction has succeeded even if this read fails.
+                new_purse = await wallet.ledger.purse(key_pair.node_id)
+        balance_line = (
+            f"\nescrow     {format_cyx(new_purse.balance)} CYX, stake {format_cyx(new_purse.stake)} CYX"
+            if new_purse
+            else ""
+        )
+        print_transaction(
+            as_json, f"done: {text}{balance_line}", with_standard_keys({**summary, "purse": purse_json(new_purse)})
+        )
 
-    trio.run(work)
+    trio.run(transact)
 
 
-def _check(purse: Purse | None, wished: list[Instruction], held: int, missing: int) -> None:
-    """LocalError for what the program would refuse."""
-    for wish in wished:
-        needed = wish.amount if isinstance(wish, Deposit) else missing
-        if needed > held:
-            text = f"{format_cyx(needed)} CYX is more than the wallet's {format_cyx(held)} CYX"
+def _check_funds(purse: Purse | None, instructions: list[Instruction], wallet_balance: int, shortfall: int) -> None:
+    """Raise LocalError if the Solana program would reject the instructions for lack of funds."""
+    for instruction in instructions:
+        needed = instruction.amount if isinstance(instruction, Deposit) else shortfall
+        if needed > wallet_balance:
+            text = f"{format_cyx(needed)} CYX is more than the wallet's {format_cyx(wallet_balance)} CYX"
             raise LocalError(text, field="amount", fix="use a smaller amount, or send tokens to the wallet first")
-        if isinstance(wish, Withdraw) and wish.amount > (purse.balance if purse else 0):
+        if isinstance(instruction, Withdraw) and instruction.amount > (purse.balance if purse else 0):
             text = f"the escrow balance is {format_cyx(purse.balance if purse else 0)} CYX"
             raise LocalError(
                 text, field="amount", fix="use a smaller amount, or unstake first with `wallet stake --unstake`"
             )
-        if isinstance(wish, Stake) and -wish.amount > (purse.free_stake if purse else 0):
+        if isinstance(instruction, Stake) and -instruction.amount > (purse.free_stake if purse else 0):
             text = f"{format_cyx(max(0, purse.free_stake if purse else 0))} CYX of the stake are free"
             fix = (
                 "wait for open claims to be judged; stake for juror registrations unlocks three days after the last "

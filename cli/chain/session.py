@@ -1,4 +1,4 @@
-"""What the money commands share: the wallet that a command speaks for, and the question before money moves."""
+"""Shared parts of the commands that move money: the chain connection, the confirmation prompt and the summary."""
 
 from __future__ import annotations
 
@@ -13,11 +13,10 @@ import click
 import trio
 
 from ...client.profile import program_id
-from ...protocol.contract.accounts import Purse
-from ...protocol.contract.accounts import Wallet as Holdings
+from ...protocol.contract.accounts import Purse, Wallet
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import CyxError, TransactionUnknown
-from ...protocol.units import NodeId, base58, format_cyx, format_sol
+from ...protocol.units import NodeId, format_cyx, format_sol
 from ..options.paying import send_policy
 from ..options.settings import Command
 
@@ -29,7 +28,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class WalletSession:
-    """A key, and the chain through which it acts."""
+    """A key pair together with its connection to the chain."""
 
     key: KeyPair
     rpc: JsonRpc
@@ -37,11 +36,14 @@ class WalletSession:
 
     @property
     def address(self) -> bytes:
-        """Of the key."""
+        """The public key, which is also the Solana address."""
         return self.key.node_id
 
-    async def balances(self, owner: bytes) -> tuple[Holdings, Purse | None]:
-        """What a wallet and its purse hold, at --commitment. Says so when more is confirmed than finalized."""
+    async def balances(self, owner: bytes) -> tuple[Wallet, Purse | None]:
+        """Return the wallet and escrow account of `owner` at the level of --commitment.
+
+        Prints a note if confirmed transactions are missing from the result because they are not final yet.
+        """
         ledger = self.ledger
         confirmed = await ledger.wallet(owner), await ledger.purse(NodeId(owner))
         if self.rpc.policy.commitment != "finalized":
@@ -51,21 +53,26 @@ class WalletSession:
             click.echo("newer transactions are not final yet; --commitment confirmed shows them", err=True)
         return final
 
-    async def facts(self, signature: str) -> dict[str, Any]:
-        """What a confirmed transaction cost and what is left, once it is as final as --commitment asks. The payment is
-        made, so what the server does not tell is None and no error."""
+    async def transaction_summary(self, signature: str) -> dict[str, Any]:
+        """Wait until a transaction reaches --commitment, then return its fee and the new balances.
+
+        The payment has already been made, so a value that the RPC server does not provide is None instead of an error.
+        """
         await wait_for_finality(self.rpc, signature)
-        facts = {"signature": signature, "fee_lamports": None, "balance_micro_cyx": None, "balance_lamports": None}
-        known: dict[str, Any] = {}
+        summary = {"signature": signature, "fee_lamports": None, "balance_micro_cyx": None, "balance_lamports": None}
+        values: dict[str, Any] = {}
         with suppress(CyxError):
             balance = await self.ledger.wallet(self.address)
-            known = {"balance_micro_cyx": balance.micro_cyx, "balance_lamports": balance.lamports}
-            known["fee_lamports"] = await self.ledger.fee(signature)
-        return facts | known
+            values = {"balance_micro_cyx": balance.micro_cyx, "balance_lamports": balance.lamports}
+            values["fee_lamports"] = await self.ledger.fee(signature)
+        return summary | values
 
 
 async def wait_for_finality(rpc: Rpc, signature: str = "") -> None:
-    """With --commitment finalized: wait for a transaction, or for all that the command did, and say so."""
+    """Wait until the transaction `signature` is final, if `--commitment finalized` was given.
+
+    Without a signature, wait for everything that the command has sent. Prints a note if it has to wait.
+    """
     from ...ledger.client.finality import wait_until_final
 
     text = f"{signature and signature + ' is '}confirmed, not final yet: waiting for finality"
@@ -74,7 +81,10 @@ async def wait_for_finality(rpc: Rpc, signature: str = "") -> None:
 
 @asynccontextmanager
 async def open_wallet(rpc: str, program: str | None, key: KeyPair) -> AsyncIterator[WalletSession]:
-    """Connections close with the context; `program` in base58, that of the local chain when None."""
+    """Connect to the chain as `key` for the duration of the context.
+
+    `program` is the Solana program's address in base58, or None for that of the local chain.
+    """
     from ...ledger.client.http import open_http_rpc
     from ...ledger.client.ledger import LedgerClient
     from ...ledger.client.sender import signature_of
@@ -89,19 +99,19 @@ async def open_wallet(rpc: str, program: str | None, key: KeyPair) -> AsyncItera
 
 
 def yes_option(command: Command) -> Command:
-    """--yes"""
+    """Add --yes to a command."""
     return click.option(
         "--yes", is_flag=True, help="Do not ask for confirmation. Without a terminal, the command never asks."
     )(command)
 
 
 def on_terminal() -> bool:
-    """Whether somebody is there to be asked."""
+    """Return whether standard input is a terminal, so that the user can be prompted."""
     return sys.stdin is not None and sys.stdin.isatty()
 
 
-def ask(question: str, *, yes: bool) -> None:
-    """Ask before money moves, on a terminal only; a no ends the command."""
+def confirm_or_abort(question: str, *, yes: bool) -> None:
+    """Ask for confirmation on a terminal, unless `yes` is set. Raises click.Abort if the user declines."""
     if yes or not on_terminal():
         return
     if not click.confirm(question, err=True):
@@ -109,21 +119,16 @@ def ask(question: str, *, yes: bool) -> None:
         raise click.Abort
 
 
-def say_done(as_json: bool, text: str, facts: dict[str, Any]) -> None:
-    """The end of a command that sent a transaction: what was done, its signature, its fee and the new balance."""
+def print_transaction(as_json: bool, text: str, summary: dict[str, Any]) -> None:
+    """Print the outcome of a transaction: `text`, the signature, the fee and the new balance."""
     if as_json:
-        click.echo(json.dumps(facts))
+        click.echo(json.dumps(summary))
         return
-    fee = facts["fee_lamports"]
+    fee = summary["fee_lamports"]
     click.echo(text)
-    click.echo(f"signature  {facts['signature']}")
+    click.echo(f"signature  {summary['signature']}")
     click.echo(f"fee        {format_sol(fee) + ' SOL' if fee is not None else 'not known yet'}")
-    tokens = facts["balance_micro_cyx"]
-    lamports = facts["balance_lamports"]
+    tokens = summary["balance_micro_cyx"]
+    lamports = summary["balance_lamports"]
     balance = "not known yet" if tokens is None else f"{format_cyx(tokens)} CYX, {format_sol(lamports)} SOL"
     click.echo(f"balance    {balance}")
-
-
-def named(address: bytes, own: bytes) -> str:
-    """An address, or 'this wallet'."""
-    return "this wallet" if address == own else base58(address)

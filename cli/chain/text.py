@@ -1,4 +1,4 @@
-"""How a wallet looks: its balance, its node, its history; as text for people and as JSON for programs."""
+"""Formats a wallet's balances and transaction history as text and as JSON."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def purse_json(purse: Purse | None) -> dict[str, Any] | None:
-    """A purse; None where there is none."""
+    """Return an escrow account as JSON, or None if the key has no such account."""
     if purse is None:
         return None
     return {
@@ -31,28 +31,31 @@ def purse_json(purse: Purse | None) -> dict[str, Any] | None:
     }
 
 
-def locked_in(bought: Sequence[Contract]) -> int:
-    """Of a buyer's money."""
-    return sum(one.terms.price - one.spent for one in bought if not one.closed)
+def locked_in(contracts: Sequence[Contract]) -> int:
+    """Return the micro-CYX that a buyer still has locked in these contracts."""
+    return sum(contract.terms.price - contract.spent for contract in contracts if not contract.closed)
 
 
 def balance_json(
-    address: bytes, wallet: Wallet, purse: Purse | None, bought: Sequence[Contract] = (), jobs: Money | None = None
+    address: bytes, wallet: Wallet, purse: Purse | None, contracts: Sequence[Contract] = (), jobs: Money | None = None
 ) -> dict[str, Any]:
-    """What a key owns. `bought` are its open contracts as a buyer, `jobs` the sum over the jobs in its journal."""
+    """Return a key's balances as JSON.
+
+    `contracts` holds its open contracts as a buyer, and `jobs` the total costs of the jobs in its journal.
+    """
     fields = {
         "address": base58(address),
         "micro_cyx": wallet.micro_cyx,
         "lamports": wallet.lamports,
         "purse": purse_json(purse),
-        "locked_micro_cyx": locked_in(bought),
+        "locked_micro_cyx": locked_in(contracts),
         "open_contracts": [
             {
-                "job_id": base58(one.job),
-                "state": "working" if one.claim is None else "claimed",
-                "locked_micro_cyx": locked_in([one]),
+                "job_id": base58(contract.job),
+                "state": "working" if contract.claim is None else "claimed",
+                "locked_micro_cyx": locked_in([contract]),
             }
-            for one in bought
+            for contract in contracts
         ],
         "jobs": None if jobs is None else {name: value for name, value in asdict(jobs).items() if name != "contracts"},
     }
@@ -60,9 +63,9 @@ def balance_json(
 
 
 def balance_lines(
-    address: bytes, wallet: Wallet, purse: Purse | None, bought: Sequence[Contract] = (), jobs: Money | None = None
+    address: bytes, wallet: Wallet, purse: Purse | None, contracts: Sequence[Contract] = (), jobs: Money | None = None
 ) -> list[str]:
-    """The same for people."""
+    """Return a key's balances as lines of text. The arguments are those of `balance_json`."""
     rows = [
         ("address", base58(address)),
         ("wallet", f"{format_cyx(wallet.micro_cyx)} CYX, {format_sol(wallet.lamports)} SOL"),
@@ -72,7 +75,7 @@ def balance_lines(
     else:
         rows += [
             ("escrow", f"{format_cyx(purse.balance)} CYX, {format_sol(purse.lamports)} SOL"),
-            ("locked", f"{format_cyx(locked_in(bought))} CYX, in {len(bought)} open contracts as a buyer"),
+            ("locked", f"{format_cyx(locked_in(contracts))} CYX, in {len(contracts)} open contracts as a buyer"),
             ("stake", f"{format_cyx(purse.stake)} CYX, {format_cyx(max(0, purse.free_stake))} of it free"),
             ("at risk", f"{format_cyx(purse.at_risk)} CYX of the stake, as deposits of open claims"),
         ]
@@ -89,8 +92,8 @@ def balance_lines(
 
 
 def entry_json(entry: HistoryEntry, jobs: Mapping[bytes, Money]) -> dict[str, Any]:
-    """One transaction. `jobs` has the account of the whole job, by the id of each contract that the journal knows."""
-    whole = next((jobs[one.finished] for one in entry.moved if one.finished in jobs), None)
+    """Return a transaction as JSON. `jobs` maps each contract id in the journal to the costs of its whole job."""
+    job_cost = next((jobs[movement.finished] for movement in entry.moved if movement.finished in jobs), None)
     fields = {
         "signature": entry.signature,
         "slot": entry.slot,
@@ -100,30 +103,32 @@ def entry_json(entry: HistoryEntry, jobs: Mapping[bytes, Money]) -> dict[str, An
         "lamports": entry.lamports,
         "fee_lamports": entry.fee,
         "error": entry.error,
-        **{f"{name}_micro_cyx": _moved(entry, name) for name in ("purse", "stake", "locked", "cost", "earned")},
-        "job": None if whole is None else asdict(whole),
+        **{f"{name}_micro_cyx": _sum_movements(entry, name) for name in ("purse", "stake", "locked", "cost", "earned")},
+        "job": None if job_cost is None else asdict(job_cost),
     }
     return with_standard_keys(fields)
 
 
 def entry_lines(entry: HistoryEntry, jobs: Mapping[bytes, Money]) -> list[str]:
-    """The same for people: when and how much, what, and the name of the transaction."""
-    when = utc_text(entry.unix_s) if entry.unix_s is not None else f"slot {entry.slot}"
+    """Return a transaction as lines of text: its time and amounts, its effects, and its signature."""
+    timestamp = utc_text(entry.unix_s) if entry.unix_s is not None else f"slot {entry.slot}"
     amounts = [f"{'+' if amount > 0 else ''}{text} {unit}" for amount, text, unit in _amounts(entry) if amount]
     fee = [f"(fee {format_sol(entry.fee)})"] if entry.fee else []
-    what = [f"  {'tried: ' if entry.error else ''}{plain(line)}" for line in entry.what]
-    what += [f"  {one.text}" for one in entry.moved if one.text]
-    wholes = (jobs[one.finished] for one in entry.moved if one.finished in jobs)
-    what += [
-        f"  the whole job, of {len(one.contracts)} contracts, has cost {one}" for one in wholes if one.contracts[1:]
+    details = [f"  {'tried: ' if entry.error else ''}{plain(line)}" for line in entry.what]
+    details += [f"  {movement.text}" for movement in entry.moved if movement.text]
+    job_costs = (jobs[movement.finished] for movement in entry.moved if movement.finished in jobs)
+    details += [
+        f"  the whole job, of {len(cost.contracts)} contracts, has cost {cost}"
+        for cost in job_costs
+        if cost.contracts[1:]
     ]
     failed = [f"  failed: {plain(entry.error)}"] if entry.error else []
-    return ["  ".join([when, *amounts, *fee]), *what, *failed, f"  {entry.signature}"]
+    return ["  ".join([timestamp, *amounts, *fee]), *details, *failed, f"  {entry.signature}"]
 
 
 def _amounts(entry: HistoryEntry) -> list[tuple[int, str, str]]:
-    purse = _moved(entry, "purse") or 0
-    stake = _moved(entry, "stake") or 0
+    purse = _sum_movements(entry, "purse") or 0
+    stake = _sum_movements(entry, "stake") or 0
     return [
         (entry.micro_cyx, format_cyx(entry.micro_cyx), "CYX"),
         (entry.lamports, format_sol(entry.lamports), "SOL"),
@@ -132,5 +137,10 @@ def _amounts(entry: HistoryEntry) -> list[tuple[int, str, str]]:
     ]
 
 
-def _moved(entry: HistoryEntry, name: str) -> int | None:
-    return sum(getattr(one, name) for one in entry.moved) if all(one.known for one in entry.moved) else None
+def _sum_movements(entry: HistoryEntry, name: str) -> int | None:
+    """Sum the field `name` over a transaction's movements of funds. Returns None if any movement is unknown."""
+    return (
+        sum(getattr(movement, name) for movement in entry.moved)
+        if all(movement.known for movement in entry.moved)
+        else None
+    )

@@ -1,4 +1,4 @@
-"""`cyxnode wallet balance | deposit | withdraw | stake | send | history`."""
+"""The `cyxnode wallet` group, with its commands `balance`, `send` and `history`."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ from ...protocol.errors import LocalError
 from ...protocol.units import base58, format_sol, parse_cyx, parse_id, parse_sol
 from ..limits import HISTORY_PAGE_MAX
 from ..options.settings import profile_options
-from .accounts import own_accounts
-from .earnings import earnings_lines, own_earnings
+from .accounts import read_job_accounts
+from .earnings import earnings_lines, read_earnings
 from .purse import deposit, stake, withdraw
-from .session import ask, open_wallet, say_done, yes_option
+from .session import confirm_or_abort, open_wallet, print_transaction, yes_option
 from .text import balance_json, balance_lines, entry_json, entry_lines
 
 if TYPE_CHECKING:
@@ -46,31 +46,33 @@ def balance(address: str | None, profile: Profile, as_json: bool) -> None:
 
     Without ADDRESS, it shows this identity and first settles its abandoned contracts.
     """
-    given = parse_id(address, field="address") if address is not None else None
-    pair = profile.identity()[0] if given is None else KeyPair.generate()
-    whose = given or pair.node_id
+    given_address = parse_id(address, field="address") if address is not None else None
+    key_pair = profile.identity()[0] if given_address is None else KeyPair.generate()
+    owner = given_address or key_pair.node_id
 
     async def read() -> None:
         from ...protocol.units import NodeId
 
-        async with open_wallet(profile.rpc, profile.program, pair) as opened:
-            accounts = await own_accounts(profile, opened.ledger) if given is None else None
-            held, purse = await opened.balances(whose)
-            bought, jobs = (accounts.still_open, accounts.total) if accounts is not None else ([], None)
+        async with open_wallet(profile.rpc, profile.program, key_pair) as session:
+            accounts = await read_job_accounts(profile, session.ledger) if given_address is None else None
+            holdings, purse = await session.balances(owner)
+            open_contracts, jobs = (accounts.still_open, accounts.total) if accounts is not None else ([], None)
             if accounts is None and purse is not None and purse.newest_number:
-                contracts = await opened.ledger.contracts(NodeId(whose))
-                bought = [one for one in contracts if one.requester == whose and not one.closed]
+                contracts = await session.ledger.contracts(NodeId(owner))
+                open_contracts = [
+                    contract for contract in contracts if contract.requester == owner and not contract.closed
+                ]
             node = None
             if as_json and purse is not None:
                 from ...node.legacy.wallet import node_json
 
-                node = await node_json(opened.rpc, await opened.ledger.config(), purse, profile.home)
-            earnings = await own_earnings(profile.identity()[1], opened, purse) if given is None else None
+                node = await node_json(session.rpc, await session.ledger.config(), purse, profile.home)
+            earnings = await read_earnings(profile.identity()[1], session, purse) if given_address is None else None
         if as_json:
-            more = {"node": node, "earnings": msgspec.to_builtins(earnings)}
-            click.echo(json.dumps(balance_json(whose, held, purse, bought, jobs) | more))
+            extra_fields = {"node": node, "earnings": msgspec.to_builtins(earnings)}
+            click.echo(json.dumps(balance_json(owner, holdings, purse, open_contracts, jobs) | extra_fields))
         else:
-            lines = balance_lines(whose, held, purse, bought, jobs)
+            lines = balance_lines(owner, holdings, purse, open_contracts, jobs)
             click.echo("\n".join([*lines, *(earnings_lines(earnings) if earnings is not None else ())]))
 
     trio.run(read)
@@ -86,28 +88,36 @@ def balance(address: str | None, profile: Profile, as_json: bool) -> None:
 def send(address: str, amount: str, sol: bool, profile: Profile, yes: bool, as_json: bool) -> None:
     """Send AMOUNT CYX (or SOL, with --sol) to ADDRESS. If the recipient has no CYX token account, the sender pays to
     create one."""
-    to = parse_id(address, field="address")
+    recipient = parse_id(address, field="address")
     units = parse_sol(amount, field="amount") if sol else parse_cyx(amount, field="amount")
-    pair, _ = profile.identity()
+    key_pair, _ = profile.identity()
 
-    async def work() -> None:
+    async def transfer() -> None:
         from ...ledger.wallet.wallet import pay, plan_lamports, plan_tokens
 
-        async with open_wallet(profile.rpc, profile.program, pair) as opened:
-            client = opened.rpc
-            me = opened.address
-            mint = (await opened.ledger.config()).mint
-            plan = await (plan_lamports(client, me, to, units) if sol else plan_tokens(client, mint, me, to, units))
+        async with open_wallet(profile.rpc, profile.program, key_pair) as session:
+            client = session.rpc
+            sender = session.address
+            mint = (await session.ledger.config()).mint
+            plan = await (
+                plan_lamports(client, sender, recipient, units)
+                if sol
+                else plan_tokens(client, mint, sender, recipient, units)
+            )
             rent = f"; creating its CYX account costs {format_sol(plan.rent)} SOL" if plan.rent else ""
-            unseen = " (the chain has never seen this address: check it)" if plan.unseen else ""
-            ask(f"send {plan.text} to {base58(to)}{unseen}{rent}?", yes=yes)
-            signature = await pay(client, pair, mint, plan, reference=f"cyxnode {os.urandom(8).hex()}")
-            facts = await opened.facts(signature)
+            unseen_note = " (the chain has never seen this address: check it)" if plan.unseen else ""
+            confirm_or_abort(f"send {plan.text} to {base58(recipient)}{unseen_note}{rent}?", yes=yes)
+            signature = await pay(client, key_pair, mint, plan, reference=f"cyxnode {os.urandom(8).hex()}")
+            summary = await session.transaction_summary(signature)
         amounts = {"lamports" if sol else "micro_cyx": plan.amount, "rent_lamports": plan.rent}
-        made = f"\ncreated its CYX account for {format_sol(plan.rent)} SOL" if plan.rent else ""
-        say_done(as_json, f"sent {plan.text} to {base58(to)}{made}", {"to": base58(to), **amounts, **facts})
+        account_note = f"\ncreated its CYX account for {format_sol(plan.rent)} SOL" if plan.rent else ""
+        print_transaction(
+            as_json,
+            f"sent {plan.text} to {base58(recipient)}{account_note}",
+            {"to": base58(recipient), **amounts, **summary},
+        )
 
-    trio.run(work)
+    trio.run(transfer)
 
 
 @wallet.command()
@@ -125,8 +135,8 @@ def send(address: str, amount: str, sol: bool, profile: Profile, yes: bool, as_j
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per transaction.")
 def history(address: str | None, profile: Profile, limit: int, before: str | None, as_json: bool) -> None:
     """List the latest transactions of ADDRESS (default: this identity), newest first."""
-    given = parse_id(address, field="address") if address is not None else None
-    pair = profile.identity()[0] if given is None else KeyPair.generate()
+    given_address = parse_id(address, field="address") if address is not None else None
+    key_pair = profile.identity()[0] if given_address is None else KeyPair.generate()
     if before is not None:
         _check_signature(before)
 
@@ -134,12 +144,14 @@ def history(address: str | None, profile: Profile, limit: int, before: str | Non
         from ...ledger.wallet.history import read_history
         from ...ledger.wallet.movements import ContractHistory
 
-        async with open_wallet(profile.rpc, profile.program, pair) as opened:
-            accounts = await own_accounts(profile, opened.ledger) if given is None else None
-            past = ContractHistory(opened.rpc, opened.ledger.program)
-            config = await opened.ledger.config()
-            found = await read_history(past, given or pair.node_id, config, limit=limit, before=before)
-            return found, accounts.by_contract if accounts is not None else {}
+        async with open_wallet(profile.rpc, profile.program, key_pair) as session:
+            accounts = await read_job_accounts(profile, session.ledger) if given_address is None else None
+            contract_history = ContractHistory(session.rpc, session.ledger.program)
+            config = await session.ledger.config()
+            page = await read_history(
+                contract_history, given_address or key_pair.node_id, config, limit=limit, before=before
+            )
+            return page, accounts.by_contract if accounts is not None else {}
 
     entries, jobs = trio.run(read)
     for entry in entries:

@@ -1,4 +1,4 @@
-"""`cyxnode chat`: a conversation with one model under one contract, answers as they are written."""
+"""`cyxnode chat`: an interactive conversation with a model, with streamed responses."""
 
 from __future__ import annotations
 
@@ -29,13 +29,14 @@ if TYPE_CHECKING:
     from ...scheduler.buyer.conversation import Conversation
     from ...scheduler.buyer.service import BuyerService
 
-WORKERS_IN_VAIN_MAX = 3  # that answer nothing, until a chat ends
+FAILED_WORKERS_MAX = 3
+"""The chat gives up after this many workers have failed without giving any response."""
 NOT_VERIFIED_NOTE = "not verified: no juror checks a chat's responses; `cyxnode submit infer` asks for a jury"
 
 
 @dataclass(frozen=True, slots=True)
 class ChatOptions(BuyerOptions):
-    """What `cyxnode chat` is told."""
+    """The options of `cyxnode chat`."""
 
     model: str
     node: frozenset[NodeId]
@@ -46,7 +47,7 @@ class ChatOptions(BuyerOptions):
     seed: int
 
     def task(self, prompt: str, turns: tuple[Turn, ...] = ()) -> InferTask:
-        """One prompt after what was said before, with the sampling parameters of the options."""
+        """Return the inference task for `prompt`, with the earlier `turns` and the sampling options."""
         sampling = {"top_k": self.top_k, "num_predict": self.num_predict, "seed": self.seed}
         return make_task((prompt,), system=self.system, turns=turns, temperature=self.temperature, **sampling)
 
@@ -59,7 +60,7 @@ class ChatOptions(BuyerOptions):
 @option(
     "--budget",
     default=None,
-    help="Maximum cost of the whole conversation, in CYX (default: ten minutes of generation).",
+    help="Maximum price of the whole conversation, over all its workers, in CYX (default: ten minutes of generation).",
     group=Heading.PRICE,
 )
 @node_option
@@ -69,7 +70,7 @@ def chat(options: ChatOptions) -> None:
     """Chat with a model on the network, one prompt per line. Ctrl-C stops a response and Ctrl-D ends the
     conversation. The worker can read the conversation, and jurors do not verify the responses."""
     parse_model(options.model)
-    options.task("?")  # says now what is wrong with the options
+    options.task("?")  # Validate the sampling options before joining the network.
     budget = parse_budget(options.budget)
     trio.run(_Chat(options, budget).run)
 
@@ -79,92 +80,96 @@ class _Chat:
     options: ChatOptions
     budget: MicroCyx
     lines: InputLines = field(default_factory=InputLines)
-    talks: list[Conversation] = field(default_factory=list)  # one for each contract; the last one goes on
-    unanswered: str | None = None  # a prompt whose worker left
+    # There is one conversation per contract, and the last is the current one.
+    conversations: list[Conversation] = field(default_factory=list)
+    pending_prompt: str | None = None  # The prompt to send again if its worker fails.
     answering: bool = False
 
     async def run(self) -> None:
-        """From joining the network to what it has cost."""
+        """Join the network, chat until the input ends, and print the cost."""
         from rich.console import Console
 
         from ...client.asking import ADDED_FOUND_WITHIN_S, FOUND_WITHIN_S, find_model
         from ...client.local.models import is_model_registered
         from ..submit.render import JobView
 
-        opened, _ = self.options.join()
-        within_s = (
+        open_buyer, _ = self.options.join()
+        timeout_s = (
             ADDED_FOUND_WITHIN_S
             if is_model_registered(self.options.profile.home, self.options.model)
             else FOUND_WITHIN_S
         )
-        async with opened(JobView(Console(stderr=True)).observe) as service, trio.open_nursery() as nursery:
-            served = await find_model(service, self.options.model, only=self.options.node, within_s=within_s)
-            await nursery.start(self._hear_interrupts, service)
-            history = ChatHistory(self.options.system, served.context, self.options.num_predict)
+        async with open_buyer(JobView(Console(stderr=True)).observe) as service, trio.open_nursery() as nursery:
+            providers = await find_model(service, self.options.model, only=self.options.node, within_s=timeout_s)
+            await nursery.start(self._handle_interrupts, service)
+            history = ChatHistory(self.options.system, providers.context, self.options.num_predict)
             click.echo(NOT_VERIFIED_NOTE, err=True)
             try:
-                while not await self._under_one_contract(service, served, history):
+                while not await self._chat_with_worker(service, providers, history):
                     click.echo("looking for another worker", err=True)
             finally:
-                if self.talks:
-                    self._say_cost()
+                if self.conversations:
+                    self._print_cost()
             nursery.cancel_scope.cancel()
 
-    async def _under_one_contract(self, service: BuyerService, served: ModelProviders, history: ChatHistory) -> bool:
-        """Whether the person has nothing more to ask. A worker that is asked nothing for a while gives its place away,
-        and may fail: then another one is asked the same."""
+    async def _chat_with_worker(self, service: BuyerService, providers: ModelProviders, history: ChatHistory) -> bool:
+        """Chat with one worker.
+
+        Returns True when the input ends, and False if another worker is needed, because this one failed or closed an
+        idle contract. An unanswered prompt is then sent to the next worker.
+        """
         from ...client.asking import conversation_with
 
-        left = max(1, self.budget - self._cost()) if self.budget else 0
-        async with service.converse(conversation_with(served, MicroCyx(left))) as talk:
-            self.talks.append(talk)
+        remaining_budget = max(1, self.budget - self._cost()) if self.budget else 0
+        async with service.converse(conversation_with(providers, MicroCyx(remaining_budget))) as conversation:
+            self.conversations.append(conversation)
             try:
-                await self._converse(talk, history)
+                await self._converse(conversation, history)
             except TransientError as error:
-                if sum(not one.usage.number for one in self.talks) == WORKERS_IN_VAIN_MAX:
+                if sum(not attempt.usage.number for attempt in self.conversations) == FAILED_WORKERS_MAX:
                     raise
                 click.echo(plain_lines(str(error)), err=True)
                 return False
         return True
 
-    async def _converse(self, talk: Conversation, history: ChatHistory) -> None:
+    async def _converse(self, conversation: Conversation, history: ChatHistory) -> None:
         while True:
             try:
-                self.unanswered = prompt = self.unanswered or await self.lines.next()
+                self.pending_prompt = prompt = self.pending_prompt or await self.lines.next()
                 if prompt is None:
                     return
-                task = self.options.task(prompt, history.before(prompt))
+                task = self.options.task(prompt, history.turns_before(prompt))
                 self.answering = True
-                answer = await talk.ask(task, lambda text: click.echo(plain_lines(text), nl=False))
+                answer = await conversation.ask(task, lambda text: click.echo(plain_lines(text), nl=False))
             except LocalError as error:
-                self.unanswered = None
-                if not self.lines.is_person:
+                self.pending_prompt = None
+                if not self.lines.is_interactive:
                     raise
                 click.echo(f"error: {plain_lines(str(error))}", err=True)
             else:
                 click.echo()
-                self.unanswered = None
+                self.pending_prompt = None
                 history.add(prompt, answer.text)
             finally:
                 self.answering = False
 
-    async def _hear_interrupts(self, service: BuyerService, task_status: Any) -> None:
-        """Ctrl-C: of the sale, of an answer, never of the conversation."""
+    async def _handle_interrupts(self, service: BuyerService, task_status: Any) -> None:
+        """Handle Ctrl-C, which cancels the auction or the current response but does not end the conversation."""
         with trio.open_signal_receiver(signal.SIGINT) as signals:
             task_status.started()
             async for _ in signals:
-                if not self.talks or self.answering:
-                    with suppress(CyxError):  # who cannot be told is gone, which is heard elsewhere
-                        await (self.talks[-1].stop() if self.talks else service.cancel())
+                if not self.conversations or self.answering:
+                    with suppress(CyxError):  # If the worker is unreachable, the pending request reports that.
+                        await (self.conversations[-1].stop() if self.conversations else service.cancel())
                 else:
                     click.echo(f"\n{END_OF_INPUT} ends the conversation", err=True)
-                    self.lines.invite()
+                    self.lines.show_prompt()
 
     def _cost(self) -> int:
         from ...protocol.contract.money import earned
 
-        return sum(earned(talk.contract.terms, talk.usage.units) for talk in self.talks)
+        return sum(earned(conversation.contract.terms, conversation.usage.units) for conversation in self.conversations)
 
-    def _say_cost(self) -> None:
-        answers = sum(talk.usage.number for talk in self.talks)
+    def _print_cost(self) -> None:
+        answers = sum(conversation.usage.number for conversation in self.conversations)
         click.echo(f"\n{answers} response{'s' * (answers != 1)} for {format_cyx(self._cost())} CYX", err=True)

@@ -1,4 +1,4 @@
-"""What was said before, as far as the model's context has room for it: the oldest turns are forgotten first."""
+"""Keeps the turns of a chat, and drops the oldest ones when the model's context is full."""
 
 from __future__ import annotations
 
@@ -10,24 +10,27 @@ from ...protocol.limits.compute import DIALOGUE_MAX_BYTES, FRAMING_TOKENS_MAX, T
 
 @dataclass(slots=True)
 class ChatHistory:
-    """`context` and `answer` are tokens: of the model, and of the longest answer."""
+    """The earlier turns of a chat.
+
+    `context` is the model's context length, and `answer` the maximum length of a response, both in tokens.
+    """
 
     system: str
     context: int
     answer: int
     turns: list[Turn] = field(default_factory=list)
 
-    def before(self, prompt: str) -> tuple[Turn, ...]:
-        """The turns before this prompt."""
-        # a token has a byte at least
-        room = min(DIALOGUE_MAX_BYTES, self.context - self.answer - FRAMING_TOKENS_MAX)
-        room -= len(self.system.encode()) + len(prompt.encode())
-        while self.turns and (self._size() > room or len(self.turns) > TURNS_MAX):
+    def turns_before(self, prompt: str) -> tuple[Turn, ...]:
+        """Drop the oldest turns until the rest fits into the context with `prompt`, and return the rest."""
+        # A token is at least one byte long, so counting bytes never underestimates the tokens.
+        available_bytes = min(DIALOGUE_MAX_BYTES, self.context - self.answer - FRAMING_TOKENS_MAX)
+        available_bytes -= len(self.system.encode()) + len(prompt.encode())
+        while self.turns and (self._size() > available_bytes or len(self.turns) > TURNS_MAX):
             del self.turns[:2]
         return tuple(self.turns)
 
     def add(self, prompt: str, answer: str) -> None:
-        """One more prompt, and what came of it."""
+        """Append a prompt and its response."""
         self.turns += Turn("user", prompt), Turn("assistant", answer.strip())
 
     def _size(self) -> int:

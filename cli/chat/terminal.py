@@ -1,4 +1,4 @@
-"""Prompts of a person or a script, line by line. Reading never holds up the network."""
+"""Reads prompts line by line from a terminal or a pipe, without blocking the event loop."""
 
 from __future__ import annotations
 
@@ -18,51 +18,56 @@ END_OF_INPUT = "Ctrl-Z and Enter" if sys.platform == "win32" else "Ctrl-D"
 
 @dataclass(slots=True)
 class InputLines:
-    """The lines of a file descriptor. A person is asked for each."""
+    """Reads lines from a file descriptor, and shows a prompt sign before each if it is a terminal."""
 
     descriptor: int = 0
-    _read: bytes = b""
-    _ended: bool = False
+    _buffer: bytes = b""
+    _at_eof: bool = False
 
     @property
-    def is_person(self) -> bool:
-        """Whether somebody sits there."""
+    def is_interactive(self) -> bool:
+        """Whether the input is a terminal."""
         return os.isatty(self.descriptor)
 
-    def invite(self) -> None:
-        """Show a person that it is its turn."""
-        if self.is_person:
+    def show_prompt(self) -> None:
+        """Print the prompt sign if the input is a terminal."""
+        if self.is_interactive:
             click.echo("> ", nl=False, err=True)
 
     async def next(self) -> str | None:
-        """The next line that says something; None after the last one. LocalError for one that is no prompt."""
-        self.invite()
-        while True:
-            line, end, rest = self._read.partition(b"\n")
-            if len(line) > PROMPT_MAX_BYTES:
-                self._read = b""
-                raise LocalError(f"has more than {PROMPT_MAX_BYTES} bytes", field="prompt", fix="write a shorter line")
-            if end or self._ended:
-                self._read = rest
-                if text := _decoded(line).strip():
-                    return text
-                if not end:
-                    return None
-                self.invite()
-            else:
-                # not through sys.stdin: who is left waiting there keeps the process from ending
-                more: bytes = await trio.to_thread.run_sync(self._read_some, abandon_on_cancel=True)  # type: ignore[call-arg]
-                self._read = self._read + more
-                self._ended = not more
+        """Return the next non-blank line, or None at the end of the input.
 
-    def _read_some(self) -> bytes:
-        if sys.platform == "win32" and self.is_person:  # `os.read` would give the console's code page, and not UTF-8
+        Raises LocalError if the line is too long or is not UTF-8.
+        """
+        self.show_prompt()
+        while True:
+            line, newline, rest = self._buffer.partition(b"\n")
+            if len(line) > PROMPT_MAX_BYTES:
+                self._buffer = b""
+                raise LocalError(f"has more than {PROMPT_MAX_BYTES} bytes", field="prompt", fix="write a shorter line")
+            if newline or self._at_eof:
+                self._buffer = rest
+                if text := _decode(line).strip():
+                    return text
+                if not newline:
+                    return None
+                self.show_prompt()
+            else:
+                # Avoid sys.stdin: an abandoned thread that is blocked on it keeps the process from exiting.
+                chunk: bytes = await trio.to_thread.run_sync(self._read_chunk, abandon_on_cancel=True)  # type: ignore[call-arg]
+                self._buffer = self._buffer + chunk
+                self._at_eof = not chunk
+
+    def _read_chunk(self) -> bytes:
+        if (
+            sys.platform == "win32" and self.is_interactive
+        ):  # `os.read` would give the console's code page, and not UTF-8
             with open(self.descriptor, "rb", buffering=0, closefd=False) as console:
                 return console.read(_CHUNK_BYTES)
         return os.read(self.descriptor, _CHUNK_BYTES)
 
 
-def _decoded(line: bytes) -> str:
+def _decode(line: bytes) -> str:
     try:
         return line.decode()
     except UnicodeDecodeError as error:

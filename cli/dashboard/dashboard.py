@@ -21,7 +21,7 @@ from ...common.options import option
 from ...dashboard.limits import JOBS_SHOWN_MAX
 from ...protocol.errors import LocalError
 from ..options.seeding import IN_HOME, seed_options
-from ..options.serving import ready_options, run_until_told, say_ready
+from ..options.serving import print_ready, ready_options, run_with_graceful_stop
 from ..options.settings import Command, home_option, program_option
 
 PORT = 8330
@@ -66,10 +66,10 @@ def dashboard(
     if grafana:
         click.echo(files("cyxnode.dashboard").joinpath("grafana.json").read_text("utf-8"), nl=False)
         return
-    _check(rpc, program)
-    opens = browser and not no_open and not as_json
-    serve = partial(_serve, home, rpc, program, bootstrap, port, opens, as_json)
-    run_until_told(serve, until_stdin_closes=until_stdin_closes)
+    _check_endpoint(rpc, program)
+    open_browser = browser and not no_open and not as_json
+    serve = partial(_serve, home, rpc, program, bootstrap, port, open_browser, as_json)
+    run_with_graceful_stop(serve, until_stdin_closes=until_stdin_closes)
 
 
 async def _serve(
@@ -78,7 +78,7 @@ async def _serve(
     program: str | None,
     bootstrap: SeedSources,
     port: int | None,
-    opens: bool,
+    open_browser: bool,
     as_json: bool,
     stop: trio.Event,
 ) -> None:
@@ -98,15 +98,16 @@ async def _serve(
         watcher = NetworkWatcher(home, rpc, program, bootstrap)
         app = loopback_app(dashboard_routes(HomeReader(home, nursery, rpc, program, network=watcher)))
         nursery.start_soon(serve_asgi, app, listeners, LIMITS)
-        say_ready(as_json, f"dashboard {url} (Ctrl-C stops it)", url=url)
-        if opens and _has_browser():
-            threading.Thread(target=_open_browser, args=(url,), daemon=True).start()  # it may wait for the browser
+        print_ready(as_json, f"dashboard {url} (Ctrl-C stops it)", url=url)
+        if open_browser and _has_browser():
+            # Use a thread, because `webbrowser.open` may block until the browser exits.
+            threading.Thread(target=_open_browser, args=(url,), daemon=True).start()
         await stop.wait()
         nursery.cancel_scope.cancel()
 
 
 def _has_browser() -> bool:
-    """Without a display, Python would start a text browser in this terminal."""
+    """Return whether a browser can be opened. Without a display, Python would start a text browser in this terminal."""
     return sys.platform != "linux" or any(map(os.environ.get, ("BROWSER", "DISPLAY", "WAYLAND_DISPLAY")))
 
 
@@ -115,7 +116,7 @@ def _open_browser(url: str) -> None:
         webbrowser.open(url)
 
 
-def _check(rpc: str | None, program: str | None) -> None:
+def _check_endpoint(rpc: str | None, program: str | None) -> None:
     from ...client.profile import program_id
     from ...ledger.client.endpoint import check_url
 
@@ -134,9 +135,9 @@ def _check(rpc: str | None, program: str | None) -> None:
 @click.option("--watch", is_flag=True, help="Update every two seconds, until Ctrl-C.")
 def status(home: Path, rpc: str | None, program: str | None, limit: int, as_json: bool, watch: bool) -> None:
     """Show the slots, jobs, earnings and balances of all identities in the home, and why a node has no work."""
-    _check(rpc, program)
+    _check_endpoint(rpc, program)
     if watch:
-        run_until_told(partial(_watch, home, rpc, program, limit, as_json), until_stdin_closes=False)
+        run_with_graceful_stop(partial(_watch, home, rpc, program, limit, as_json), until_stdin_closes=False)
     else:
         trio.run(_show_once, home, rpc, program, limit, as_json)
 
@@ -148,8 +149,8 @@ async def _show_once(home: Path, rpc: str | None, program: str | None, limit: in
     reader = HomeReader(home, None, rpc, program)
     await reader.status(limit)
     await reader.read_chain()
-    found = await reader.status(limit)
-    click.echo(_json_line(found) if as_json else "\n".join(status_lines(found)))
+    report = await reader.status(limit)
+    click.echo(_json_line(report) if as_json else "\n".join(status_lines(report)))
 
 
 async def _watch(home: Path, rpc: str | None, program: str | None, limit: int, as_json: bool, stop: trio.Event) -> None:
@@ -162,19 +163,19 @@ async def _watch(home: Path, rpc: str | None, program: str | None, limit: int, a
     console = Console()
     async with trio.open_nursery() as nursery:
         reader = HomeReader(home, nursery, rpc, program)
-        redraws = console.is_terminal and not as_json
-        with console.screen() if redraws else nullcontext() as screen:
+        full_screen = console.is_terminal and not as_json
+        with console.screen() if full_screen else nullcontext() as screen:
             while not stop.is_set():
-                found = await reader.status(limit)
+                report = await reader.status(limit)
                 if screen is not None:
-                    screen.update(Text("\n".join(status_lines(found))))
+                    screen.update(Text("\n".join(status_lines(report))))
                 else:
-                    click.echo(_json_line(found) if as_json else "\n".join([*status_lines(found), ""]))
+                    click.echo(_json_line(report) if as_json else "\n".join([*status_lines(report), ""]))
                 with trio.move_on_after(WATCH_INTERVAL_S):
                     await stop.wait()
         nursery.cancel_scope.cancel()
 
 
 def _json_line(value: object) -> str:
-    """In ASCII, so that no control character of a peer reaches a terminal."""
+    """Encode `value` as ASCII-only JSON, so that control characters from a peer cannot reach the terminal."""
     return json.dumps(msgspec.to_builtins(value))

@@ -1,4 +1,7 @@
-"""A Status as lines for a terminal. Every line passes through `plain`, since peers and users wrote some of the text."""
+"""Formats the status report for a terminal.
+
+Every line is sanitised with `plain`, because peers and users wrote some of the text.
+"""
 
 from __future__ import annotations
 
@@ -18,11 +21,11 @@ ID_WIDTH = 10
 
 
 def status_lines(status: Status) -> list[str]:
-    blocks = [list(_node(one)) for one in status.identities if one.is_node]
+    blocks = [list(_node_lines(identity)) for identity in status.identities if identity.is_node]
     if status.earnings.days:
-        blocks.append(_earnings(status.earnings))
+        blocks.append(_earnings_lines(status.earnings))
     if status.identities:
-        blocks += [_jobs(status), _balances(status.identities)]
+        blocks += [_job_lines(status), _balance_lines(status.identities)]
     else:
         start = "Start a node with `cyxnode up --local`, or buy a job with `cyxnode submit train JOB.py`."
         blocks.append([f"No node and no buyer has used {status.home} yet.", start])
@@ -30,40 +33,40 @@ def status_lines(status: Status) -> list[str]:
     return [plain(line) for block in blocks if block for line in (*block, "")][:-1]
 
 
-def _node(one: IdentityStatus) -> Iterator[str]:
-    live = one.running
-    head = f"Node {one.name} ({one.address[:8]})"
+def _node_lines(identity: IdentityStatus) -> Iterator[str]:
+    live = identity.running
+    heading = f"Node {identity.name} ({identity.address[:8]})"
     if live is None:
-        yield f"{head}: offline"
+        yield f"{heading}: offline"
     else:
         rate = format_cyx(live.rate_micro_cyx_per_s)
-        yield f"{head}: {live.state}, {live.peers} peer{'s' * (live.peers != 1)}, asks {rate} CYX/s"
-        yield from _table([_slot(slot) for slot in live.slots])
-    for finding in one.findings:
+        yield f"{heading}: {live.state}, {live.peers} peer{'s' * (live.peers != 1)}, asks {rate} CYX/s"
+        yield from _table([_slot_row(slot) for slot in live.slots])
+    for finding in identity.findings:
         yield f"  ! {finding.text}"
         if finding.fix:
             yield f"    {finding.fix}"
 
 
-def _slot(slot: SlotRow) -> tuple[str, ...]:
-    used = (slot.memory_used_bytes or 0) / 1e9
-    whole = (slot.memory_total_bytes or 0) / 1e9
+def _slot_row(slot: SlotRow) -> tuple[str, ...]:
+    used_gb = (slot.memory_used_bytes or 0) / 1e9
+    total_gb = (slot.memory_total_bytes or 0) / 1e9
     return (
         slot.id,
         slot.name,
         "" if slot.utilization is None else f"{100 * slot.utilization:.0f} %",
-        f"{used:.1f}/{whole:.1f} GB" if whole else "",
+        f"{used_gb:.1f}/{total_gb:.1f} GB" if total_gb else "",
         "" if slot.temperature_celsius is None else f"{slot.temperature_celsius:.0f} °C",
         "" if slot.power_watts is None else f"{slot.power_watts:.0f} W",
         ", ".join(job[:ID_WIDTH] for job in slot.jobs) or ("paused" if slot.paused else "free"),
     )
 
 
-def _earnings(earnings: Earnings) -> list[str]:
-    def row(name: str, sums: Amounts) -> tuple[str, ...]:
-        parts = sums.work_micro_cyx + sums.undated_micro_cyx, sums.inference_micro_cyx, sums.judging_micro_cyx
-        amounts = map(format_cyx, (sums.earned_micro_cyx, *parts, sums.lost_micro_cyx))
-        return name, *amounts, format_sol(sums.fee_lamports)
+def _earnings_lines(earnings: Earnings) -> list[str]:
+    def row(name: str, totals: Amounts) -> tuple[str, ...]:
+        parts = totals.work_micro_cyx + totals.undated_micro_cyx, totals.inference_micro_cyx, totals.judging_micro_cyx
+        amounts = map(format_cyx, (totals.earned_micro_cyx, *parts, totals.lost_micro_cyx))
+        return name, *amounts, format_sol(totals.fee_lamports)
 
     week = earnings.days[-7:]
     rows = [("", "earned", "work", "inference", "judging", "lost", "fees, SOL"), row("today", earnings.today)]
@@ -72,22 +75,22 @@ def _earnings(earnings: Earnings) -> list[str]:
     return ["Earnings in CYX", *_table(rows)]
 
 
-def _jobs(status: Status) -> list[str]:
+def _job_lines(status: Status) -> list[str]:
     if not status.jobs:
         return ["No jobs yet."]
-    head = "Jobs"
-    spent = status.spending
-    if spent.jobs:
-        today = format_cyx(spent.today_micro_cyx)
-        whole = format_cyx(spent.cost_micro_cyx)
-        head += f": spent {today} CYX today, {whole} in total"
-        head += f", without {spent.unknown_jobs} of unknown cost" if spent.unknown_jobs else ""
-    rows = [("id", "by", "role", "job", "status", "loss", "started", "CYX"), *map(_job, status.jobs)]
-    contracts = [_contract(job) for job in status.jobs if job.active and job.paid_units is not None]
-    return [head, *_table(rows), *["  (--limit shows older ones)"] * status.more_jobs, *contracts]
+    heading = "Jobs"
+    spending = status.spending
+    if spending.jobs:
+        today = format_cyx(spending.today_micro_cyx)
+        total = format_cyx(spending.cost_micro_cyx)
+        heading += f": spent {today} CYX today, {total} in total"
+        heading += f", without {spending.unknown_jobs} of unknown cost" if spending.unknown_jobs else ""
+    rows = [("id", "by", "role", "job", "status", "loss", "started", "CYX"), *map(_job_row, status.jobs)]
+    contracts = [_contract_line(job) for job in status.jobs if job.active and job.paid_units is not None]
+    return [heading, *_table(rows), *["  (--limit shows older ones)"] * status.more_jobs, *contracts]
 
 
-def _contract(job: JobRow) -> str:
+def _contract_line(job: JobRow) -> str:
     parts = [f"{job.paid_units} of {job.units} units paid"]
     if (claim := job.claim) is not None:
         locked = format_cyx(claim.deposit_micro_cyx)
@@ -95,50 +98,59 @@ def _contract(job: JobRow) -> str:
     return f"  {job.job_id[:ID_WIDTH]}: {'; '.join([*parts, job.reason] if job.reason else parts)}"
 
 
-def _job(job: JobRow) -> tuple[str, ...]:
+def _job_row(job: JobRow) -> tuple[str, ...]:
     name = job.name or job.what
     validation = [point[2] for point in job.curve if point[2] is not None]
     progress = f" {100 * job.progress:.0f} %" if job.status == "running" and job.progress else ""
     if job.role == "bought":
-        amount = "unknown" if job.cost_micro_cyx is None else _signed(-job.cost_micro_cyx)
+        amount = "unknown" if job.cost_micro_cyx is None else _format_signed(-job.cost_micro_cyx)
     else:
-        amount = "" if job.earned_micro_cyx is None else _signed(job.earned_micro_cyx)
+        amount = "" if job.earned_micro_cyx is None else _format_signed(job.earned_micro_cyx)
     return (
         job.job_id[:ID_WIDTH],
         job.identity,
         job.role,
         name if len(name) <= NAME_WIDTH else name[: NAME_WIDTH - 1] + "…",
         job.status + progress,
-        _curve(validation if len(validation) > 2 else [point[1] for point in job.curve]),
+        _sparkline(validation if len(validation) > 2 else [point[1] for point in job.curve]),
         f"{datetime.fromtimestamp(job.started_at_ms / 1_000):%m-%d %H:%M}",
         amount,
     )
 
 
-def _signed(micro_cyx: int) -> str:
-    return ("+" if micro_cyx > 0 else "-" if micro_cyx else "") + format_cyx(abs(micro_cyx))
+def _format_signed(micro_cyx: int) -> str:
+    if not micro_cyx:
+        return format_cyx(0)
+    sign = "+" if micro_cyx > 0 else "-"
+    return sign + format_cyx(abs(micro_cyx))
 
 
-def _curve(losses: Sequence[int]) -> str:
+def _sparkline(losses: Sequence[int]) -> str:
+    """Return a sparkline of `losses`, which are in millionths, followed by the last loss."""
     if not losses:
         return ""
     width = min(CURVE_WIDTH, len(losses))
-    shown = [losses[at * (len(losses) - 1) // max(1, width - 1)] for at in range(width)]
-    low = min(shown)
-    span = max(shown) - min(shown) or 1
-    return "".join(BARS[(loss - low) * (len(BARS) - 1) // span] for loss in shown) + f" {losses[-1] / 1e6:.3g}"
+    samples = [losses[index * (len(losses) - 1) // max(1, width - 1)] for index in range(width)]
+    low = min(samples)
+    span = max(samples) - min(samples) or 1
+    return "".join(BARS[(loss - low) * (len(BARS) - 1) // span] for loss in samples) + f" {losses[-1] / 1e6:.3g}"
 
 
-def _balances(identities: Sequence[IdentityStatus]) -> list[str]:
+def _balance_lines(identities: Sequence[IdentityStatus]) -> list[str]:
     rows: list[tuple[str, ...]] = [("", "wallet", "escrow", "stake", "free stake", "SOL")]
-    for one in identities:
-        if (held := one.balances) is not None:
-            amounts = held.wallet_micro_cyx, held.escrow_micro_cyx, held.stake_micro_cyx, held.free_stake_micro_cyx
-            rows.append((one.name, *map(format_cyx, amounts), format_sol(held.wallet_lamports)))
+    for identity in identities:
+        if (balances := identity.balances) is not None:
+            amounts = (
+                balances.wallet_micro_cyx,
+                balances.escrow_micro_cyx,
+                balances.stake_micro_cyx,
+                balances.free_stake_micro_cyx,
+            )
+            rows.append((identity.name, *map(format_cyx, amounts), format_sol(balances.wallet_lamports)))
     return ["Balances in CYX", *_table(rows)] if rows[1:] else []
 
 
 def _table(rows: Sequence[tuple[str, ...]]) -> list[str]:
-    """Without columns that are empty in every row."""
-    filled = list(zip(*(column for column in zip(*rows, strict=True) if any(column)), strict=True))
-    return [f"  {line}" for line in aligned(filled)] if filled else []
+    """Return the rows as aligned, indented lines, without the columns that are empty in every row."""
+    compact_rows = list(zip(*(column for column in zip(*rows, strict=True) if any(column)), strict=True))
+    return [f"  {line}" for line in aligned(compact_rows)] if compact_rows else []

@@ -12,7 +12,7 @@ from ...frontend.datasets import store
 from ...frontend.readers.load import Reading, pieces
 from ...frontend.readers.text import WINDOW
 from ..options.settings import home_option
-from .look import facts, first_rows, listing, summary
+from .look import dataset_entries, dataset_json, first_rows, summary
 
 
 @click.group()
@@ -26,7 +26,9 @@ json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON."
 @data.command()
 @click.argument("source")
 @home_option
-@click.option("--name", default=None, help="Name of the dataset (default: the name of the file or folder).")
+@click.option(
+    "--name", default=None, help="Name under which the dataset is stored (default: the name of the file or folder)."
+)
 @click.option("--columns", default=None, help="Comma-separated table columns to keep (default: all).")
 @click.option("--categorical", default=None, help="Comma-separated columns whose numeric values are class labels.")
 @click.option(
@@ -56,11 +58,20 @@ def add(
 ) -> None:
     """Convert SOURCE and add it to the dataset store. SOURCE is a .csv, .parquet, .npz, .npy, .txt or .jsonl file, a
     folder of images with one subfolder per class, or `digits`."""
-    keep, texts = (None if one is None else [name.strip() for name in one.split(",")] for one in (columns, categorical))
-    reading = Reading(keep, categorical=texts or (), window=window, size=size, tokenizer=tokenizer, length=length)
-    called = name or store.name_for(source)
-    dataset = store.keep(home, called, pieces(source, reading))
-    click.echo(json.dumps(facts(called, dataset)) if as_json else f"added {called}\n{summary(dataset)}")
+    column_names = _split_names(columns)
+    categorical_names = _split_names(categorical)
+    reading = Reading(
+        column_names, categorical=categorical_names or (), window=window, size=size, tokenizer=tokenizer, length=length
+    )
+    dataset_name = name or store.name_for(source)
+    dataset = store.keep(home, dataset_name, pieces(source, reading))
+    click.echo(
+        json.dumps(dataset_json(dataset_name, dataset)) if as_json else f"added {dataset_name}\n{summary(dataset)}"
+    )
+
+
+def _split_names(text: str | None) -> list[str] | None:
+    return None if text is None else [name.strip() for name in text.split(",")]
 
 
 @data.command("ls")
@@ -68,15 +79,15 @@ def add(
 @json_option
 def list_datasets(home: Path, as_json: bool) -> None:
     """List the stored datasets."""
-    found = listing(home)
+    entries = dataset_entries(home)
     if as_json:
-        for one in found:
-            click.echo(json.dumps(one))
-    elif not found:
+        for entry in entries:
+            click.echo(json.dumps(entry))
+    elif not entries:
         click.echo("there are no datasets (cyxnode data add)")
     else:
         headings = ("name", "examples", "MiB", "columns", "from")
-        rows = [(one["name"], *(str(one.get(key, "")) for key in headings[1:])) for one in found]
+        rows = [(entry["name"], *(str(entry.get(key, "")) for key in headings[1:])) for entry in entries]
         click.echo("\n".join(aligned([headings, *rows])))
 
 
@@ -92,7 +103,7 @@ def show(name: str, home: Path, rows: int, verify: bool, as_json: bool) -> None:
     if verify:
         dataset.verify()
     if as_json:
-        click.echo(json.dumps(facts(name, dataset)))
+        click.echo(json.dumps(dataset_json(name, dataset)))
         return
     click.echo(summary(dataset))
     if rows:

@@ -1,4 +1,4 @@
-"""How datasets look on a terminal, and to a program."""
+"""Formats stored datasets as text and as JSON."""
 
 from __future__ import annotations
 
@@ -21,25 +21,25 @@ _CLASSES_SHOWN = 4
 _CELL_CHARS = 32
 
 
-def listing(home: Path) -> list[dict[str, Any]]:
-    """One entry for each dataset; of a damaged one, what is wrong with it."""
-    found = list[dict[str, Any]]()
+def dataset_entries(home: Path) -> list[dict[str, Any]]:
+    """Return one entry per stored dataset. The entry of a damaged dataset describes the damage."""
+    entries = list[dict[str, Any]]()
     for name in store.names(home):
         try:
             manifest = store.find(home, name).manifest
         except LocalError as error:
-            found.append({"name": name, "fault": error.message, "from": f"damaged: {plain(error.message)}"})
+            entries.append({"name": name, "fault": error.message, "from": f"damaged: {plain(error.message)}"})
             continue
         size = manifest.size / 2**20
         columns = ", ".join(column.name for column in manifest.columns[:_CLASSES_SHOWN])
-        more = ", …" if len(manifest.columns) > _CLASSES_SHOWN else ""
+        suffix = ", …" if len(manifest.columns) > _CLASSES_SHOWN else ""
         sizes = {"examples": manifest.rows, "MiB": round(size, 1)}
-        found.append({"name": name, **sizes, "columns": plain(columns) + more, "from": plain(manifest.source)})
-    return found
+        entries.append({"name": name, **sizes, "columns": plain(columns) + suffix, "from": plain(manifest.source)})
+    return entries
 
 
-def facts(name: str, dataset: Dataset) -> dict[str, Any]:
-    """All that is known, for a program."""
+def dataset_json(name: str, dataset: Dataset) -> dict[str, Any]:
+    """Return a dataset's metadata and column statistics as JSON."""
     manifest = dataset.manifest
     fields = {
         "name": name,
@@ -60,47 +60,49 @@ def _column_json(column: Column) -> dict[str, Any]:
 
 
 def summary(dataset: Dataset) -> str:
-    """Its size, and a table with a line for each column."""
+    """Return a dataset's size and a table of its columns, as text."""
     manifest = dataset.manifest
     parts = ", ".join(f"{end - first:,} for {name}" for name, (first, end) in manifest.splits.items())
     parts = f" ({plain(parts)})" if len(manifest.splits) > 1 else ""
     size = manifest.size
     headings = ("column", "type", "min", "max", "mean", "std", "missing", "classes")
     lines = [f"{manifest.rows:,} examples{parts}, {size:,} bytes, from {plain(manifest.source)}"]
-    lines += aligned([headings, *map(_column, manifest.columns[:_COLUMNS_SHOWN])])
+    lines += aligned([headings, *map(_column_row, manifest.columns[:_COLUMNS_SHOWN])])
     if len(manifest.columns) > _COLUMNS_SHOWN:
         lines.append(f"… and {len(manifest.columns) - _COLUMNS_SHOWN} more")
     return "\n".join([*lines, *(f"note: {plain(note)}" for note in manifest.notes)])
 
 
-def _column(column: Column) -> tuple[str, ...]:
-    found = column.statistics
+def _column_row(column: Column) -> tuple[str, ...]:
+    statistics = column.statistics
     kind = f"{column.dtype} {list(column.shape)}" if column.shape else column.dtype
-    told = (found.least, found.most, found.mean, found.deviation)
-    numbers = ("" if one is None or column.classes else f"{one:.4g}" for one in told)
+    values = (statistics.least, statistics.most, statistics.mean, statistics.deviation)
+    numbers = ("" if number is None or column.classes else f"{number:.4g}" for number in values)
     classes = ", ".join(column.classes[:_CLASSES_SHOWN])
-    more = f", … ({len(column.classes)})" if len(column.classes) > _CLASSES_SHOWN else ""
-    return _cell(column.name), kind, *numbers, str(found.missing or ""), _cell(classes, 2 * _CELL_CHARS) + more
+    suffix = f", … ({len(column.classes)})" if len(column.classes) > _CLASSES_SHOWN else ""
+    return _cell(column.name), kind, *numbers, str(statistics.missing or ""), _cell(classes, 2 * _CELL_CHARS) + suffix
 
 
 def first_rows(dataset: Dataset, count: int) -> list[tuple[str, ...]]:
-    """The first examples as a table, with the names of their classes."""
+    """Return the first `count` examples as table rows, with class names in place of class indices."""
     columns = dataset.columns().take(slice(count))
-    shown = list(columns)[:_COLUMNS_SHOWN]
-    rows = [tuple(_cell(name) for name in shown)]
-    named = {name: columns.named(name, columns[name]) for name in shown if name in columns.classes}
+    column_names = list(columns)[:_COLUMNS_SHOWN]
+    rows = [tuple(_cell(name) for name in column_names)]
+    class_names = {name: columns.named(name, columns[name]) for name in column_names if name in columns.classes}
     for row in range(columns.rows):
-        labels = {name: str(labels[row]) for name, labels in named.items()}
-        rows.append(tuple(_cell(labels[name]) if name in labels else _value(columns[name][row]) for name in shown))
+        labels = {name: str(labels[row]) for name, labels in class_names.items()}
+        rows.append(
+            tuple(_cell(labels[name]) if name in labels else _format_value(columns[name][row]) for name in column_names)
+        )
     return rows
 
 
-def _value(value: Array) -> str:
-    """A number as it is, nothing for one that is missing, the first of many."""
+def _format_value(value: Array) -> str:
+    """Format a cell: a scalar in full, NaN as an empty string, and an array by its first few elements."""
     flat = as_numeric(value).reshape(-1)[: _NUMBERS_SHOWN + 1].tolist()
     if len(flat) == 1 and flat[0] != flat[0]:
         return ""
-    text = " ".join(f"{one:.6g}" if isinstance(one, float) else str(one) for one in flat[:_NUMBERS_SHOWN])
+    text = " ".join(f"{number:.6g}" if isinstance(number, float) else str(number) for number in flat[:_NUMBERS_SHOWN])
     return f"{text} …" if len(flat) > _NUMBERS_SHOWN else text
 
 

@@ -1,7 +1,7 @@
-"""`cyxnode demo`: a whole network of processes on this machine, and one paid job on it.
+"""`cyxnode demo`: starts a complete network on this machine and runs one paid job on it.
 
-Nothing is staged: the chain, the bootstrap node and the nodes are the commands that anyone runs by hand, and this
-process is an ordinary requester. All of them are gone at the end, also after Ctrl-C.
+The chain, the bootstrap node and the nodes are the ordinary commands, run as child processes, and this process is an
+ordinary buyer. All children are stopped at the end, also after Ctrl-C.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ from ...protocol.units import base58
 from ...scheduler.wire.supervision import plain_nursery
 from ..options.endpoint import endpoint_option
 from ..options.serving import interruptible
-from .ending import show_balances, show_checks, stay
+from .ending import keep_running, show_balances, show_checks
 from .examples import example, example_order
-from .infer import MODEL, demo_task, taught
+from .infer import MODEL, demo_task, prepare_inference
 
 if TYPE_CHECKING:
     from ...protocol.inference import InferTask
@@ -63,21 +63,21 @@ def demo(
     try:
         return trio.run(interruptible, partial(_demo, home, nodes, keep, job, endpoint, as_json))
     finally:
-        _clear(home)
+        _clean_home(home)
 
 
-def teller() -> Callable[[str], None]:
-    """Says lines on standard error, each with the seconds since now."""
-    began = time.monotonic()
+def timed_printer() -> Callable[[str], None]:
+    """Return a function that prints a line on standard error, prefixed with the seconds since this call."""
+    start_time = time.monotonic()
 
-    def say(line: str) -> None:
-        click.echo(click.style(f"{time.monotonic() - began:7.2f} s", dim=True) + "  " + line, err=True)
+    def report(line: str) -> None:
+        click.echo(click.style(f"{time.monotonic() - start_time:7.2f} s", dim=True) + "  " + line, err=True)
 
-    return say
+    return report
 
 
-def _clear(home: Path) -> None:
-    """Remove all but results and receipts: those of the demo, and of whoever else used its network."""
+def _clean_home(home: Path) -> None:
+    """Delete everything in the demo's home except the results and receipts of its identities."""
     for folder in (*(path for path in home.iterdir() if path.is_dir() and path.name != "results"), home):
         for path in folder.iterdir():
             if not path.is_dir():
@@ -86,11 +86,11 @@ def _clear(home: Path) -> None:
                 shutil.rmtree(path, ignore_errors=True)
         for empty in (folder / "results", folder):
             with suppress(OSError):
-                empty.rmdir()  # fails, as it should, where there are results
+                empty.rmdir()  # This fails, as intended, if the folder contains results.
 
 
 async def _demo(home: Path, nodes: int, keep: bool, job: Path | InferTask, endpoint: str | None, as_json: bool) -> int:
-    """`job` is a job file, or what a model is to be asked."""
+    """Run `job`, which is a job file or an inference task, on a new network. Returns the exit code."""
     from rich.console import Console
 
     from ...client.compose import Endpoints, open_client
@@ -102,32 +102,36 @@ async def _demo(home: Path, nodes: int, keep: bool, job: Path | InferTask, endpo
     from ..submit.render import JobView
 
     console = Console(stderr=True)
-    say = teller()
+    report = timed_printer()
     view = JobView(console)
     results = home / "results"
     order = job if isinstance(job, Path) else example("tiny_lm.py")
-    trainings: list[JobRequest] = []
+    training_requests: list[JobRequest] = []
 
     async def capture() -> None:
         # Never abandoned: a thread that is inside torch when Python exits aborts the process.
-        trainings.append(await trio.to_thread.run_sync(prepare_request, order))
+        training_requests.append(await trio.to_thread.run_sync(prepare_request, order))
 
     async with AsyncExitStack() as stack:
         async with plain_nursery() as nursery:
-            nursery.start_soon(capture)  # meanwhile: both take seconds
-            network = await stack.enter_async_context(open_network(home, nodes, say, endpoint))
+            nursery.start_soon(capture)  # Capture while the network starts, since both take seconds.
+            network = await stack.enter_async_context(open_network(home, nodes, report, endpoint))
         if not network.sandboxed:
-            say(click.style("no sandbox", fg="yellow") + ": bubblewrap is missing or may not be used here")
-        pair, folder = identity(home, "requester", None)
-        place = Endpoints(network.rpc, LOCAL_PROGRAM_ID, network.bootstrap)
-        async with open_client(pair, folder, place, view.observe, faucet=True) as service, view.shown():
-            say(f"buyer      {base58(pair.node_id)}")
-            request = trainings[0] if isinstance(job, Path) else await taught(network, service, trainings[0], job, say)
-            before = await balances(network, pair.node_id)
+            report(click.style("no sandbox", fg="yellow") + ": bubblewrap is missing or may not be used here")
+        key_pair, folder = identity(home, "requester", None)
+        endpoints = Endpoints(network.rpc, LOCAL_PROGRAM_ID, network.bootstrap)
+        async with open_client(key_pair, folder, endpoints, view.observe, faucet=True) as service, view.live_display():
+            report(f"buyer      {base58(key_pair.node_id)}")
+            request = (
+                training_requests[0]
+                if isinstance(job, Path)
+                else await prepare_inference(network, service, training_requests[0], job, report)
+            )
+            before = await balances(network, key_pair.node_id)
             async with plain_nursery() as nursery:
                 session = JobSession(service, nursery, folder, view.observe)
                 result = await session.result(await session.submit(request, results))
-            after = await balances(network, pair.node_id)
+            after = await balances(network, key_pair.node_id)
         if result.receipt is not None:
             show_balances(console, before, after, result.receipt["timeline_ms"])
             show_checks(console, dict(result.receipt))
@@ -136,5 +140,5 @@ async def _demo(home: Path, nodes: int, keep: bool, job: Path | InferTask, endpo
             command = (
                 "train examples/digits.py" if isinstance(job, Path) else f"infer --model {MODEL} --prompt 'The lamp '"
             )
-            await stay(console, network, f"cyxnode submit {command} --faucet")
+            await keep_running(console, network, f"cyxnode submit {command} --faucet")
     return code

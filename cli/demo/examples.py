@@ -1,4 +1,4 @@
-"""The examples that come with the package."""
+"""Locates the example files that are installed with the package."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from ...protocol.errors import LocalError
 
 
 def example_order() -> Path:
-    """The digits example."""
+    """Return the path of the digits example, which is the demo's default job."""
     return example("digits.py")
 
 
 def example(name: str) -> Path:
-    """An example's file: beside this package's folders, in a checkout as in an installed wheel."""
+    """Return the path of an example file, in a checkout or in an installed wheel."""
     path = Path(__file__).resolve().parents[2] / "examples" / name
     if not path.exists():
         raise LocalError(f"the example {name} is not installed", field="order", fix="give --order FILE")

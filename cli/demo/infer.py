@@ -1,6 +1,6 @@
-"""`cyxnode demo --infer`: the demo's network trains a tiny language model and serves it, so that it can be asked.
+"""`cyxnode demo --infer`: trains a tiny language model on the demo's network, and then serves it there.
 
-The training is an ordinary paid job, and its weights are registered for all nodes, as by `cyxnode models add`.
+The training is an ordinary paid job. Its weights are registered for all nodes, as `cyxnode models add` would do.
 """
 
 from __future__ import annotations
@@ -21,24 +21,24 @@ if TYPE_CHECKING:
 
 MODEL = "tiny-lm"
 PROMPT = "A harbour at "
-NUM_PREDICT = 50  # with PROMPT it fills the model's context of 64 tokens, less one
+NUM_PREDICT = 50  # Together with PROMPT, this fills 63 of the 64 tokens of the model's context.
 
 
 def demo_task(prompt: str | None) -> InferTask:
-    """What is asked. Raises LocalError for a prompt that is none."""
+    """Return the demo's inference task. Raises LocalError if the prompt is invalid."""
     prompts = (PROMPT,) if prompt is None else read_prompts(prompt, None)
     return make_task(prompts, system="", temperature="0", top_k=40, num_predict=NUM_PREDICT, seed=0)
 
 
-async def taught(
-    network: DemoNetwork, service: BuyerService, training: JobRequest, task: InferTask, say: Callable[[str], None]
+async def prepare_inference(
+    network: DemoNetwork, service: BuyerService, training: JobRequest, task: InferTask, report: Callable[[str], None]
 ) -> JobRequest:
-    """A paid job makes the weights; then all nodes of this home serve them, and can be asked `task`."""
+    """Train the model, wait until all nodes serve it, and return the job request that runs `task` on it."""
     from ...client.asking import find_model, inference_request
     from ...executor.models.kinds.captured import draft_torch
     from ...executor.models.record import write_record
     from ...frontend.jobs.text_model import captured_text_model
-    from ..models.text import own_folder
+    from ..models.text import registry_folder
 
     result = await service.submit(training)
     if result.result is None:
@@ -50,9 +50,9 @@ async def taught(
     blobs = captured_text_model(example("tiny_lm.py"), weights)
     draft = draft_torch(MODEL, *blobs)
     registered = write_record(
-        own_folder(network.home, None), draft.record, program=draft.program, weights=draft.weights
+        registry_folder(network.home, None), draft.record, program=draft.program, weights=draft.weights
     )
-    say(f"model      {MODEL} {registered.short_id}, {len(result.result)} bytes, registered on all nodes")
-    served = await find_model(service, MODEL, nodes=len(network.nodes))
-    say(f"offered    by {len(served.nodes)} nodes")
-    return inference_request(served, task, JobTerms())
+    report(f"model      {MODEL} {registered.short_id}, {len(result.result)} bytes, registered on all nodes")
+    providers = await find_model(service, MODEL, nodes=len(network.nodes))
+    report(f"offered    by {len(providers.nodes)} nodes")
+    return inference_request(providers, task, JobTerms())

@@ -1,6 +1,7 @@
-"""How `cyxnode doctor` works: checks that know nothing of one another, each bounded in time, none hiding another.
+"""Runs the checks of `cyxnode doctor` concurrently, each with its own timeout.
 
-A check returns findings; what it raises becomes a finding too, so a failure is told and the next check still speaks.
+A check returns a list of results. An exception or a timeout becomes a failed result, so it cannot hide the results of
+other checks.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ log = structlog.get_logger()
 
 
 class Level(Enum):
-    """How bad a finding is: FAILURE keeps a node from working, WARNING from working well."""
+    """The severity of a result: FAILURE keeps a node from working, and WARNING keeps it from working well."""
 
     OK = "ok"
     WARNING = "warning"
@@ -29,100 +30,100 @@ class Level(Enum):
 
 @dataclass(frozen=True, slots=True)
 class CheckResult:
-    """What a check found, and in one line what to do about it (empty when OK)."""
+    """One finding of a check. `fix` says in one line what to do about it, and is empty if the level is OK."""
 
     level: Level
     text: str
     fix: str = ""
 
 
-def fine(text: str) -> CheckResult:
-    """All is well."""
+def success(text: str) -> CheckResult:
+    """Return the result of a check that passed."""
     return CheckResult(Level.OK, text)
 
 
 def warning(text: str, fix: str) -> CheckResult:
-    """It works, but not well."""
+    """Return the result for a problem that a node can run with."""
     return CheckResult(Level.WARNING, text, fix)
 
 
 def failure(text: str, fix: str) -> CheckResult:
-    """It does not work."""
+    """Return the result for a problem that keeps a node from working."""
     return CheckResult(Level.FAILURE, text, fix)
 
 
-Ask = Callable[[], Awaitable[Sequence[CheckResult]]]
+CheckFunction = Callable[[], Awaitable[Sequence[CheckResult]]]
 
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """One question."""
+    """A named check with its timeout."""
 
     name: str
-    ask: Ask
-    within_s: float = CHECK_TIMEOUT_S
+    run: CheckFunction
+    timeout_s: float = CHECK_TIMEOUT_S
 
 
-def aside(ask: Callable[[], Sequence[CheckResult]]) -> Ask:
-    """A check that blocks, in a thread; a late one is left behind, and ends with the process."""
+def in_thread(run: Callable[[], Sequence[CheckResult]]) -> CheckFunction:
+    """Wrap a blocking check so that it runs in a thread. After a timeout, the thread is abandoned."""
 
-    async def asked() -> Sequence[CheckResult]:
-        answer: Sequence[CheckResult] = await trio.to_thread.run_sync(ask, abandon_on_cancel=True)  # type: ignore[call-arg]
-        return answer
+    async def run_in_thread() -> Sequence[CheckResult]:
+        results: Sequence[CheckResult] = await trio.to_thread.run_sync(run, abandon_on_cancel=True)  # type: ignore[call-arg]
+        return results
 
-    return asked
+    return run_in_thread
 
 
-def in_turn(first: Ask, second: Ask) -> tuple[Ask, Ask]:
-    """Two questions that would be in each other's way: the second waits until the first is answered, or fails."""
-    over = trio.Event()
+def in_sequence(first: CheckFunction, second: CheckFunction) -> tuple[CheckFunction, CheckFunction]:
+    """Wrap two conflicting checks so that the second starts only when the first has finished or failed."""
+    first_finished = trio.Event()
 
-    async def ask_first() -> Sequence[CheckResult]:
+    async def run_first() -> Sequence[CheckResult]:
         try:
             return await first()
         finally:
-            over.set()
+            first_finished.set()
 
-    async def ask_second() -> Sequence[CheckResult]:
-        await over.wait()
+    async def run_second() -> Sequence[CheckResult]:
+        await first_finished.wait()
         return await second()
 
-    return ask_first, ask_second
+    return run_first, run_second
 
 
-async def examine(checks: Sequence[Check]) -> list[tuple[str, CheckResult]]:
-    """Ask all at once; findings in the order of the checks."""
-    found: dict[str, Sequence[CheckResult]] = {}
+async def run_checks(checks: Sequence[Check]) -> list[tuple[str, CheckResult]]:
+    """Run all checks concurrently, and return (check name, result) pairs in the order of `checks`."""
+    results: dict[str, Sequence[CheckResult]] = {}
 
-    async def one(check: Check) -> None:
-        found[check.name] = await _asked(check)
+    async def collect(check: Check) -> None:
+        results[check.name] = await _run_check(check)
 
     async with trio.open_nursery() as nursery:
         for check in checks:
-            nursery.start_soon(one, check)
-    return [(check.name, finding) for check in checks for finding in found[check.name]]
+            nursery.start_soon(collect, check)
+    return [(check.name, finding) for check in checks for finding in results[check.name]]
 
 
-async def _asked(check: Check) -> Sequence[CheckResult]:
+async def _run_check(check: Check) -> Sequence[CheckResult]:
     try:
-        with trio.fail_after(check.within_s):
-            return await check.ask()
+        with trio.fail_after(check.timeout_s):
+            return await check.run()
     except trio.TooSlowError:
         return [
-            failure(f"timed out after {check.within_s:g} s", "check whether the machine or its network is overloaded")
+            failure(f"timed out after {check.timeout_s:g} s", "check whether the machine or its network is overloaded")
         ]
     except Exception as error:
-        return [_of(first_error(error))]
+        return [_error_result(first_error(error))]
 
 
-def _of(error: BaseException) -> CheckResult:
+def _error_result(error: BaseException) -> CheckResult:
     if isinstance(error, LocalError):
         return failure(f"{error.field}: {error.message}", error.fix or "correct it")
     if isinstance(error, ChainUnreachable):
         return failure(str(error), "start `cyxnode chain run`, or give --rpc URL")
     if isinstance(error, CyxError):
         return failure(str(error), "check that the service it names is running and reachable")
-    # A check met what nobody thought of: the others shall still speak.
+    # Report an unexpected error as a failure, so that the other checks can finish.
     log.warning("check failed", cause=repr(error))
     return failure(
         shortened(f"the check itself failed: {error!r}", 200), "run it again with --log-level debug, and report it"

@@ -1,4 +1,4 @@
-"""`cyxnode doctor`: what would keep a node from working here, and what to do about it."""
+"""`cyxnode doctor`: finds problems that would keep a node from working here, and suggests fixes."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def doctor(
 ) -> int:
     """Check this machine, the chain, the wallet and peers without changing anything. Exits with code 9 if a node
     could not run here."""
-    from .checkup import Level, examine
+    from .checkup import Level, run_checks
     from .examination import Examination
     from .fixes import given_options, runnable
     from .gpu_report import report_on_gpu
@@ -62,14 +62,17 @@ def doctor(
     bootstrap = current_sources(profile.home, profile.rpc, bootstrap)
     if click.get_current_context().get_parameter_source("listen") is click.core.ParameterSource.DEFAULT:
         listen = load_config(profile.home).with_saved(profile.home / profile.name).get(UP, "listen") or listen
-    found = trio.run(examine, Examination(profile, bootstrap, listen).checks())
+    results = trio.run(run_checks, Examination(profile, bootstrap, listen).checks())
     options = given_options(click.get_current_context())
-    found = [(check, replace(one, fix=runnable(one.fix, options))) for check, one in found]
+    results = [(check, replace(result, fix=runnable(result.fix, options))) for check, result in results]
     if as_json:
-        rows = [{"check": n, "level": f.level.value, "text": f.text, "fix": f.fix} for n, f in found]
+        rows = [
+            {"check": check, "level": result.level.value, "text": result.text, "fix": result.fix}
+            for check, result in results
+        ]
         click.echo(json.dumps(rows))
     else:
-        for check, one in found:
-            level = click.style(f"{one.level.value:8}", fg=_COLOURS[one.level.value])
-            click.echo(f"{level} {check:9} {one.text}" + (f" (fix: {one.fix})" if one.fix else ""))
-    return DOCTOR_FOUND_FAILURES if any(one.level is Level.FAILURE for _, one in found) else 0
+        for check, result in results:
+            level = click.style(f"{result.level.value:8}", fg=_COLOURS[result.level.value])
+            click.echo(f"{level} {check:9} {result.text}" + (f" (fix: {result.fix})" if result.fix else ""))
+    return DOCTOR_FOUND_FAILURES if any(result.level is Level.FAILURE for _, result in results) else 0

@@ -1,4 +1,4 @@
-"""What `cyxnode doctor` examines: the table of its checks, and how they reach machine, chain and peers."""
+"""Lists the checks of `cyxnode doctor`, and connects them to the real machine, chain and peers."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from ...protocol.errors import LocalError
 from ...protocol.units import NodeId
 from ..options.paying import send_policy
 from . import machine
-from .checkup import Check, aside, in_turn
+from .checkup import Check, in_sequence, in_thread
 from .discovery import DhtCheck
 from .gpu import check_gpu
 from .network import ChainChecks, PeerChecks
@@ -31,7 +31,7 @@ from .reach import ReachChecks
 
 @dataclass(frozen=True, slots=True)
 class Examination:
-    """Of a node that would run with these options."""
+    """Builds the checks for a node that would run with these options."""
 
     profile: Profile
     bootstrap: SeedSources
@@ -39,74 +39,74 @@ class Examination:
 
     @property
     def folder(self) -> Path:
-        """The node's, whether or not it exists."""
+        """The node's identity folder, which may not exist yet."""
         return self.profile.home / self.profile.name
 
     @property
     def key_path(self) -> Path:
-        """Of the node's key, whether or not it exists."""
+        """The path of the node's key file, which may not exist yet."""
         return self.profile.key or self.folder / "key.json"
 
     def node(self) -> NodeId | None:
-        """None without a key that can be read: the check of the key tells why."""
+        """Return the node's id, or None if its key is missing or unreadable. The `key` check reports why."""
         try:
             return load_key(self.key_path).node_id if self.key_path.exists() else None
         except LocalError:
             return None
 
     def listens_on(self, port: int) -> bool:
-        """Whether the node is running, and has this port."""
+        """Return whether the node is running and listens on `port`."""
         record = NodeProcess(self.folder).find()
-        return record is not None and any(f"/tcp/{port}/" in one for one in record.facts.get("addresses", ()))
+        return record is not None and any(f"/tcp/{port}/" in address for address in record.facts.get("addresses", ()))
 
     def addresses(self) -> tuple[str, ...]:
-        """Whom the node would dial first."""
+        """Return the peer addresses that the node would dial at startup."""
         return seeds(self.profile.home, self.bootstrap, self.folder)
 
     def open_rpc(self) -> AbstractAsyncContextManager[JsonRpc]:
-        """The chain's server."""
+        """Connect to the chain's RPC server."""
         return open_http_rpc(self.profile.rpc, send_policy())
 
     @asynccontextmanager
     async def genesis(self) -> AsyncIterator[bytes]:
-        """Of the chain, as the program says."""
+        """Yield the genesis hash that is stored in the Solana program's Config account."""
         async with self.open_rpc() as rpc:
             yield (await LedgerClient(rpc, KeyPair.generate(), program_id(self.profile.program)).config()).genesis
 
-    def open_transport(self, stranger: KeyPair) -> AbstractAsyncContextManager[Libp2pTransport]:
-        """To dial with."""
-        return Libp2pTransport(stranger).run()
+    def open_transport(self, key: KeyPair) -> AbstractAsyncContextManager[Libp2pTransport]:
+        """Open a transport for outbound connections."""
+        return Libp2pTransport(key).run()
 
     def open_listening(self) -> AbstractAsyncContextManager[Libp2pTransport]:
-        """A stranger that listens where the node would."""
+        """Open a transport with a temporary key on the address where the node would listen."""
         host, port = parse_listen(self.listen)
         return Libp2pTransport(KeyPair.generate(), host=host, port=port).run()
 
     def checks(self) -> tuple[Check, ...]:
-        """All, in the order in which they are told. LocalError when an option is none."""
+        """Return all checks in the order of the report. Raises LocalError if an option is invalid."""
         host, port = parse_listen(self.listen)
         chain = ChainChecks(self.open_rpc, program_id(self.profile.program), SystemClock(), self.node())
         peers = PeerChecks(self.open_transport, SystemClock(), self.genesis, self.addresses)
         reach = ReachChecks(self.open_listening, self.addresses, self.listen, port)
         discovery = DhtCheck(self.open_transport, self.genesis, self.addresses)
-        # both listen there for a moment
-        try_port, be_dialled = in_turn(
-            aside(lambda: machine.check_port(host, port, is_ours=self.listens_on(port))), reach.reach
+        # Both checks bind the node's port, so they must not overlap.
+        check_port, check_reachability = in_sequence(
+            in_thread(lambda: machine.check_port(host, port, is_ours=self.listens_on(port))), reach.reach
         )
         return (
-            Check("python", aside(machine.check_python)),
-            Check("packages", aside(machine.check_packages)),
-            Check("disk", aside(lambda: machine.check_disk(self.profile.home))),
-            Check("key", aside(lambda: machine.check_key(self.key_path))),
-            Check("journal", aside(lambda: machine.check_journal(self.folder))),
-            Check("sandbox", aside(machine.check_sandbox)),
+            Check("python", in_thread(machine.check_python)),
+            Check("packages", in_thread(machine.check_packages)),
+            Check("disk", in_thread(lambda: machine.check_disk(self.profile.home))),
+            Check("key", in_thread(lambda: machine.check_key(self.key_path))),
+            Check("journal", in_thread(lambda: machine.check_journal(self.folder))),
+            Check("sandbox", in_thread(machine.check_sandbox)),
             Check("gpu", check_gpu, WORKER_START_MAX_S),
-            Check("port", try_port),
+            Check("port", check_port),
             Check("rpc", chain.rpc),
             Check("genesis", chain.genesis),
             Check("clock", chain.time),
             Check("wallet", chain.wallet),
             Check("peers", peers.peers),
-            Check("reach", be_dialled),
+            Check("reach", check_reachability),
             Check("dht", discovery.dht),
         )

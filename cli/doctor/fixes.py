@@ -15,15 +15,25 @@ _COMMAND = re.compile(r"(?<![\w/.-])cyxnode ((?:(?:wallet|chain) )?[a-z]+)")
 
 
 def given_options(context: click.Context | None) -> dict[str, str]:
-    """Those of CARRIED_OPTIONS that were typed. Other commands find the environment and config files themselves."""
+    """Return those CARRIED_OPTIONS that were given on the command line.
+
+    Values from the environment or a settings file are left out, since the suggested command reads them itself.
+    """
     if context is None:
         return {}
-    typed = click.core.ParameterSource.COMMANDLINE
-    return {name: str(context.params[name]) for name in CARRIED_OPTIONS if context.get_parameter_source(name) is typed}
+    command_line = click.core.ParameterSource.COMMANDLINE
+    return {
+        name: str(context.params[name])
+        for name in CARRIED_OPTIONS
+        if context.get_parameter_source(name) is command_line
+    }
 
 
 def runnable(fix: str, options: Mapping[str, str]) -> str:
-    """Each `cyxnode COMMAND` gets the program's path if it needs one, and those of `options` that it takes."""
+    """Make each `cyxnode COMMAND` in `fix` ready to paste.
+
+    This adds the executable's path if necessary, and those of `options` that the command accepts.
+    """
     context = click.get_current_context(silent=True)
 
     def complete(match: re.Match[str]) -> str:
@@ -33,7 +43,7 @@ def runnable(fix: str, options: Mapping[str, str]) -> str:
         if command is None:
             return match[0]
         flags = {flag for parameter in command.params for flag in parameter.opts}
-        carried = [f"--{name} {shlex.quote(value)}" for name, value in options.items() if f"--{name}" in flags]
-        return " ".join([cyxnode_program(), match[1], *carried])
+        arguments = [f"--{name} {shlex.quote(value)}" for name, value in options.items() if f"--{name}" in flags]
+        return " ".join([cyxnode_program(), match[1], *arguments])
 
     return _COMMAND.sub(complete, fix)

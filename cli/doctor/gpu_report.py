@@ -26,12 +26,15 @@ def report_on_gpu(
     device: DeviceChoice = "cuda",
     further_checks: Callable[[GpuExamination], Awaitable[None]] | None = None,
 ) -> bool:
-    """Returns whether no check has failed. Raises LocalError if the driver is unusable or `path` cannot be written."""
+    """Run the GPU checks, write a Markdown report to `path`, and return whether no check failed.
+
+    Raises LocalError if the driver is unusable or `path` cannot be written.
+    """
     if device == "cuda" and not find_gpu():
         text = "This machine has no GPU, so nothing was checked."
         click.echo(json.dumps([_json_row("gpu", Level.WARNING, text)]) if as_json else text)
         return True
-    _write(path, "")  # a wrong path must not cost the results
+    _write(path, "")  # Fail on an unwritable path before spending minutes on the checks.
     click.echo("checking the GPU with real jobs: this takes some minutes, and downloads a model of 270 MB", err=True)
     configure_environment()  # before torch is imported
     pin_torch()
@@ -39,7 +42,7 @@ def report_on_gpu(
 
     def show(result: GpuResult) -> None:
         click.echo(f"{_verdict(result):6} {result.check}: {result.detail}", err=as_json)
-        _write(path, _markdown(examination))  # each time, since a driver can crash this process
+        _write(path, _markdown(examination))  # Write after every check, since a driver can crash this process.
 
     examination = GpuExamination(device, show)
     trio.run(examination.run)
@@ -63,9 +66,11 @@ def _verdict(result: GpuResult) -> str:
 
 
 def _markdown(examination: GpuExamination) -> str:
-    facts = (f"- {name}: {value}" for name, value in examination.machine.items())
+    machine_lines = (f"- {name}: {value}" for name, value in examination.machine.items())
     rows = (f"| {row.check} | {_verdict(row)} | {row.detail.replace('|', '/')} |" for row in examination.results)
-    return "\n".join(["# GPU report", "", *facts, "", "| check | result | detail |", "|---|---|---|", *rows, ""])
+    return "\n".join(
+        ["# GPU report", "", *machine_lines, "", "| check | result | detail |", "|---|---|---|", *rows, ""]
+    )
 
 
 def _write(path: Path | None, text: str) -> None:

@@ -1,6 +1,7 @@
-"""What `cyxnode doctor` asks of the machine: Python, packages, disk, journal, key, sandbox, port.
+"""Checks the local machine: Python, packages, disk, journal, key, sandbox and port.
 
-What a check reads of the world is an argument, whose default is the real one. They block, and run in threads.
+The checks block, so they run in threads. Their access to the system is passed in as arguments with real defaults, which
+tests can replace.
 """
 
 from __future__ import annotations
@@ -28,18 +29,18 @@ from ...ledger.identity_journal import open_node_journal
 from ...protocol.errors import LocalError
 from ...protocol.units import base58
 from ..limits import CHECK_TIMEOUT_S, DISK_FREE_MIN_BYTES, DISK_FREE_WANTED_BYTES
-from .checkup import CheckResult, failure, fine, warning
+from .checkup import CheckResult, failure, success, warning
 
 CONSTRAINTS = HERE / "constraints.txt" if (HERE / "pyproject.toml").exists() else None
 NEED_THE_INSTALLER = ("libp2p", "torch")  # pip would compile fastecdsa, and choose the wrong build of PyTorch
 
 
 def check_python(version: tuple[int, ...] = tuple(sys.version_info[:3])) -> Sequence[CheckResult]:
-    """Its version."""
+    """Check that Python is recent enough."""
     text = ".".join(map(str, version))
     if version < PYTHON_MIN:
         return [failure(f"Python {text} is too old", "install Python 3.12, then run install.py with it")]
-    return [fine(f"Python {text}")]
+    return [success(f"Python {text}")]
 
 
 def check_packages(
@@ -47,9 +48,9 @@ def check_packages(
     installed: Callable[[str], str] = metadata.version,
     constraints: Path | None = CONSTRAINTS,
 ) -> Sequence[CheckResult]:
-    """What is installed, against the ranges of the package and, in a checkout, the tested versions."""
+    """Check the installed packages against the supported ranges and, in a checkout, the tested versions."""
     pins = pinned_versions(constraints) if constraints else {}
-    found: list[CheckResult] = []
+    results: list[CheckResult] = []
     count = 0
     for text in required if required is not None else metadata.requires("cyxnode") or ():
         requirement = Requirement(text)
@@ -59,98 +60,101 @@ def check_packages(
         try:
             version = installed(requirement.name)
         except metadata.PackageNotFoundError:
-            found.append(failure(f"{requirement.name} is not installed", _install(str(requirement))))
+            results.append(failure(f"{requirement.name} is not installed", _install_command(str(requirement))))
             continue
         pin = pins.get(package_name(requirement.name), version)
         if not requirement.specifier.contains(version, prereleases=True):
-            found.append(
-                failure(f"{requirement.name} {version} is not a supported version", _install(str(requirement)))
+            results.append(
+                failure(f"{requirement.name} {version} is not a supported version", _install_command(str(requirement)))
             )
         elif version.partition("+")[0] != pin.partition("+")[0]:
-            fix = _install(f"{requirement.name}=={pin}")
-            found.append(warning(f"{requirement.name} {version} is not the tested {pin}", fix))
-    return found or [fine(f"{count} packages are compatible{' and are the tested versions' if pins else ''}")]
+            fix = _install_command(f"{requirement.name}=={pin}")
+            results.append(warning(f"{requirement.name} {version} is not the tested {pin}", fix))
+    return results or [success(f"{count} packages are compatible{' and are the tested versions' if pins else ''}")]
 
 
-def _install(requirement: str) -> str:
+def _install_command(requirement: str) -> str:
     return installer_command("--exact") if package_name(requirement) in NEED_THE_INSTALLER else pip_command(requirement)
 
 
 def check_disk(
     home: Path, free_bytes: Callable[[Path], int] = lambda p: shutil.disk_usage(p).free
 ) -> list[CheckResult]:
-    """Room for blobs and states, where --home lies or will lie."""
-    there = next(path for path in (home.absolute(), *home.absolute().parents) if path.exists())
-    free = free_bytes(there)
-    text = f"{free / 1024**3:.1f} GiB are free at {there}"
+    """Check that the file system of `home` has enough free space for job data and checkpoints."""
+    existing_folder = next(path for path in (home.absolute(), *home.absolute().parents) if path.exists())
+    free = free_bytes(existing_folder)
+    text = f"{free / 1024**3:.1f} GiB are free at {existing_folder}"
     fix = "free some space, or choose another --home"
     if free < DISK_FREE_MIN_BYTES:
         return [failure(text, fix)]
-    return [warning(text, fix) if free < DISK_FREE_WANTED_BYTES else fine(text)]
+    return [warning(text, fix) if free < DISK_FREE_WANTED_BYTES else success(text)]
 
 
 def check_journal(folder: Path) -> Sequence[CheckResult]:
-    """Whether all of it can be read; one that is in use belongs to a running node, which has opened it."""
+    """Check that the whole journal is readable. A locked journal passes, since a running node has opened it."""
     path = folder / "journal"
     if not path.exists():
-        return [fine(f"{path} will be created")]
+        return [success(f"{path} will be created")]
 
     try:
         with closing(open_node_journal(path)) as journal:
             deque(journal.items(b""), maxlen=0)
     except LocalError as error:
         if "in use" in error.message:
-            return [fine(f"{path} is in use by a running process")]
+            return [success(f"{path} is in use by a running process")]
         return [failure(error.message, error.fix)]
-    return [fine(f"{path} opens")]
+    return [success(f"{path} opens")]
 
 
 def check_key(path: Path) -> Sequence[CheckResult]:
-    """Whether there is one that nobody else can read."""
+    """Check that the key file exists and that only its owner can read it."""
     if not path.exists():
         return [warning(f"there is no key at {path} yet", "it is created at the first start; or run: cyxnode keygen")]
-    return [fine(f"{path} is the key of {base58(load_key(path).node_id)}")]
+    return [success(f"{path} is the key of {base58(load_key(path).node_id)}")]
 
 
-def confines() -> bool:
-    """Whether a child process can put our system call filter on itself."""
+def seccomp_works() -> bool:
+    """Return whether a child process can install the workers' seccomp filter."""
     code = "import sys; from cyxnode.executor.worker.seccomp import confine; sys.exit(not confine())"
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, timeout=CHECK_TIMEOUT_S, check=False)
-    return done.returncode == 0
+    process = subprocess.run([sys.executable, "-c", code], capture_output=True, timeout=CHECK_TIMEOUT_S, check=False)
+    return process.returncode == 0
 
 
 def check_sandbox(
     choose: Callable[..., object] = choose_sandbox,
-    confined: Callable[[], bool] = confines,
+    confined: Callable[[], bool] = seccomp_works,
     landlocked: Callable[[], object] = landlock.version,
 ) -> Sequence[CheckResult]:
-    """Bubblewrap and seccomp, by using them; what is left without bubblewrap."""
-    found = []
+    """Check bubblewrap and seccomp by using them, and report which protection remains without bubblewrap."""
+    results = []
     try:
         choose("bubblewrap")
-        found.append(fine("bubblewrap works"))
+        results.append(success("bubblewrap works"))
     except LocalError as error:
-        left = "only Landlock protects your files from jobs" if landlocked() else NO_SANDBOX
-        text = f"{error.message}; {left}"
-        found.append(warning(text, bubblewrap_fix()))
+        protection = "only Landlock protects your files from jobs" if landlocked() else NO_SANDBOX
+        text = f"{error.message}; {protection}"
+        results.append(warning(text, bubblewrap_fix()))
     if confined():
-        return [*found, fine("seccomp filters system calls")]
-    return [*found, warning("workers cannot filter their system calls", "use Linux on x86-64 with seccomp enabled")]
+        return [*results, success("seccomp filters system calls")]
+    return [*results, warning("workers cannot filter their system calls", "use Linux on x86-64 with seccomp enabled")]
 
 
 def _own_hosts() -> list[str]:
-    return [one.address for interface in psutil.net_if_addrs().values() for one in interface]
+    return [entry.address for interface in psutil.net_if_addrs().values() for entry in interface]
 
 
 def check_port(
     host: str, port: int, own: Callable[[], list[str]] = _own_hosts, *, is_ours: bool = False
 ) -> Sequence[CheckResult]:
-    """Whether peers can dial us there, as far as this machine can tell. `is_ours`: our running node has that port."""
-    bound = fine(f"the running node listens on port {port}") if is_ours else _bindable(host, port)
-    return [bound, _reach(host, own())]
+    """Check, without contacting a peer, whether peers could dial this address.
+
+    `is_ours` means that our own running node is already listening on the port.
+    """
+    bind_result = success(f"the running node listens on port {port}") if is_ours else _check_bind(host, port)
+    return [bind_result, _check_address_scope(host, own())]
 
 
-def _bindable(host: str, port: int) -> CheckResult:
+def _check_bind(host: str, port: int) -> CheckResult:
     if port == 0:
         fix = "choose a port, e.g. --listen 0.0.0.0:4002"
         return warning("the port changes at each start, so peers cannot reconnect after a restart", fix)
@@ -161,10 +165,10 @@ def _bindable(host: str, port: int) -> CheckResult:
         except OSError as error:
             fix = "choose another --listen, or give the --name of your node that listens there"
             return warning(f"{host}:{port} cannot be bound now: {error.strerror}", fix)
-    return fine(f"{host}:{port} is free")
+    return success(f"{host}:{port} is free")
 
 
-def _reach(host: str, own: list[str]) -> CheckResult:
+def _check_address_scope(host: str, own: list[str]) -> CheckResult:
     hosts = [text.partition("%")[0] for text in (own if host in ("0.0.0.0", "::") else [host])]
     addresses = []
     for text in hosts:
@@ -172,10 +176,10 @@ def _reach(host: str, own: list[str]) -> CheckResult:
             addresses.append(ipaddress.ip_address(text))
         except ValueError:
             continue
-    public = [one for one in addresses if one.is_global]
+    public = [address for address in addresses if address.is_global]
     if public:
-        return fine(f"{public[0]} is a public address; a firewall cannot be detected from here")
-    if any(not one.is_loopback and not one.is_link_local for one in addresses):
+        return success(f"{public[0]} is a public address; a firewall cannot be detected from here")
+    if any(not address.is_loopback and not address.is_link_local for address in addresses):
         fix = "forward the port in your router, or run the node where it has a public address"
         return warning("only peers on your local network can connect: the address is private", fix)
     fix = "listen on all interfaces: --listen 0.0.0.0:4002"

@@ -1,6 +1,7 @@
-"""What `cyxnode doctor` finds out by having peers dial this machine: whether they can, and what lies between.
+"""Checks whether peers can dial this machine, and which kind of NAT is in between.
 
-It listens where `cyxnode run` would, under a key of its own, and asks the bootstrap nodes to call. Nothing is kept.
+The check listens where `cyxnode run` would, with a temporary key, and asks the bootstrap nodes to dial back. It stores
+nothing.
 """
 
 from __future__ import annotations
@@ -16,25 +17,28 @@ from ...node.reachability import MAPPINGS, ReachableTransport, port_fix, reach_s
 from ...p2p.reach.figures import ReachReport
 from ...p2p.reach.reachability import NatMapping, ReachVerdict
 from ...protocol.errors import CyxError, LocalError
-from .checkup import CheckResult, fine, warning
+from .checkup import CheckResult, success, warning
 
-_PATIENCE_S = 9.0
-_RELAYS_S = 4.0
+_VERDICT_TIMEOUT_S = 9.0
+_RELAY_TIMEOUT_S = 4.0
 
 
 class DialledTransport(ReachableTransport, Protocol):
-    """What the checks need of a transport; a Libp2pTransport has it."""
+    """The part of Libp2pTransport that the reachability check uses."""
 
     async def connect(self, address: str) -> bytes: ...
 
 
 OpenListening = Callable[[], AbstractAsyncContextManager[DialledTransport]]
-"""A transport under a stranger's key that listens where the node will."""
+"""Opens a transport with a temporary key on the address where the node will listen."""
 
 
 @dataclass(slots=True)
 class ReachChecks:
-    """One look from outside, told as three findings. `listen` is HOST:PORT, `port` 0 for any."""
+    """Runs a dial-back test and reports on reachability, NAT and relays.
+
+    `listen` is HOST:PORT, and `port` is 0 if the system chooses one.
+    """
 
     open_transport: OpenListening
     addresses: Callable[[], tuple[str, ...]]
@@ -42,77 +46,80 @@ class ReachChecks:
     port: int
 
     async def reach(self) -> Sequence[CheckResult]:
-        """Have the bootstrap nodes dial back, and reserve with them when they cannot."""
+        """Ask the bootstrap nodes to dial back. If they cannot, try to get relay reservations from them."""
         addresses = self.addresses()
         if not addresses:
             return [warning("reachability was not tested: no bootstrap address is known", "give --bootstrap ADDRESS")]
         try:
             async with self.open_transport() as transport:
-                reached = await _join(transport, addresses)
-                if not reached:
+                peer_count = await _connect_all(transport, addresses)
+                if not peer_count:
                     fix = "check that this machine can make outbound connections, and that the addresses are current"
                     return [warning("reachability was not tested: no bootstrap node answers", fix)]
-                return self.findings(await _looked_at(transport, reached), reached)
+                return self.findings(await _wait_for_report(transport, peer_count), peer_count)
         except LocalError as error:
             if error.field != "port":
                 raise
             fix = "stop the node for this check, or read its output (`cyxnode run` reports whether it is reachable)"
             return [warning(f"dial-back was not tried: {self.listen} is in use, perhaps by the node itself", fix)]
 
-    def findings(self, report: ReachReport, asked: int) -> list[CheckResult]:
-        """What was found, in words; `asked` is how many peers there were to ask."""
+    def findings(self, report: ReachReport, peer_count: int) -> list[CheckResult]:
+        """Convert a reachability report into check results. `peer_count` is the number of connected peers."""
         if report.leaning is ReachVerdict.UNKNOWN:
             fix = "try again, with more bootstrap addresses; older bootstrap nodes do not dial back"
-            return [warning(f"none of {asked} peers dialled back, or they disagree", fix)]
+            return [warning(f"none of {peer_count} peers dialled back, or they disagree", fix)]
         fix = port_fix(self.port)
-        return [self._dialled(report), _between(report, fix), *_relayed(report, fix)]
+        return [self._dial_back_result(report), _nat_result(report, fix), *_relay_results(report, fix)]
 
-    def _dialled(self, report: ReachReport) -> CheckResult:
-        by = "peers dialled" if report.verdict is not ReachVerdict.UNKNOWN else "the one peer that tried dialled"
-        seen = report.seen_as[0]
+    def _dial_back_result(self, report: ReachReport) -> CheckResult:
+        subject = "peers dialled" if report.verdict is not ReachVerdict.UNKNOWN else "the one peer that tried dialled"
+        observed_address = report.seen_as[0]
         if report.leaning is ReachVerdict.UNREACHABLE:
-            return warning(f"{by} {self.listen} at {seen}, and did not get through: not reachable", port_fix(self.port))
-        text = f"{by} back and got through at {seen}: reachable {reach_scope(report)}"
+            return warning(
+                f"{subject} {self.listen} at {observed_address}, and did not get through: not reachable",
+                port_fix(self.port),
+            )
+        text = f"{subject} back and got through at {observed_address}: reachable {reach_scope(report)}"
         if not self.port:
             return warning(f"{text}, but the port changes at each start", "choose one: --listen 0.0.0.0:4002")
-        return fine(text)
+        return success(text)
 
 
-def _between(report: ReachReport, fix: str) -> CheckResult:
+def _nat_result(report: ReachReport, fix: str) -> CheckResult:
     text = MAPPINGS[report.mapping]
     if report.mapping is NatMapping.CHANGING and report.leaning is ReachVerdict.UNREACHABLE:
         return warning(text, fix)
-    return fine(text)
+    return success(text)
 
 
-def _relayed(report: ReachReport, fix: str) -> list[CheckResult]:
+def _relay_results(report: ReachReport, fix: str) -> list[CheckResult]:
     if report.leaning is not ReachVerdict.UNREACHABLE:
         return []
     if report.relays:
-        return [fine(f"relays can forward connections instead ({len(report.relays)} with a reservation)")]
+        return [success(f"relays can forward connections instead ({len(report.relays)} with a reservation)")]
     return [warning("no relay accepted a reservation: only peers that this node dials itself could send it jobs", fix)]
 
 
-async def _join(transport: DialledTransport, addresses: Sequence[str]) -> int:
-    """Dial all; returns how many nodes answered."""
-    answered: set[str] = set()
+async def _connect_all(transport: DialledTransport, addresses: Sequence[str]) -> int:
+    """Dial all addresses concurrently, and return how many distinct nodes answered."""
+    peer_ids: set[str] = set()
 
     async def join(address: str) -> None:
         try:
             await transport.connect(address)
         except CyxError:
-            return  # told by the check of the peers
-        answered.add(address.rpartition("/")[2])
+            return  # The `peers` check reports this to the user.
+        peer_ids.add(address.rpartition("/")[2])
 
     async with trio.open_nursery() as nursery:
         for address in addresses:
             nursery.start_soon(join, address)
-    return len(answered)
+    return len(peer_ids)
 
 
-async def _looked_at(transport: DialledTransport, peers: int) -> ReachReport:
-    """The report, once it says what it can."""
-    with trio.move_on_after(_PATIENCE_S):
+async def _wait_for_report(transport: DialledTransport, peers: int) -> ReachReport:
+    """Wait a limited time for a verdict and, if we are unreachable, for a relay. Returns the report."""
+    with trio.move_on_after(_VERDICT_TIMEOUT_S):
         while True:
             report = transport.reach_report
             changed = transport.reach_changed
@@ -121,7 +128,7 @@ async def _looked_at(transport: DialledTransport, peers: int) -> ReachReport:
             ):
                 break
             await changed.wait()
-    with trio.move_on_after(_RELAYS_S):
+    with trio.move_on_after(_RELAY_TIMEOUT_S):
         while transport.reach_report.leaning is ReachVerdict.UNREACHABLE and not transport.reach_report.relays:
             await transport.reach_changed.wait()
     return transport.reach_report

@@ -1,7 +1,7 @@
-"""What `cyxnode doctor` makes of the records that peers hand it: whether they speak of one network.
+"""Detects network partitions from the presence records that peers return.
 
-A stranger hears no gossip. But heartbeats say what their authors hear: where two digests of one cell are each said by
-several nodes, and lastingly so, those nodes do not hear one another.
+The doctor receives no gossip, but each heartbeat carries a digest of the members that its sender sees. If two groups of
+nodes in one gossip shard keep reporting different digests, the groups do not receive each other's messages.
 """
 
 from __future__ import annotations
@@ -18,41 +18,47 @@ from ...protocol.units import NodeId
 from ...scheduler.presence.cells import Cell, shard_of
 from .checkup import CheckResult, warning
 
-Parts = dict[bytes, set[NodeId]]  # by digest, the nodes that said it last
+NodesByDigest = dict[bytes, set[NodeId]]
+"""Maps a membership digest to the nodes whose latest heartbeat carries it."""
 
 
-def parts_of_cells(records: Iterable[Signed[msgspec.Struct]]) -> dict[Cell, Parts]:
-    """Who says the same in each cell. Heartbeats older than SPLIT_EVIDENCE_MS beside the newest say nothing of now."""
-    classes: dict[NodeId, bytes] = {}
+def group_by_digest(records: Iterable[Signed[msgspec.Struct]]) -> dict[Cell, NodesByDigest]:
+    """Group the nodes of each gossip shard by their membership digest.
+
+    Heartbeats that lag behind the newest one by SPLIT_EVIDENCE_MS or more are ignored as stale.
+    """
+    pools: dict[NodeId, bytes] = {}
     latest: dict[NodeId, Heartbeat] = {}
     for record in records:
         match record.message:
             case Capability(execution_class=name):
-                classes[record.sender] = name
-            case Heartbeat() as beat:
-                known = latest.get(record.sender)
-                latest[record.sender] = beat if known is None or known.sequence < beat.sequence else known
+                pools[record.sender] = name
+            case Heartbeat() as heartbeat:
+                previous = latest.get(record.sender)
+                latest[record.sender] = (
+                    heartbeat if previous is None or previous.sequence < heartbeat.sequence else previous
+                )
             case _:
                 pass
-    newest_ms = max((beat.sent_at_ms for beat in latest.values()), default=0)
-    cells: dict[Cell, Parts] = defaultdict(lambda: defaultdict(set))
-    for node, beat in latest.items():
-        if node in classes and newest_ms - beat.sent_at_ms < SPLIT_EVIDENCE_MS:
-            cell = Cell(classes[node], beat.shards, shard_of(node, beat.shards))
-            cells[cell][beat.membership_digest].add(node)
+    newest_ms = max((heartbeat.sent_at_ms for heartbeat in latest.values()), default=0)
+    cells: dict[Cell, NodesByDigest] = defaultdict(lambda: defaultdict(set))
+    for node, heartbeat in latest.items():
+        if node in pools and newest_ms - heartbeat.sent_at_ms < SPLIT_EVIDENCE_MS:
+            cell = Cell(pools[node], heartbeat.shards, shard_of(node, heartbeat.shards))
+            cells[cell][heartbeat.membership_digest].add(node)
     return cells
 
 
-def one_network(records: Iterable[Signed[msgspec.Struct]]) -> list[CheckResult]:
-    """A warning for each cell that looks split."""
-    found = []
-    for cell, parts in parts_of_cells(records).items():
-        sizes = sorted((len(nodes) for nodes in parts.values() if len(nodes) >= SPLIT_DIFFERING_MIN), reverse=True)
+def check_partitions(records: Iterable[Signed[msgspec.Struct]]) -> list[CheckResult]:
+    """Return a warning for each gossip shard that appears to be partitioned."""
+    warnings = []
+    for cell, groups in group_by_digest(records).items():
+        sizes = sorted((len(nodes) for nodes in groups.values() if len(nodes) >= SPLIT_DIFFERING_MIN), reverse=True)
         if len(sizes) > 1:
             text = f"the nodes of pool {cell.execution_class.hex()[:16]} do not all see one another: "
             text += (
                 " and ".join(f"{size} agree" for size in sizes) + " on the membership; there may be a network partition"
             )
             fix = "check again in two minutes; if it persists: do all nodes use the same bootstrap"
-            found.append(warning(text, f"{fix} addresses, and can they dial one another?"))
-    return found
+            warnings.append(warning(text, f"{fix} addresses, and can they dial one another?"))
+    return warnings

@@ -1,4 +1,4 @@
-"""`cyxnode gateway`: the APIs that people's tools speak already, in front of the network."""
+"""`cyxnode gateway`: serves the HTTP APIs of OpenAI, Anthropic and Ollama, backed by the network."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from ...protocol.errors import LocalError
 from ...protocol.limits.compute import CONTEXT_MAX
 from ...protocol.units import MicroCyx, NodeId
 from ..options.seeding import IN_HOME, seed_options
-from ..options.serving import listen_option, ready_options, run_until_told, say_ready
+from ..options.serving import listen_option, print_ready, ready_options, run_with_graceful_stop
 from ..options.settings import bundled, faucet_option, profile_options
 from ..submit.options import BuyerOptions, node_option
 from ..submit.prices import parse_budget
@@ -32,13 +32,17 @@ if TYPE_CHECKING:
 
 PORT = 8321
 MODEL = "HuggingFaceTB/SmolLM2-360M-Instruct"
-"""What --local serves: the smallest that answers well, under a free licence. Two nodes hold it at a time."""
-SESSION = "session"  # the key that is printed at the start, and ends with the gateway
+"""The default model of --local.
+
+It is the smallest freely licensed model that responds well, and size matters because two nodes load it.
+"""
+SESSION_KEY_NAME = "session"
+"""The name of the API key that is printed at startup and revoked at exit."""
 
 
 @dataclass(frozen=True, slots=True)
 class GatewayOptions(BuyerOptions):
-    """What `cyxnode gateway` is told."""
+    """The options of `cyxnode gateway`."""
 
     listen: tuple[str, int]
     prefer: str
@@ -75,7 +79,8 @@ def _daily_budget(_: click.Context, __: click.Parameter, text: str | None) -> Mi
 @option(
     "--budget",
     default=None,
-    help="Maximum cost of one contract, in CYX (default: ten minutes of generation).",
+    help="Maximum price of each inference contract, in CYX (default: ten minutes of generation). "
+    "The gateway opens further contracts as needed; --daily-budget limits the total.",
     group=Heading.PRICE,
 )
 @option(
@@ -121,35 +126,35 @@ def gateway(options: GatewayOptions) -> None:
         )
     budget = parse_budget(options.budget)
     models = _local_models(options) if options.local else []
-    run_until_told(partial(_serve, options, models, budget), until_stdin_closes=options.until_stdin_closes)
+    run_with_graceful_stop(partial(_serve, options, models, budget), until_stdin_closes=options.until_stdin_closes)
 
 
 gateway.add_command(keys)
 
 
 def _local_models(options: GatewayOptions) -> list[LocalModel]:
-    """What --local serves, once it is here."""
+    """Return the models that --local serves, downloading and converting them if necessary."""
     from ...client.local.models import name_of
     from ...executor.models.hub.location import FILES, is_server
     from ...frontend.exporting.export import servable_gguf
     from .local import LocalModel
 
-    kept = options.profile.home / FILES
-    say = partial(click.echo, err=True)
+    models_folder = options.profile.home / FILES
+    report = partial(click.echo, err=True)
     models = list[LocalModel]()
-    for place in options.places or [MODEL]:
-        if is_server(place):
+    for source in options.places or [MODEL]:
+        if is_server(source):
             from ...executor.backends.server import models_at
 
-            served = trio.run(models_at, place)
-            models += [LocalModel(name, place, min(context, CONTEXT_MAX)) for name, context in served.items()]
+            context_lengths = trio.run(models_at, source)
+            models += [LocalModel(name, source, min(context, CONTEXT_MAX)) for name, context in context_lengths.items()]
         else:
-            models.append(LocalModel(name_of(place), servable_gguf(place, kept, say)))
+            models.append(LocalModel(name_of(source), servable_gguf(source, models_folder, report)))
     return models
 
 
-async def _serve(options: GatewayOptions, models: list[LocalModel], budget: MicroCyx, told_to_stop: trio.Event) -> None:
-    """Until told to stop; then it says goodbye to all workers, whose contracts end at once."""
+async def _serve(options: GatewayOptions, models: list[LocalModel], budget: MicroCyx, stop: trio.Event) -> None:
+    """Serve the API until `stop` is set, and then end all contracts with workers immediately."""
     from ...client.requester.session import JobSession
     from ...gateway.app import GatewayContext
     from ...gateway.app import gateway as gateway_app
@@ -160,52 +165,55 @@ async def _serve(options: GatewayOptions, models: list[LocalModel], budget: Micr
     from ...gateway.server import serve_app
     from ...scheduler.wire.supervision import plain_nursery
 
-    async with _joined(options, models) as (service, folder), plain_nursery() as nursery:
-        kept = Keys(folder / FOLDER)
+    async with _join_network(options, models) as (service, folder), plain_nursery() as nursery:
+        key_store = Keys(folder / FOLDER)
         market = Market(service, options.node, options.prefer == "fastest", options.usd_per_cyx)
-        budgets = Budgets(kept, options.daily_budget)
-        board = Router(service, market, nursery, budget, partial(budgets.spend, budgets.whole))
-        context = GatewayContext(market, board, budgets, JobSession(service, nursery, folder))
+        budgets = Budgets(key_store, options.daily_budget)
+        router = Router(service, market, nursery, budget, partial(budgets.spend, budgets.whole))
+        context = GatewayContext(market, router, budgets, JobSession(service, nursery, folder))
         app = gateway_app(context, local=is_loopback(options.listen[0]), no_key=options.no_key)
         url = await nursery.start(partial(serve_app, app, *options.listen))
-        key = _session_key(kept)
+        key = _session_key(key_store)
         try:
-            # the first is the one to try, in words
-            names = [served.name for served in sorted(await market.models(), key=lambda one: one.dimensions)]
-            say_ready(options.as_json, _greeting(url, key, names), url=url, key=key, models=names)
-            await told_to_stop.wait()
+            # Sort embedding models last, because the greeting uses the first model in a chat example.
+            names = [served.name for served in sorted(await market.models(), key=lambda model: model.dimensions)]
+            print_ready(options.as_json, _greeting(url, key, names), url=url, key=key, models=names)
+            await stop.wait()
             nursery.cancel_scope.cancel()
         finally:
-            kept.remove(SESSION)
+            key_store.remove(SESSION_KEY_NAME)
 
 
 @asynccontextmanager
-async def _joined(options: GatewayOptions, models: list[LocalModel]) -> AsyncIterator[tuple[BuyerService, Path]]:
-    """On the network of the profile, or on one that is started for it; with the folder of the identity."""
+async def _join_network(options: GatewayOptions, models: list[LocalModel]) -> AsyncIterator[tuple[BuyerService, Path]]:
+    """Join the profile's network as a buyer, or start a local network if there are `models` to serve.
+
+    Yields the buyer service and the identity's folder.
+    """
     from .local import open_local
 
     if models:
         async with open_local(models) as (profile, seeds):
-            here = replace(options, profile=profile, bootstrap=seeds, faucet=True)
-            async with _joined(here, []) as joined:
+            local_options = replace(options, profile=profile, bootstrap=seeds, faucet=True)
+            async with _join_network(local_options, []) as joined:
                 yield joined
         return
-    opened, folder = options.join()
-    async with opened(lambda news: None) as service:
+    open_buyer, folder = options.join()
+    async with open_buyer(lambda event: None) as service:
         yield service, folder
 
 
-def _session_key(kept: Keys) -> str:
-    """A new one. That of a gateway that was killed is worth nothing any more."""
-    if any(key.name == SESSION for key in kept.all()):
-        kept.remove(SESSION)
-    return kept.add(SESSION, sees_all=True)
+def _session_key(key_store: Keys) -> str:
+    """Create this session's API key, revoking any that a killed gateway left behind."""
+    if any(key.name == SESSION_KEY_NAME for key in key_store.all()):
+        key_store.remove(SESSION_KEY_NAME)
+    return key_store.add(SESSION_KEY_NAME, sees_all=True)
 
 
 def _greeting(url: str, key: str, models: list[str]) -> str:
-    """With lines to paste."""
+    """Return the startup message, with shell commands that are ready to paste."""
     model = models[0] if models else "MODEL"
-    asked = f'{{"model": "{model}", "messages": [{{"role": "user", "content": "Hello!"}}]}}'
+    body = f'{{"model": "{model}", "messages": [{{"role": "user", "content": "Hello!"}}]}}'
     return (
         f"gateway {url} ready; its API key for this session is {key}\n"
         f"models: {', '.join(models) or 'none is served yet'}\n"
@@ -213,5 +221,5 @@ def _greeting(url: str, key: str, models: list[str]) -> str:
         "\n"
         f"export OPENAI_BASE_URL={url}/v1 OPENAI_API_KEY={key}\n"
         f"export ANTHROPIC_BASE_URL={url} ANTHROPIC_API_KEY={key}\n"
-        f"curl {url}/v1/chat/completions -H 'authorization: Bearer {key}' -d '{asked}'"
+        f"curl {url}/v1/chat/completions -H 'authorization: Bearer {key}' -d '{body}'"
     )

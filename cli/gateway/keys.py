@@ -1,4 +1,4 @@
-"""`cyxnode gateway keys add | list | remove`."""
+"""`cyxnode gateway keys`: creates, lists and revokes the gateway's API keys."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ FOLDER = "gateway-keys"
 
 
 def keys_of(home: Path, name: str) -> Keys:
-    """Those of one identity, whose money they spend."""
+    """Return the store of the API keys that spend the funds of the identity `name`."""
     return Keys(identity_folder(home, name) / FOLDER)
 
 
-def _placed(command: Command) -> Command:
-    """--home and --name"""
+def _identity_options(command: Command) -> Command:
+    """Add --home and --name to a command."""
     return home_option(name_option("requester")(command))
 
 
@@ -36,7 +36,7 @@ def keys() -> None:
 
 @keys.command("add")
 @click.argument("key")
-@_placed
+@_identity_options
 @click.option("--budget", default=None, help="Total spending limit of the key, in CYX (default: the whole wallet).")
 @click.option("--daily-budget", default=None, help="Daily spending limit of the key, in CYX (default: none).")
 @click.option(
@@ -47,38 +47,39 @@ def keys() -> None:
 )
 def add(key: str, home: Path, name: str, budget: str | None, daily_budget: str | None, per_minute: int | None) -> None:
     """Create an API key named KEY and print it. The secret is not stored and cannot be shown again."""
-    most = parse_budget(budget)
+    total_limit = parse_budget(budget)
     per_day = parse_budget(daily_budget, field="daily_budget")
-    click.echo(keys_of(home, name).add(key, budget=most, per_day=per_day, per_minute=per_minute or 0))
+    click.echo(keys_of(home, name).add(key, budget=total_limit, per_day=per_day, per_minute=per_minute or 0))
 
 
 @keys.command("list")
-@_placed
+@_identity_options
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def list_keys(home: Path, name: str, as_json: bool) -> None:
     """List the API keys and what each has spent."""
-    kept = keys_of(home, name)
-    for key in kept.all():
-        spent = Budgets(kept).spent(key)
+    key_store = keys_of(home, name)
+    for key in key_store.all():
+        spent = Budgets(key_store).spent(key)
         if as_json:
-            bounds = ("budget_micro_cyx", "per_day_micro_cyx", "per_minute")
-            told = {"name": key.name, "spent_micro_cyx": spent.in_all, "spent_today_micro_cyx": spent.today}
-            click.echo(json.dumps({**told, **{name: getattr(key, name) or None for name in bounds}}))
+            limit_names = ("budget_micro_cyx", "per_day_micro_cyx", "per_minute")
+            fields = {"name": key.name, "spent_micro_cyx": spent.in_all, "spent_today_micro_cyx": spent.today}
+            click.echo(json.dumps({**fields, **{name: getattr(key, name) or None for name in limit_names}}))
         else:
-            click.echo(f"{plain(key.name):20} {format_cyx(MicroCyx(spent.in_all))} CYX spent{_bounds(key, spent)}")
+            click.echo(f"{plain(key.name):20} {format_cyx(MicroCyx(spent.in_all))} CYX spent{_limits_text(key, spent)}")
 
 
 @keys.command("remove")
 @click.argument("key")
-@_placed
+@_identity_options
 def remove(key: str, home: Path, name: str) -> None:
     """Revoke the API key named KEY. A running gateway rejects it immediately."""
     keys_of(home, name).remove(key)
 
 
-def _bounds(key: Key, spent: Spent) -> str:
+def _limits_text(key: Key, spent: Spent) -> str:
     budget = f" of {format_cyx(MicroCyx(key.budget_micro_cyx))}" if key.budget_micro_cyx else ""
     if key.per_day_micro_cyx:
-        today, most = (format_cyx(MicroCyx(amount)) for amount in (spent.today, key.per_day_micro_cyx))
-        budget += f", {today} of {most} today"
+        today = format_cyx(MicroCyx(spent.today))
+        daily_limit = format_cyx(MicroCyx(key.per_day_micro_cyx))
+        budget += f", {today} of {daily_limit} today"
     return budget + (f", {key.per_minute} requests a minute" if key.per_minute else "")

@@ -13,31 +13,37 @@ from ...client.local.models import register_model
 from ...client.local.network import open_network
 from ...client.profile import Profile
 from ...client.seeds import SeedSources
-from ..demo.demo import teller
+from ..demo.demo import timed_printer
 
-NODES = 2  # each holds the models: one answers, the other verifies or takes over
+NODES = 2  # Both serve every model: one responds, and the other verifies or takes over.
 
 
 @dataclass(frozen=True, slots=True)
 class LocalModel:
-    """A GGUF file or the URL of a model server, and what the market calls the model there. `context`: how many tokens
-    that server reads and writes, 0 for as many as others would offer."""
+    """A model to serve under `name`.
+
+    `source` is a GGUF file or the URL of a model server. `context` is that server's context length in tokens, or 0 for
+    the default.
+    """
 
     name: str
-    place: str | Path
+    source: str | Path
     context: int = 0
 
 
 @asynccontextmanager
 async def open_local(models: Iterable[LocalModel]) -> AsyncIterator[tuple[Profile, SeedSources]]:
-    """Who buys there, and where it finds the others. All of it is gone at the end, but for the model's file."""
+    """Start a temporary network that serves `models`, and yield a buyer's profile and the bootstrap addresses.
+
+    Everything except the model files is deleted on exit.
+    """
     home = Path(tempfile.mkdtemp(prefix="cyxnode-gateway-"))
-    say = teller()
+    report = timed_printer()
     try:
         for model in models:
-            say(f"measuring the throughput of {model.name} on this machine")
-            await register_model(home, model.name, model.place, model.context)
-        async with open_network(home, NODES, say) as network:
+            report(f"measuring the throughput of {model.name} on this machine")
+            await register_model(home, model.name, model.source, model.context)
+        async with open_network(home, NODES, report) as network:
             yield Profile(home, "requester", None, network.rpc, None), SeedSources(network.bootstrap)
     finally:
         shutil.rmtree(home, ignore_errors=True)

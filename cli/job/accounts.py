@@ -1,4 +1,4 @@
-"""How the `job` commands reach a job: by its journal, updated from the chain, or on the network."""
+"""Gives the `job` commands access to a job: its journal entry, updated from the chain, or a network session."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ if TYPE_CHECKING:
 
 
 def endpoint_options(command: Command) -> Command:
-    """--rpc and --program, for a command that needs no chain as a rule"""
+    """Add --rpc and --program to a command that needs the chain only for open contracts."""
     text = "Solana RPC URL for reading open contracts (default: the one that this identity last used for a job)."
     return option("--rpc", "--url", default=None, env=True, shared=True, help=text)(program_option(command))
 
 
 def given_rpc(rpc: str) -> str | None:
-    """The value of an ordinary --rpc, unless it is only the default."""
+    """Return the value of --rpc if the user has set it, and None if it is the default."""
     source = click.get_current_context().get_parameter_source("rpc")
     return None if source is click.core.ParameterSource.DEFAULT else rpc
 
@@ -47,52 +47,60 @@ def updated_job_index(
     program: str | None,
     select: Callable[[JobIndex], list[JobLog]],
     *,
-    asks_itself: bool = False,
+    caller_reads_chain: bool = False,
 ) -> Iterator[tuple[JobIndex, list[JobLog]]]:
-    """The book and the jobs that `select` takes from it, with their accounts as the chain has them. If the chain cannot
-    be asked, standard error says so. A job that another program follows is kept up to date by that program.
-    `asks_itself`: the command asks the chain about a job that has not ended, and reports if that fails."""
+    """Yield the job index and the jobs that `select` picks, with their costs updated from the chain.
+
+    A job that another process is following is left to that process. If the chain is unreachable, a warning is printed.
+    A caller that queries the chain about unfinished jobs, and reports failures itself, sets `caller_reads_chain` to
+    omit the warning for those jobs.
+    """
     from ...client.network.membership import current_rpc
     from ...client.requester.job_index import open_job_index
     from ...scheduler.buyer.log.costs import last_endpoint
 
-    with open_job_index(home, name) as book:
-        jobs = select(book)
-        behind = [told for told in jobs if not told.account.is_final and (told.ended or not book.running(told))]
-        if not behind or book.journal is None:
-            yield book, jobs
+    with open_job_index(home, name) as job_index:
+        jobs = select(job_index)
+        stale_jobs = [
+            job_log
+            for job_log in jobs
+            if not job_log.account.is_final and (job_log.ended or not job_index.running(job_log))
+        ]
+        if not stale_jobs or job_index.journal is None:
+            yield job_index, jobs
             return
-        rpc = rpc or current_rpc(book.folder.parent, last_endpoint(book.journal))
-    if archived := [told for told in behind if told.archived is not None]:
+        rpc = rpc or current_rpc(job_index.folder.parent, last_endpoint(job_index.journal))
+    if archived := [job_log for job_log in stale_jobs if job_log.archived is not None]:
         from ...client.legacy.unfinished_jobs import conclude_jobs
 
-        if fault := trio.run(conclude_jobs, book.folder, rpc or DEFAULT_RPC, archived):
-            click.echo(f"jobs of release 0.1.0 are shown as it left them: {plain(fault)}", err=True)
-        behind = [told for told in behind if told.archived is None]
-    fault = "give --rpc"
-    if rpc and behind:
+        if problem := trio.run(conclude_jobs, job_index.folder, rpc or DEFAULT_RPC, archived):
+            click.echo(f"jobs of release 0.1.0 are shown as it left them: {plain(problem)}", err=True)
+        stale_jobs = [job_log for job_log in stale_jobs if job_log.archived is None]
+    problem = "give --rpc"
+    if rpc and stale_jobs:
         from ...client.requester.accounts import update_jobs
 
-        fault = trio.run(update_jobs, book.folder, rpc, program, behind)
-    if fault and any(told.account.started and (told.ended or not asks_itself) for told in behind):
-        click.echo(f"open contracts are shown as they were last read from the chain: {plain(fault)}", err=True)
-    with open_job_index(home, name) as book:
-        yield book, select(book)
+        problem = trio.run(update_jobs, job_index.folder, rpc, program, stale_jobs)
+    if problem and any(job_log.account.started and (job_log.ended or not caller_reads_chain) for job_log in stale_jobs):
+        click.echo(f"open contracts are shown as they were last read from the chain: {plain(problem)}", err=True)
+    with open_job_index(home, name) as job_index:
+        yield job_index, select(job_index)
 
 
-def account_for(profile: Profile, bootstrap: SeedSources, told: JobLog) -> Account:
-    """On the network on which a job was announced."""
-    program = profile.program or base58(told.jobs[-1].program)
+def account_for(profile: Profile, bootstrap: SeedSources, job_log: JobLog) -> Account:
+    """Return the profile's account. The Solana program defaults to the one that the job was announced for."""
+    program = profile.program or base58(job_log.jobs[-1].program)
     return Account(replace(profile, program=program), bootstrap, policy=send_policy())
 
 
 def show_session(account: Account, work: Callable[[JobSession], Awaitable[Result]]) -> Result:
-    """Show the events of `work` on the terminal. Ctrl-C leaves its job running."""
+    """Run `work` in a job session and show its events on the terminal. Ctrl-C leaves the job running."""
     from ...client.requester.session import open_session
     from ..submit.render import JobView
 
-    async def shown() -> Result:
-        async with (view := JobView()).shown(), open_session(account, view.observe) as session:
+    async def run_with_view() -> Result:
+        view = JobView()
+        async with view.live_display(), open_session(account, view.observe) as session:
             return await work(session)
 
-    return trio.run(shown)
+    return trio.run(run_with_view)

@@ -1,4 +1,4 @@
-"""`cyxnode job cancel`: buy no more. What is done already is claimed and paid."""
+"""`cyxnode job cancel`: stops a job. The work done so far is still claimed and paid."""
 
 from __future__ import annotations
 
@@ -31,39 +31,39 @@ def cancel(job_id: str, profile: Profile, bootstrap: SeedSources) -> None:
     from ...client.programs import ProgramFiles
     from ...client.requester.job_index import open_job_index
 
-    with open_job_index(profile.home, profile.name) as book:
-        told = book.find(job_id)
-        running = book.running(told)
-    process = told.placed.process if told.placed is not None else 0
-    if told.archived is not None:
-        fix = f"see what it cost: cyxnode job status {told.name}"
+    with open_job_index(profile.home, profile.name) as job_index:
+        job_log = job_index.find(job_id)
+        running = job_index.running(job_log)
+    pid = job_log.placed.process if job_log.placed is not None else 0
+    if job_log.archived is not None:
+        fix = f"see what it cost: cyxnode job status {job_log.name}"
         raise LocalError("is a job of release 0.1.0, which no longer runs", field="job_id", fix=fix)
-    if told.ended:
+    if job_log.ended:
         raise LocalError(
-            f"has ended: {told.phase.value}", field="job_id", fix="no action is needed: it costs nothing more"
+            f"has ended: {job_log.phase.value}", field="job_id", fix="no action is needed: it costs nothing more"
         )
-    talks = told.placed is not None and told.placed.kind == "converse"
-    if not running and (talks or told.job is None):
+    is_conversation = job_log.placed is not None and job_log.placed.kind == "converse"
+    if not running and (is_conversation or job_log.job is None):
         raise LocalError(
             "no `submit` of this job is running", field="job_id", fix="no action is needed: it costs nothing more"
         )
     if not running:
 
-        async def cancelled(session: JobSession) -> Result:
-            await session.cancel(told.name)
-            return await session.result(told.name)
+        async def cancel_and_wait(session: JobSession) -> Result:
+            await session.cancel(job_log.name)
+            return await session.result(job_log.name)
 
-        ended = show_session(account_for(profile, bootstrap, told), cancelled)
-        files = "".join(f"\n{what:13} {path}" for what, path in ended.files.items())
-        click.echo(f"{ended.job} is {ended.status}; it cost {ended.money}{files}")
-        if ended.errors:
-            raise ended.errors[0]
+        result = show_session(account_for(profile, bootstrap, job_log), cancel_and_wait)
+        files = "".join(f"\n{label:13} {path}" for label, path in result.files.items())
+        click.echo(f"{result.job} is {result.status}; it cost {result.money}{files}")
+        if result.errors:
+            raise result.errors[0]
         return
-    if process and talks:
-        if sys.platform == "win32":  # where any signal kills a process outright
-            fix = "end it in the program that leads it"
-            raise LocalError(f"is a conversation of process {process}", field="job_id", fix=fix)
-        os.kill(process, signal.SIGINT)  # a conversation ends with the program that leads it
+    if pid and is_conversation:
+        if sys.platform == "win32":  # On Windows, any signal kills the process without cleanup.
+            fix = "end it in the program that opened it"
+            raise LocalError(f"is a conversation of process {pid}", field="job_id", fix=fix)
+        os.kill(pid, signal.SIGINT)  # A conversation ends with the process that opened it.
     else:
-        ProgramFiles(book.folder).request_cancel(told.number)
-    click.echo(f"{told.name} is being cancelled: see cyxnode job explain {told.name}")
+        ProgramFiles(job_index.folder).request_cancel(job_log.number)
+    click.echo(f"{job_log.name} is being cancelled: see cyxnode job explain {job_log.name}")

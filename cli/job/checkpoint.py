@@ -1,4 +1,4 @@
-"""`cyxnode job checkpoint`: saves the last paid instalment of a job, and leaves the job alone."""
+"""`cyxnode job checkpoint`: saves the result of a job's last paid instalment, while the job continues."""
 
 from __future__ import annotations
 
@@ -42,29 +42,32 @@ def checkpoint(job_id: str, output: Path, profile: Profile, bootstrap: SeedSourc
     from ...client.requester.results import writable
     from ...client.requester.session import open_session
 
-    with open_job_index(profile.home, profile.name) as book:
-        told = book.find(job_id)
-    if told.ended or told.archived is not None:
-        raise LocalError(f"has ended: {told.phase.value}", field="job_id", fix=f"cyxnode job result {told.name}")
-    if told.placed is None or told.placed.kind not in UNITS:
-        fix = f"only trainings and predictions have them; use cyxnode job result {told.name}"
+    with open_job_index(profile.home, profile.name) as job_index:
+        job_log = job_index.find(job_id)
+    if job_log.ended or job_log.archived is not None:
+        raise LocalError(f"has ended: {job_log.phase.value}", field="job_id", fix=f"cyxnode job result {job_log.name}")
+    if job_log.placed is None or job_log.placed.kind not in UNITS:
+        fix = f"only training and prediction jobs have them; use cyxnode job result {job_log.name}"
         raise LocalError("has no checkpoints", field="job_id", fix=fix)
-    adapter = told.placed.adapter
-    units = UNITS[told.placed.kind]
+    adapter = job_log.placed.adapter
+    units = UNITS[job_log.placed.kind]
     if output.is_dir() and not adapter:
         raise LocalError(f"{output} is a folder", field="output", fix="name a file, such as weights.safetensors")
     writable(output if adapter else output.parent)
 
     async def fetch() -> Checkpoint | None:
-        async with open_session(account_for(profile, bootstrap, told)) as session:
-            return await last_checkpoint(session.service, told)
+        async with open_session(account_for(profile, bootstrap, job_log)) as session:
+            return await last_checkpoint(session.service, job_log)
 
-    if told.job is None or (found := trio.run(fetch)) is None:
-        click.echo(f"no instalment is paid yet: see cyxnode job explain {told.name}", err=True)
+    latest = None if job_log.job is None else trio.run(fetch)
+    if latest is None:
+        click.echo(f"no instalment is paid yet: see cyxnode job explain {job_log.name}", err=True)
         return WITHOUT_RESULT
-    _save(found.result, output, adapter)
-    facts = {"job_id": told.name, "output": str(output), "units": found.units, "units_total": found.units_total}
-    click.echo(json.dumps(facts) if as_json else f"saved {output}: after {found.units} of {found.units_total} {units}")
+    _save(latest.result, output, adapter)
+    fields = {"job_id": job_log.name, "output": str(output), "units": latest.units, "units_total": latest.units_total}
+    click.echo(
+        json.dumps(fields) if as_json else f"saved {output}: after {latest.units} of {latest.units_total} {units}"
+    )
     return 0
 
 

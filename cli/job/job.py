@@ -1,4 +1,4 @@
-"""`cyxnode job`: what became of this buyer's jobs (look.py, result.py), of anybody's (watch.py), and how to end one."""
+"""The `cyxnode job` command group."""
 
 from __future__ import annotations
 

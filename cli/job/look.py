@@ -1,7 +1,7 @@
-"""`cyxnode job list | status | explain | trace | audit`: what became of this requester's jobs, and why.
+"""The commands that inspect a buyer's jobs: `cyxnode job list`, `status`, `explain`, `trace` and `audit`.
 
-They read a copy of the journal, so a running `submit` is not in the way. Those that show money first ask the chain
-about contracts that were still open.
+They read a copy of the journal, so they work while `submit` is running. Commands that show costs first update open
+contracts from the chain.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ JOBS_LISTED = 20
 
 
 def job_options(help_json: str = "Print one JSON object.") -> Callable[[Command], Command]:
-    """--home, --name and --json"""
+    """Return a decorator that adds --home, --name and --json."""
 
     def decorate(command: Command) -> Command:
         command = click.option("--json", "as_json", is_flag=True, help=help_json)(command)
@@ -40,7 +40,6 @@ def job_options(help_json: str = "Print one JSON object.") -> Callable[[Command]
 
 
 def now_unix_ms() -> int:
-    """Wall time."""
     return time.time_ns() // 1_000_000
 
 
@@ -59,14 +58,14 @@ def list_jobs(home: Path, name: str, as_json: bool, limit: int, rpc: str | None,
     from ...client.requester.summary import summarise
     from .text import show_list, wide_console
 
-    with updated_job_index(home, name, rpc, program, lambda book: book.latest(limit)) as (book, jobs):
-        found = [summarise(told, running=book.running(told)) for told in jobs]
+    with updated_job_index(home, name, rpc, program, lambda job_index: job_index.latest(limit)) as (job_index, jobs):
+        summaries = [summarise(job_log, running=job_index.running(job_log)) for job_log in jobs]
     if as_json:
-        for one in found:
-            click.echo(json.dumps(with_standard_keys(asdict(one))))
-    elif found:
-        show_list(wide_console(), found)
-        if len(found) == limit:
+        for summary in summaries:
+            click.echo(json.dumps(with_standard_keys(asdict(summary))))
+    elif summaries:
+        show_list(wide_console(), summaries)
+        if len(summaries) == limit:
             click.echo(f"older ones: --limit {min(JOBS_LISTED_MAX, 10 * limit)}", err=True)
     else:
         click.echo(f"{name} has submitted no job yet")
@@ -82,15 +81,18 @@ def status(job_id: str, home: Path, name: str, as_json: bool, rpc: str | None, p
     from ...client.requester.summary import summarise
     from .text import status_lines
 
-    with updated_job_index(home, name, rpc, program, lambda book: [book.find(job_id)]) as (book, (told,)):
-        running = book.running(told)
-        files = book.results(told)
-    one = summarise(told, running=running)
+    with updated_job_index(home, name, rpc, program, lambda job_index: [job_index.find(job_id)]) as (
+        job_index,
+        (job_log,),
+    ):
+        running = job_index.running(job_log)
+        files = job_index.results(job_log)
+    summary = summarise(job_log, running=running)
     if as_json:
-        paths = {what: files.get(what, "") for what in RESULT_FILES}
-        click.echo(json.dumps({**with_standard_keys(asdict(one)), **paths}))
+        paths = {label: files.get(label, "") for label in RESULT_FILES}
+        click.echo(json.dumps({**with_standard_keys(asdict(summary)), **paths}))
     else:
-        click.echo("\n".join(status_lines(one, files, unverified=told.unverified)))
+        click.echo("\n".join(status_lines(summary, files, unverified=job_log.unverified)))
 
 
 @click.command()
@@ -101,33 +103,33 @@ def status(job_id: str, home: Path, name: str, as_json: bool, rpc: str | None, p
 def explain(job_id: str, home: Path, name: str, as_json: bool, rpc: str, program: str | None) -> None:
     """Explain the state of JOB_ID: what it is waiting for and until when, which nodes declined and why, and
     what you can do."""
-    from ...client.requester.explanation import explain as explained
+    from ...client.requester.explanation import explain as explain_job
     from .text import explanation_json, explanation_lines
 
     with updated_job_index(
-        home, name, given_rpc(rpc), program, lambda book: [book.find(job_id)], asks_itself=True
-    ) as found:
-        book, (told,) = found
-        running = book.running(told)
-    chain = _left_to_chain(told, running, rpc, program)
+        home, name, given_rpc(rpc), program, lambda job_index: [job_index.find(job_id)], caller_reads_chain=True
+    ) as selection:
+        job_index, (job_log,) = selection
+        running = job_index.running(job_log)
+    chain = _read_detached_state(job_log, running, rpc, program)
     now_ms = now_unix_ms()
-    if told.archived is not None:
+    if job_log.archived is not None:
         from ...client.legacy import jobs
 
-        one = jobs.explain(told)
+        explanation = jobs.explain(job_log)
     else:
-        one = explained(told, now_ms, running=running, chain=chain)
+        explanation = explain_job(job_log, now_ms, running=running, chain=chain)
     if as_json:
-        click.echo(json.dumps(explanation_json(told.name, one)))
+        click.echo(json.dumps(explanation_json(job_log.name, explanation)))
     else:
-        click.echo("\n".join(explanation_lines(told.name, one, now_ms)))
+        click.echo("\n".join(explanation_lines(job_log.name, explanation, now_ms)))
 
 
-def _left_to_chain(told: JobLog, running: bool, rpc: str, program: str | None) -> OnChain | None:
-    """Of a job whose `submit` is gone before its end, what the chain says."""
+def _read_detached_state(job_log: JobLog, running: bool, rpc: str, program: str | None) -> OnChain | None:
+    """Return the on-chain state of an unfinished job whose `submit` has exited, and None for other jobs."""
     from ...client.requester.job_index import ask_chain
 
-    return None if told.ended or running else trio.run(ask_chain, rpc, program, told)
+    return None if job_log.ended or running else trio.run(ask_chain, rpc, program, job_log)
 
 
 @click.command()
@@ -139,21 +141,21 @@ def trace(job_id: str, home: Path, name: str, as_json: bool) -> None:
     from ...client.requester.summary import parts, phase_spans
     from .text import show_trace, trace_json, wide_console
 
-    with open_job_index(home, name) as book:
-        told = book.find(job_id)
-        now_ms = now_unix_ms() if book.running(told) else told.last_ms
-    steps = phase_spans(told, now_ms)
-    way = parts(told, now_ms)
-    if told.archived is not None:
+    with open_job_index(home, name) as job_index:
+        job_log = job_index.find(job_id)
+        now_ms = now_unix_ms() if job_index.running(job_log) else job_log.last_ms
+    phases = phase_spans(job_log, now_ms)
+    job_parts = parts(job_log, now_ms)
+    if job_log.archived is not None:
         from ...client.legacy import jobs
 
-        told, steps, way = jobs.trace(told)
+        job_log, phases, job_parts = jobs.trace(job_log)
     if as_json:
-        click.echo(json.dumps(trace_json(told, steps, way)))
+        click.echo(json.dumps(trace_json(job_log, phases, job_parts)))
         return
-    show_trace(wide_console(), told, steps, way)
-    if told.damaged:
-        click.echo(f"{told.damaged} records of this job cannot be read, so this report is incomplete", err=True)
+    show_trace(wide_console(), job_log, phases, job_parts)
+    if job_log.damaged:
+        click.echo(f"{job_log.damaged} records of this job cannot be read, so this report is incomplete", err=True)
 
 
 @click.command()
@@ -167,33 +169,33 @@ def audit(job_id: str, home: Path, name: str, as_json: bool) -> None:
     from .text import audit_json, show_audit, wide_console
 
     if Path(job_id).is_file():
-        loaded = load_receipt(read_receipt(Path(job_id)))
-        verify_receipt(loaded)
-        if is_version_1(loaded):
+        receipt = load_receipt(read_receipt(Path(job_id)))
+        verify_receipt(receipt)
+        if is_version_1(receipt):
             from ...client.legacy import receipts
 
-            return _show_first_release_audit(receipts.audit(loaded), as_json)
-        one = open_receipt(loaded).award
+            return _show_first_release_audit(receipts.audit(receipt), as_json)
+        audited_award = open_receipt(receipt).award
     else:
-        with open_job_index(home, name) as book:
-            told = book.find(job_id)
-        if told.archived is not None:
+        with open_job_index(home, name) as job_index:
+            job_log = job_index.find(job_id)
+        if job_log.archived is not None:
             from ...client.legacy import jobs
 
-            return _show_first_release_audit(jobs.audit(told), as_json)
-        if "award" not in told.evidence:
-            text = f"the journal has no award of this job, which is {told.phase.value}"
-            raise LocalError(text, field="job_id", fix=f"cyxnode job explain {told.name}")
-        award = told.evidence["award"]
-        named = told.jobs[-1]
-        one = NEWEST.rules_of(award).audit(award, named.genesis, named.program)
+            return _show_first_release_audit(jobs.audit(job_log), as_json)
+        if "award" not in job_log.evidence:
+            text = f"the journal has no award of this job, which is {job_log.phase.value}"
+            raise LocalError(text, field="job_id", fix=f"cyxnode job explain {job_log.name}")
+        award = job_log.evidence["award"]
+        announcement = job_log.jobs[-1]
+        audited_award = NEWEST.rules_of(award).audit(award, announcement.genesis, announcement.program)
     if as_json:
-        click.echo(json.dumps(audit_json(one)))
+        click.echo(json.dumps(audit_json(audited_award)))
     else:
-        show_audit(wide_console(), one)
+        show_audit(wide_console(), audited_award)
 
 
-def _show_first_release_audit(audited: dict[str, Any], as_json: bool) -> None:
+def _show_first_release_audit(report: dict[str, Any], as_json: bool) -> None:
     from ...client.legacy.jobs import audit_lines
 
-    click.echo(json.dumps(audited) if as_json else "\n".join(audit_lines(audited)))
+    click.echo(json.dumps(report) if as_json else "\n".join(audit_lines(report)))

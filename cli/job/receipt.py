@@ -1,4 +1,4 @@
-"""`cyxnode receipt show | verify`: offline and without a key, unless a chain is named."""
+"""`cyxnode receipt show` and `verify`. They need no key, and work offline unless asked to check the chain."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def receipt() -> None:
 
 
 def read_receipt(path: Path) -> bytes:
-    """A receipt file, unless it is larger than any; LocalError when it cannot be read."""
+    """Return the bytes of a receipt file. Raises LocalError if it is unreadable or too large to be a receipt."""
     try:
         if path.stat().st_size > RECEIPT_MAX_BYTES:
             raise LocalError("is too large to be a receipt", field="receipt", fix="fetch the file again")
@@ -59,41 +59,44 @@ def read_receipt(path: Path) -> bytes:
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def verify(file: Path, rpc: str | None, on_chain: bool, home: Path, program: str | None, as_json: bool) -> None:
     """Verify every hash and signature of the receipt FILE offline. With --on-chain or --rpc, also ask the chain."""
-    loaded = load_receipt(read_receipt(file))
-    checked = verify_receipt(loaded)
+    document = load_receipt(read_receipt(file))
+    checks = verify_receipt(document)
     if on_chain and rpc is None:
         rpc = os.environ.get("CYXNODE_RPC") or load_config(home).get(("receipt", "verify"), "rpc") or DEFAULT_RPC
     if rpc is not None:
-        checked += trio.run(_compare, loaded, rpc, program)
-    if is_version_1(loaded):
+        checks += trio.run(_compare_with_chain, document, rpc, program)
+    if is_version_1(document):
         from ...client.legacy.receipts import GUARANTEE
 
         precision = "float32"
         guarantee = GUARANTEE
     else:
-        found = open_receipt(loaded)
-        precision = found.precision
-        guarantee = guarantee_of(found)
+        contents = open_receipt(document)
+        precision = contents.precision
+        guarantee = guarantee_of(contents)
     if as_json:
-        click.echo(json.dumps({"valid": True, "checked": checked, "precision": precision, "guarantee": guarantee}))
+        click.echo(json.dumps({"valid": True, "checked": checks, "precision": precision, "guarantee": guarantee}))
     else:
-        click.echo("\n".join(f"ok  {line}" for line in checked))
+        click.echo("\n".join(f"ok  {line}" for line in checks))
         click.echo(f"precision {precision}: {guarantee}")
         click.echo("the receipt is valid")
 
 
-async def _compare(loaded: dict[str, Any], rpc: str, program: str | None) -> list[str]:
+async def _compare_with_chain(document: dict[str, Any], rpc: str, program: str | None) -> list[str]:
+    """Check a receipt against the chain, and return a line for each check that passed."""
     from ...ledger.wallet.receipts import check_on_chain
     from ...protocol.envelope.identity import KeyPair
     from ..chain.session import open_wallet
 
     async with open_wallet(rpc, program, KeyPair.generate()) as reader:
-        if is_version_1(loaded):
+        if is_version_1(document):
             from ...client.legacy import receipts
 
-            return await receipts.check_on_chain(loaded, reader.rpc, reader.ledger.program)
+            return await receipts.check_on_chain(document, reader.rpc, reader.ledger.program)
         return [
-            line for one in contract_receipts(loaded) for line in await check_on_chain(one, reader.ledger, reader.rpc)
+            line
+            for part in contract_receipts(document)
+            for line in await check_on_chain(part, reader.ledger, reader.rpc)
         ]
 
 
@@ -102,14 +105,14 @@ async def _compare(loaded: dict[str, Any], rpc: str, program: str | None) -> lis
 def show(file: Path) -> None:
     """Print the fields of the receipt FILE without verifying them. Use `verify` before you trust them."""
     try:
-        click.echo("\n".join(map(plain, _readable(load_receipt(read_receipt(file))))))
+        click.echo("\n".join(map(plain, _receipt_lines(load_receipt(read_receipt(file))))))
     except (TypeError, ValueError, AttributeError, KeyError) as error:
         raise LocalError(
             shortened(f"is malformed ({error})", 200), field="receipt", fix="fetch the file again"
         ) from None
 
 
-def _readable(fields: dict[str, Any]) -> Iterator[str]:
+def _receipt_lines(fields: dict[str, Any]) -> Iterator[str]:
     for name in (
         "job",
         "status",
@@ -123,16 +126,17 @@ def _readable(fields: dict[str, Any]) -> Iterator[str]:
     yield f"{'precision':16} {fields.get('precision', 'float32')}"
     yield f"{'price':16} {format_cyx(int(fields['price_micro_cyx']))} CYX"
     for name in ("paid", "result", "metrics", "transactions", "timeline_ms"):
-        yield from (f"{name + '.' + inner:32} {value}" for inner, value in fields[name].items())
+        yield from (f"{name + '.' + key:32} {value}" for key, value in fields[name].items())
     yield f"{'verified_by':16} {', '.join(fields['verified_by'])}"
     if "verification" in fields:
         yield f"{'verification':16} {fields['verification']}"
-    for number, one in enumerate(fields.get("instalments", ()), 1):
-        cost = f"{format_cyx(int(one['price_micro_cyx']))} CYX"
-        yield f"{f'instalment {number}':16} {one['units']} units for {cost}, {len(one['verified_by'])} approvals"
+    for number, instalment in enumerate(fields.get("instalments", ()), 1):
+        cost = f"{format_cyx(int(instalment['price_micro_cyx']))} CYX"
+        approvals = len(instalment["verified_by"])
+        yield f"{f'instalment {number}':16} {instalment['units']} units for {cost}, {approvals} approvals"
     if len(fields.get("stages", ())) < 2:
         return
     for number, stage in enumerate(fields["stages"], 1):
-        done = f"{stage['units']['paid']} units after {stage['first_unit']}"
-        yield f"{f'stage {number}':16} {stage['job']}: {done}, by {stage['worker']}"
+        units_text = f"{stage['units']['paid']} units after {stage['first_unit']}"
+        yield f"{f'stage {number}':16} {stage['job']}: {units_text}, by {stage['worker']}"
     yield f"{'total paid':16} {format_cyx(int(fields['total']['paid_micro_cyx']))} CYX"

@@ -1,4 +1,4 @@
-"""`cyxnode job result`: where a job's result is; what its `submit` missed is fetched, and the receipt written."""
+"""`cyxnode job result`: prints the paths of a job's result and receipt, after fetching any that are missing."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from ...scheduler.buyer.log.account import Money
 
 WITHOUT_RESULT = 7
+"""The exit code for a job that has no result."""
 
 
 @click.command()
@@ -45,75 +46,81 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
     name = profile.name
     rpc = given_rpc(profile.rpc)
     with updated_job_index(
-        home, name, rpc, profile.program, lambda book: [book.find(job_id)], asks_itself=True
-    ) as found:
-        book, (told,) = found
-        running = book.running(told)
-        files = book.results(told)
-        folder = book.results_folder(told)
+        home, name, rpc, profile.program, lambda job_index: [job_index.find(job_id)], caller_reads_chain=True
+    ) as selection:
+        job_index, (job_log,) = selection
+        running = job_index.running(job_log)
+        files = job_index.results(job_log)
+        folder = job_index.results_folder(job_log)
         damage = [] if running else set_aside_damaged(files)
-        files = book.results(told)
+        files = job_index.results(job_log)
     for note in damage:
         click.echo(f"warning: {plain(note)}, and is fetched again", err=True)
-    reason = told.cause
-    state = told.phase.value
-    ended = None
-    if told.archived is not None:
+    reason = job_log.cause
+    state = job_log.phase.value
+    outcome = None
+    if job_log.archived is not None:
         from ...client.legacy.jobs import old_job
         from ...client.legacy.unfinished_jobs import recover_files
 
-        if told.phase is JobPhase.SETTLED and len(files) < 2:
-            reason = recover_files(told, profile.identity()[0], home, folder) or reason
-        state = old_job(told).state
-        files = book.results(told)
-    elif "receipt" in files and len(files) > 1 and (running or not read_index(folder, told.name).missing):
-        state, reason = (state, told.shortcoming) if told.ended else (JobPhase.SETTLED.value, "")
+        if job_log.phase is JobPhase.SETTLED and len(files) < 2:
+            reason = recover_files(job_log, profile.identity()[0], home, folder) or reason
+        state = old_job(job_log).state
+        files = job_index.results(job_log)
+    elif "receipt" in files and len(files) > 1 and (running or not read_index(folder, job_log.name).missing):
+        if job_log.ended:
+            reason = job_log.shortcoming
+        else:
+            state = JobPhase.SETTLED.value
+            reason = ""
     elif running:
-        reason = f"its `submit` is still running and will write it: see cyxnode job explain {told.name}"
-    elif told.job is None:
-        reason = reason if told.ended else "its `submit` ended before it was announced: submit it again"
-    elif not told.ended or told.phase is JobPhase.SETTLED or damage or "receipt" in files:
-        account = account_for(profile, bootstrap, told)
-        ended = show_session(account, lambda session: session.result(told.name, pin=pin, fetch_again=True))
-    if ended is None:  # without the network
-        adapter = told.placed.adapter if told.placed is not None else ""
-        ended = Result(told.name, state, reason, None, None, (), None, money=told.account.money, files=files)
+        reason = f"its `submit` is still running and will write it: see cyxnode job explain {job_log.name}"
+    elif job_log.job is None:
+        reason = reason if job_log.ended else "its `submit` ended before it was announced: submit it again"
+    elif not job_log.ended or job_log.phase is JobPhase.SETTLED or damage or "receipt" in files:
+        account = account_for(profile, bootstrap, job_log)
+        outcome = show_session(account, lambda session: session.result(job_log.name, pin=pin, fetch_again=True))
+    if outcome is None:  # No session was opened, so build the result from the local files.
+        adapter = job_log.placed.adapter if job_log.placed is not None else ""
+        outcome = Result(job_log.name, state, reason, None, None, (), None, money=job_log.account.money, files=files)
         if adapter or pin:
-            saved = replace(read_result(told, files, exact=False), status=state, reason=reason)
-            ended = finish(saved, adapter=adapter, folder=folder, pin=pin)
-    if ended.errors:
-        raise ended.errors[0]
-    code = _say(ended.job, ended.status, ended.reason, dict(ended.files), ended.money, as_json=as_json)
-    if not as_json and (told.unverified or (ended.receipt or {}).get("verification") == NOT_VERIFIED):
+            saved = replace(read_result(job_log, files, exact=False), status=state, reason=reason)
+            outcome = finish(saved, adapter=adapter, folder=folder, pin=pin)
+    if outcome.errors:
+        raise outcome.errors[0]
+    code = _print_result(
+        outcome.job, outcome.status, outcome.reason, dict(outcome.files), outcome.money, as_json=as_json
+    )
+    if not as_json and (job_log.unverified or (outcome.receipt or {}).get("verification") == NOT_VERIFIED):
         click.echo("not verified  work was paid without a juror's approval")
-    if not as_json and "adapter" in ended.files:
-        for label, text in loss_lines(ended.training_loss):
+    if not as_json and "adapter" in outcome.files:
+        for label, text in loss_lines(outcome.training_loss):
             click.echo(f"{label:13} {text}")
     return code
 
 
-def _say(name: str, state: str, reason: str, files: dict[str, str], money: Money, *, as_json: bool) -> int:
-    """The files, and why one is missing."""
+def _print_result(name: str, state: str, reason: str, files: dict[str, str], money: Money, *, as_json: bool) -> int:
+    """Print a job's status, files and costs, and return the exit code."""
     from ...client.requester.job_index import RESULT_FILES, RESULTS
     from ...client.requester.results import money_json
     from ...client.requester.saved_checkpoints import checkpoints_json
     from ...client.requester.worker_figures import saved_worker_figures
 
-    shown = (*RESULT_FILES, *(what for what in ("adapter", "pinned") if what in files))
-    here = any(what in files for what in RESULTS)
+    file_labels = (*RESULT_FILES, *(label for label in ("adapter", "pinned") if label in files))
+    has_result = any(label in files for label in RESULTS)
     if as_json:
-        paths = {what: files.get(what, "") for what in shown}
+        paths = {label: files.get(label, "") for label in file_labels}
         figures = money_json(money) | saved_worker_figures(files) | checkpoints_json(files, name)
         click.echo(json.dumps({"job_id": name, "status": state, "reason": reason, **paths, **figures}))
     else:
-        why = f": {plain(reason)}" if reason else ""
-        lines = [f"job id        {name}", f"status        {state}{why}"]
-        lines += [f"{what:13} {files[what]}" for what in shown if what in files]
-        lines += [f"{what:13} {value}" for what, value in checkpoints_json(files, name).items()]
-        lines += [f"{what:13} {text}" for what, text in money.rows]
+        reason_suffix = f": {plain(reason)}" if reason else ""
+        lines = [f"job id        {name}", f"status        {state}{reason_suffix}"]
+        lines += [f"{label:13} {files[label]}" for label in file_labels if label in files]
+        lines += [f"{label:13} {value}" for label, value in checkpoints_json(files, name).items()]
+        lines += [f"{label:13} {text}" for label, text in money.rows]
         if "adapter" in files:
             from ..submit.render import adapter_hints
 
             lines += adapter_hints(files["adapter"])
-        click.echo("\n".join(lines if here else [*lines, "result        not available"]))
-    return 0 if here and state != "failed" else WITHOUT_RESULT
+        click.echo("\n".join(lines if has_result else [*lines, "result        not available"]))
+    return 0 if has_result and state != "failed" else WITHOUT_RESULT

@@ -1,4 +1,4 @@
-"""How a requester's jobs look: as lines and tables for people, as JSON for programs. Peers' words lose their tricks."""
+"""Formats a buyer's jobs as text, tables and JSON. Text from peers is stripped of control codes and markup."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ WIDTH = 180
 PART_LABELS = {"purse": "deposit", "sale": "auction", "judging": "verification"}
 
 
-def span(ms: int) -> str:
-    """A duration, e.g. '4.20 s', '3 min 20 s', '2 h 5 min'."""
+def format_duration(ms: int) -> str:
+    """Format a duration, as in '4.20 s', '3 min 20 s' or '2 h 5 min'."""
     seconds = abs(ms) // 1000
     if seconds < 60:
         return f"{abs(ms) / 1000:.2f} s"
@@ -32,150 +32,158 @@ def span(ms: int) -> str:
     return f"{seconds // 3600} h {seconds % 3600 // 60} min"
 
 
-def when(at_ms: int) -> str:
-    """A point in time."""
+def format_time(at_ms: int) -> str:
+    """Format a Unix time in milliseconds as UTC."""
     return utc_text(at_ms // 1000)
 
 
-def from_now(at_ms: int, now_ms: int) -> str:
-    """'2026-01-01 10:00:00 UTC, in 5.00 s' or ', 5.00 s ago'."""
-    apart = span(at_ms - now_ms)
-    return f"{when(at_ms)}, {'in ' + apart if at_ms >= now_ms else apart + ' ago'}"
+def format_relative_time(at_ms: int, now_ms: int) -> str:
+    """Format a time with its distance from now, as in '2026-01-01 10:00:00 UTC, 5.00 s ago'."""
+    distance = format_duration(at_ms - now_ms)
+    return f"{format_time(at_ms)}, {'in ' + distance if at_ms >= now_ms else distance + ' ago'}"
 
 
 def wide_console() -> Console:
-    """Standard output: as wide as the terminal, and wide enough for tables where there is none."""
+    """Return a console for standard output. If that is no terminal, the console is wide enough for tables."""
     console = Console()
     return console if console.is_terminal else Console(width=WIDTH)
 
 
 def show_list(console: Console, jobs: list[JobSummary]) -> None:
-    """One row a job."""
+    """Print a table with one row per job."""
     table = Table(box=None, padding=(0, 2, 0, 0))
-    locked = ("locked (CYX)",) if any(one.locked_micro_cyx for one in jobs) else ()
+    locked = ("locked (CYX)",) if any(summary.locked_micro_cyx for summary in jobs) else ()
     for heading in ("id", "kind", "state", "submitted", "cost (CYX)", *locked, "what", "why"):
         table.add_column(heading, justify="right" if heading.endswith("(CYX)") else "left", overflow="fold")
-    for one in jobs:
-        state = f"{one.status}, detached" if one.left else one.status
+    for summary in jobs:
+        state = f"{summary.status}, detached" if summary.left else summary.status
         cells = (
-            one.job_id[:ID_SHOWN],
-            one.kind,
+            summary.job_id[:ID_SHOWN],
+            summary.kind,
             state,
-            when(one.submitted_at_ms),
-            _cost_cell(one),
-            *(format_cyx(one.locked_micro_cyx) for _ in locked),
-            one.what,
-            one.reason,
+            format_time(summary.submitted_at_ms),
+            _cost_cell(summary),
+            *(format_cyx(summary.locked_micro_cyx) for _ in locked),
+            summary.what,
+            summary.reason,
         )
         table.add_row(*(unmarked(cell) for cell in cells))
     console.print(table)
 
 
-def _cost_cell(one: JobSummary) -> str:
-    if one.cost_micro_cyx is not None:
-        return format_cyx(one.cost_micro_cyx)
-    most = one.money.at_most_micro_cyx
-    return "unreadable" if one.notes else "unknown" if most is None else f"unknown, at most {format_cyx(most)}"
+def _cost_cell(summary: JobSummary) -> str:
+    if summary.cost_micro_cyx is not None:
+        return format_cyx(summary.cost_micro_cyx)
+    upper_bound = summary.money.at_most_micro_cyx
+    if summary.notes:
+        return "unreadable"
+    return "unknown" if upper_bound is None else f"unknown, at most {format_cyx(upper_bound)}"
 
 
-def status_lines(one: JobSummary, files: dict[str, str], *, unverified: bool) -> list[str]:
-    """The six final lines, as far as they are settled, and what is known beyond them."""
-    reason = f": {one.reason}" if one.reason else ""
-    done = span(one.completed_in_ms) if one.completed_in_ms is not None else "-"
-    (_, cost), *money = [("cost", "unreadable")] if one.notes else one.money.rows
-    if one.completed_at_ms is None and not one.notes:
-        cost += f" so far; prices at most {format_cyx(one.budget_micro_cyx)} CYX"
-    if one.max_cost_micro_cyx:
-        money.append(("max cost", f"{format_cyx(one.max_cost_micro_cyx)} CYX"))
+def status_lines(summary: JobSummary, files: dict[str, str], *, unverified: bool) -> list[str]:
+    """Return the output of `job status`: the six lines that `submit` ends with, then further details."""
+    reason = f": {summary.reason}" if summary.reason else ""
+    duration = format_duration(summary.completed_in_ms) if summary.completed_in_ms is not None else "-"
+    (_, cost), *money = [("cost", "unreadable")] if summary.notes else summary.money.rows
+    if summary.completed_at_ms is None and not summary.notes:
+        cost += f" so far; prices at most {format_cyx(summary.budget_micro_cyx)} CYX"
+    if summary.max_cost_micro_cyx:
+        money.append(("max cost", f"{format_cyx(summary.max_cost_micro_cyx)} CYX"))
     lines = [
-        f"job id        {one.job_id}",
-        f"status        {one.status}{reason}",
-        f"result        {one.result or '-'}",
+        f"job id        {summary.job_id}",
+        f"status        {summary.status}{reason}",
+        f"result        {summary.result or '-'}",
         f"receipt       {files.get('receipt', '-')}",
-        f"completed in  {done}",
+        f"completed in  {duration}",
         f"cost          {cost}",
     ]
-    if one.verified_by:
-        lines.append(f"verified by   {', '.join(one.verified_by)}")
+    if summary.verified_by:
+        lines.append(f"verified by   {', '.join(summary.verified_by)}")
     if unverified:
-        lines.append(f"not verified  no juror checked {'some of ' * bool(one.verified_by)}the work")
+        lines.append(f"not verified  no juror checked {'some of ' * bool(summary.verified_by)}the work")
     lines += [f"{name:13} {text}" for name, text in money]
-    lines.append(f"order         {one.what}, submitted {when(one.submitted_at_ms)}")
-    if one.worker and one.price_micro_cyx is not None:
-        lines.append(f"worker        {one.worker} for at most {format_cyx(one.price_micro_cyx)} CYX")
+    lines.append(f"order         {summary.what}, submitted {format_time(summary.submitted_at_ms)}")
+    if summary.worker and summary.price_micro_cyx is not None:
+        lines.append(f"worker        {summary.worker} for at most {format_cyx(summary.price_micro_cyx)} CYX")
     lines += [f"{name:13} {files[name]}" for name in RESULTS if name in files]
-    if one.training_metrics:
-        lines.append(f"metrics       {', '.join(f'{name} {value:g}' for name, value in one.training_metrics.items())}")
-    if one.progress:
-        lines.append(f"progress      {_progress(one.progress)}")
-    lines += [f"{name:13} {signature}" for name, signature in one.transactions.items()]
-    return [plain(line) for line in [*lines, *(f"note          {note}" for note in one.notes)]]
+    if summary.training_metrics:
+        lines.append(
+            f"metrics       {', '.join(f'{name} {value:g}' for name, value in summary.training_metrics.items())}"
+        )
+    if summary.progress:
+        lines.append(f"progress      {_progress(summary.progress)}")
+    lines += [f"{name:13} {signature}" for name, signature in summary.transactions.items()]
+    return [plain(line) for line in [*lines, *(f"note          {note}" for note in summary.notes)]]
 
 
-def _progress(facts: dict[str, int]) -> str:
+def _progress(progress: dict[str, int]) -> str:
     return (
-        f"{facts['progress_ppm'] / 10_000:.1f} %, epoch {facts['current_epoch']}, "
-        f"loss {facts['batch_loss_micro'] / 1e6:.4f}"
+        f"{progress['progress_ppm'] / 10_000:.1f} %, epoch {progress['current_epoch']}, "
+        f"loss {progress['batch_loss_micro'] / 1e6:.4f}"
     )
 
 
-def explanation_lines(name: str, one: Explanation, now_ms: int) -> list[str]:
-    """Why, what for, until when, and what to do."""
-    lines = [f"job id     {name}", f"state      {one.state}", f"since      {from_now(one.since_ms, now_ms)}"]
-    lines.append(f"why        {one.why}")
-    if one.waits_for:
-        lines.append(f"waits for  {one.waits_for}")
-    if one.until_ms is not None:
-        lines.append(f"until      {from_now(one.until_ms, now_ms)}, at most")
-    if one.then:
-        lines.append(f"then       {one.then}")
-    lines += [f"declined   {cause}" for cause in one.causes]
-    lines += [f"{name:10} {text}" for name, text in one.money.rows]
-    lines += [f"you can    {text}" for text in one.advice]
-    lines += [f"note       {text}" for text in one.notes]
+def explanation_lines(name: str, explanation: Explanation, now_ms: int) -> list[str]:
+    """Return the output of `job explain`: the job's state, its cause, the next deadline and advice."""
+    lines = [
+        f"job id     {name}",
+        f"state      {explanation.state}",
+        f"since      {format_relative_time(explanation.since_ms, now_ms)}",
+    ]
+    lines.append(f"why        {explanation.why}")
+    if explanation.waits_for:
+        lines.append(f"waits for  {explanation.waits_for}")
+    if explanation.until_ms is not None:
+        lines.append(f"until      {format_relative_time(explanation.until_ms, now_ms)}, at most")
+    if explanation.then:
+        lines.append(f"then       {explanation.then}")
+    lines += [f"declined   {cause}" for cause in explanation.causes]
+    lines += [f"{name:10} {text}" for name, text in explanation.money.rows]
+    lines += [f"you can    {text}" for text in explanation.advice]
+    lines += [f"note       {text}" for text in explanation.notes]
     return [plain(line) for line in lines]
 
 
-def explanation_json(name: str, one: Explanation) -> dict[str, Any]:
-    """The same for a program."""
+def explanation_json(name: str, explanation: Explanation) -> dict[str, Any]:
+    """Return the output of `job explain --json`."""
     return {
         "job_id": name,
-        "status": one.state,
-        "since_ms": one.since_ms,
-        "why": one.why,
-        "waits_for": one.waits_for,
-        "until_ms": one.until_ms,
-        "then": one.then,
+        "status": explanation.state,
+        "since_ms": explanation.since_ms,
+        "why": explanation.why,
+        "waits_for": explanation.waits_for,
+        "until_ms": explanation.until_ms,
+        "then": explanation.then,
         "nodes": [
             {"count": cause.count, "reason": cause.reason, "said": cause.said, "advice": cause.advice}
-            for cause in one.causes
+            for cause in explanation.causes
         ],
-        "advice": list(one.advice),
-        "notes": list(one.notes),
-        "cost_micro_cyx": one.money.cost_micro_cyx,
-        "locked_micro_cyx": one.money.locked_micro_cyx,
-        "money": asdict(one.money),
+        "advice": list(explanation.advice),
+        "notes": list(explanation.notes),
+        "cost_micro_cyx": explanation.money.cost_micro_cyx,
+        "locked_micro_cyx": explanation.money.locked_micro_cyx,
+        "money": asdict(explanation.money),
     }
 
 
-def show_trace(console: Console, told: JobLog, steps: list[PhaseSpan], way: list[JobPart]) -> None:
-    """Each state as a bar on one time axis, then the parts of the way."""
-    ends = [part.began_ms + part.lasted_ms for part in way]
-    total_ms = max(1, max([step.at_ms + (step.lasted_ms or 0) for step in steps] + ends) - told.placed_at_ms)
+def show_trace(console: Console, job_log: JobLog, phases: list[PhaseSpan], parts: list[JobPart]) -> None:
+    """Print a job's states, and then its main parts, as bars on a common time axis."""
+    ends = [part.began_ms + part.lasted_ms for part in parts]
+    total_ms = max(1, max([phase.at_ms + (phase.lasted_ms or 0) for phase in phases] + ends) - job_log.placed_at_ms)
 
     def bar(began_ms: int, lasted_ms: int) -> str:
-        left = min(BAR_WIDTH - 1, BAR_WIDTH * max(0, began_ms - told.placed_at_ms) // total_ms)
-        return " " * left + "█" * max(1, min(BAR_WIDTH - left, round(BAR_WIDTH * lasted_ms / total_ms)))
+        offset = min(BAR_WIDTH - 1, BAR_WIDTH * max(0, began_ms - job_log.placed_at_ms) // total_ms)
+        return " " * offset + "█" * max(1, min(BAR_WIDTH - offset, round(BAR_WIDTH * lasted_ms / total_ms)))
 
     table = Table(box=None, padding=(0, 2, 0, 0), show_header=False)
-    for step in steps:
-        lasted = elapsed_text(step.lasted_ms / 1_000) if step.lasted_ms is not None else ""
-        at = f"{(step.at_ms - told.placed_at_ms) / 1000:.2f} s"
-        drawn = bar(step.at_ms, step.lasted_ms or 0)
-        table.add_row(step.id, at, step.state, f"{lasted:>10}", drawn, unmarked(step.cause))
+    for phase in phases:
+        duration = elapsed_text(phase.lasted_ms / 1_000) if phase.lasted_ms is not None else ""
+        start = f"{(phase.at_ms - job_log.placed_at_ms) / 1000:.2f} s"
+        phase_bar = bar(phase.at_ms, phase.lasted_ms or 0)
+        table.add_row(phase.id, start, phase.state, f"{duration:>10}", phase_bar, unmarked(phase.cause))
     console.print(table)
     totals = Table(box=None, padding=(0, 2, 0, 0), show_header=False)
-    for part in way:
+    for part in parts:
         totals.add_row(
             PART_LABELS.get(part.name, part.name),
             f"{elapsed_text(part.lasted_ms / 1_000):>9}",
@@ -184,75 +192,75 @@ def show_trace(console: Console, told: JobLog, steps: list[PhaseSpan], way: list
     console.print(totals)
 
 
-def trace_json(told: JobLog, steps: list[PhaseSpan], way: list[JobPart]) -> dict[str, Any]:
-    """The same for a program, with every stage and transaction."""
+def trace_json(job_log: JobLog, phases: list[PhaseSpan], parts: list[JobPart]) -> dict[str, Any]:
+    """Return the output of `job trace --json`, which also has every stage and transaction."""
     return {
-        "job_id": told.name,
-        "submitted_at_ms": told.placed_at_ms,
+        "job_id": job_log.name,
+        "submitted_at_ms": job_log.placed_at_ms,
         "transitions": [
             {
-                "id": step.id,
-                "at_ms": step.at_ms,
-                "offset_ms": step.at_ms - told.placed_at_ms,
-                "state": step.state,
-                "cause": step.cause,
-                "lasted_ms": step.lasted_ms,
+                "id": phase.id,
+                "at_ms": phase.at_ms,
+                "offset_ms": phase.at_ms - job_log.placed_at_ms,
+                "state": phase.state,
+                "cause": phase.cause,
+                "lasted_ms": phase.lasted_ms,
             }
-            for step in steps
+            for phase in phases
         ],
-        "stages_ms": {name: at_ms - told.placed_at_ms for name, at_ms in told.stages.items()},
-        "parts_ms": {part.name: part.lasted_ms for part in way},
-        "transactions": dict(told.transactions),
-        "damaged_records": told.damaged,
+        "stages_ms": {name: at_ms - job_log.placed_at_ms for name, at_ms in job_log.stages.items()},
+        "parts_ms": {part.name: part.lasted_ms for part in parts},
+        "transactions": dict(job_log.transactions),
+        "damaged_records": job_log.damaged,
     }
 
 
-def show_audit(console: Console, one: AuditedAward) -> None:
-    """The ranking, and what the winner gets."""
+def show_audit(console: Console, award: AuditedAward) -> None:
+    """Print an auction's ranked bids and its outcome."""
     table = Table(box=None, padding=(0, 2, 0, 0))
     for heading in ("", "bidder", "price (CYX)", "seconds", "earned", "failed", "effective cost (CYX)"):
         table.add_column(heading, justify="left" if heading == "bidder" else "right")
-    for place, bid in enumerate(one.ranking):
-        said = bid.message
-        chosen = "→" if bid.sender == one.worker else ""
+    for rank, bid in enumerate(award.ranking):
+        offer = bid.message
+        marker = "→" if bid.sender == award.worker else ""
         table.add_row(
-            chosen or str(place + 1),
+            marker or str(rank + 1),
             base58(bid.sender)[:ID_SHOWN],
-            format_cyx(said.price),
-            f"{(said.starts_in_ms + said.work_ms) / 1000:.1f}",
-            format_cyx(said.done),
-            format_cyx(said.failed),
-            format_cyx(one.rules.cost(one.announce, said)),
+            format_cyx(offer.price),
+            f"{(offer.starts_in_ms + offer.work_ms) / 1000:.1f}",
+            format_cyx(offer.done),
+            format_cyx(offer.failed),
+            format_cyx(award.rules.cost(award.announce, offer)),
         )
     console.print(table)
-    for line in audit_lines(one):
+    for line in audit_lines(award):
         console.print(line, highlight=False, soft_wrap=True, markup=False)
 
 
-def audit_lines(one: AuditedAward) -> list[str]:
-    """What follows from the ranking."""
-    passed = f", after {one.place} better ones were skipped" if one.place else ""
-    worth = one.announce.worth_micro_per_s
+def audit_lines(award: AuditedAward) -> list[str]:
+    """Return lines that give an auction's winner and price, and whether recomputing the award confirms them."""
+    skipped_note = f", after {award.place} better ones were skipped" if award.place else ""
+    time_value = award.announce.worth_micro_per_s
     return [
-        f"job id       {base58(one.job)}",
-        f"winner       {base58(one.worker)}: number {one.place + 1} of {len(one.ranking)} bids{passed}",
-        f"paid         {format_cyx(one.terms.price)} CYX for all {one.terms.units} units, as it bid",
-        f"time value   {format_cyx(worth)} CYX per second to the buyer"
-        if worth
+        f"job id       {base58(award.job)}",
+        f"winner       {base58(award.worker)}: number {award.place + 1} of {len(award.ranking)} bids{skipped_note}",
+        f"paid         {format_cyx(award.terms.price)} CYX for all {award.terms.units} units, as it bid",
+        f"time value   {format_cyx(time_value)} CYX per second to the buyer"
+        if time_value
         else "time value   not set by the buyer",
-        f"ok           {one.fault or 'recomputed from the signed bids: the same winner, the same price'}",
+        f"ok           {award.fault or 'recomputed from the signed bids: the same winner, the same price'}",
     ]
 
 
-def audit_json(one: AuditedAward) -> dict[str, Any]:
-    """The same for a program."""
+def audit_json(award: AuditedAward) -> dict[str, Any]:
+    """Return the output of `job audit --json`."""
     return {
-        "job_id": base58(one.job),
-        "winner": base58(one.worker),
-        "place": one.place,
-        "price_micro_cyx": one.terms.price,
-        "limit_micro_cyx": one.announce.price_limit,
-        "fault": one.fault,
+        "job_id": base58(award.job),
+        "winner": base58(award.worker),
+        "place": award.place,
+        "price_micro_cyx": award.terms.price,
+        "limit_micro_cyx": award.announce.price_limit,
+        "fault": award.fault,
         "ranking": [
             with_standard_keys(
                 {
@@ -261,9 +269,9 @@ def audit_json(one: AuditedAward) -> dict[str, Any]:
                     "work_ms": bid.message.work_ms,
                     "done_micro_cyx": bid.message.done,
                     "failed_micro_cyx": bid.message.failed,
-                    "counts_as_micro_cyx": one.rules.cost(one.announce, bid.message),
+                    "counts_as_micro_cyx": award.rules.cost(award.announce, bid.message),
                 }
             )
-            for bid in one.ranking
+            for bid in award.ranking
         ],
     }

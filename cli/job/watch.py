@@ -1,4 +1,4 @@
-"""`cyxnode job watch`: a job that anybody runs, from its contract and its gossip."""
+"""`cyxnode job watch`: follows any buyer's job through its on-chain contract and its progress gossip."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from ...scheduler.peers.service import PresenceService
     from ..submit.render import JobView
 
-POLL_S = 1.0
+POLL_INTERVAL_S = 1.0
 
 
 @click.command()
@@ -67,13 +67,13 @@ def watch(
 
     view = JobView(Console())
 
-    def say(facts: dict[str, Any]) -> None:
-        click.echo(json.dumps({"job": base58(job), **facts}))
+    def print_json(fields: dict[str, Any]) -> None:
+        click.echo(json.dumps({"job": base58(job), **fields}))
 
-    async def say_progress(presence: PresenceService) -> None:
+    async def print_progress(presence: PresenceService) -> None:
         async for digest in follow_progress(presence, job):
             if as_json:
-                say(progress_json(digest))
+                print_json(progress_json(digest))
             else:
                 for moment in digest.moments:
                     view.observe(report_of(digest, moment))
@@ -88,13 +88,13 @@ def watch(
             async with (
                 transport.run(),
                 open_presence(wire, SystemRandomness(), peers) as presence,
-                nullcontext() if as_json else view.shown(),
+                nullcontext() if as_json else view.live_display(),
                 trio.open_nursery() as nursery,
             ):
-                nursery.start_soon(say_progress, presence)
+                nursery.start_soon(print_progress, presence)
                 async for contract in follow_contract(reader.ledger, job):
                     if as_json:
-                        say(contract_json(contract))
+                        print_json(contract_json(contract))
                     else:
                         show_contract(view, contract)
                 nursery.cancel_scope.cancel()
@@ -104,37 +104,40 @@ def watch(
 
 
 async def follow_contract(ledger: Ledger, job: JobId) -> AsyncIterator[Contract | None]:
-    """The contract now and after each change, until it is closed; None if its account is gone by then. LocalError when
-    there is none."""
-    last = await ledger.contract(job)
-    if last is None:
+    """Yield a job's contract now and after each change, until it is closed.
+
+    The last value is None if the contract's account has been deleted. Raises LocalError if there is no contract to
+    begin with.
+    """
+    previous = await ledger.contract(job)
+    if previous is None:
         fix = "check the id and --rpc; for a job that has ended, see its receipt"
         raise LocalError("no such contract: never started, or ended", field="job_id", fix=fix)
-    yield last
-    while last is not None and not last.closed:
-        await trio.sleep(POLL_S)
-        now = await ledger.contract(job)
-        if now != last:
-            yield now
-        last = now
+    yield previous
+    while previous is not None and not previous.closed:
+        await trio.sleep(POLL_INTERVAL_S)
+        current = await ledger.contract(job)
+        if current != previous:
+            yield current
+        previous = current
 
 
 async def follow_progress(presence: PresenceService, job: JobId) -> AsyncIterator[Progress]:
-    """What the worker tells of its progress, without end."""
-    told, heard = trio.open_memory_channel[Progress](GOSSIP_QUEUE_MAX)
+    """Yield the progress messages of a job's worker until cancelled."""
+    send_channel, receive_channel = trio.open_memory_channel[Progress](GOSSIP_QUEUE_MAX)
 
-    def hear(signed: Signed[msgspec.Struct]) -> None:
+    def on_message(signed: Signed[msgspec.Struct]) -> None:
         if isinstance(signed.message, Progress) and signed.message.job == job:
             with suppress(trio.WouldBlock):
-                told.send_nowait(signed.message)
+                send_channel.send_nowait(signed.message)
 
-    async with presence.wire.attend(job_topic(job), STATUS_KINDS, hear):
-        async for digest in heard:
+    async with presence.wire.attend(job_topic(job), STATUS_KINDS, on_message):
+        async for digest in receive_channel:
             yield digest
 
 
 def contract_text(contract: Contract | None) -> str:
-    """How the contract stands."""
+    """Describe a contract's state in one line."""
     if contract is None:
         return "ended: all payments are settled"
     terms = contract.terms
@@ -150,7 +153,7 @@ def contract_text(contract: Contract | None) -> str:
 
 
 def contract_json(contract: Contract | None) -> dict[str, Any]:
-    """The same for a program. `units` are those that are paid or claimed."""
+    """Return a contract's state as JSON. The key `units` counts both paid and claimed units."""
     if contract is None:
         return {"state": "ended"}
     claim = contract.claim
@@ -168,7 +171,9 @@ def contract_json(contract: Contract | None) -> dict[str, Any]:
 
 
 def _state(contract: Contract) -> str:
-    return "ended" if contract.closed else "working" if contract.claim is None else "claimed"
+    if contract.closed:
+        return "ended"
+    return "working" if contract.claim is None else "claimed"
 
 
 def show_contract(view: JobView, contract: Contract | None) -> None:
@@ -177,12 +182,17 @@ def show_contract(view: JobView, contract: Contract | None) -> None:
     if contract is not None and not contract.closed:
         view.progress.total = contract.terms.units
         view.progress.is_verified = bool(contract.terms.fee)
-        stage = "started" if contract.claim is None else "seated" if contract.claim.jury else "claimed"
+        stage = "started"
+        if contract.claim is not None:
+            stage = "seated" if contract.claim.jury else "claimed"
     view.enter(stage, ("contract", contract_text(contract)))
 
 
 def report_of(digest: Progress, moment: Moment) -> Measured:
-    """Return a moment as a buyer would hear it. Only the buyer knows the names of other metrics than the loss."""
+    """Convert a progress sample into the event that the buyer would get.
+
+    It has only the loss, since the names of other metrics are known only to the buyer.
+    """
     batch = {"loss": moment.batch_micro[0] / 1e6} if moment.batch_micro else {}
     validation = {"loss": moment.validation_micro[0] / 1e6} if moment.validation_micro else {}
     share = moment.progress_ppm / 1e6
@@ -191,26 +201,28 @@ def report_of(digest: Progress, moment: Moment) -> Measured:
 
 
 def progress_json(digest: Progress) -> dict[str, Any]:
-    """Return how far the worker is, for a program."""
-    now = digest.moments[-1]
-    named = TrainingMetrics().after(digest, now, ("loss",)).named(ended=False)  # only the buyer knows the other names
-    return {"progress_ppm": now.progress_ppm, "epoch": now.epoch, "loss_micro": _loss(now), **named}
+    """Return the worker's latest progress as JSON."""
+    moment = digest.moments[-1]
+    metrics = (
+        TrainingMetrics().after(digest, moment, ("loss",)).named(ended=False)
+    )  # only the buyer knows the other names
+    return {"progress_ppm": moment.progress_ppm, "epoch": moment.epoch, "loss_micro": _loss(moment), **metrics}
 
 
 def progress_rows(digest: Progress) -> list[dict[str, float]]:
-    """As in `Run.metrics`; none for a job without a loss."""
+    """Return rows in the format of `Run.metrics`, one for each sample that has a loss."""
     return [
-        {"step": one.step, "learning_rate": one.learning_rate_nano / 1e9}
+        {"step": moment.step, "learning_rate": moment.learning_rate_nano / 1e9}
         | {
             name: micro[0] / 1e6
-            for name, micro in (("loss", one.batch_micro), ("validation_loss", one.validation_micro))
+            for name, micro in (("loss", moment.batch_micro), ("validation_loss", moment.validation_micro))
             if micro
         }
-        for one in digest.moments
-        if one.batch_micro or one.validation_micro
+        for moment in digest.moments
+        if moment.batch_micro or moment.validation_micro
     ]
 
 
-def _loss(now: Moment) -> int:
-    """0 of answers, which have none."""
-    return now.batch_micro[0] if now.batch_micro else 0
+def _loss(moment: Moment) -> int:
+    """Return the batch loss in millionths, or 0 for an inference job, which has no loss."""
+    return moment.batch_micro[0] if moment.batch_micro else 0

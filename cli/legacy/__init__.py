@@ -1,7 +1,7 @@
-"""The commands, flags and JSON keys of release 0.1.0, added to today's commands and hidden from `--help`.
+"""Adds the commands, flags and JSON keys of release 0.1.0 to the current commands, hidden from the help.
 
-Each module extends the command of its name, and is imported only when that command is called. Where releases 0.1.0 and
-0.2.0 give one name two meanings, that of 0.2.0 holds.
+A module is imported only when a command that it extends is called. Where releases 0.1.0 and 0.2.0 gave one name
+different meanings, the meaning of 0.2.0 applies.
 """
 
 from __future__ import annotations
@@ -14,10 +14,11 @@ import click
 _MODULES = {name: name for name in ("chain", "job", "models", "sim", "submit", "wallet")} | {
     "demo": "submit", "market": "models", "run": "node", "up": "node",
 }  # fmt: skip
+"""Maps a top-level command to the module that defines `extend_<command>`."""
 
 
 @cache
 def extend(name: str, command: click.Command) -> None:
-    """Add to the top-level command `name` what release 0.1.0 had in it. A second call does nothing."""
+    """Add the features of release 0.1.0 to the top-level command `name`. A second call does nothing."""
     if name in _MODULES:
         getattr(import_module(f".{_MODULES[name]}", __name__), f"extend_{name}")(command)

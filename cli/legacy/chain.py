@@ -1,4 +1,4 @@
-"""`chain run --unbonding`, the network's terms in `chain deploy`, and the keys of `chain info`."""
+"""Release 0.1.0's `chain run --unbonding`, its options of `chain deploy`, and its JSON keys of `chain info`."""
 
 from __future__ import annotations
 
@@ -39,8 +39,8 @@ def extend_chain(group: click.Command) -> None:
 
     add_former_name(deploy, "place_stake", "--minimum-stake")
     add_removed_option(deploy, "--fee-bps", "the fee is always 10 %", type=click.IntRange(0, FEE_BPS), default=FEE_BPS)
-    shares = "each juror is paid a fee that follows from the size of the job"
-    add_removed_option(deploy, "--verifier-share-bps", shares, type=click.IntRange(0, 10_000), default=2_000)
+    explanation = "each juror is paid a fee that follows from the size of the job"
+    add_removed_option(deploy, "--verifier-share-bps", explanation, type=click.IntRange(0, 10_000), default=2_000)
     add_option(deploy, "--unbonding-days", type=click.IntRange(1, 365), default=31)
     wrap(deploy, _deploy)
 
@@ -66,15 +66,15 @@ def _deploy(proceed: Callback, unbonding_days: int, **parameters: Any) -> Any:
     return proceed(**parameters)
 
 
-def _info_keys(printed: Json) -> Json:
+def _info_keys(output: Json) -> Json:
     from ...ledger.client.http import open_http_rpc
     from ...ledger.client.ledger import LedgerClient
 
-    given = click.get_current_context().params
+    parameters = click.get_current_context().params
 
     async def read() -> tuple[int, int]:
-        async with open_http_rpc(given["rpc"], send_policy()) as client:
-            config = await LedgerClient(client, KeyPair.generate(), program_id(given["program"])).config()
+        async with open_http_rpc(parameters["rpc"], send_policy()) as client:
+            config = await LedgerClient(client, KeyPair.generate(), program_id(parameters["program"])).config()
             return (await client.time()).unix_s, config.waits.place_kept
 
     unix_s, unbonding_slots = trio.run(read)
@@ -82,7 +82,7 @@ def _info_keys(printed: Json) -> Json:
         "unix_s": unix_s,
         "fee_bps": FEE_BPS,
         "verifier_share_bps": None,
-        "minimum_stake_cyx": printed["place_stake_cyx"],
-        "unbonding_s": unbonding_slots * printed["slot_ms"] // 1_000,
-        "nodes": printed["jurors"],
+        "minimum_stake_cyx": output["place_stake_cyx"],
+        "unbonding_s": unbonding_slots * output["slot_ms"] // 1_000,
+        "nodes": output["jurors"],
     }

@@ -1,4 +1,4 @@
-"""Ways to add to a click command from outside: hidden flags, a wrapper around its callback, and further JSON keys."""
+"""Helpers that extend an existing click command with hidden flags, a wrapped callback or extra JSON keys."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def note(text: str) -> None:
 
 
 def is_given(name: str) -> bool:
-    """Whether a flag, a variable or a settings file has set this parameter of the running command."""
+    """Return whether a flag, a variable or a settings file has set this parameter of the running command."""
     return click.get_current_context().get_parameter_source(name) not in (None, ParameterSource.DEFAULT)
 
 
@@ -43,37 +43,38 @@ def subcommand(group: click.Command, name: str) -> click.Command:
 
 
 def parameter(command: click.Command, name: str) -> click.Parameter:
-    return next(one for one in command.params if one.name == name)
+    return next(param for param in command.params if param.name == name)
 
 
 def add_option(command: click.Command, flag: str, **attrs: Any) -> None:
-    """A hidden option. A wrapper (see `wrap`) has to take its value."""
+    """Add a hidden option. The command does not know it, so a wrapper (see `wrap`) must consume its value."""
     command.params.append(click.Option([flag], hidden=True, **attrs))
 
 
 def add_removed_option(command: click.Command, flag: str, instead: str, **attrs: Any) -> None:
-    """A hidden option whose mechanism is gone. Whoever gives it is told what happens `instead`."""
+    """Add a hidden option that has no effect any more. Using it prints a warning with the text `instead`."""
 
-    def tell(_: click.Context, option: click.Parameter, __: object) -> None:
+    def warn_if_given(_: click.Context, option: click.Parameter, __: object) -> None:
         if is_given(option.name):
             warn(f"{flag} of release {FIRST_RELEASE} has no effect: {instead}")
 
-    add_option(command, flag, expose_value=False, callback=tell, **attrs)
+    add_option(command, flag, expose_value=False, callback=warn_if_given, **attrs)
 
 
 def add_former_name(command: click.Command, name: str, flag: str) -> None:
-    """`flag`, and its key in `config.toml`, set the option `name`."""
+    """Make `flag`, and its key in `config.toml`, an alias of the option `name`."""
     current = parameter(command, name)
     assert isinstance(current, DeclaredOption)
     current.former += (flag,)
-    kind: Json = {"is_flag": True} if current.is_flag else {"type": current.type, "default": current.default}
-    command.params.append(FormerOption([flag], hidden=True, expose_value=False, **kind))
+    attrs: Json = {"is_flag": True} if current.is_flag else {"type": current.type, "default": current.default}
+    command.params.append(FormerOption([flag], hidden=True, expose_value=False, **attrs))
 
 
 def make_optional(command: click.Command, name: str) -> None:
-    """An argument that release 0.1.0 did not have. `--help` still shows it as required."""
+    """Make an argument optional because release 0.1.0 did not have it. The help still shows it as required."""
     argument = parameter(command, name)
-    argument.required, argument.metavar = False, name.upper()
+    argument.required = False
+    argument.metavar = name.upper()
 
 
 def wrap(command: click.Command, wrapper: Callback) -> None:
@@ -82,36 +83,41 @@ def wrap(command: click.Command, wrapper: Callback) -> None:
 
 
 def add_keys(command: click.Command, old_keys: Callable[[Json], Json]) -> None:
-    """With --json, add `old_keys(printed)` to each object that the command prints."""
+    """Add the keys of `old_keys(output)` to each object that the command prints with --json."""
 
     def with_keys(proceed: Callback, **parameters: Any) -> Any:
         if not parameters["as_json"]:
             return proceed(**parameters)
-        with _filtered(old_keys):
+        with _extend_stdout(old_keys):
             return proceed(**parameters)
 
     wrap(command, with_keys)
 
 
-def merged(today: Json, old: Json) -> Json:
-    """Today's value wins. Objects, and lists of objects, that both have are merged in the same way."""
-    found = dict(today)
+def merge_json(current: Json, old: Json) -> Json:
+    """Add the keys of `old` that `current` lacks, recursing into objects and lists of objects."""
+    result = dict(current)
     for key, value in old.items():
-        if key not in today:
-            found[key] = value
-        elif isinstance(value, dict) and isinstance(today[key], dict):
-            found[key] = merged(today[key], value)
-        elif isinstance(value, list) and isinstance(today[key], list) and all(isinstance(one, dict) for one in value):
-            found[key] = [merged(*pair) for pair in zip(today[key], value, strict=True)]
-    return found
+        if key not in current:
+            result[key] = value
+        elif isinstance(value, dict) and isinstance(current[key], dict):
+            result[key] = merge_json(current[key], value)
+        elif (
+            isinstance(value, list) and isinstance(current[key], list) and all(isinstance(item, dict) for item in value)
+        ):
+            result[key] = [merge_json(*pair) for pair in zip(current[key], value, strict=True)]
+    return result
 
 
-def _filtered(old_keys: Callable[[Json], Json]) -> AbstractContextManager[object]:
+def _extend_stdout(old_keys: Callable[[Json], Json]) -> AbstractContextManager[object]:
     return redirect_stdout(cast(TextIO, _JsonLines(sys.stdout, old_keys)))
 
 
 class _JsonLines:
-    """Standard output, which adds keys to each JSON object. `click.echo` writes a line with one call."""
+    """A wrapper for standard output that adds keys to each JSON object written to it.
+
+    It relies on `click.echo` writing each line in a single call.
+    """
 
     def __init__(self, stream: TextIO, old_keys: Callable[[Json], Json]) -> None:
         self._stream = stream
@@ -120,11 +126,11 @@ class _JsonLines:
     def write(self, text: str) -> int:
         if not (isinstance(text, str) and text.startswith("{") and text.endswith("}\n")):
             return self._stream.write(text)
-        printed = json.loads(text)
-        self._stream.write(json.dumps(merged(printed, self._old_keys(printed))) + "\n")
+        output = json.loads(text)
+        self._stream.write(json.dumps(merge_json(output, self._old_keys(output))) + "\n")
         return len(text)
 
     def __getattr__(self, name: str) -> Any:
-        if name == "buffer":  # click would write past this filter, if it disliked the encoding
+        if name == "buffer":  # With some encodings, click would write to the buffer and bypass this wrapper.
             raise AttributeError(name)
         return getattr(self._stream, name)

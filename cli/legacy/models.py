@@ -1,4 +1,4 @@
-"""`--gguf` and the two prices of `models add` and `models price`; the rates in `market models`."""
+"""Release 0.1.0's --gguf and separate token prices in `models`, and its JSON keys of `market models`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from ...protocol.errors import LocalError
 from ...protocol.units import format_cyx, parse_cyx
 from .extending import Callback, Json, add_keys, add_option, is_given, make_optional, subcommand, warn, wrap
 
-PROMPT_DIVISOR = 4  # a prompt token costs this fraction of a generated one
+PROMPT_DIVISOR = 4  # A prompt token costs a quarter of a generated token.
 
 
 def extend_models(group: click.Command) -> None:
@@ -63,10 +63,11 @@ def _price(proceed: Callback, prompt_price: str | None, generated_price: str | N
 
 
 def _one_price(prompt_price: str | None, generated_price: str) -> str:
+    """Convert the two prices of release 0.1.0 into the value of --price."""
     if is_given("price"):
         raise LocalError("is given twice", field="price", fix="leave out --generated-price")
     price = parse_cyx(generated_price, field="generated-price")
-    if not price:  # a price of 0 now follows the throughput
+    if not price:  # A price of 0 now means that it is derived from the throughput.
         warn(f"a model cannot be free: it gets the lowest price, {format_cyx(1)} CYX for 1,000 tokens")
     if prompt_price is not None:
         _check_prompt_price(prompt_price, price)
@@ -78,6 +79,6 @@ def _check_prompt_price(text: str, price: int) -> None:
         warn("--prompt-price has no effect: a prompt token always costs a quarter of a generated one")
 
 
-def _rate_keys(printed: Json) -> Json:
-    prices = printed["price_micro_cyx"]
-    return {"prompt_rate_micro_cyx": [one // PROMPT_DIVISOR for one in prices], "generated_rate_micro_cyx": prices}
+def _rate_keys(output: Json) -> Json:
+    prices = output["price_micro_cyx"]
+    return {"prompt_rate_micro_cyx": [price // PROMPT_DIVISOR for price in prices], "generated_rate_micro_cyx": prices}

@@ -1,4 +1,4 @@
-"""`sim compare`, and the flags and keys of `sim run` and `sim sweep`."""
+"""Release 0.1.0's `sim compare`, and its flags and JSON keys of `sim run` and `sim sweep`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import click
 
 from ...protocol.stored import FIRST_RELEASE
 from ...simulation.plan import Plan
-from ..sim.sim import PEERS_MAX, SEED_MAX, SEEDS_MAX, Share, plan_options
+from ..sim.sim import PEERS_MAX, SEED_MAX, SEEDS_MAX, FractionType, plan_options
 from .extending import (
     Callback,
     Json,
@@ -38,10 +38,11 @@ CHEATS = {
     "equivocator": "false-accuser", "griefing-requester": "starver", "sybil": "self-dealer", "spammer": "bid-flooder",
     "replayer": "bid-flooder", "late-bid": "bid-flooder", "withheld-reveal": "absentee", "eclipse": "silent-juror",
 }  # fmt: skip
-"""Each cheat of release 0.1.0, and the nearest one of today's protocol."""
+"""Maps each cheat of release 0.1.0 to the closest one in the current protocol."""
 RETIRED_CHEATS = {"withdrawer": "withholder", "objector": "early-closer", "never-signs": "canceller"}
-"""The same for cheats of later releases that used withdrawals, objections and the buyer's signature."""
-UNCOUNTED = dict.fromkeys(("cheats_tried", "cheats_caught", "cheats_paid"))  # today's report has `profits` instead
+"""Replacements for later releases' cheats that used withdrawals, objections or the buyer's signature."""
+UNCOUNTED = dict.fromkeys(("cheats_tried", "cheats_caught", "cheats_paid"))
+"""Keys that are always null, because the report now has `profits` instead."""
 
 
 def extend_sim(group: click.Command) -> None:
@@ -54,7 +55,7 @@ def extend_sim(group: click.Command) -> None:
         add_removed_option(command, "--classes", pools, type=click.IntRange(1, 100), default=1)
         jurors = "up to seven jurors are drawn, of whom a majority has to agree"
         add_removed_option(command, "--k", jurors, type=click.Choice(["3", "5", "7"]), default="3")
-        add_option(command, "--prompts", type=Share(), default="0%")
+        add_option(command, "--prompts", type=FractionType(), default="0%")
         parameter(command, "peers").type = click.IntRange(1, PEERS_MAX)
         wrap(command, _plan)
     run = subcommand(group, "run")
@@ -70,9 +71,10 @@ def _plan(proceed: Callback, prompts: float, **parameters: Any) -> Any:
     old_cheats = [name for name in parameters["cheats"] if name in CHEATS]
     if old_cheats or any(map(is_given, ("classes", "k", "prompts", "real"))):
         defaults = REAL_DEFAULTS if is_given("real") else DEFAULTS
-        if taken := {name: value for name, value in defaults.items() if not is_given(name)}:
-            parameters |= taken
-            note(f"taking the defaults of release {FIRST_RELEASE}: {', '.join(f'{k} {v:g}' for k, v in taken.items())}")
+        if old_defaults := {name: value for name, value in defaults.items() if not is_given(name)}:
+            parameters |= old_defaults
+            listing = ", ".join(f"{name} {value:g}" for name, value in old_defaults.items())
+            note(f"taking the defaults of release {FIRST_RELEASE}: {listing}")
     for name in old_cheats:
         warn(f"the cheat {name} of release {FIRST_RELEASE} is replaced by the nearest one, {CHEATS[name]}")
     for name in parameters["cheats"]:
@@ -89,26 +91,26 @@ def _plan(proceed: Callback, prompts: float, **parameters: Any) -> Any:
     return proceed(**parameters)
 
 
-def _report_keys(printed: Json) -> Json:
-    if "phases" not in printed:  # the simulation crashed
+def _report_keys(output: Json) -> Json:
+    if "phases" not in output:  # the simulation crashed
         return {}
-    nodes = printed["messages_per_node"]["count"]
-    jobs = printed["jobs"]
-    worked_s = printed["worked_s"]
-    offered_s = nodes * printed["virtual_seconds"]
+    nodes = output["messages_per_node"]["count"]
+    jobs = output["jobs"]
+    worked_s = output["worked_s"]
+    offered_s = nodes * output["virtual_seconds"]
     return UNCOUNTED | {
         "mode": "virtual",
-        "unfinished": jobs - sum(printed["phases"].values()),
+        "unfinished": jobs - sum(output["phases"].values()),
         "cheats": {},
         "facts": {},
         "work_s": {
-            "trained": round(worked_s - printed["replayed_s"], 3),
+            "trained": round(worked_s - output["replayed_s"], 3),
             "paid": None,
             "wasted": None,
-            "replayed": printed["judged_s"],
+            "replayed": output["judged_s"],
             "utilisation": round(worked_s / offered_s, 6) if offered_s else 0.0,
         },
-        "messages_per_node_and_job": round(printed["messages"] / nodes / jobs, 1) if jobs and nodes else None,
+        "messages_per_node_and_job": round(output["messages"] / nodes / jobs, 1) if jobs and nodes else None,
     }
 
 
@@ -123,34 +125,40 @@ def compare(seeds: int, first: int, plan_of: Callable[..., Plan], as_json: bool)
     from ...simulation.sweep.sweep import cores, run_all
 
     warn(f"the models of other matchers that release {FIRST_RELEASE} had are gone: there is only the row of cyxnode")
-    with RunProcesses(quiet=True) as worlds:
-        row = _row([report for _, report in run_all(worlds, map(plan_of, range(first, first + seeds)), cores())])
+    with RunProcesses(quiet=True) as processes:
+        row = _comparison_row(
+            [report for _, report in run_all(processes, map(plan_of, range(first, first + seeds)), cores())]
+        )
     click.echo(json.dumps([row]) if as_json else "\n".join(f"{name:16} {value}" for name, value in row.items()))
 
 
-def _row(reports: list[Json]) -> Json:
+def _comparison_row(reports: list[Json]) -> Json:
     from ...simulation.report.report import percentile
 
-    whole = [report for report in reports if "details" in report]
-    jobs = [job for report in whole for job in report["details"]["jobs"]]
-    paid = [job for job in jobs if job["paid"]]
-    offered_s = sum(60 * one["details"]["plan"]["minutes"] * len(one["details"]["nodes"]) for one in whole)
+    complete_reports = [report for report in reports if "details" in report]
+    jobs = [job for report in complete_reports for job in report["details"]["jobs"]]
+    paid_jobs = [job for job in jobs if job["paid"]]
+    offered_s = sum(
+        60 * report["details"]["plan"]["minutes"] * len(report["details"]["nodes"]) for report in complete_reports
+    )
 
-    def time_ms(of: list[Json], key: str, share: float) -> float | None:
-        value = percentile([job[key] for job in of if job[key] is not None], share)
+    def time_ms(selection: list[Json], key: str, share: float) -> float | None:
+        value = percentile([job[key] for job in selection if job[key] is not None], share)
         return None if value is None else round(value, 1)
 
     return {
         "name": "cyxnode",
         "jobs": len(jobs),
-        "completed": len(paid),
+        "completed": len(paid_jobs),
         "award_p50_ms": time_ms(jobs, "award_ms", 0.5),
         "award_p99_ms": time_ms(jobs, "award_ms", 0.99),
-        "done_p50_ms": time_ms(paid, "claim_ms", 0.5),
-        "complete_p50_ms": time_ms(paid, "paid_ms", 0.5),
-        "cost_micro_cyx": round(mean(job["price_micro_cyx"] for job in paid)) if paid else None,
-        "utilisation": round(sum(one["worked_s"] for one in whole) / offered_s, 6) if offered_s else None,
+        "done_p50_ms": time_ms(paid_jobs, "claim_ms", 0.5),
+        "complete_p50_ms": time_ms(paid_jobs, "paid_ms", 0.5),
+        "cost_micro_cyx": round(mean(job["price_micro_cyx"] for job in paid_jobs)) if paid_jobs else None,
+        "utilisation": round(sum(report["worked_s"] for report in complete_reports) / offered_s, 6)
+        if offered_s
+        else None,
         "waste": None,
         "lost_to_matcher": 0,  # there is no matcher
-        "broken_worlds": len(reports) - len(whole),
+        "broken_worlds": len(reports) - len(complete_reports),
     }

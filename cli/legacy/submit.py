@@ -1,4 +1,4 @@
-"""The flags of `submit train` and `submit infer`, and the keys with which they and `demo` end."""
+"""Release 0.1.0's flags of `submit train` and `submit infer`, and its JSON keys of their results and of `demo`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,8 @@ from ..submit.cancelling import JOB_TIMEOUT_S
 from ..submit.placing import WITHOUT_RESULT
 from .extending import Callback, Json, add_keys, add_option, add_removed_option, is_given, note, subcommand, wrap
 
-LOOK_S = 10.0  # for one look at the market
+MARKET_POLL_S = 10.0
+"""How long each poll of the market listens for offers."""
 
 
 def extend_submit(group: click.Command) -> None:
@@ -54,7 +55,10 @@ def _train(proceed: Callback, **parameters: Any) -> Any:
 
 
 def _old_order(path: Path) -> Json | None:
-    """The tables of an order file of release 0.1.0. Whatever is wrong with it, today's reader says."""
+    """Return the tables of an order file from release 0.1.0, or None for any other file.
+
+    Errors are ignored here, because the regular reader reports them.
+    """
     with suppress(OSError, ValueError, RecursionError):
         if path.suffix.lower() == ".toml" and "kind" in (order := load_toml(path.read_text("utf-8-sig"))):
             return order
@@ -62,7 +66,7 @@ def _old_order(path: Path) -> Json | None:
 
 
 def _limit_cost(parameters: Json, budget: object) -> None:
-    """The budget of release 0.1.0 was all that a job could cost. Today's leaves out the jurors' fees."""
+    """Use the budget as the default of --max-cost, because in release 0.1.0 it included the jurors' fees."""
     if isinstance(budget, str | int | float) and parameters["max_cost"] is None:
         parameters["max_cost"] = str(budget)
         note(f"as in release {FIRST_RELEASE}, the budget also has to cover the jurors' fees; --max-cost overrides that")
@@ -78,11 +82,11 @@ def _infer(proceed: Callback, work_seconds: int | None, wait_seconds: int, **par
         unsold = {"job_id": "", "status": "unsold", "reason": reason, "cost_micro_cyx": 0}
         click.echo(json.dumps(unsold) if parameters["as_json"] else f"status        unsold: {reason}")
         return WITHOUT_RESULT
-    before = JOB_TIMEOUT_S.set(work_seconds)
+    reset_token = JOB_TIMEOUT_S.set(work_seconds)
     try:
         return proceed(**parameters)
     finally:
-        JOB_TIMEOUT_S.reset(before)
+        JOB_TIMEOUT_S.reset(reset_token)
 
 
 @seed_options(IN_HOME)
@@ -95,42 +99,48 @@ def _wait_for_model(
     if not (peers := seeds(home, current_sources(home, rpc, bootstrap))):
         raise no_peers_error(home)
     deadline = time.monotonic() + wait_seconds
-    while (left_s := deadline - time.monotonic()) > 0:
-        if model_named(model, trio.run(observe, rpc, program_id(program), peers, min(LOOK_S, left_s))) is not None:
+    while (remaining_s := deadline - time.monotonic()) > 0:
+        if (
+            model_named(model, trio.run(observe, rpc, program_id(program), peers, min(MARKET_POLL_S, remaining_s)))
+            is not None
+        ):
             return True
     return False
 
 
-def result_keys(printed: Json) -> Json:
-    """For the object that a job ends with; nothing for an estimate or a dry run."""
-    if "job_id" not in printed or "held_out" not in printed:
+def result_keys(output: Json) -> Json:
+    """Return release 0.1.0's keys for a job's final JSON object. An estimate or a dry run gets none."""
+    if "job_id" not in output or "held_out" not in output:
         return {}
-    keys = {"validation_accuracy": printed["held_out"].get("accuracy")}
-    return keys | _inference_keys(printed) if printed.get("results") else keys
+    keys = {"validation_accuracy": output["held_out"].get("accuracy")}
+    return keys | _inference_keys(output) if output.get("results") else keys
 
 
-def _inference_keys(printed: Json) -> Json:
-    answers = printed["results"]
-    texts = [one["text"] for one in answers]
-    generated = sum(one["tokens_generated"] for one in answers)
+def _inference_keys(output: Json) -> Json:
+    answers = output["results"]
+    texts = [answer["text"] for answer in answers]
+    generated = sum(answer["tokens_generated"] for answer in answers)
     units = [
-        PROMPT_TOKEN_UNITS * one["prompt_tokens"] + GENERATED_TOKEN_UNITS * one["tokens_generated"] for one in answers
+        PROMPT_TOKEN_UNITS * answer["prompt_tokens"] + GENERATED_TOKEN_UNITS * answer["tokens_generated"]
+        for answer in answers
     ]
-    cost = printed["cost_micro_cyx"]
-    took_ms = printed.get("compute_time_ms")
+    cost = output["cost_micro_cyx"]
+    duration_ms = output.get("compute_time_ms")
     return {
         "result": texts[0] if len(texts) == 1 else texts,
-        "results": [{"cost_micro_cyx": None if cost is None else cost * one // max(1, sum(units))} for one in units],
-        "prompt_tokens": sum(one["prompt_tokens"] for one in answers),
+        "results": [
+            {"cost_micro_cyx": None if cost is None else cost * count // max(1, sum(units))} for count in units
+        ],
+        "prompt_tokens": sum(answer["prompt_tokens"] for answer in answers),
         "tokens_generated": generated,
-        "tokens_per_second": round(1_000 * generated / took_ms, 2) if took_ms else None,
-        "compute_time_ms": took_ms,
-        "proof": _proof(printed["receipt"]),
+        "tokens_per_second": round(1_000 * generated / duration_ms, 2) if duration_ms else None,
+        "compute_time_ms": duration_ms,
+        "proof": _proof(output["receipt"]),
     }
 
 
 def _proof(receipt_path: str) -> Json | None:
-    """The hash that the worker put on the chain, and its signature over the result's CID, which that hash covers."""
+    """Return the claim's on-chain hash, and the worker's signature of the result's CID, which that hash covers."""
     with suppress(OSError, ValueError, KeyError):
         evidence = json.loads(Path(receipt_path).read_bytes())["evidence"]
         claim = bytes.fromhex((evidence["claims"][-1] if "claims" in evidence else evidence)["file"])

@@ -1,4 +1,4 @@
-"""`cyxnode models add`: put a language model in the registry, once it has shown that it works."""
+"""`cyxnode models add`: tests a language model and adds it to the local registry."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ if TYPE_CHECKING:
     from ...executor.models.adding import ModelDraft
 
 
-def place_options(command: Command) -> Command:
-    """--home, --name and --json"""
+def registry_options(command: Command) -> Command:
+    """Add --home, --name and --json to a command."""
     name = option(
         "--name",
         default=None,
-        help="Apply to this identity only (default: all nodes in --home).",
+        help="Identity (a folder in --home) whose own model registry is used (default: the one that all nodes share).",
         group=Heading.IDENTITY,
     )
     as_json = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
@@ -42,7 +42,7 @@ def place_options(command: Command) -> Command:
 
 @dataclass(frozen=True, slots=True)
 class AddOptions:
-    """What `cyxnode models add` is told. One of `place`, `torch` and `ollama` says what the model is."""
+    """The options of `cyxnode models add`. Exactly one of `place` (--from), `torch` and `ollama` must be set."""
 
     model: str
     home: Path
@@ -60,7 +60,7 @@ class AddOptions:
 
 @click.command("add")
 @click.argument("model")
-@place_options
+@registry_options
 @option(
     "--from",
     "place",
@@ -126,28 +126,28 @@ class AddOptions:
 def add(options: AddOptions) -> None:
     """Add a language model to the local registry as MODEL. Running nodes offer it within seconds."""
     from ...executor.models.record import check_record, write_record
-    from .text import facts, own_folder, price_text, speed_text
+    from .text import model_json, price_text, registry_folder, speed_text
 
     if [options.place, options.torch, options.ollama].count(None) != 2:
         raise LocalError("has no source", field="model", fix="give one of --from, --torch and --ollama")
     if options.torch is not None and options.context is not None:
         raise LocalError("is fixed by the model with --torch", field="context", fix="leave it out")
     price = parse_price(options.price)
-    folder = own_folder(options.home, options.name)
-    said = list[str]()
-    _check_free(folder, options.model)
+    folder = registry_folder(options.home, options.name)
+    response_parts = list[str]()
+    _check_name_unused(folder, options.model)
 
-    async def work() -> ModelDraft:
-        draft = await _draft(options, price)
+    async def prepare() -> ModelDraft:
+        draft = await _make_draft(options, price)
         if options.at_once is not None:
             draft = replace(draft, record=msgspec.structs.replace(draft.record, at_once=options.at_once))
             check_record(draft.record)
-        return draft if options.no_try else await _tried(draft, said.append)
+        return draft if options.no_try else await _test_model(draft, response_parts.append)
 
-    draft = trio.run(work)
+    draft = trio.run(prepare)
     registered = write_record(folder, draft.record, program=draft.program, weights=draft.weights)
     if options.as_json:
-        click.echo(json.dumps({**facts(registered), "said": "".join(said)}))
+        click.echo(json.dumps({**model_json(registered), "said": "".join(response_parts)}))
         return
     manifest = draft.record.manifest
     click.echo(f"added {options.model}, with the model id {registered.id.hex()}")
@@ -156,25 +156,27 @@ def add(options: AddOptions) -> None:
     if draft.record.at_once > 1:
         click.echo(f"  {draft.record.at_once} concurrent conversations, each with its own contract (--max-concurrency)")
     if not options.no_try:
-        click.echo(f"  {speed_text(draft.record.tokens_per_s_micro)}; its response to 'Hi': {plain(''.join(said))}")
+        click.echo(
+            f"  {speed_text(draft.record.tokens_per_s_micro)}; its response to 'Hi': {plain(''.join(response_parts))}"
+        )
     click.echo("  `cyxnode run` offers it, without a restart; see it with `cyxnode market models`")
     click.echo(f"  try it with: cyxnode chat --model {options.model}")
 
 
 def parse_price(text: str) -> int:
-    """Micro-CYX, for 1,000 tokens."""
+    """Convert a price per 1,000 tokens from CYX to micro-CYX."""
     return parse_cyx(text, field="price")
 
 
-def _check_free(folder: Path, model: str) -> None:
+def _check_name_unused(folder: Path, model: str) -> None:
     from ...node.legacy.models import read_migrated
 
-    if any(one.record.manifest.name == model for one in read_migrated([folder])[0]):
+    if any(registered.record.manifest.name == model for registered in read_migrated([folder])[0]):
         fix = "choose another name, or: cyxnode models price, cyxnode models remove"
         raise LocalError(f"{plain(model)} is already registered", field="model", fix=fix)
 
 
-async def _draft(options: AddOptions, price: int) -> ModelDraft:
+async def _make_draft(options: AddOptions, price: int) -> ModelDraft:
     from ...executor.models.kinds.captured import draft_torch
     from ...executor.models.kinds.llama import draft_gguf
     from ...executor.models.kinds.ollama import draft_ollama
@@ -187,14 +189,15 @@ async def _draft(options: AddOptions, price: int) -> ModelDraft:
     if options.place is not None and (draft := drafter_for(options.place)):
         return await draft(options.model, options.place, price, context=options.context)
     if options.place is not None:
-        say = partial(click.echo, err=True)
-        path = servable_gguf(options.place, options.home / FILES, say, options.quantisation)
+        report = partial(click.echo, err=True)
+        path = servable_gguf(options.place, options.home / FILES, report, options.quantisation)
         return draft_gguf(options.model, path, price, context=options.context)
     assert options.ollama is not None
     return await draft_ollama(options.model, *options.ollama, price, context=options.context)
 
 
-async def _tried(draft: ModelDraft, say: Callable[[str], None]) -> ModelDraft:
+async def _test_model(draft: ModelDraft, on_text: Callable[[str], None]) -> ModelDraft:
+    """Load the model and generate a test response. Returns the draft with the measured throughput."""
     from ...executor.models.adding import try_draft
     from ...executor.models.kinds.table import BACKENDS
 
@@ -205,4 +208,4 @@ async def _tried(draft: ModelDraft, say: Callable[[str], None]) -> ModelDraft:
     backend = BACKENDS[draft.record.manifest.kind]
     async with AsyncExitStack() as stack:
         runner = await stack.enter_async_context(open_runner(warm=0)) if backend.needs_runner else None
-        return await try_draft(draft, backend.open(runner, "auto"), say)
+        return await try_draft(draft, backend.open(runner, "auto"), on_text)

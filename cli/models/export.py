@@ -1,4 +1,4 @@
-"""`cyxnode export`: from a LoRA adapter to a model for transformers, vLLM, llama.cpp or Ollama."""
+"""`cyxnode export`: merges a LoRA adapter into a model for transformers, vLLM, llama.cpp or Ollama."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""`cyxnode market`: which nodes are there, which language models they offer, and at what price. An observer, without a
-key."""
+"""`cyxnode market`: lists the live nodes and their language models, with prices. It needs no identity or funds."""
 
 from __future__ import annotations
 
@@ -27,8 +26,9 @@ if TYPE_CHECKING:
     from ...scheduler.peers.service import PresenceService
 
 SHORT_CHARS = 16
-NOBODY = "no node was found: try again, or use a longer --wait"
-QUIET_S = 1.5  # after somebody was heard, the list is complete once nothing new came for so long
+NO_NODES_HINT = "no node was found: try again, or use a longer --wait"
+QUIET_S = 1.5
+"""Once a node has been found, the list counts as complete after this long without a change."""
 
 
 @click.group()
@@ -37,19 +37,18 @@ def market() -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
-    """Offers of one model on backends of one class: their nodes can check each other's answers."""
+class ModelRow:
+    """The offers of one model on equivalent backends, whose nodes can verify each other's responses."""
 
     offers: tuple[ModelOffer, ...]
 
     @property
     def name(self) -> str:
-        """What most nodes call it."""
+        """The name that most nodes use for the model."""
         names = [offer.name for offer in self.offers]
         return max(sorted(set(names)), key=names.count)
 
-    def facts(self) -> dict[str, Any]:
-        """For a program."""
+    def to_json(self) -> dict[str, Any]:
         first = self.offers[0]
         return {
             "name": self.name,
@@ -58,15 +57,15 @@ class Row:
             "kind": first.kind,
             "quantisation": first.quantisation,
             "context_length": first.context_length,
-            "price_micro_cyx": self.span("price"),
-            "tokens_per_s_micro": self.span("tokens_per_s_micro"),
+            "price_micro_cyx": self.value_range("price"),
+            "tokens_per_s_micro": self.value_range("tokens_per_s_micro"),
             "nodes": len(self.offers),
             "warm": sum(offer.warm for offer in self.offers),
             "dimensions": first.dimensions,
         }
 
     def cells(self) -> tuple[str, ...]:
-        """For a person."""
+        """Return the row's table cells, in the order of HEADINGS."""
         first = self.offers[0]
         return (
             plain(self.name),
@@ -74,15 +73,20 @@ class Row:
             first.kind,
             plain(first.quantisation),
             str(first.context_length),
-            _range(self.span("price"), format_cyx) + (" for embeddings" if first.dimensions else ""),
+            _format_range(self.value_range("price"), format_cyx) + (" for embeddings" if first.dimensions else ""),
             str(len(self.offers)),
             str(sum(offer.warm for offer in self.offers)),
-            _range(self.span("tokens_per_s_micro"), lambda value: f"{value / MICRO:.0f}" if value else "?"),
+            _format_range(
+                self.value_range("tokens_per_s_micro"), lambda value: f"{value / MICRO:.0f}" if value else "?"
+            ),
             first.backend.hex()[:SHORT_CHARS],
         )
 
-    def span(self, field: str) -> tuple[int, int]:
-        """Lowest and highest; of speeds only those that were measured, (0, 0) when none was."""
+    def value_range(self, field: str) -> tuple[int, int]:
+        """Return the minimum and maximum of a field over the offers.
+
+        Unmeasured throughputs are ignored, and the result is (0, 0) if none was measured.
+        """
         values = [getattr(offer, field) for offer in self.offers]
         if field == "tokens_per_s_micro":
             values = [value for value in values if value] or [0]
@@ -92,36 +96,39 @@ class Row:
 HEADINGS = ("name", "id", "kind", "quantised", "context", "price", "nodes", "warm", "tokens/s", "backend")
 
 
-def _range(span: tuple[int, int], write: Any) -> str:
-    low, high = (write(value) for value in span)
+def _format_range(span: tuple[int, int], format_value: Any) -> str:
+    low, high = (format_value(value) for value in span)
     return low if low == high else f"{low}–{high}"
 
 
-def rows(capabilities: Iterable[Capability]) -> list[Row]:
-    """One for each model and class, by name, then with the most nodes first. A node counts once a row."""
-    kinds: dict[tuple[bytes, bytes], list[ModelOffer]] = {}
+def group_offers(capabilities: Iterable[Capability]) -> list[ModelRow]:
+    """Group the offers by model and backend, counting a node once per row.
+
+    The rows are sorted by name, and then by descending number of nodes.
+    """
+    groups: dict[tuple[bytes, bytes], list[ModelOffer]] = {}
     for capability in capabilities:
-        mine = {(offer.model, offer.backend): offer for offer in capability.models}
-        for kind, offer in mine.items():
-            kinds.setdefault(kind, []).append(offer)
-    found = [Row(tuple(offers)) for offers in kinds.values()]
-    return sorted(found, key=lambda row: (row.name, -len(row.offers), row.offers[0].model, row.offers[0].backend))
+        node_offers = {(offer.model, offer.backend): offer for offer in capability.models}
+        for key, offer in node_offers.items():
+            groups.setdefault(key, []).append(offer)
+    model_rows = [ModelRow(tuple(offers)) for offers in groups.values()]
+    return sorted(model_rows, key=lambda row: (row.name, -len(row.offers), row.offers[0].model, row.offers[0].backend))
 
 
-def words(capabilities: list[Capability]) -> list[str]:
-    """The table, or why there is none."""
+def model_lines(capabilities: list[Capability]) -> list[str]:
+    """Return the lines of the model table, or a line that says why it is empty."""
     if not capabilities:
-        return [NOBODY]
-    found = rows(capabilities)
-    if not found:
-        return [f"no node serves a model: {_found(len(capabilities))}"]
-    table = aligned([HEADINGS, *(row.cells() for row in found)])
+        return [NO_NODES_HINT]
+    model_rows = group_offers(capabilities)
+    if not model_rows:
+        return [f"no node serves a model: {_node_count_text(len(capabilities))}"]
+    table = aligned([HEADINGS, *(row.cells() for row in model_rows)])
     prices = "prices in CYX per 1,000 output tokens; input tokens cost a quarter of that"
-    return [*table, "", f"{prices}; {_found(len(capabilities))}"]
+    return [*table, "", f"{prices}; {_node_count_text(len(capabilities))}"]
 
 
 def observer_options(command: Command) -> Command:
-    """--home, the chain's, --bootstrap and --seeds, --wait and --json"""
+    """Add --home, --wait, --json and the chain and bootstrap options to a command."""
     as_json = click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
     wait = click.option(
         "--wait",
@@ -138,12 +145,12 @@ def observer_options(command: Command) -> Command:
 @observer_options
 def models(home: Path, rpc: str, program: str | None, bootstrap: SeedSources, wait: float, as_json: bool) -> None:
     """List the language models that live nodes offer now."""
-    capabilities = list(_observed(home, rpc, program, bootstrap, wait).values())
+    capabilities = list(_discover_nodes(home, rpc, program, bootstrap, wait).values())
     if as_json:
-        for row in rows(capabilities):
-            click.echo(json.dumps(row.facts()))
+        for row in group_offers(capabilities):
+            click.echo(json.dumps(row.to_json()))
     else:
-        click.echo("\n".join(words(capabilities)))
+        click.echo("\n".join(model_lines(capabilities)))
 
 
 @market.command("nodes")
@@ -151,37 +158,49 @@ def models(home: Path, rpc: str, program: str | None, bootstrap: SeedSources, wa
 @observer_options
 def nodes(home: Path, rpc: str, program: str | None, bootstrap: SeedSources, wait: float, as_json: bool) -> None:
     """List the live nodes with their hardware, throughput and price per second."""
-    found = sorted(_observed(home, rpc, program, bootstrap, wait).items(), key=lambda one: one[1].rate_micro_per_s)
+    live_nodes = sorted(
+        _discover_nodes(home, rpc, program, bootstrap, wait).items(), key=lambda entry: entry[1].rate_micro_per_s
+    )
     if as_json:
-        for node, said in found:
-            click.echo(json.dumps(node_facts(node, said)))
+        for node, capability in live_nodes:
+            click.echo(json.dumps(node_json(node, capability)))
     else:
-        click.echo("\n".join(node_lines(found)))
+        click.echo("\n".join(node_lines(live_nodes)))
 
 
-def node_facts(node: NodeId, said: Capability) -> dict[str, Any]:
-    """For a program."""
+def node_json(node: NodeId, capability: Capability) -> dict[str, Any]:
+    """Return a node's advertised capability as JSON."""
     names = "device", "memory_mb", "region", "sandbox", "rate_micro_per_s", "mflop_per_s", "version", "free_at_ms"
-    return {"node": base58(node), **{name: getattr(said, name) for name in names}, "models": len(said.models)}
+    return {
+        "node": base58(node),
+        **{name: getattr(capability, name) for name in names},
+        "models": len(capability.models),
+    }
 
 
-def node_lines(found: list[tuple[NodeId, Capability]]) -> list[str]:
-    """For a person, or why there are none."""
-    if not found:
-        return [NOBODY]
+def node_lines(live_nodes: list[tuple[NodeId, Capability]]) -> list[str]:
+    """Return the lines of the node table, or a hint if no node was found."""
+    if not live_nodes:
+        return [NO_NODES_HINT]
     table = [("node", "CYX/s", "GFLOP/s", "device", "memory", "region", "sandbox", "models", "free")]
-    for node, said in found:
-        price = format_cyx(MicroCyx(said.rate_micro_per_s))
-        speed = said.mflop_per_s / 1_000
-        memory = said.memory_mb
-        about = said.device, f"{memory} MB", plain(said.region) or "-", plain(said.sandbox), str(len(said.models))
-        minutes = (said.free_at_ms / 1_000 - time.time()) / 60
+    for node, capability in live_nodes:
+        price = format_cyx(MicroCyx(capability.rate_micro_per_s))
+        speed = capability.mflop_per_s / 1_000
+        memory = capability.memory_mb
+        details = (
+            capability.device,
+            f"{memory} MB",
+            plain(capability.region) or "-",
+            plain(capability.sandbox),
+            str(len(capability.models)),
+        )
+        minutes = (capability.free_at_ms / 1_000 - time.time()) / 60
         free = f"in {minutes + 1:.0f} min" if minutes > 0 else "now"
-        table.append((base58(node), price, f"{speed:.0f}", *about, free))
+        table.append((base58(node), price, f"{speed:.0f}", *details, free))
     return aligned(table)
 
 
-def _observed(
+def _discover_nodes(
     home: Path, rpc: str, program: str | None, bootstrap: SeedSources, wait: float
 ) -> dict[NodeId, Capability]:
     if not (peers := seeds(home, current_sources(home, rpc, bootstrap))):
@@ -190,7 +209,7 @@ def _observed(
 
 
 async def observe(rpc: str, program: bytes, peers: tuple[str, ...], wait_s: float) -> dict[NodeId, Capability]:
-    """The nodes that are heard within `wait_s`, by an observer with a key of its own."""
+    """Join the network with a temporary key, and return the nodes that announce themselves within `wait_s`."""
     from ...client.world import SystemClock, SystemRandomness
     from ...ledger.client.http import open_http_rpc
     from ...ledger.client.ledger import LedgerClient
@@ -205,20 +224,20 @@ async def observe(rpc: str, program: bytes, peers: tuple[str, ...], wait_s: floa
     transport = Libp2pTransport(key)
     wire = Wire(transport, key, config.genesis, SystemClock())
     async with transport.run(), open_presence(wire, SystemRandomness(), peers) as presence:
-        await heard(presence, wait_s)
+        await wait_for_nodes(presence, wait_s)
         return dict(presence.alive())
 
 
-async def heard(presence: PresenceService, wait_s: float) -> None:
-    """Return once somebody was heard and nobody new for QUIET_S, and after `wait_s` in any case."""
+async def wait_for_nodes(presence: PresenceService, wait_s: float) -> None:
+    """Wait until at least one node is known and nothing has changed for QUIET_S, but at most for `wait_s`."""
     with trio.move_on_after(wait_s):
         while True:
-            known = len(presence.alive())
+            node_count = len(presence.alive())
             with trio.move_on_after(QUIET_S) as quiet:
                 await presence.changed.wait()
-            if quiet.cancelled_caught and known == len(presence.alive()) > 0:
+            if quiet.cancelled_caught and node_count == len(presence.alive()) > 0:
                 return
 
 
-def _found(nodes: int) -> str:
+def _node_count_text(nodes: int) -> str:
     return "1 node was found" if nodes == 1 else f"{nodes} nodes were found"

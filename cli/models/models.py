@@ -13,8 +13,8 @@ from ...common.text import aligned, plain
 from ...executor.models.record import RegisteredModel, UnreadableRecord, find_registered, remove_record, write_record
 from ...node.legacy.models import read_migrated
 from ...protocol.units import format_cyx
-from .add import add, parse_price, place_options
-from .text import facts, missing, price_text, size_text, speed_text, where
+from .add import add, parse_price, registry_options
+from .text import missing_file_text, model_json, model_location, price_text, size_text, speed_text
 
 
 @click.group()
@@ -26,13 +26,13 @@ models.add_command(add)
 
 
 @models.command("list")
-@place_options
+@registry_options
 def list_models(home: Path, name: str | None, as_json: bool) -> None:
     """List the models in the local registry. This does not check whether their model servers are running."""
     registered, faults = read_migrated(registry_folders(home, name))
     if as_json:
-        for one in registered:
-            click.echo(json.dumps({**facts(one), "missing": missing(one)}))
+        for model in registered:
+            click.echo(json.dumps({**model_json(model), "missing": missing_file_text(model)}))
         for fault in faults:
             click.echo(json.dumps({"record": str(fault.path), "fault": fault.reason}))
         return
@@ -46,13 +46,13 @@ def list_models(home: Path, name: str | None, as_json: bool) -> None:
 
 def _table(registered: tuple[RegisteredModel, ...]) -> list[str]:
     rows = [("name", "id", "kind", "quantised", "context", "price", "files", "speed")]
-    for one in registered:
-        record = one.record
-        manifest = one.record.manifest
-        state = missing(one) or speed_text(record.tokens_per_s_micro)
+    for model in registered:
+        record = model.record
+        manifest = model.record.manifest
+        state = missing_file_text(model) or speed_text(record.tokens_per_s_micro)
         price = format_cyx(record.price_at(record.tokens_per_s_micro))
-        about = manifest.quantisation, str(manifest.context_length), price
-        rows.append((manifest.name, one.short_id, manifest.kind, *about, size_text(one), state))
+        details = manifest.quantisation, str(manifest.context_length), price
+        rows.append((manifest.name, model.short_id, manifest.kind, *details, size_text(model), state))
     return aligned(rows)
 
 
@@ -62,51 +62,53 @@ def _fault_line(fault: UnreadableRecord) -> str:
 
 @models.command()
 @click.argument("model")
-@place_options
+@registry_options
 def show(model: str, home: Path, name: str | None, as_json: bool) -> None:
     """Show the details of a registered model. MODEL is its name or a prefix of its id."""
-    one = find_registered(read_migrated(registry_folders(home, name))[0], model)
+    registered = find_registered(read_migrated(registry_folders(home, name))[0], model)
     if as_json:
-        click.echo(json.dumps({**facts(one), "missing": missing(one)}))
+        click.echo(json.dumps({**model_json(registered), "missing": missing_file_text(registered)}))
         return
-    manifest = one.record.manifest
+    manifest = registered.record.manifest
     lines = {
         "name": manifest.name,
-        "id": one.id.hex(),
+        "id": registered.id.hex(),
         "kind": f"{manifest.kind}, {manifest.quantisation}, tokenizer {manifest.tokenizer}",
         "context": f"{manifest.context_length} tokens of prompt and completion",
         "digest": manifest.digest.hex(),
         "graph": manifest.program_cid or "",
         "weights": manifest.weights_cid or "",
-        "price": price_text(one.record),
-        "speed": speed_text(one.record.tokens_per_s_micro),
-        "from": where(one),
-        "registry": str(one.folder),
-        "missing": missing(one),
+        "price": price_text(registered.record),
+        "speed": speed_text(registered.record.tokens_per_s_micro),
+        "from": model_location(registered),
+        "registry": str(registered.folder),
+        "missing": missing_file_text(registered),
     }
     click.echo("\n".join(f"{key:8} {plain(value)}" for key, value in lines.items() if value))
 
 
 @models.command()
 @click.argument("model")
-@place_options
+@registry_options
 def remove(model: str, home: Path, name: str | None, as_json: bool) -> None:
     """Remove MODEL from the local registry. Running nodes finish their current requests, and a GGUF file is not
     deleted."""
-    one = find_registered(read_migrated(registry_folders(home, name))[0], model)
-    remove_record(one)
-    click.echo(json.dumps({"removed": one.id.hex()}) if as_json else f"removed {one.record.manifest.name}")
+    registered = find_registered(read_migrated(registry_folders(home, name))[0], model)
+    remove_record(registered)
+    click.echo(
+        json.dumps({"removed": registered.id.hex()}) if as_json else f"removed {registered.record.manifest.name}"
+    )
 
 
 @models.command()
 @click.argument("model")
 @click.argument("price")
-@place_options
+@registry_options
 def price(model: str, price: str, home: Path, name: str | None, as_json: bool) -> None:
     """Set the price of MODEL. PRICE is in CYX per 1,000 tokens; 0 derives it from the throughput. Running nodes
     apply it within seconds, and open contracts keep their price."""
-    one = find_registered(read_migrated(registry_folders(home, name))[0], model)
-    changed = write_record(one.folder, msgspec.structs.replace(one.record, price=parse_price(price)))
+    registered = find_registered(read_migrated(registry_folders(home, name))[0], model)
+    changed = write_record(registered.folder, msgspec.structs.replace(registered.record, price=parse_price(price)))
     click.echo(
-        json.dumps(facts(changed)) if as_json else f"{changed.record.manifest.name}: {price_text(changed.record)}"
+        json.dumps(model_json(changed)) if as_json else f"{changed.record.manifest.name}: {price_text(changed.record)}"
     )

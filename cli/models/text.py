@@ -1,4 +1,4 @@
-"""A node's models as text and as JSON."""
+"""Formats the models of the local registry as text and as JSON."""
 
 from __future__ import annotations
 
@@ -16,8 +16,11 @@ from ...protocol.limits.shared import MICRO
 from ...protocol.units import format_cyx
 
 
-def own_folder(home: Path, name: str | None) -> Path:
-    """Where a model is put: in the registry of one identity, or in that of all. LocalError when the name is none."""
+def registry_folder(home: Path, name: str | None) -> Path:
+    """Return the model registry folder of the identity `name`, or the shared one if `name` is None.
+
+    Raises LocalError if `name` is not a valid folder name.
+    """
     if name is not None and (not name or "/" in name or name.startswith(".")):
         raise LocalError(f"{name!r} is not a valid folder name", field="name", fix="use letters, digits and dashes")
     return registry_folders(home, name)[0]
@@ -29,30 +32,31 @@ def price_text(record: ModelRecord) -> str:
 
 
 def speed_text(tokens_per_s_micro: int) -> str:
-    """A speed, or that there is none yet."""
+    """Format a throughput, where 0 means that it has not been measured."""
     return f"{tokens_per_s_micro / MICRO:.1f} tokens/s" if tokens_per_s_micro else "not measured"
 
 
 def registry_lines(registry: ModelRegistry) -> list[str]:
-    """One line for each model: that it is served, at what price, warm or cold; or why it is not."""
+    """Return one line per model, with its price and whether it is loaded, or with why it is not served."""
     lines = []
-    for one in registry.served:
-        why_not = registry.why_not(one)
-        record = one.registered.record
-        state = f"{price_text(record)}, {'warm' if one.warm else 'cold'}" if not why_not else f"not served: {why_not}"
-        lines.append(f"model {plain(record.manifest.name)} ({one.registered.short_id}): {plain(state)}")
+    for model in registry.served:
+        problem = registry.why_not(model)
+        record = model.registered.record
+        state = f"{price_text(record)}, {'warm' if model.warm else 'cold'}" if not problem else f"not served: {problem}"
+        lines.append(f"model {plain(record.manifest.name)} ({model.registered.short_id}): {plain(state)}")
     return lines + [f"model record {fault.path}: not served: {plain(fault.reason)}" for fault in registry.faults]
 
 
-def registry_facts(registry: ModelRegistry) -> list[dict[str, Any]]:
-    """The same for a program."""
+def registry_json(registry: ModelRegistry) -> list[dict[str, Any]]:
+    """Return one JSON object for each model and each unreadable record of the registry."""
     return [
-        {**facts(one.registered), "warm": one.warm, "not_served": registry.why_not(one)} for one in registry.served
+        {**model_json(model.registered), "warm": model.warm, "not_served": registry.why_not(model)}
+        for model in registry.served
     ] + [{"record": str(fault.path), "not_served": fault.reason} for fault in registry.faults]
 
 
-def facts(registered: RegisteredModel) -> dict[str, Any]:
-    """A model of the registry for a program."""
+def model_json(registered: RegisteredModel) -> dict[str, Any]:
+    """Return a registered model as JSON."""
     record = registered.record
     manifest = record.manifest
     price = record.price_at(record.tokens_per_s_micro)
@@ -68,27 +72,27 @@ def facts(registered: RegisteredModel) -> dict[str, Any]:
         "generated_rate_micro_cyx": price,
         "at_once": record.at_once,
         "tokens_per_s_micro": record.tokens_per_s_micro,
-        "where": where(registered),
+        "where": model_location(registered),
         "folder": str(registered.folder),
     }
     return with_standard_keys(fields)
 
 
-def where(registered: RegisteredModel) -> str:
-    """The file that is served, or the server and its name of the model."""
+def model_location(registered: RegisteredModel) -> str:
+    """Return the path of the model's file, or the URL of its server followed by the model's name there."""
     record = registered.record
     if record.server:
         return f"{record.server} {record.server_model}"
     return str(registered.files[-1])
 
 
-def missing(registered: RegisteredModel) -> str:
-    """Which file of a model is not there; empty when all are, or when a server has it."""
+def missing_file_text(registered: RegisteredModel) -> str:
+    """Return a message that names the model's first missing file, or an empty string if none is missing."""
     return next((f"{path} is missing" for path in registered.files if not path.is_file()), "")
 
 
 def size_text(registered: RegisteredModel) -> str:
-    """Of its files."""
+    """Format the total size of a model's files."""
     try:
         return f"{mebibytes(sum(path.stat().st_size for path in registered.files))} MiB" if registered.files else "-"
     except OSError:

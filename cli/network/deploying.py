@@ -1,4 +1,4 @@
-"""Putting a new network on a Solana cluster: say what it costs, fund the authority, deploy."""
+"""Deploys a new network on a Solana cluster, after confirming the cost and funding the authority."""
 
 from __future__ import annotations
 
@@ -16,16 +16,21 @@ from ...ledger.wallet.faucet import transfer_lamports
 from ...protocol.errors import LocalError
 from ...protocol.units import NodeId, base58, format_sol, parse_sol
 from ..chain.progress import UploadProgress
-from ..chain.session import ask, on_terminal, wait_for_finality
+from ..chain.session import confirm_or_abort, on_terminal, wait_for_finality
 from .options import GRANT_RESERVE_LAMPORTS, GRANT_SOL_CLUSTER, NetworkOptions
 from .state import NetworkFolder, NetworkState
 
-GRANTS_FUNDED = 10  # for which a new network's authority gets SOL, as far as the payer has it
+GRANTS_FUNDED = 10
+"""A new network's authority gets the SOL for this many grants, if the payer can afford it."""
 _GRANT_LAMPORTS = parse_sol(GRANT_SOL_CLUSTER, field="sol") + GRANT_RESERVE_LAMPORTS
 
 
 def deployment_plan(folder: NetworkFolder) -> DeploymentPlan:
-    """The mint's key follows from the authority's and the program's, so a repeated plan never makes a second mint."""
+    """Return the plan that deploys the network in `folder`.
+
+    The mint's key is derived from the keys of the authority and the program, so repeating a deployment never creates a
+    second mint.
+    """
     authority, program = (Keypair.from_seed(folder.key(role).seed) for role in ("authority", "program"))
     terms = NetworkTerms(mint=None, treasury=folder.key("treasury").node_id, place_stake=PLACE_STAKE)
     return DeploymentPlan(authority, program, program_elf(), terms)
@@ -53,7 +58,7 @@ async def deploy_on_cluster(rpc: Rpc, folder: NetworkFolder, state: NetworkState
             )
         if not options.yes and not on_terminal():
             raise LocalError("there is no terminal to confirm the cost", field="yes", fix="add --yes")
-        ask("Deploy?", yes=options.yes)
+        confirm_or_abort("Deploy?", yes=options.yes)
     folder.save(state)
     if transfer and options.payer:
         await transfer_lamports(rpc, load_key(options.payer), authority, transfer, reference=os.urandom(8).hex())
@@ -61,26 +66,29 @@ async def deploy_on_cluster(rpc: Rpc, folder: NetworkFolder, state: NetworkState
     await wait_for_finality(rpc)
 
 
-async def _payers_share(rpc: Rpc, options: NetworkOptions, authority: NodeId, short: int) -> int:
-    """The lamports that --payer sends the authority, which lacks `short` for the deployment (negative: it has more).
-    Raises LocalError if the two cannot pay for the deployment."""
-    wanted = max(0, short + GRANTS_FUNDED * _GRANT_LAMPORTS)
+async def _payers_share(rpc: Rpc, options: NetworkOptions, authority: NodeId, shortfall: int) -> int:
+    """Return the lamports that --payer should send to the authority.
+
+    `shortfall` is what the authority lacks for the deployment, and is negative if it has a surplus. Raises LocalError
+    if both together cannot pay for the deployment.
+    """
+    target = max(0, shortfall + GRANTS_FUNDED * _GRANT_LAMPORTS)
     if options.payer is None:
-        if short <= 0:
+        if shortfall <= 0:
             return 0
         fix = (
-            f"send that to {base58(authority)}, or {format_sol(wanted)} SOL to fund {GRANTS_FUNDED} members as well, "
+            f"send that to {base58(authority)}, or {format_sol(target)} SOL to fund {GRANTS_FUNDED} members as well, "
             "and run the same command again, or add --payer KEY_FILE"
         )
-        raise LocalError(f"the authority needs {format_sol(short)} SOL more", field="payer", fix=fix)
+        raise LocalError(f"the authority needs {format_sol(shortfall)} SOL more", field="payer", fix=fix)
     payer = load_key(options.payer).node_id
     account = await rpc.get_account(payer)
-    kept = await rpc.rent(0) + LAMPORTS_PER_SIGNATURE + rpc.policy.priority_fee_max_lamports
-    spare = (account.lamports if account else 0) - kept
-    if short > max(0, spare):
+    reserve = await rpc.rent(0) + LAMPORTS_PER_SIGNATURE + rpc.policy.priority_fee_max_lamports
+    available = (account.lamports if account else 0) - reserve
+    if shortfall > max(0, available):
         fix = f"send that to {base58(payer)} and run the same command again"
-        raise LocalError(f"{options.payer} needs {format_sol(short - spare)} SOL more", field="payer", fix=fix)
-    return max(0, min(wanted, spare))
+        raise LocalError(f"{options.payer} needs {format_sol(shortfall - available)} SOL more", field="payer", fix=fix)
+    return max(0, min(target, available))
 
 
 def warn(text: str) -> None:

@@ -1,4 +1,4 @@
-"""Running a network: its chain or its deployment, its bootstrap node, and the invite that describes them."""
+"""Runs a network: starts its chain or deploys it, runs its bootstrap node, and writes its invite."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ async def prepare(folder: NetworkFolder, state: NetworkState, options: NetworkOp
 async def serve(folder: NetworkFolder, state: NetworkState, options: NetworkOptions, stop: trio.Event) -> None:
     """Run the network until `stop` is set."""
     async with open_network(folder, state, options) as report:
-        report.say(as_json=options.as_json)
+        report.show(as_json=options.as_json)
         await stop.wait()
 
 
@@ -92,26 +92,30 @@ async def open_network(
         key, node_folder = profile.identity()
         publisher = await _new_publisher(folder, state, key)
         async with _forward_ports(state, publisher) as forwarding:
-            last = publisher.invite
+            previous_invite = publisher.invite
             invite = publisher.publish()
-            changes = _changes(last, publisher)
-            not_joined = _join_own_network(folder)
+            changes = _invite_warnings(previous_invite, publisher)
+            join_warnings = _join_own_network(folder)
             async with open_bootstrap_node(node, key, node_folder, (), publisher.run) as (_, metrics_url):
-                warnings = changes + not_joined
+                warnings = changes + join_warnings
+                has_joined = not join_warnings
                 yield StartReport(
-                    folder, state, invite, publisher.addresses, warnings, not not_joined, metrics_url, forwarding
+                    folder, state, invite, publisher.addresses, warnings, has_joined, metrics_url, forwarding
                 )
 
 
 @asynccontextmanager
 async def _forward_ports(state: NetworkState, publisher: AddressPublisher) -> AsyncIterator[PortForwarding]:
-    """Have the router forward the ports, and advertise its address. The numbers stay, since old invites hold them."""
+    """Ask the router to forward the ports, and advertise its public address.
 
-    def changed(forwarding: PortForwarding) -> None:
+    The external port numbers must equal the local ones, because earlier invites contain them.
+    """
+
+    def on_change(forwarding: PortForwarding) -> None:
         publisher.set_router_address(forwarding.host or None)
         click.echo(str(forwarding), err=True)
 
-    async with forward_ports(state.listen, state.ports, changed, enabled=state.upnp, same_ports=True) as forwarding:
+    async with forward_ports(state.listen, state.ports, on_change, enabled=state.upnp, same_ports=True) as forwarding:
         publisher.set_router_address(forwarding.host or None)
         yield forwarding
 
@@ -122,32 +126,37 @@ async def _open_chain(folder: NetworkFolder, state: NetworkState) -> AsyncIterat
     if state.cluster_rpc:
         yield state
         return
-    lost = LocalError(
+    chain_lost_error = LocalError(
         f'{folder.path / CHAIN_FOLDER} does not hold the chain of "{state.name}"',
         field="home",
         fix=f"restore it from a backup, or move {folder.path} away to create a new network",
     )
     if state.genesis and not (folder.path / CHAIN_FOLDER).is_dir():
-        raise lost
-    tls, certificate = load_certificate(folder.path) if state.tls else (None, "")
+        raise chain_lost_error
+    tls = None
+    certificate = ""
+    if state.tls:
+        tls, certificate = load_certificate(folder.path)
     plan = deployment_plan(folder)
     listeners = await _open_rpc_listeners(state)
-    port, plain_http = listeners[0].socket.getsockname()[1], state.plain_http or bool(state.invite_rpc)  # for its proxy
+    port = listeners[0].socket.getsockname()[1]
+    plain_http = state.plain_http or bool(state.invite_rpc)  # The proxy of --invite-rpc connects without TLS.
     async with open_private_chain(
         folder.path, plan, state.limits, state.token, listeners, tls=tls, plain_http=plain_http
     ) as cluster:
-        if state.genesis not in ("", genesis := base58(cluster.genesis_hash)):
-            raise lost
+        genesis = base58(cluster.genesis_hash)
+        if state.genesis not in ("", genesis):
+            raise chain_lost_error
         yield replace(state, rpc_port=port, genesis=genesis, certificate=certificate)
 
 
 async def _open_rpc_listeners(state: NetworkState) -> list[trio.SocketListener]:
-    """All interfaces means both IPv4 and IPv6, as far as the machine has them."""
+    """Listen on the RPC port. A wildcard address covers both IPv4 and IPv6, where they are available."""
     listeners = await open_listeners(state.listen, state.rpc_port, field="rpc-port")
     if state.listen in ALL_INTERFACES:
-        (other,) = set(ALL_INTERFACES) - {state.listen}
+        (other_wildcard,) = set(ALL_INTERFACES) - {state.listen}
         with suppress(LocalError):
-            listeners += await open_listeners(other, listeners[0].socket.getsockname()[1], field="rpc-port")
+            listeners += await open_listeners(other_wildcard, listeners[0].socket.getsockname()[1], field="rpc-port")
     return listeners
 
 
@@ -157,15 +166,15 @@ def _check_invite_path(folder: NetworkFolder, state: NetworkState) -> None:
         raise LocalError(f"{path.parent} is not a directory", field="out", fix="give --out another path")
     if path.exists():
         try:
-            ours = read_invite(path).program == base58(folder.key("program").node_id)
+            is_own_invite = read_invite(path).program == base58(folder.key("program").node_id)
         except LocalError:
-            ours = False
-        if not ours:
+            is_own_invite = False
+        if not is_own_invite:
             raise LocalError(f"{path} exists and is not this network's invite", field="out", fix="choose another path")
 
 
 async def _new_publisher(folder: NetworkFolder, state: NetworkState, key: KeyPair) -> AddressPublisher:
-    """`key` is the bootstrap node's."""
+    """Create the address publisher, with invite terms from the chain. `key` is the bootstrap node's key."""
     program = Pubkey.from_bytes(folder.key("program").node_id)
     async with open_http_rpc(state.own_rpc, send_policy()) as rpc:
         installed = await program_data(rpc, program)
@@ -187,16 +196,16 @@ async def _new_publisher(folder: NetworkFolder, state: NetworkState, key: KeyPai
     return AddressPublisher(folder, state, terms, "authority" if installed.authority else "treasury", key)
 
 
-def _changes(last: Invite | None, publisher: AddressPublisher) -> list[str]:
-    """What the members of an earlier start have to do."""
+def _invite_warnings(previous_invite: Invite | None, publisher: AddressPublisher) -> list[str]:
+    """Return warnings that tell the operator what to do if the invite has changed since the last start."""
     invite = publisher.invite
     record = publisher.exchange.record
     assert invite is not None and record is not None, "it has published"
     if invite.sequence < record.sequence:
         return ["the invite has former addresses, since the authority's key is offline (fix: start once with the key)"]
-    if last is None or last == invite:
+    if previous_invite is None or previous_invite == invite:
         return []
-    if has_only_moved(last, invite):
+    if has_only_moved(previous_invite, invite):
         return [
             "the network's addresses have changed. Members follow if they reach one of them, or a member who knows; "
             "send the new invite to the others"
@@ -205,7 +214,7 @@ def _changes(last: Invite | None, publisher: AddressPublisher) -> list[str]:
 
 
 def _join_own_network(folder: NetworkFolder) -> list[str]:
-    """Returns why not, if the home belongs to another network."""
+    """Make the operator's home a member. Returns a warning if that fails, as for a home in another network."""
     try:
         join_network(folder.path.parent, folder.path / CURRENT_INVITE, verify=False)
     except LocalError as error:

@@ -1,4 +1,4 @@
-"""The addresses at which others may reach this machine. They are read from its interfaces; no packet is sent."""
+"""Finds this machine's addresses by reading its network interfaces, without sending a packet."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ class Interface:
 
 
 def usable_addresses(interfaces: list[Interface]) -> dict[str, Kind]:
-    """Each address with who can reach it. IPv4 comes first, and within a family the widest reach."""
-    found: list[tuple[tuple[int, int, bool], str, Kind]] = []
+    """Map each usable address to where it is reachable from, with IPv4 first, then by widest reach."""
+    candidates: list[tuple[tuple[int, int, bool], str, Kind]] = []
     for interface in interfaces:
         routed = interface.has_default_route
         if interface.name.startswith(_CONTAINER_INTERFACES) and not routed:
@@ -38,19 +38,20 @@ def usable_addresses(interfaces: list[Interface]) -> dict[str, Kind]:
             is_vpn = interface.is_wireguard or interface.name.startswith(_VPN_INTERFACES)
             # With the default route, 100.64.0.0/10 is a carrier's NAT.
             is_vpn = is_vpn or (not routed and any(ip in network for network in _TAILSCALE))
-            kind: Kind = "internet" if ip.is_global else "VPN" if is_vpn else "LAN"
+            private_kind: Kind = "VPN" if is_vpn else "LAN"
+            kind: Kind = "internet" if ip.is_global else private_kind
             if not (ip.is_loopback or ip.is_link_local or (ip.version == 6 and kind == "LAN")):
-                found.append(((ip.version, ("internet", "VPN", "LAN").index(kind), not routed), str(ip), kind))
-    return {address: kind for _, address, kind in sorted(found)}
+                candidates.append(((ip.version, ("internet", "VPN", "LAN").index(kind), not routed), str(ip), kind))
+    return {address: kind for _, address, kind in sorted(candidates)}
 
 
 def read_interfaces() -> list[Interface]:
-    """Without temporary IPv6 addresses, which change every day."""
+    """Return the interfaces that are up, without their temporary IPv6 addresses, which change daily."""
     status = psutil.net_if_stats()
-    routed = {row[0] for row in _rows("/proc/net/route") if row[1:2] == ["00000000"]}
+    routed = {row[0] for row in _read_table("/proc/net/route") if row[1:2] == ["00000000"]}
     unstable = {
         str(ipaddress.IPv6Address(int(row[0], 16)))
-        for row in _rows("/proc/net/if_inet6")
+        for row in _read_table("/proc/net/if_inet6")
         if int(row[4], 16) & _UNSTABLE_IPV6
     }
     return [
@@ -62,14 +63,14 @@ def read_interfaces() -> list[Interface]:
                 if entry.family in (socket.AF_INET, socket.AF_INET6) and entry.address not in unstable
             ),
             has_default_route=name in routed,
-            is_wireguard=["DEVTYPE=wireguard"] in _rows(f"/sys/class/net/{name}/uevent"),
+            is_wireguard=["DEVTYPE=wireguard"] in _read_table(f"/sys/class/net/{name}/uevent"),
         )
         for name, entries in psutil.net_if_addrs().items()
         if name not in status or status[name].isup
     ]
 
 
-def _rows(path: str) -> list[list[str]]:
+def _read_table(path: str) -> list[list[str]]:
     try:
         return [line.split() for line in Path(path).read_text(errors="replace").splitlines()]
     except OSError:

@@ -1,4 +1,4 @@
-"""`cyxnode network join | show | leave`."""
+"""The commands for a network's members: `cyxnode network join`, `show` and `leave`."""
 
 from __future__ import annotations
 
@@ -39,12 +39,12 @@ def join(invite: Path, home: Path, switch: bool, as_json: bool) -> None:
     from ...client.network.membership import current_view
 
     result = join_network(home, invite, switch=switch)
-    for place in overriding_settings(home, current_view(home, result.invite)):
-        click.echo(f"warning: {place} overrides the invite (fix: remove it)", err=True)
+    for setting in overriding_settings(home, current_view(home, result.invite)):
+        click.echo(f"warning: {setting} overrides the invite (fix: remove it)", err=True)
     if result.is_new:
         warn_of_running_nodes(home)
     if as_json:
-        click.echo(json.dumps({**invite_facts(result.invite), "new": result.is_new}))
+        click.echo(json.dumps({**invite_json(result.invite), "new": result.is_new}))
         return
     click.echo(result.summary)
     if result.is_new:
@@ -62,19 +62,24 @@ def show(invite: Path | None, home: Path, offline: bool, as_json: bool) -> None:
     from ...client.network.joining import verify_on_chain
     from ...client.network.membership import current_view, joined_invite
 
-    shown = read_invite(invite) if invite else joined_invite(home)
-    if shown is None and (created := NetworkFolder.of(home).path / CURRENT_INVITE).exists():
-        shown = read_invite(created)
-    if shown is None:
+    network = read_invite(invite) if invite else joined_invite(home)
+    if network is None and (own_invite_path := NetworkFolder.of(home).path / CURRENT_INVITE).exists():
+        network = read_invite(own_invite_path)
+    if network is None:
         raise LocalError(f"{home} has joined no network", field="home", fix="run `cyxnode network join INVITE`")
     failure = None
     if not offline:
         try:
-            trio.run(verify_on_chain, current_view(home, shown))
+            trio.run(verify_on_chain, current_view(home, network))
         except LocalError as error:
             failure = error
-    facts = invite_facts(current_view(home, shown)) | {"verified": not offline and failure is None}  # it may have moved
-    click.echo(json.dumps(facts) if as_json else "\n".join(f"{key:13} {_text(value)}" for key, value in facts.items()))
+    # Show the current addresses, since the network may have moved after the invite was written.
+    fields = invite_json(current_view(home, network)) | {"verified": not offline and failure is None}
+    click.echo(
+        json.dumps(fields)
+        if as_json
+        else "\n".join(f"{key:13} {_format_value(value)}" for key, value in fields.items())
+    )
     if failure is not None:
         raise failure
 
@@ -93,7 +98,7 @@ def leave(home: Path) -> None:
 
 
 def warn_of_running_nodes(home: Path) -> None:
-    """A node reads the home's settings only when it starts."""
+    """Warn that running nodes stay on their network, since they read the settings only at startup."""
     from ...client.programs import RUN_FOLDER
     from ...node.process import NodeProcess
 
@@ -103,45 +108,47 @@ def warn_of_running_nodes(home: Path) -> None:
             click.echo(f"warning: a running node stays on the network on which it started (fix: {fix})", err=True)
 
 
-def invite_facts(invite: Invite) -> dict[str, Any]:
-    """What may be printed of an invite: everything but the access token."""
+def invite_json(invite: Invite) -> dict[str, Any]:
+    """Return the fields of an invite that are safe to print, which excludes its access token."""
     from ...common.text import utc_text
     from ...ledger.client.endpoint import redact_url
 
-    plain = ("genesis", "program", "mint", "authority", "bootstrap", "faucet", "min_jurors")
+    public_fields = ("genesis", "program", "mint", "authority", "bootstrap", "faucet", "min_jurors")
     return {
         "name": invite.name,
         "fingerprint": invite.fingerprint,
         "rpc": redact_url(invite.rpc),
-        **{key: getattr(invite, key) for key in plain},
+        **{key: getattr(invite, key) for key in public_fields},
         "issued": utc_text(invite.issued_at_s),
     }
 
 
 def overriding_settings(home: Path, invite: Invite) -> Iterator[str]:
-    """Environment variables and keys of config.toml that would send commands to another chain or other peers."""
-    wanted = {"rpc": invite.rpc, "program": invite.program, "bootstrap": list(invite.bootstrap)}
+    """Yield the variables and keys of config.toml that override the invite's chain or peers."""
+    expected = {"rpc": invite.rpc, "program": invite.program, "bootstrap": list(invite.bootstrap)}
 
     def differs(key: str, value: object) -> bool:
-        return wanted[key] != (value.split() if key == "bootstrap" and isinstance(value, str) else value)
+        return expected[key] != (value.split() if key == "bootstrap" and isinstance(value, str) else value)
 
     def search(table: Mapping[str, Any], prefix: str) -> Iterator[str]:
         for key, value in table.items():
             if isinstance(value, Mapping):
                 yield from search(value, f"{prefix}{key}.")
-            elif key in wanted and differs(key, value):
+            elif key in expected and differs(key, value):
                 yield f"{prefix}{key} in {home / 'config.toml'}"
 
-    for key in wanted:
-        if (value := os.environ.get(variable := f"CYXNODE_{key.upper()}")) and differs(key, value):
+    for key in expected:
+        variable = f"CYXNODE_{key.upper()}"
+        value = os.environ.get(variable)
+        if value and differs(key, value):
             yield variable
     try:
         yield from search(tomllib.loads((home / "config.toml").read_text(encoding="utf-8-sig")), "")
     except (OSError, ValueError):
-        return  # there is none, or the commands that read it report what is wrong
+        return  # The file is missing or invalid. Commands that need it report that.
 
 
-def _text(value: object) -> str:
+def _format_value(value: object) -> str:
     if isinstance(value, bool):
         return "yes" if value else "no"
     return " ".join(value) if isinstance(value, tuple) else str(value)

@@ -14,9 +14,9 @@ from ...client.profile import load_key
 from ...common.options import option, options_from, unlisted
 from ...protocol.errors import ChainUnreachable, LocalError, TransactionUnknown
 from ...protocol.units import Lamports, MicroCyx, base58, format_cyx, format_sol, parse_id, parse_sol
-from ..chain.session import ask, wait_for_finality, yes_option
+from ..chain.session import confirm_or_abort, wait_for_finality, yes_option
 from ..options.paying import paying_options, send_policy
-from ..options.serving import run_until_told
+from ..options.serving import run_with_graceful_stop
 from ..options.settings import cyx_option, home_option
 from .joining import json_option
 from .options import GRANT_RESERVE_LAMPORTS, GRANT_SOL_CLUSTER, GRANT_SOL_PRIVATE, NetworkOptions, next_state
@@ -69,11 +69,11 @@ def _start(options: NetworkOptions) -> None:
         return _start_service(folder, options)
     with folder.locked():
         state = trio.run(prepare, folder, next_state(options, folder.load()), options)
-        run_until_told(partial(serve, folder, state, options), until_stdin_closes=options.until_stdin_closes)
+        run_with_graceful_stop(partial(serve, folder, state, options), until_stdin_closes=options.until_stdin_closes)
 
 
 def _start_service(folder: NetworkFolder, options: NetworkOptions) -> None:
-    """The network first starts once in this process, where questions and errors reach the user."""
+    """Install the network as a service, after a trial start here, where prompts and errors reach the user."""
     from ...common.systemd import LINGER_ADVICE, lingers, require_systemd
     from .hosting import open_network, prepare
     from .service import NetworkService
@@ -88,7 +88,7 @@ def _start_service(folder: NetworkFolder, options: NetworkOptions) -> None:
     with service.paused(), folder.locked():
         report = trio.run(start_once)
     service.start_network(local_host(report.state.listen), report.state.peer_port)
-    report.say(as_json=options.as_json, service=service.unit)
+    report.show(as_json=options.as_json, service=service.unit)
     if not lingers():
         click.echo(LINGER_ADVICE, err=options.as_json)
 
@@ -127,24 +127,28 @@ def grant(
     folder = NetworkFolder.of(home)
     state = folder.require()
     key = folder.key("authority")
-    paying = key if payer is None else load_key(payer)
+    payer_key = key if payer is None else load_key(payer)
     lamports = (
         parse_sol(GRANT_SOL_CLUSTER if state.cluster_rpc else GRANT_SOL_PRIVATE, field="sol") if sol is None else sol
     )
     if not cyx and not lamports:
         raise LocalError("there is nothing to grant", field="cyx", fix="give --cyx or --sol an amount above 0")
-    what = f"{format_cyx(cyx)} CYX and {format_sol(lamports)} SOL to {base58(receiver)}"
-    ask(f"Grant {what}?", yes=yes or not state.cluster_rpc)
+    description = f"{format_cyx(cyx)} CYX and {format_sol(lamports)} SOL to {base58(receiver)}"
+    confirm_or_abort(f"Grant {description}?", yes=yes or not state.cluster_rpc)
 
     async def send() -> str:
         async with open_http_rpc(state.own_rpc, send_policy()) as rpc:
             ledger = LedgerClient(rpc, key, folder.key("program").node_id)
             mint = Pubkey.from_bytes((await ledger.config()).mint)
-            held = (await ledger.wallet(paying.node_id)).lamports
-            if lamports > held - GRANT_RESERVE_LAMPORTS:
-                fix = f"send SOL to {base58(paying.node_id)}, give --payer a funded key file, or grant less"
-                raise LocalError(f"{payer or 'the authority'} holds only {format_sol(held)} SOL", field="sol", fix=fix)
-            signers = [Keypair.from_seed(seed) for seed in dict.fromkeys([paying.seed, *([key.seed] if cyx else [])])]
+            balance = (await ledger.wallet(payer_key.node_id)).lamports
+            if lamports > balance - GRANT_RESERVE_LAMPORTS:
+                fix = f"send SOL to {base58(payer_key.node_id)}, give --payer a funded key file, or grant less"
+                raise LocalError(
+                    f"{payer or 'the authority'} holds only {format_sol(balance)} SOL", field="sol", fix=fix
+                )
+            signers = [
+                Keypair.from_seed(seed) for seed in dict.fromkeys([payer_key.seed, *([key.seed] if cyx else [])])
+            ]
             instructions = grant_instructions(
                 Pubkey(key.node_id), mint, Pubkey(receiver), micro_cyx=cyx, lamports=lamports, payer=signers[0].pubkey()
             )
@@ -158,5 +162,5 @@ def grant(
         if state.cluster_rpc or isinstance(error, TransactionUnknown):
             raise
         raise LocalError(str(error), field="network", fix="start it with `cyxnode network run`") from None
-    facts = {"address": base58(receiver), "micro_cyx": cyx, "lamports": lamports, "signature": signature}
-    click.echo(json.dumps(facts) if as_json else f"granted {what}")
+    fields = {"address": base58(receiver), "micro_cyx": cyx, "lamports": lamports, "signature": signature}
+    click.echo(json.dumps(fields) if as_json else f"granted {description}")

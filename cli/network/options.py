@@ -1,4 +1,4 @@
-"""The options of `cyxnode network create | run`. One that is left out keeps its value from the last start."""
+"""The options of `cyxnode network create` and `run`. An omitted option keeps its value from the last start."""
 
 # ruff: noqa: RUF009 -- `setting` and `included` return dataclass fields
 
@@ -27,7 +27,7 @@ from ...protocol.limits.shared import MICRO
 from ...protocol.units import parse_cyx
 from ..options.serving import json_option, until_stdin_closes_option
 from ..options.settings import BOOTSTRAP_PORT, CHAIN_PORT, home_option
-from .addresses import AUTO, checked_host, checked_listen, default_listen
+from .addresses import AUTO, default_listen, parse_bind_address, parse_host
 from .state import FORMAT_VERSION, NetworkFolder, NetworkState
 
 GRANT_SOL_PRIVATE = "1"
@@ -40,7 +40,11 @@ _FILE = click.Path(path_type=Path, dir_okay=False)
 
 
 def _remembered(text: str, default: object = None, **attrs: Any) -> Any:
-    """These read no CYXNODE_* variable: CYXNODE_RPC or CYXNODE_LISTEN is meant for a member of some network."""
+    """Declare an option whose value is None if it is omitted.
+
+    `default` is only shown in the help. It reads no environment variable, because variables such as CYXNODE_RPC and
+    CYXNODE_LISTEN configure a network's member, not the network.
+    """
     return setting(None, text if default is None else f"{text} [default: {default}]", env=False, **attrs)
 
 
@@ -53,10 +57,10 @@ def _checked_by(check: Callable[[str], None]) -> Callable[[str], str]:
 
 
 def _faucet_limit(per: str, text: str, default: int | None) -> Any:
-    def parse(written: str) -> int:
-        if (amount := parse_cyx(written, field=f"faucet-per-{per}")) < FAUCET_MICRO_CYX:
+    def parse(value: str) -> int:
+        if (amount := parse_cyx(value, field=f"faucet-per-{per}")) < FAUCET_MICRO_CYX:
             fix = f"allow at least {FAUCET_MICRO_CYX // MICRO} CYX, or use --no-faucet"
-            raise LocalError(f"{written} CYX is less than a new key asks for", field=f"faucet-per-{per}", fix=fix)
+            raise LocalError(f"{value} CYX is less than a new key asks for", field=f"faucet-per-{per}", fix=fix)
         return amount
 
     return _remembered(
@@ -66,19 +70,23 @@ def _faucet_limit(per: str, text: str, default: int | None) -> Any:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NetworkOptions:
-    """None means that the option was not given."""
+    """The options for creating or restarting a network. None means that an option was not given."""
 
     home: Path = included(home_option)
-    name: str | None = _remembered("Name that members see.", "this machine's name", parse=_checked_by(check_name))
+    name: str | None = _remembered(
+        "Name of the network, which its members see. It does not select an identity.",
+        "this machine's name",
+        parse=_checked_by(check_name),
+    )
     host: str | None = _remembered(
         "Public IP address or DNS name, advertised before this machine's own addresses.",
         AUTO,
         metavar="ADDRESS",
-        parse=checked_host,
+        parse=parse_host,
         group=Heading.NETWORK,
     )
     listen: str | None = _remembered(
-        "IP address to listen on.", "all", metavar="ADDRESS", parse=checked_listen, group=Heading.NETWORK
+        "IP address to listen on.", "all", metavar="ADDRESS", parse=parse_bind_address, group=Heading.NETWORK
     )
     rpc_port: int | None = _remembered(
         "Port of the private chain; 0 picks one.", CHAIN_PORT, type=_PORT, group=Heading.NETWORK
@@ -109,7 +117,8 @@ class NetworkOptions:
         group=Heading.CHAIN,
     )
     min_jurors: int | None = _remembered(
-        "Minimum number of jurors for a job. With 0, it is sold unverified when no jury is online.",
+        "Minimum number of jurors per job, which the invite sets as the default for all members. With 0, a job is "
+        "sold unverified when no jury is online.",
         f"0; {JURORS_MIN} with --rpc",
         type=click.IntRange(0, JURORS_MAX),
     )
@@ -124,7 +133,9 @@ class NetworkOptions:
         "address", "Maximum total for one IP address.", _DEFAULTS.faucet_per_address
     )
     faucet_per_day: int | None = _faucet_limit(
-        "day", "Maximum per day. One IP address gets a tenth, unless it has a total.", _DEFAULTS.faucet_per_day
+        "day",
+        "Maximum per day. One IP address gets a tenth of it, unless --faucet-per-address is set.",
+        _DEFAULTS.faucet_per_day,
     )
     jurors_per_address: int | None = _remembered(
         "Maximum number of jurors that one IP address may register in a pool of the private chain.",
@@ -132,7 +143,9 @@ class NetworkOptions:
         type=click.IntRange(1, JURORS_MAX),
     )
     new_invite: bool | None = _remembered("Revoke the private chain's invite and write a new one.", is_flag=True)
-    tls: bool | None = _remembered("Encrypt the RPC of a private chain from release 0.3.0; new ones do.", is_flag=True)
+    tls: bool | None = _remembered(
+        "Enable TLS for a private chain that release 0.3.0 created. Newer chains always use it.", is_flag=True
+    )
     service: bool = setting(False, "Run the network in the background, as a systemd user service.", env=False)
     metrics: tuple[str, int] | None = setting(
         None,
@@ -148,12 +161,14 @@ class NetworkOptions:
 
 
 def next_state(options: NetworkOptions, last: NetworkState | None) -> NetworkState:
-    """The state of the last start, or the defaults, changed by the options that were given."""
+    """Apply the given options to the state of the last start, or to the defaults for a new network."""
     if last is not None and options.rpc and not last.cluster_rpc:
         text = f'this home already runs "{last.name}" on a private chain'
         raise LocalError(text, field="rpc", fix="give another --home for a network on a cluster")
     state = last or _first_state(options)
-    changes = _given(options, "name", "host", "listen", "rpc_port", "peer_port", "upnp", "invite_rpc", "min_jurors")
+    changes = _explicit_options(
+        options, "name", "host", "listen", "rpc_port", "peer_port", "upnp", "invite_rpc", "min_jurors"
+    )
     if options.host is not None and state.listen == default_listen(state.host):
         changes.setdefault("listen", default_listen(options.host))
     if options.host not in (None, state.host):
@@ -168,7 +183,7 @@ def next_state(options: NetworkOptions, last: NetworkState | None) -> NetworkSta
         changes["tls"] = True
     if changes.get("tls") or options.host == "":
         changes["version"] = FORMAT_VERSION
-    limits = _given(options, *_LIMIT_OPTIONS)
+    limits = _explicit_options(options, *_LIMIT_OPTIONS)
     state = replace(state, limits=replace(state.limits.migrate(), **limits), **changes)
     _refuse_unused(options, on_cluster=bool(state.cluster_rpc))
     if state.cluster_rpc and state.min_jurors < JURORS_MIN:
@@ -196,12 +211,12 @@ def _first_state(options: NetworkOptions) -> NetworkState:
     )
 
 
-def _given(options: NetworkOptions, *names: str) -> dict[str, Any]:
+def _explicit_options(options: NetworkOptions, *names: str) -> dict[str, Any]:
     return {name: value for name in names if (value := getattr(options, name)) is not None}
 
 
 def _refuse_unused(options: NetworkOptions, *, on_cluster: bool) -> None:
     private_only = ("rpc_port", *_LIMIT_OPTIONS, "new_invite", "tls")
-    for name in _given(options, *(private_only if on_cluster else ("payer",))):
+    for name in _explicit_options(options, *(private_only if on_cluster else ("payer",))):
         text = f"applies only to a network on {'a private chain' if on_cluster else 'a cluster (--rpc)'}"
         raise LocalError(text, field=name.replace("_", "-"), fix="leave it out")

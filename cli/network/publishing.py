@@ -1,4 +1,4 @@
-"""Keeps a running network's address record and invite true to this machine's addresses, and tells its members."""
+"""Updates a running network's address record and invite when its addresses change, and notifies its members."""
 
 from __future__ import annotations
 
@@ -30,13 +30,18 @@ from .interfaces import Interface, read_interfaces, usable_addresses
 from .state import CURRENT_INVITE, NetworkFolder, NetworkState, local_host, write_private
 
 RECORD_FILE = "signed.addresses"
-CHECK_S = 5.0  # between looks at the interfaces, and so between two records
-CALL_ROUNDS = 12  # in which members are dialled after a start or a change
+POLL_INTERVAL_S = 5.0
+"""How often the interfaces are polled. This is also the minimum time between two address records."""
+NOTIFY_ATTEMPTS = 12
+"""How many times a member is dialled after a start or a change of address, if it does not answer."""
 
 
 class AddressPublisher:
-    """`terms` is the network's invite but for its addresses, `signer` the role of the key that signs invites, and `key`
-    the bootstrap node's."""
+    """Signs and distributes the network's current addresses.
+
+    `terms` is the network's invite without addresses, `signer` is the role of the key that signs invites, and `key` is
+    the bootstrap node's key, which signs address records.
+    """
 
     def __init__(
         self,
@@ -55,9 +60,9 @@ class AddressPublisher:
         self._interfaces = interfaces
         self._router: Address | None = None
         self.addresses: list[Address] = []
-        """What is advertised now. It is empty while this machine has no address."""
+        """The advertised addresses. The list is empty while this machine has no address."""
         self.invite: Invite | None = None
-        """The newest signed one."""
+        """The most recently signed invite."""
         with suppress(LocalError):
             self.invite = read_invite(folder.path / CURRENT_INVITE)
         record = read_record(folder.path / RECORD_FILE, terms.genesis, key.node_id)
@@ -73,22 +78,24 @@ class AddressPublisher:
         """Sign and store the record and the invite where they have changed. Returns the invite."""
         state = self._state
         folder = self._folder
-        self.addresses = self._look()
-        wanted = self._numbered(self.addresses or self._last_addresses())
-        own = peer_address(local_host(state.listen), state.peer_port, self._key.node_id)
+        self.addresses = self._current_addresses()
+        content = self._record_content(self.addresses or self._last_addresses())
+        local_address = peer_address(local_host(state.listen), state.peer_port, self._key.node_id)
         own_rpc = "" if state.cluster_rpc else with_token(state.own_rpc, "")
-        at_home = replace(wanted, rpc=own_rpc, bootstrap=tuple(dict.fromkeys([own, *wanted.bootstrap])))
-        record = sign_record(wanted, state.genesis, self._key)
+        local_content = replace(
+            content, rpc=own_rpc, bootstrap=tuple(dict.fromkeys([local_address, *content.bootstrap]))
+        )
+        record = sign_record(content, state.genesis, self._key)
         write_private(folder.path / RECORD_FILE, record.raw, "home")
         write_private(
-            folder.path.parent / OWN_ADDRESSES_FILE, sign_record(at_home, state.genesis, self._key).raw, "home"
+            folder.path.parent / OWN_ADDRESSES_FILE, sign_record(local_content, state.genesis, self._key).raw, "home"
         )
         self.exchange.keep(record)
-        self.invite = self._write_invite(with_addresses(self._terms, wanted))
+        self.invite = self._write_invite(with_addresses(self._terms, content))
         return self.invite
 
     async def run(self, presence: PresenceService, journal: Journal) -> None:
-        """Answer members, and watch the addresses, until cancelled. `journal` keeps the members to dial."""
+        """Serve the address record and watch for changes until cancelled. `journal` stores the members to notify."""
         transport = presence.wire.transport
         members = KnownPeers(journal, presence.wire.clock)
 
@@ -97,84 +104,93 @@ class AddressPublisher:
                 members.met(peer, offer.addresses, offer.execution_class)
             return await self.exchange.answer(peer, payload)
 
-        async def call_members() -> None:
+        async def notify_members() -> None:
             while True:
                 changed = self.exchange.changed
                 for member in members.latest():
                     transport.learn(NodeId(member.node), member.addresses)
-                untold = {*members, *transport.connected()}
-                for _ in range(CALL_ROUNDS):
-                    untold -= await self.exchange.ask(transport, untold)
-                    if not untold or changed.is_set():
+                pending = {*members, *transport.connected()}
+                for _ in range(NOTIFY_ATTEMPTS):
+                    pending -= await self.exchange.ask(transport, pending)
+                    if not pending or changed.is_set():
                         break
-                    await trio.sleep(CHECK_S)
+                    await trio.sleep(POLL_INTERVAL_S)
                 await changed.wait()
 
         transport.serve(ADDRESSES_PROTOCOL, answer)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(call_members)
+            nursery.start_soon(notify_members)
             await self._watch()
 
     async def _watch(self) -> None:
-        """A member may bring a newer record than ours, after a restore from a backup. That one is superseded too."""
+        """Publish a new record whenever the addresses change.
+
+        After a restore from a backup, a member may present a newer record than ours. That also triggers a new record,
+        which supersedes it.
+        """
         published = self.exchange.record
         failure = ""
         while True:
-            await trio.sleep(CHECK_S)
+            await trio.sleep(POLL_INTERVAL_S)
             before = self.addresses
-            if self._look() == before and self.exchange.record is published and not failure:
+            if self._current_addresses() == before and self.exchange.record is published and not failure:
                 continue
             try:
                 self.publish()
                 published = self.exchange.record
                 failure = ""
             except LocalError as error:
-                if failure != (failure := str(error)):
+                if failure != str(error):
+                    failure = str(error)
                     warn(f"the new addresses were not stored: {failure}")
             if self.addresses != before:
                 hosts = ", ".join(address.host for address in self.addresses)
                 warn(f"this machine's addresses are now {hosts}" if hosts else "this machine has lost its addresses")
 
     def _last_addresses(self) -> list[Address]:
-        """For a machine that is offline: members keep the addresses that they have, which may come back."""
+        """Return the last published addresses, which stay in use while the machine is offline."""
         record = self.exchange.record
         state = self._state
-        hosts = [parse_address(one).host for one in record.addresses.bootstrap] if record else [LOOPBACK]
+        hosts = [parse_address(address).host for address in record.addresses.bootstrap] if record else [LOOPBACK]
         return [Address(host, "lost", state.rpc_port, state.peer_port) for host in dict.fromkeys(hosts)]
 
-    def _look(self) -> list[Address]:
-        found = advertised_addresses(self._state, usable_addresses(self._interfaces()), self._router)
-        return found[: ADDRESSES_MAX - 1]  # this machine's own home adds loopback
+    def _current_addresses(self) -> list[Address]:
+        addresses = advertised_addresses(self._state, usable_addresses(self._interfaces()), self._router)
+        return addresses[: ADDRESSES_MAX - 1]  # Leave space for the loopback address in the operator's own record.
 
-    def _numbered(self, addresses: list[Address]) -> NetworkAddresses:
-        """With the last sequence number, or the next if they differ from what members were last told."""
+    def _record_content(self, addresses: list[Address]) -> NetworkAddresses:
+        """Build the content of an address record. Its sequence number increases only if the addresses have changed."""
         state = self._state
         record = self.exchange.record
         invite = self.invite
         rpc = ""
         if not (state.cluster_rpc or state.invite_rpc):
-            rpc = private_chain_url([(one.host, one.rpc_port) for one in addresses], "", state.certificate)
-        bootstrap = tuple(peer_address(one.host, one.peer_port, self._key.node_id) for one in addresses)
-        wanted = NetworkAddresses(sequence=invite.sequence if invite else 0, rpc=rpc, bootstrap=bootstrap)
-        if record is not None and record.sequence >= wanted.sequence:
-            wanted = replace(wanted, sequence=record.sequence)
-            is_same = wanted == record.addresses
+            rpc = private_chain_url([(address.host, address.rpc_port) for address in addresses], "", state.certificate)
+        bootstrap = tuple(peer_address(address.host, address.peer_port, self._key.node_id) for address in addresses)
+        content = NetworkAddresses(sequence=invite.sequence if invite else 0, rpc=rpc, bootstrap=bootstrap)
+        if record is not None and record.sequence >= content.sequence:
+            content = replace(content, sequence=record.sequence)
+            is_same = content == record.addresses
         else:
-            is_same = invite is None or with_addresses(invite, wanted) == invite
-        return wanted if is_same else replace(wanted, sequence=wanted.sequence + 1)
+            is_same = invite is None or with_addresses(invite, content) == invite
+        return content if is_same else replace(content, sequence=content.sequence + 1)
 
     def _write_invite(self, invite: Invite) -> Invite:
-        """The authority's key is read only if the content has changed, and a change of address can do without it."""
+        """Sign the invite if it has changed, write it, and return the invite that is now valid.
+
+        If only the addresses have changed and the signing key is offline, the previous invite is kept.
+        """
         folder = self._folder
-        last = self.invite
+        previous = self.invite
         path = self._folder.path / CURRENT_INVITE
-        invite = replace(invite, issued_at_s=last.issued_at_s if last else 0)
-        if last is not None and has_only_moved(last, invite) and not folder.has_key(self._signer):
-            invite = last
-        if invite != last:
+        invite = replace(invite, issued_at_s=previous.issued_at_s if previous else 0)
+        if previous is not None and has_only_moved(previous, invite) and not folder.has_key(self._signer):
+            invite = previous
+        if invite != previous:
             invite = replace(invite, issued_at_s=max(int(time.time()), invite.issued_at_s + 1))
             write_private(path, sign_invite(invite, folder.key(self._signer)), "home")
-        write_private(folder.invite_path(self._state), raw := path.read_bytes(), "out")
+        raw = path.read_bytes()
+        write_private(folder.invite_path(self._state), raw, "out")
         with suppress(LocalError):  # the home's commands report a damaged membership
             if (joined := joined_invite(folder.path.parent)) is not None and joined.fingerprint == invite.fingerprint:
                 save_membership(folder.path.parent, invite, raw)
@@ -182,7 +198,7 @@ class AddressPublisher:
 
 
 def has_only_moved(before: Invite, after: Invite) -> bool:
-    """Whether an address record tells the holders of `before` all that has changed."""
+    """Return whether two invites differ only in what an address record can update."""
     rpc = with_token(after.rpc, "") if urlsplit(after.rpc).path.startswith(PRIVATE_CHAIN_PATH) else ""
     moved = with_addresses(before, NetworkAddresses(sequence=after.sequence, rpc=rpc, bootstrap=after.bootstrap))
     return replace(moved, issued_at_s=after.issued_at_s) == after

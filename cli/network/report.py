@@ -1,4 +1,4 @@
-"""What `cyxnode network create | run` says once the network runs."""
+"""Prints the startup report of `cyxnode network create` and `cyxnode network run`."""
 
 from __future__ import annotations
 
@@ -10,16 +10,20 @@ from ...client.network.invite import Invite
 from ...ledger.client.endpoint import origin, secrets_in
 from ...p2p.upnp import PortForwarding
 from ...protocol.callers import is_loopback
-from ..options.serving import say_ready
+from ..options.serving import print_ready
 from .addresses import Address, reach_warnings
 from .deploying import warn
-from .joining import invite_facts
+from .joining import invite_json
 from .state import NetworkFolder, NetworkState
 
 
 @dataclass(frozen=True, slots=True)
 class StartReport:
-    """`warnings` are those of this start; the ones that follow from the state are added."""
+    """Describes a network that has just started.
+
+    `warnings` holds those that arose during startup. Warnings about its addresses and RPC URL are added when the report
+    is printed.
+    """
 
     folder: NetworkFolder
     state: NetworkState
@@ -30,28 +34,30 @@ class StartReport:
     metrics_url: str
     forwarding: PortForwarding
 
-    def say(self, *, as_json: bool, service: str = "") -> None:
-        """`service` is the systemd unit, if the network runs as one."""
+    def show(self, *, as_json: bool, service: str = "") -> None:
+        """Print the warnings and the report. `service` names the systemd unit, if the network runs as one."""
         for warning in (*reach_warnings(self.state, self.addresses), *self._rpc_warnings(), *self.warnings):
             warn(warning)
-        facts = invite_facts(self.invite) | {"upnp": str(self.forwarding)} | ({"service": service} if service else {})
+        fields = invite_json(self.invite) | {"upnp": str(self.forwarding)} | ({"service": service} if service else {})
         path = str(self.folder.invite_path(self.state))
-        say_ready(as_json, self._text(service), invite=path, ports=self.state.ports, metrics=self.metrics_url, **facts)
+        print_ready(
+            as_json, self._text(service), invite=path, ports=self.state.ports, metrics=self.metrics_url, **fields
+        )
 
     def _rpc_warnings(self) -> list[str]:
         state = self.state
         url = self.invite.rpc
-        found = []
+        warnings = []
         is_remote = any(not is_loopback(address.host) for address in self.addresses)
         fix = "(fix: give members another endpoint with --invite-rpc URL)"
         if state.cluster_rpc and secrets_in(url):
-            found.append(f"the invite holds your RPC URL, including its API key {fix}")
+            warnings.append(f"the invite holds your RPC URL, including its API key {fix}")
         if state.cluster_rpc and is_loopback(urlsplit(url).hostname or "") and is_remote:
-            found.append(f"the invite's RPC URL {origin(url)} works only on this machine {fix}")
+            warnings.append(f"the invite's RPC URL {origin(url)} works only on this machine {fix}")
         if not (state.cluster_rpc or state.invite_rpc or state.certificate) and is_remote:
             fix = "(fix: upgrade all members, then run again with --tls)"
-            found.append(f"the chain's RPC is plain HTTP, which anyone on the path can read and forge {fix}")
-        return found
+            warnings.append(f"the chain's RPC is plain HTTP, which anyone on the path can read and forge {fix}")
+        return warnings
 
     def _text(self, service: str) -> str:
         state = self.state
@@ -70,7 +76,7 @@ class StartReport:
         )
         addresses = ", ".join(f"{address.host} ({address.kind})" for address in self.addresses) or "none"
         router = f"\n  router       {self.forwarding}" if str(self.forwarding) else ""
-        own = "\n   This home has joined already: here, `cyxnode up` needs no file." if self.has_joined else ""
+        joined_note = "\n   This home has joined already: here, `cyxnode up` needs no file." if self.has_joined else ""
         return f"""\
 The network "{invite.name}" {status}. {control}.
   addresses    {addresses}{router}
@@ -83,7 +89,7 @@ The network "{invite.name}" {status}. {control}.
 1. Open TCP port{"s" * (len(ports) > 1)} {" and ".join(map(str, ports))} in your firewall.
 2. Send {path} to your friends, and tell them the fingerprint by another channel.
 3. To sell compute:  cyxnode up {file}
-   To buy compute:   cyxnode network join {file}{own}
+   To buy compute:   cyxnode network join {file}{joined_note}
 {_when_jobs_start(invite.min_jurors)}"""
 
 

@@ -8,31 +8,34 @@ from pathlib import Path
 
 from ...common.systemd import RESTART_AFTER_S, UserUnit
 
-READY_WAIT_S = 120.0
+READY_TIMEOUT_S = 120.0
 
 
 @dataclass(frozen=True, slots=True)
 class NetworkService(UserUnit):
-    """The unit of the network in `home`. `metrics` is passed on, because the network does not remember it."""
+    """The systemd unit that runs the network in `home`.
+
+    `metrics` becomes an argument of the unit's command, because it is not saved with the network.
+    """
 
     home: Path
     metrics: tuple[str, int] | None = None
 
     @property
     def unit(self) -> str:
-        """`cyxnode-network.service` for the default home."""
+        """The unit's name, which is `cyxnode-network.service` for the default home."""
         return self.unit_name(self.home, "network", "network", "cyxnode-network.service")
 
     @property
     def arguments(self) -> list[str]:
-        """See UserUnit."""
+        """The arguments of the `cyxnode` command that the unit runs."""
         host, port = self.metrics or ("", 0)
         metrics = ["--metrics", f"[{host}]:{port}" if ":" in host else f"{host}:{port}"] if host else []
         return ["network", "run", "--home", str(self.home.absolute()), *metrics]
 
     @property
     def template(self) -> str:
-        """See UserUnit."""
+        """The text of the unit file, with a placeholder for the command."""
         return f"""\
 # Written by `cyxnode network create --service`; `cyxnode network stop` removes it.
 [Unit]
@@ -60,4 +63,4 @@ WantedBy=default.target
                 return False
             return True
 
-        self.start(is_listening, READY_WAIT_S, "the network did not start, so the service was removed")
+        self.start(is_listening, READY_TIMEOUT_S, "the network did not start, so the service was removed")

@@ -1,4 +1,4 @@
-"""What the operator's home stores about the network that it runs: the folder `network`, with settings and keys."""
+"""Stores the settings and keys of an operator's network, in the home's folder `network`."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import DamagedRecord, LocalError
 from ...protocol.stored import refuse_newer
 
-FORMAT_VERSION = 2  # adds TLS, and an empty `host`
-CURRENT_INVITE = "signed-invite.toml"  # the newest one, of which the operator hands out a copy
+FORMAT_VERSION = 2  # Version 2 added TLS and allows an empty `host`.
+CURRENT_INVITE = "signed-invite.toml"  # The newest invite. Members get a copy of this file.
 
 
 class NetworkState(msgspec.Struct, frozen=True, kw_only=True):
@@ -44,9 +44,9 @@ class NetworkState(msgspec.Struct, frozen=True, kw_only=True):
     cluster_rpc: str = ""
     invite_rpc: str = ""
     genesis: str = ""
-    upnp: bool | None = None  # None: as CYXNODE_UPNP says
+    upnp: bool | None = None  # None leaves the choice to CYXNODE_UPNP.
     tls: bool = False
-    certificate: str = ""  # of the last start with `tls`
+    certificate: str = ""  # Identifies the TLS certificate that was used at the last start.
     plain_http: bool = True  # whether invites from before `tls` are still valid
 
     def __repr__(self) -> str:
@@ -54,7 +54,7 @@ class NetworkState(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def ports(self) -> list[int]:
-        """Those that members dial."""
+        """The TCP ports that members connect to."""
         return [self.peer_port] if self.cluster_rpc else [self.rpc_port, self.peer_port]
 
     @property
@@ -87,7 +87,7 @@ class NetworkFolder:
         return cls(Path(os.path.abspath(home)) / "network")
 
     def load(self) -> NetworkState | None:
-        """None if this home has created no network."""
+        """Return the saved state, or None if no network was created in this home."""
         file = self.path / "settings.json"
         try:
             raw = file.read_bytes()
@@ -108,15 +108,15 @@ class NetworkFolder:
         write_private(self.path / "settings.json", msgspec.json.format(msgspec.json.encode(state)) + b"\n", "home")
 
     def invite_path(self, state: NetworkState) -> Path:
-        """Where the invite for members is written."""
+        """Return the path of the invite file that the operator hands out."""
         return Path(os.path.normpath(self.path / state.invite_path))
 
     def has_key(self, role: str) -> bool:
-        """False for one that is kept offline."""
+        """Return whether the key for `role` is in the folder. The operator may keep it offline."""
         return (self.path / f"{role}.json").exists()
 
     def key(self, role: str) -> KeyPair:
-        """The key of "authority", "treasury" or "program". It is created only while there is no network yet."""
+        """Load the key of "authority", "treasury" or "program". A missing key is created only for a new network."""
         file = self.path / f"{role}.json"
         if file.exists():
             return load_key(file)
@@ -142,7 +142,7 @@ class NetworkFolder:
 
 
 def local_host(listen: str) -> str:
-    """Where this machine reaches its own listener."""
+    """Return the address at which this machine reaches a server that is bound to `listen`."""
     return {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(listen, listen)
 
 

@@ -1,1 +1,1 @@
-"""`run` and `bootstrap run`, and what their operator reads."""
+"""The commands that run, pause and resume a node, and those of a bootstrap node."""

@@ -1,4 +1,4 @@
-"""`cyxnode bootstrap run | list sign | list verify`."""
+"""`cyxnode bootstrap`: runs a bootstrap node, and signs and verifies lists of bootstrap addresses."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from ...p2p.peer_id import peer_id_text
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.units import base58
 from ..options.paying import sends_no_transaction
-from ..options.serving import run_until_told, say_ready
+from ..options.serving import print_ready, run_with_graceful_stop
 from ..options.settings import home_option, key_options
 from .config import BootstrapConfig
 
@@ -44,39 +44,42 @@ def run_bootstrap(options: BootstrapConfig) -> None:
     It tests whether nodes can be reached, and relays connections to those that cannot. Its address is saved in --home
     for other commands on this machine. On SIGTERM it finishes open requests and exits within 5 s.
     """
-    pair, folder = options.profile.identity()
-    named = seeds(options.profile.home, options.bootstrap) if options.bootstrap != SeedSources() else ()
-    peers = tuple(one for one in named if not one.endswith(peer_id_text(pair.node_id)))  # shared settings name it too
-    run_until_told(partial(serve, options, pair, folder, peers), until_stdin_closes=options.until_stdin_closes)
+    key_pair, folder = options.profile.identity()
+    configured_peers = seeds(options.profile.home, options.bootstrap) if options.bootstrap != SeedSources() else ()
+    # Settings that are shared between nodes may list this node's own address.
+    peers = tuple(address for address in configured_peers if not address.endswith(peer_id_text(key_pair.node_id)))
+    run_with_graceful_stop(
+        partial(serve, options, key_pair, folder, peers), until_stdin_closes=options.until_stdin_closes
+    )
 
 
 async def serve(
-    options: BootstrapConfig, pair: KeyPair, folder: Path, peers: tuple[str, ...], told_to_end: trio.Event
+    options: BootstrapConfig, key_pair: KeyPair, folder: Path, peers: tuple[str, ...], stop: trio.Event
 ) -> None:
-    """Until told to end."""
+    """Run a bootstrap node until `stop` is set."""
     from ...client.network.following import AddressFollower
 
     profile = options.profile
     follower = AddressFollower.of(profile.home, profile.rpc, program_id(profile.program))
     follow = None if follower is None else lambda presence, _: follower.run(presence)
-    async with open_bootstrap_node(options, pair, folder, peers, follow) as (addresses, url):
+    async with open_bootstrap_node(options, key_pair, folder, peers, follow) as (addresses, url):
         (options.profile.home / SEEDS_FILE).write_text("".join(f"{address}\n" for address in addresses))
         lines = ["bootstrap node ready at", *addresses, *([f"metrics {url}/metrics"] if url else ())]
-        say_ready(options.as_json, "\n  ".join(lines), addresses=addresses, metrics=url)
-        await told_to_end.wait()
+        print_ready(options.as_json, "\n  ".join(lines), addresses=addresses, metrics=url)
+        await stop.wait()
 
 
 @asynccontextmanager
 async def open_bootstrap_node(
     options: BootstrapConfig,
-    pair: KeyPair,
+    key_pair: KeyPair,
     folder: Path,
     peers: tuple[str, ...],
-    beside: Callable[[PresenceService, Journal], Awaitable[None]] | None = None,
+    background_task: Callable[[PresenceService, Journal], Awaitable[None]] | None = None,
 ) -> AsyncIterator[tuple[tuple[str, ...], str]]:
-    """A running bootstrap node with its relay. Yields its addresses and the URL of its metrics.
+    """Run a bootstrap node with a relay, and yield its addresses and the URL of its metrics.
 
-    `beside` runs as long as the node does.
+    `background_task`, if given, runs for as long as the node does.
     """
     from ...bootstrap.discovery import DiscoveryModes, open_discovery
     from ...bootstrap.server import open_bootstrap
@@ -94,21 +97,21 @@ async def open_bootstrap_node(
     (host, port) = options.listen
     with closing(open_node_journal(folder / "journal")) as journal:
         transport = Libp2pTransport(
-            pair, host=host, port=port, deny_list=options.deny_list, bans=Bans(journal), relay=True
+            key_pair, host=host, port=port, deny_list=options.deny_list, bans=Bans(journal), relay=True
         )
         async with (
-            open_wallet(profile.rpc, profile.program, pair) as wallet,
+            open_wallet(profile.rpc, profile.program, key_pair) as wallet,
             on_one_chain(wallet.ledger) as genesis,
             transport.run(),
-            open_bootstrap(pair, transport, genesis, SystemClock(), SystemRandomness(), peers) as presence,
+            open_bootstrap(key_pair, transport, genesis, SystemClock(), SystemRandomness(), peers) as presence,
             open_discovery(
                 transport, presence, DiscoveryModes(point=True, lan=wants_lan(host, options.mdns))
             ) as discovery,
             open_metrics(options.metrics, Gauges(transport, presence, discovery=discovery)) as url,
             plain_nursery() as nursery,
         ):
-            if beside is not None:
-                nursery.start_soon(beside, presence, journal)
+            if background_task is not None:
+                nursery.start_soon(background_task, presence, journal)
             yield transport.addresses(), url
             await transport.drain()
             nursery.cancel_scope.cancel()
@@ -145,15 +148,15 @@ def sign_list(
     from ...bootstrap.seed_list import sign_seed_list, write_seed_list
     from ...client.world import SystemClock
 
-    pair, _ = identity(home, name, key)
-    raw = sign_seed_list(pair, addresses, SystemClock().unix_ms() // 1000, days * 86_400)
+    key_pair, _ = identity(home, name, key)
+    raw = sign_seed_list(key_pair, addresses, SystemClock().unix_ms() // 1000, days * 86_400)
     write_seed_list(out, raw)
-    facts = {"path": str(out), "seeds_key": base58(pair.node_id), "addresses": len(addresses), "days": days}
+    fields = {"path": str(out), "seeds_key": base58(key_pair.node_id), "addresses": len(addresses), "days": days}
     click.echo(
-        json.dumps(facts)
+        json.dumps(fields)
         if as_json
         else f"wrote {out}: a list that is valid for {days} days\nuse it with --seeds {out} --seeds-key "
-        f"{base58(pair.node_id)}"
+        f"{base58(key_pair.node_id)}"
     )
 
 
@@ -167,9 +170,9 @@ def verify_list(file: Path, seeds_key: str, as_json: bool) -> None:
     from ...client.world import SystemClock
 
     now_s = SystemClock().unix_ms() // 1000
-    found = read_seed_list(file, seeds_key, now_s)
-    days = round((found.expires_at_s - now_s) / 86_400)
+    verified_list = read_seed_list(file, seeds_key, now_s)
+    days = round((verified_list.expires_at_s - now_s) / 86_400)
     if as_json:
-        click.echo(json.dumps({"addresses": found.addresses, "expires_at_s": found.expires_at_s}))
+        click.echo(json.dumps({"addresses": verified_list.addresses, "expires_at_s": verified_list.expires_at_s}))
     else:
-        click.echo("\n".join(found.addresses) + f"\nthe list is valid for {days} more days")
+        click.echo("\n".join(verified_list.addresses) + f"\nthe list is valid for {days} more days")

@@ -1,4 +1,4 @@
-"""The options of `cyxnode run` and `cyxnode bootstrap run`: a node's settings, and how a command fills them."""
+"""The options of `cyxnode run` and `cyxnode bootstrap run`."""
 
 # ruff: noqa: RUF009 -- `included` returns dataclass fields
 

@@ -1,4 +1,4 @@
-"""`cyxnode pause` and `cyxnode resume`."""
+"""`cyxnode pause` and `cyxnode resume`, which control a node through a marker file in its folder."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ def pause(profile: Profile, as_json: bool) -> None:
     from their checkpoints. Leave the node running: jurors still fetch those checkpoints from it.
     """
     changed = _set_paused(profile, True)
-    said = "paused: the node claims the work that it has done, and takes no more" if changed else "already paused"
-    _report(as_json, f"{said}; `cyxnode resume` ends the pause", paused=True, changed=changed)
+    message = "paused: the node claims the work that it has done, and takes no more" if changed else "already paused"
+    _report(as_json, f"{message}; `cyxnode resume` ends the pause", paused=True, changed=changed)
 
 
 @click.command()
@@ -41,12 +41,15 @@ def pause(profile: Profile, as_json: bool) -> None:
 def resume(profile: Profile, as_json: bool) -> None:
     """Let the node work again after `cyxnode pause`. Its other rules, such as --hours, still apply."""
     changed = _set_paused(profile, False)
-    said = "resumed: the node takes work whenever its other rules allow" if changed else "the node was not paused"
-    _report(as_json, said, paused=False, changed=changed)
+    message = "resumed: the node takes work whenever its other rules allow" if changed else "the node was not paused"
+    _report(as_json, message, paused=False, changed=changed)
 
 
 def _set_paused(profile: Profile, paused: bool) -> bool:
-    """Whether that changed anything. The file is empty, so a full disk does not prevent it."""
+    """Create or remove the pause file, and return whether the state changed.
+
+    The file is empty, so pausing also works on a full disk.
+    """
     folder: Path = profile.home / profile.name
     if not folder.is_dir():
         fix = "give the --home and --name that the node runs with"
@@ -54,11 +57,14 @@ def _set_paused(profile: Profile, paused: bool) -> bool:
     path = folder / PAUSE_FILE
     was_paused = path.exists()
     try:
-        path.touch() if paused else path.unlink(missing_ok=True)
+        if paused:
+            path.touch()
+        else:
+            path.unlink(missing_ok=True)
     except OSError as error:
         raise LocalError(f"{path}: {error.strerror}", field="home", fix="run this as the node's user") from None
     return was_paused != paused
 
 
-def _report(as_json: bool, line: str, **facts: bool) -> None:
-    click.echo(json.dumps(facts) if as_json else line)
+def _report(as_json: bool, line: str, **fields: bool) -> None:
+    click.echo(json.dumps(fields) if as_json else line)

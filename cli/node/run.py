@@ -20,7 +20,7 @@ from ...protocol.contract.footprint import mbit_text
 from ...protocol.limits.deal import LEAVING_S
 from ...protocol.units import base58, format_cyx
 from ..options.paying import send_policy
-from ..options.serving import run_until_told, say_ready
+from ..options.serving import print_ready, run_with_graceful_stop
 from .config import NodeConfig
 
 if TYPE_CHECKING:
@@ -39,84 +39,98 @@ def run(options: NodeConfig) -> None:
 
 
 def run_node(options: NodeConfig, folder: Path, main: Callable[[trio.Event], Awaitable[None]]) -> None:
-    """Run `main` as the one node process of the identity in `folder`. Its event is set when it should stop."""
+    """Run `main` as the only node process of the identity in `folder`.
+
+    `main` receives an event that is set when it should stop.
+    """
     process = NodeProcess(folder)
     with process.claimed():
-        within_s = LEAVING_S + STOP_TIMEOUT_S
-        run_until_told(main, until_stdin_closes=options.until_stdin_closes, within_s=within_s, extra_s=process.drain_s)
+        stop_timeout_s = LEAVING_S + STOP_TIMEOUT_S
+        run_with_graceful_stop(
+            main,
+            until_stdin_closes=options.until_stdin_closes,
+            stop_timeout_s=stop_timeout_s,
+            get_extra_time_s=process.drain_s,
+        )
 
 
 async def serve(
-    options: NodeConfig, told_to_stop: trio.Event, adjust: AdjustSettings | None = None, *, fixed_stake: bool
+    options: NodeConfig, stop: trio.Event, adjust: AdjustSettings | None = None, *, fixed_stake: bool
 ) -> None:
-    """Run the node until it is told to stop."""
+    """Run the node until `stop` is set, and then leave the network."""
     from ...node.provider import open_provider
 
-    say = partial(_say, options.as_json)
-    async with open_provider(options, say, adjust, send_policy(), fixed_stake=fixed_stake) as provider:
-        greet(options, provider, await _why_no_sales(provider.node))
-        await told_to_stop.wait()
-        await _leave(provider.node, NodeProcess(options.profile.identity()[1]), say)
+    notify = partial(_notify, options.as_json)
+    async with open_provider(options, notify, adjust, send_policy(), fixed_stake=fixed_stake) as provider:
+        report_ready(options, provider, await _why_no_sales(provider.node))
+        await stop.wait()
+        await _leave(provider.node, NodeProcess(options.profile.identity()[1]), notify)
 
 
-async def _leave(node: Node, process: NodeProcess, say: Callable[[str], None]) -> None:
-    """After `cyxnode down`, hand the jobs over and finish open claims and juries. After a signal the machine may be
-    about to lose power, so no claim is made."""
+async def _leave(node: Node, process: NodeProcess, notify: Callable[[str], None]) -> None:
+    """Leave the network before the process exits.
+
+    After `cyxnode down`, the node hands its jobs over and finishes its open claims and jury duties. After a plain
+    signal it makes no claim, because the machine may be about to lose power.
+    """
 
     def report(duties: Duties) -> None:
-        say(f"waiting for {duties.claims} of this node's contracts, and {duties.juries} claims that it verifies")
+        notify(f"waiting for {duties.claims} of this node's contracts, and {duties.juries} claims that it verifies")
 
     process.enter("stopping")
     drain_s = process.drain_s()
-    what = "leaving the juror registries"
+    action = "leaving the juror registries"
     if node.duties().claims:
-        what = "claiming the work in hand" if drain_s else "open contracts continue when the node is started again"
-    say(f"stopping within {LEAVING_S + drain_s:.0f} s: {what}; a second signal exits immediately")
+        action = "claiming the work in hand" if drain_s else "open contracts continue when the node is started again"
+    notify(f"stopping within {LEAVING_S + drain_s:.0f} s: {action}; a second signal exits immediately")
     await node.leave(drain=bool(drain_s))
     with trio.move_on_after(drain_s):
         await node.wait_for_duties(report)
 
 
 async def _why_no_sales(node: Node) -> str:
-    """Empty unless too few jurors are registered. Who is online is not known yet."""
+    """Return a warning if too few jurors are registered for the node to bid, or else an empty string.
+
+    All registered jurors count as online, since the node has not discovered its peers yet.
+    """
     from ...dashboard.diagnosis import OtherJurors, missing_jurors
     from ...dashboard.node import registered_jurors
 
-    least = node.settings.judges_least if node.settings.provider else 0
-    if not least or (jurors := await registered_jurors(node)) is None:
+    min_jurors = node.settings.judges_least if node.settings.provider else 0
+    if not min_jurors or (jurors := await registered_jurors(node)) is None:
         return ""
-    found = missing_jurors(OtherJurors(len(jurors), len(jurors)), least)
-    return f"{found.text} {found.fix}" if found else ""
+    finding = missing_jurors(OtherJurors(len(jurors), len(jurors)), min_jurors)
+    return f"{finding.text} {finding.fix}" if finding else ""
 
 
-def greet(options: NodeConfig, provider: Provider, cannot_sell: str = "") -> None:
-    """Say that the node is ready: who it is, what it offers at which price, and how it can be reached."""
+def report_ready(options: NodeConfig, provider: Provider, cannot_sell: str = "") -> None:
+    """Print the node's id, hardware, price and addresses, and mark its process as ready."""
     from ...client.compose import as_measured_transport
     from ...executor.worker.sandbox import NO_SANDBOX
     from ...node.qualification import slot_lines
-    from ..models.text import registry_facts, registry_lines
+    from ..models.text import registry_json, registry_lines
 
     ports = provider.ports
-    running = provider.node
+    node = provider.node
     registry = provider.models
     url = provider.url
-    node = base58(ports.key.node_id)
-    about = running.compute.description
+    node_id = base58(ports.key.node_id)
+    description = node.compute.description
     addresses = ports.transport.addresses()
     reach = reachability_line(as_measured_transport(ports.transport).reach_report, options.listen[1])
-    rate = running.settings.rate_micro_per_s
+    rate = node.settings.rate_micro_per_s
     lines = [
-        f"node {node} {'started' if cannot_sell or running.offers.paused else 'ready'}",
+        f"node {node_id} {'started' if cannot_sell or node.offers.paused else 'ready'}",
         *([cannot_sell] if cannot_sell else []),
-        f"computes on {about['device']}, sandbox {about['sandbox']}, for {format_cyx(rate)} CYX/s",
-        *slot_lines(running.compute.slots, about),
-        *(f"paused: {why}" for why in dict.fromkeys(running.offers.paused.values())),
+        f"computes on {description['device']}, sandbox {description['sandbox']}, for {format_cyx(rate)} CYX/s",
+        *slot_lines(node.compute.slots, description),
+        *(f"paused: {reason}" for reason in dict.fromkeys(node.offers.paused.values())),
         *(
             [f"no sandbox: {NO_SANDBOX}; `cyxnode doctor` explains how to get one"]
-            if about["sandbox"] == "none"
+            if description["sandbox"] == "none"
             else ()
         ),
-        f"assumes an upload speed of {mbit_text(running.offers.uplink_bytes_per_s)} (--uplink)",
+        f"assumes an upload speed of {mbit_text(node.offers.uplink_bytes_per_s)} (--uplink)",
         *addresses,
         *filter(None, [str(provider.forwarding)]),
         reach,
@@ -124,27 +138,27 @@ def greet(options: NodeConfig, provider: Provider, cannot_sell: str = "") -> Non
         f"dashboard {url}",
         *([f"metrics {url}/metrics"] if options.metrics else ()),
     ]
-    facts: dict[str, Any] = dict(
-        node=node,
-        pools=[pool.hex() for pool in running.bidder.pools],
+    fields: dict[str, Any] = dict(
+        node=node_id,
+        pools=[pool.hex() for pool in node.bidder.pools],
         addresses=addresses,
-        sandbox=about["sandbox"],
-        device=about["device"],
-        **{key: about[key] for key in ("gpu_problem", "gpu_fix", "kernel_fallback") if key in about},
-        slots=[asdict(slot) for slot in running.offers.slot_status()],
+        sandbox=description["sandbox"],
+        device=description["device"],
+        **{key: description[key] for key in ("gpu_problem", "gpu_fix", "kernel_fallback") if key in description},
+        slots=[asdict(slot) for slot in node.offers.slot_status()],
         metrics=url if options.metrics else "",
         dashboard=url,
         reach=reach,
         upnp=str(provider.forwarding),
-        models=registry_facts(registry) if registry else [],
+        models=registry_json(registry) if registry else [],
         rate_micro_per_s=rate,
         cannot_sell=cannot_sell,
     )
-    NodeProcess(options.profile.home / options.profile.name).enter("ready", facts)
-    say_ready(options.as_json, "\n  ".join(lines), **facts)
+    NodeProcess(options.profile.home / options.profile.name).enter("ready", fields)
+    print_ready(options.as_json, "\n  ".join(lines), **fields)
 
 
-def _say(as_json: bool, line: str) -> None:
+def _notify(as_json: bool, line: str) -> None:
     log.info("told", line=line)
     if not as_json:
         click.echo(line)

@@ -37,16 +37,17 @@ JOIN_RESULT = "cyxnode.join_result"  # in the context's `meta`, if the command w
 
 @dataclass(frozen=True, slots=True)
 class FileValue:
-    """An option's value in a settings file, in the form that click expects, and where it stands."""
+    """An option's value from a settings file, in the form that click expects, with the layer that it came from."""
 
     value: Any
     layer: ConfigLayer
 
 
 def config_for(home: Path, path: Sequence[str], name: str | None) -> HomeConfig:
-    """The settings of a command in `home`. A home without any borrows `config.toml` of the default home.
+    """Load the settings for the command `path` in `home`.
 
-    `up` and `down` also get what `up` has saved for the identity `name`.
+    A home without settings uses `config.toml` of the default home. `up` and `down` also get the options that `up` has
+    saved for the identity `name`.
     """
     config = load_config(home)
     if not config.network and not (home / CONFIG_FILE).exists():
@@ -57,9 +58,10 @@ def config_for(home: Path, path: Sequence[str], name: str | None) -> HomeConfig:
 
 
 def select_settings(ctx: click.Context, parameter: click.Parameter, value: Any) -> Any:
-    """The callback of the eager parameters that decide which settings apply: --home, --name, --invite and --reset.
+    """Reload a command's defaults after --home, --name, --invite or --reset has been parsed.
 
-    Click calls them in the order of the command line, so each call reloads the defaults by what is known so far.
+    These eager parameters decide which settings apply. Click calls this callback for each of them in command-line
+    order, so each call uses the values that are known so far.
     """
     selected = ctx.meta.setdefault(_SELECTED, {}).setdefault(ctx, {})
     selected[parameter.name] = value
@@ -71,8 +73,8 @@ def select_settings(ctx: click.Context, parameter: click.Parameter, value: Any) 
     for invite in invites:
         _join(ctx, home, invite)
     if invites or home != default_home() or path in (UP, DOWN):
-        undecided = any(one.name == "reset" and "reset" not in selected for one in ctx.command.params)
-        config = config_for(home, path, None if undecided or selected.get("reset") else selected.get("name"))
+        reset_pending = any(param.name == "reset" and "reset" not in selected for param in ctx.command.params)
+        config = config_for(home, path, None if reset_pending or selected.get("reset") else selected.get("name"))
         root = ctx.find_root()
         assert isinstance(root.command, click.Group)
         check_tables(config, root.command.list_commands(root))
@@ -90,53 +92,59 @@ def _join(ctx: click.Context, home: Path, invite: Path) -> None:
 
 
 def command_path(ctx: click.Context) -> tuple[str, ...]:
-    """The words that name the command of a context, such as ("submit", "train")."""
+    """Return the words that name the context's command, such as ("submit", "train")."""
     return () if ctx.parent is None else (*command_path(ctx.parent), ctx.info_name or "")
 
 
 def check_tables(config: HomeConfig, commands: Iterable[str]) -> None:
-    """Raises LocalError for a top-level key that is neither a shared setting nor a command."""
-    known = {key_of(name) for name in commands}
+    """Raise LocalError for a top-level key that is neither a shared setting nor a command."""
+    valid_keys = {key_of(name) for name in commands}
     for name in config.tables:
-        if name not in known:
-            raise _unknown(name, CONFIG_FILE, known | {*SHARED_KEYS})
+        if name not in valid_keys:
+            raise _unknown_key_error(name, CONFIG_FILE, valid_keys | {*SHARED_KEYS})
 
 
 def default_map(config: HomeConfig, command: click.Command, path: Sequence[str]) -> dict[str, Any]:
-    """Click's `default_map` for a command and its subcommands. Raises LocalError for an unknown key or a wrong type."""
+    """Build click's `default_map` for a command and its subcommands.
+
+    Raises LocalError for an unknown key or a wrong type.
+    """
     if isinstance(command, LinuxOnlyCommand):  # a home from Linux may have settings for it
         return {}
-    defaults = {name: found.value for name, found in file_values(config, command, path).items()}
-    for name, inner in _subcommands(command).items():
-        defaults[name] = default_map(config, inner, (*path, name))
+    defaults = {name: entry.value for name, entry in file_values(config, command, path).items()}
+    for name, subcommand in _subcommands(command).items():
+        defaults[name] = default_map(config, subcommand, (*path, name))
     return defaults
 
 
 def file_values(config: HomeConfig, command: click.Command, path: Sequence[str]) -> dict[str, FileValue]:
-    """What the settings files give the options of one command, by option name."""
-    options = [one for one in command.params if isinstance(one, click.Option) and not isinstance(one, FormerOption)]
-    by_key = {key: one for one in options for key in _keys(one)}
-    inner = {key_of(name) for name in _subcommands(command)}
-    found: dict[str, FileValue] = {}
+    """Return the values that the settings files give a command's options, keyed by option name."""
+    options = [
+        param for param in command.params if isinstance(param, click.Option) and not isinstance(param, FormerOption)
+    ]
+    by_key = {key: param for param in options for key in _keys(param)}
+    subcommand_keys = {key_of(name) for name in _subcommands(command)}
+    values: dict[str, FileValue] = {}
     for layer in config.layers(path):
         for key, value in layer.values.items():
             option = by_key.get(key)
             shared = key in NETWORK_KEYS or (isinstance(option, DeclaredOption) and option.shared)
             if not layer.table and (option is None or not shared):
                 continue
-            if key in inner and (option is None or isinstance(value, dict)):
+            if key in subcommand_keys and (option is None or isinstance(value, dict)):
                 continue
             if option is None:
-                if tuple(path) == DOWN and layer.table != DOWN:  # it needs only a few of the node's settings
+                # `down` reads the node's tables, but has only a few of their options.
+                if tuple(path) == DOWN and layer.table != DOWN:
                     continue
-                known = inner | {_keys(one)[0] for one in options if not one.hidden}
-                raise _unknown(key, f"[{'.'.join(layer.table)}] of {layer.file.name}", known)
-            if (earlier := found.get(option.name)) is None:
-                found[option.name] = FileValue(_as_typed(option, value, key, layer), layer)
+                valid_keys = subcommand_keys | {_keys(param)[0] for param in options if not param.hidden}
+                raise _unknown_key_error(key, f"[{'.'.join(layer.table)}] of {layer.file.name}", valid_keys)
+            if (earlier := values.get(option.name)) is None:
+                values[option.name] = FileValue(_as_typed(option, value, key, layer), layer)
             elif earlier.layer is layer:
                 fix = f"keep only {_keys(option)[0]}"
                 raise LocalError(f"{layer} sets {option.opts[0]} under two names", field="config", fix=fix)
-    return found
+    return values
 
 
 def _subcommands(command: click.Command) -> dict[str, click.Command]:
@@ -144,20 +152,25 @@ def _subcommands(command: click.Command) -> dict[str, click.Command]:
 
 
 def _keys(option: click.Option) -> list[str]:
-    """Every key that sets an option, the documented one first."""
+    """Return every key that sets an option, with the documented one first."""
     former = option.former if isinstance(option, DeclaredOption) else ()
     return [*(key_of(flag) for flag in (*option.opts, *former) if flag.startswith("--")), option.name]
 
 
 def _as_typed(option: click.Option, value: Any, key: str, layer: ConfigLayer) -> Any:
-    """A TOML value as the text that a user would type, so that `threads = 1.5` is refused instead of rounded."""
+    """Convert a TOML value to command-line text, so that `threads = 1.5` is refused instead of rounded."""
     values = value if isinstance(value, list) and option.multiple else [value]
-    if not all(isinstance(one, str | int | float) for one in values) or (
+    if not all(isinstance(item, str | int | float) for item in values) or (
         isinstance(value, bool) and not (option.is_flag or option.type is click.BOOL)
     ):
-        wanted = "true or false" if option.is_flag else "a list of strings" if option.multiple else "a string or number"
-        raise LocalError(f"{key} in {layer} has the wrong type", field="config", fix=f"write {wanted}")
-    texts = [f"{Decimal(repr(one)):f}" if isinstance(one, float) else str(one) for one in values]
+        if option.is_flag:
+            expected = "true or false"
+        elif option.multiple:
+            expected = "a list of strings"
+        else:
+            expected = "a string or number"
+        raise LocalError(f"{key} in {layer} has the wrong type", field="config", fix=f"write {expected}")
+    texts = [f"{Decimal(repr(item)):f}" if isinstance(item, float) else str(item) for item in values]
     if layer.file.name == SAVED_FILE and isinstance(option.type, click.Path):
         texts = [os.path.normpath(layer.file.parent / text) for text in texts]
     if option.multiple:
@@ -165,7 +178,7 @@ def _as_typed(option: click.Option, value: Any, key: str, layer: ConfigLayer) ->
     return value if isinstance(value, bool) else texts[0]
 
 
-def _unknown(name: str, where: str, known: Iterable[str]) -> LocalError:
-    near = difflib.get_close_matches(name, known, n=1)
-    fix = f"write {near[0]}" if near else shortened(f"use one of {', '.join(sorted(known))}", 200)
-    return LocalError(f"unknown key {name!r} in {where}", field="config", fix=fix)
+def _unknown_key_error(name: str, location: str, valid_keys: Iterable[str]) -> LocalError:
+    suggestions = difflib.get_close_matches(name, valid_keys, n=1)
+    fix = f"write {suggestions[0]}" if suggestions else shortened(f"use one of {', '.join(sorted(valid_keys))}", 200)
+    return LocalError(f"unknown key {name!r} in {location}", field="config", fix=fix)

@@ -1,6 +1,6 @@
-"""The options of every command that opens a chain: when money is final, priority fees, and the rate limit.
+"""The options for commitment level, priority fees and RPC rate limit, shared by all commands that use a chain.
 
-They are kept in click's context instead of being handed through each command, and read by `send_policy`.
+Their values are stored in click's context and read by `send_policy`, so commands need not pass them around.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _RATE_LIMIT = "cyxnode.rpc_rate_limit"
 
 
 def send_policy() -> SendPolicy:
-    """What the options of the running command say; the defaults outside of one."""
+    """Return the policy that the running command's options set, or the default outside of a command."""
     context = click.get_current_context(silent=True)
     meta = context.meta if context else {}
     return SendPolicy(
@@ -28,15 +28,15 @@ def send_policy() -> SendPolicy:
     )
 
 
-def _keep_commitment(context: click.Context, _: click.Parameter, value: str) -> None:
+def _store_commitment(context: click.Context, _: click.Parameter, value: str) -> None:
     context.meta[_COMMITMENT] = value
 
 
-def _keep_rate_limit(context: click.Context, _: click.Parameter, value: str | None) -> None:
+def _store_rate_limit(context: click.Context, _: click.Parameter, value: str | None) -> None:
     context.meta[_RATE_LIMIT] = None if value is None else parse_rate_limit(str(value))
 
 
-def _keep_priority_fee(context: click.Context, _: click.Parameter, value: str) -> None:
+def _store_priority_fee(context: click.Context, _: click.Parameter, value: str) -> None:
     context.meta[_PRIORITY_FEE] = parse_priority_fee(value)
 
 
@@ -49,7 +49,7 @@ paying_options = grouped(
         shared=True,
         show_default="auto",
         expose_value=False,
-        callback=_keep_rate_limit,
+        callback=_store_rate_limit,
         help="Calls per 10 s that the RPC endpoint allows this machine: CALLS, CALLS,CALLS_PER_METHOD, off or auto.",
     ),
     option(
@@ -60,7 +60,7 @@ paying_options = grouped(
         shared=True,
         show_default=True,
         expose_value=False,
-        callback=_keep_priority_fee,
+        callback=_store_priority_fee,
         help="Maximum priority fee per transaction, in SOL. 0 disables priority fees.",
     ),
     option(
@@ -71,7 +71,7 @@ paying_options = grouped(
         shared=True,
         show_default=True,
         expose_value=False,
-        callback=_keep_commitment,
+        callback=_store_commitment,
         help="With finalized, wait for finality before money is reported as paid. Jobs are followed at confirmed.",
     ),
 )

@@ -1,4 +1,4 @@
-"""--invite, --bootstrap, --seeds and --seeds-key: where a command finds its first peers."""
+"""The options that give a command its first peers: --invite, --bootstrap, --seeds and --seeds-key."""
 
 from __future__ import annotations
 
@@ -14,9 +14,10 @@ IN_HOME = f" (default: the joined network's, else the lines of {SEEDS_FILE} in -
 
 
 def seed_options(default: str, *, environment: bool = True) -> Decorator:
-    """The options, passed to the command as one `bootstrap: SeedSources`. An invite acts through the home's settings.
+    """Return a decorator that adds the peer options and passes them as `bootstrap: SeedSources`.
 
-    `default` ends the help text of --bootstrap. Without `environment`, no CYXNODE_* variable is read.
+    An invite is not part of that argument; it takes effect through the home's settings. `default` is appended to the
+    help of --bootstrap. If `environment` is false, no CYXNODE_* variable is read.
     """
     return grouped(
         Heading.NETWORK,

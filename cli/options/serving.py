@@ -1,4 +1,4 @@
-"""What long-running commands share: saying that they are ready, and ending when they should."""
+"""Readiness messages and shutdown handling for long-running commands."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ until_stdin_closes_option = option(
 ready_options = stacked(until_stdin_closes_option, json_option)
 
 
-def say_ready(as_json: bool, text: str, **facts: Any) -> None:
-    """One line on standard output, for a person or for a program that waits for it."""
-    click.echo(json.dumps({"ready": True, **facts}) if as_json else text)
+def print_ready(as_json: bool, text: str, **fields: Any) -> None:
+    """Print `text`, or `fields` as one JSON line, and flush, since a parent process may be waiting for it."""
+    click.echo(json.dumps({"ready": True, **fields}) if as_json else text)
     sys.stdout.flush()
 
 
@@ -39,10 +39,10 @@ async def watch_signals(scope: trio.CancelScope, *, task_status: Any) -> None:
 
 
 async def interruptible(action: Callable[[], Awaitable[int]]) -> int:
-    """The result of `action`, or 130 when a signal came first.
+    """Run `action` and return its exit code, or 130 if a signal arrives first.
 
-    A signal cancels it at its next checkpoint: a KeyboardInterrupt could strike in the middle of starting a process,
-    which nobody would then know to stop.
+    A signal cancels the action at its next checkpoint. A KeyboardInterrupt could instead arrive while a child process
+    is starting, and leave that process running.
     """
     code = 130
     async with trio.open_nursery() as nursery:
@@ -52,7 +52,7 @@ async def interruptible(action: Callable[[], Awaitable[int]]) -> int:
     return code
 
 
-async def _stdin_closes() -> None:
+async def _wait_for_stdin_eof() -> None:
     if sys.platform == "win32":  # trio can wait only for sockets there
         while await trio.to_thread.run_sync(os.read, 0, 4096, abandon_on_cancel=True):
             pass
@@ -66,7 +66,7 @@ def run_until_stopped(serve: Callable[[], Awaitable[None]], *, until_stdin_close
     """Run `serve` until SIGINT, SIGTERM, or the end of standard input; a stop is not an error."""
 
     async def watch_stdin(scope: trio.CancelScope) -> None:
-        await _stdin_closes()
+        await _wait_for_stdin_eof()
         scope.cancel()
 
     async def main() -> None:
@@ -80,53 +80,54 @@ def run_until_stopped(serve: Callable[[], Awaitable[None]], *, until_stdin_close
     trio.run(main)
 
 
-def run_until_told(
+def run_with_graceful_stop(
     serve: Callable[[trio.Event], Awaitable[None]],
     *,
     until_stdin_closes: bool,
-    within_s: float = STOP_TIMEOUT_S,
-    extra_s: Callable[[], float] = float,
+    stop_timeout_s: float = STOP_TIMEOUT_S,
+    get_extra_time_s: Callable[[], float] = lambda: 0.0,
 ) -> None:
-    """Run `serve`, which ends by itself once its event is set: at SIGINT, SIGTERM, or the end of standard input.
+    """Run `serve`, and set its stop event at SIGINT, SIGTERM or, optionally, the end of standard input.
 
-    It then has `within_s` plus what `extra_s` returns at that moment. It has less after a second signal, or when its
-    parent has died, which may have taken the chain along.
+    `serve` is cancelled if it has not returned after `stop_timeout_s` plus the result of `get_extra_time_s`, which is
+    called when the event is set. A second signal cancels it immediately. If standard input closes, it gets at most
+    STOP_TIMEOUT_S, because the parent has died and the chain may be gone too.
     """
-    told = trio.Event()
+    stop = trio.Event()
 
-    async def wait_for_the_end(scope: trio.CancelScope) -> None:
-        await told.wait()
-        await trio.sleep(within_s + extra_s())
+    async def enforce_stop_timeout(scope: trio.CancelScope) -> None:
+        await stop.wait()
+        await trio.sleep(stop_timeout_s + get_extra_time_s())
         scope.cancel()
 
-    async def watch(scope: trio.CancelScope, *, task_status: Any) -> None:
+    async def handle_signals(scope: trio.CancelScope, *, task_status: Any) -> None:
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
             task_status.started()
             async for _ in signals:
-                if told.is_set():
+                if stop.is_set():
                     scope.cancel()
-                told.set()
+                stop.set()
 
     async def watch_stdin(scope: trio.CancelScope) -> None:
-        await _stdin_closes()
-        told.set()
+        await _wait_for_stdin_eof()
+        stop.set()
         await trio.sleep(STOP_TIMEOUT_S)
         scope.cancel()
 
     async def main() -> None:
         async with trio.open_nursery() as nursery:
-            await nursery.start(partial(watch, nursery.cancel_scope))
-            nursery.start_soon(wait_for_the_end, nursery.cancel_scope)
+            await nursery.start(partial(handle_signals, nursery.cancel_scope))
+            nursery.start_soon(enforce_stop_timeout, nursery.cancel_scope)
             if until_stdin_closes:
                 nursery.start_soon(watch_stdin, nursery.cancel_scope)
-            await serve(told)
+            await serve(stop)
             nursery.cancel_scope.cancel()
 
     trio.run(main)
 
 
 def listen_option(default: str, text: str, *, env: bool = False) -> Decorator:
-    """--listen, passed to the command as (host, port)."""
+    """Return a decorator that adds --listen and passes it to the command as (host, port)."""
     return option(
         "--listen",
         metavar="HOST:PORT",

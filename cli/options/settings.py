@@ -57,26 +57,30 @@ chain_options = stacked(program_option, rpc_option, paying_options)
 
 
 def cyx_option(name: str, default: str, text: str) -> Decorator:
-    """An amount in CYX, passed to the command in micro-CYX."""
+    """Return a decorator that adds an option in CYX and passes it to the command in micro-CYX."""
     parse = partial(parse_cyx, field=name.removeprefix("--"))
     return option(name, metavar="CYX", default=default, show_default=True, parse=parse, help=text)
 
 
 def name_option(default_name: str) -> Decorator:
-    """--name. It has no variable: one value would make every kind of process share an identity and its journal."""
+    """Return a decorator that adds --name.
+
+    The option has no environment variable, because a single value would make nodes and buyers share one identity and
+    its journal.
+    """
     return option(
         "--name",
         default=default_name,
         show_default=True,
         is_eager=True,
         callback=select_settings,
-        help="Identity, which is a folder in --home.",
+        help="Identity to act as: the folder in --home with its key and journal. Peers never see this name.",
         group=Heading.IDENTITY,
     )
 
 
 def key_options(default_name: str) -> Decorator:
-    """--key and --name"""
+    """Return a decorator that adds --key and --name."""
     key_option = option(
         "--key",
         type=click.Path(path_type=Path, dir_okay=False),
@@ -89,5 +93,5 @@ def key_options(default_name: str) -> Decorator:
 
 
 def profile_options(default_name: str) -> Decorator:
-    """--home, --key, --name and `chain_options`, passed to the command as one `profile: Profile`."""
+    """Return a decorator that adds the identity and chain options, passed as `profile: Profile`."""
     return stacked(home_option, key_options(default_name), chain_options, bundled("profile", Profile))

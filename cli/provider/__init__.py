@@ -1,1 +1,1 @@
-"""`cyxnode up` and `cyxnode down`: from an invite to a running provider, and back."""
+"""`cyxnode up` and `cyxnode down`, which set up, start and stop a provider."""

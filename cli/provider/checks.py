@@ -8,14 +8,15 @@ import click
 
 from ...node.uplink import is_on_loopback
 from ...protocol.errors import LocalError
-from ..doctor.checkup import Level, examine
+from ..doctor.checkup import Level, run_checks
 from ..doctor.doctor import DOCTOR_FOUND_FAILURES
 from ..doctor.examination import Examination
 from ..doctor.fixes import given_options, runnable
 from ..node.config import NodeConfig
 
 NETWORK_CHECKS = {"port", "rpc", "genesis", "clock", "peers", "reach"}
-SKIPPED_CHECKS = {"key", "wallet", "dht"}  # `up` makes the key and checks the funds itself; the DHT only informs
+# `up` creates the key and checks the funds itself, and the DHT check is only informative.
+SKIPPED_CHECKS = {"key", "wallet", "dht"}
 
 
 class ChecksFailed(LocalError):
@@ -24,7 +25,7 @@ class ChecksFailed(LocalError):
     exit_code = DOCTOR_FOUND_FAILURES
 
 
-async def check_machine(options: NodeConfig, say: Callable[[str], None], *, network: bool) -> None:
+async def check_machine(options: NodeConfig, notify: Callable[[str], None], *, network: bool) -> None:
     """Print each warning and failure. Raises ChecksFailed if there is a failure."""
     host, port = options.listen
     skipped = SKIPPED_CHECKS | (set() if network else NETWORK_CHECKS) | ({"gpu"} if options.device == "cpu" else set())
@@ -34,14 +35,14 @@ async def check_machine(options: NodeConfig, say: Callable[[str], None], *, netw
         options.profile, options.bootstrap, f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     )
     if is_on_loopback(examination.addresses()):  # no other machine could connect, whatever the port
-        skipped |= {"port", "reach"}  # only together: the second waits for the first
+        skipped |= {"port", "reach"}  # Skip both, because `reach` waits for `port` to finish.
     checks = [check for check in examination.checks() if check.name not in skipped]
-    findings = await examine(checks)
-    given = given_options(click.get_current_context(silent=True))
+    findings = await run_checks(checks)
+    typed_options = given_options(click.get_current_context(silent=True))
     for name, finding in findings:
         if finding.level is not Level.OK:
-            say(f"{finding.level.value}: {name}: {finding.text} (fix: {runnable(finding.fix, given)})")
+            notify(f"{finding.level.value}: {name}: {finding.text} (fix: {runnable(finding.fix, typed_options)})")
     if failed := dict.fromkeys(name for name, finding in findings if finding.level is Level.FAILURE):
         fix = "apply the fixes above, then run this command again"
         raise ChecksFailed(f"{', '.join(failed)} failed; nothing was staked", field="checks", fix=fix)
-    say(f"checked this machine: {len(checks)} checks, no failure")
+    notify(f"checked this machine: {len(checks)} checks, no failure")

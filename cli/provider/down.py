@@ -1,4 +1,4 @@
-"""`cyxnode down`: stop a node so that it loses nothing, and say when its stake comes back."""
+"""`cyxnode down`: stops a node without losing work or deposits, and reports when its stake unlocks."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ from .saved import SavedChoices
 from .service import UserService
 from .staking import StakeReport, cyx, duration
 
-EXIT_GRACE_S = 30.0  # beyond the node's own limits
-POLL_S = 0.1
+EXIT_GRACE_S = 30.0  # Added to the node's own shutdown timeouts.
+POLL_INTERVAL_S = 0.1
 
 
 @click.command()
@@ -50,37 +50,40 @@ def down(profile: Profile, unstake: bool, timeout: int, as_json: bool) -> None:
 
     Its systemd service is removed. Keys and saved options stay, so `cyxnode up` resumes.
     """
-    say: Callable[[str], None] = partial(click.echo, err=as_json)
+    notify: Callable[[str], None] = partial(click.echo, err=as_json)
     folder = identity_folder(profile.home, profile.name)
     process = NodeProcess(folder)
     record = process.find()
     if record is not None:
-        first = ": it claims its work and finishes its juries first" if timeout else ""
-        say(f"stopping the node (process {record.pid}){first}")
+        drain_note = ": it claims its work and finishes its juries first" if timeout else ""
+        notify(f"stopping the node (process {record.pid}){drain_note}")
         _stop(process, timeout)
     removed = UserService(profile.home, profile.name).remove()
     if record is None and folder.exists() and ProgramFiles(folder).host_lock.held_by_another():
         fix = "stop it with Ctrl-C or SIGTERM; it is a buyer, or a node of an earlier version"
         raise LocalError(f"another program is using the identity {folder}", field="name", fix=fix)
-    say(("the node has stopped" if record else "no node is running") + ("; its service is removed" if removed else ""))
+    notify(
+        ("the node has stopped" if record else "no node is running") + ("; its service is removed" if removed else "")
+    )
 
     report = None
     key_path = profile.key or folder / "key.json"
-    is_local = bool(SavedChoices.load(folder).chosen.get("local")) and (profile.home / local.FOLDER).exists()
-    if is_local := is_local and not local.is_running(profile.home):
+    local_chain_stopped = bool(SavedChoices.load(folder).chosen.get("local")) and (profile.home / local.FOLDER).exists()
+    local_chain_stopped = local_chain_stopped and not local.is_running(profile.home)
+    if local_chain_stopped:
         local.forget_local_settings(profile.home)  # left behind if the node was killed
-    if is_local and not unstake:
-        say("the local network is stopped too; `cyxnode up` brings it back with all balances")
+    if local_chain_stopped and not unstake:
+        notify("the local network is stopped too; `cyxnode up` brings it back with all balances")
     elif key_path.exists():
         pools = {bytes.fromhex(pool) for pool in record.facts.get("pools", ())} if record else set()
         try:
-            report = trio.run(_settle, profile, load_key(key_path), pools, unstake, is_local)
+            report = trio.run(_settle, profile, load_key(key_path), pools, unstake, local_chain_stopped)
         except CyxError as error:
             if unstake:
                 raise
             click.echo(f"warning: the stake could not be read: {error}", err=True)
     if as_json:
-        stake = report and report.facts()
+        stake = report and report.to_json()
         click.echo(json.dumps({"stopped": record is not None, "service_removed": removed, "stake": stake}))
     elif report is not None:
         click.echo("\n".join(stake_lines(report, time.time())))
@@ -91,16 +94,16 @@ def down(profile: Profile, unstake: bool, timeout: int, as_json: bool) -> None:
 
 
 def stake_lines(report: StakeReport, now_s: float) -> list[str]:
-    """How much is staked, and how and when each part comes back."""
+    """Return lines that say how much is staked, and when and how each part can be withdrawn."""
     lines = [f"moved {cyx(report.withdrawn)} to the node's wallet"] if report.withdrawn else []
     lines.append(f"stake: {cyx(report.stake)}; escrow balance: {cyx(report.balance)}")
     if report.free or report.balance:
         lines.append(f"  {cyx(report.free + report.balance)} can be withdrawn now: cyxnode down --unstake")
     if report.in_registrations:
         wait_s = report.unlocks_in_s
-        when = f"in {duration(wait_s)} ({utc_text(round(now_s + wait_s))})" if wait_s else "when they expire"
+        time_text = f"in {duration(wait_s)} ({utc_text(round(now_s + wait_s))})" if wait_s else "when they expire"
         lines.append(
-            f"  {cyx(report.in_registrations)} of juror registrations unlock {when}; then: cyxnode down --unstake"
+            f"  {cyx(report.in_registrations)} of juror registrations unlock {time_text}; then: cyxnode down --unstake"
         )
     if report.in_contracts:
         lines.append(f"  {cyx(report.in_contracts)} of deposits unlock when their claims are approved")
@@ -110,23 +113,27 @@ def stake_lines(report: StakeReport, now_s: float) -> list[str]:
 
 
 def _stop(process: NodeProcess, drain_s: float) -> None:
-    """The node enforces the timeout itself, so interrupting this command changes nothing for it."""
+    """Ask the node to stop, and wait for it to exit.
+
+    The node enforces the timeout itself, so interrupting this command does not affect it.
+    """
     deadline = time.monotonic() + LEAVING_S + max(drain_s, process.drain_s()) + EXIT_GRACE_S
     process.request_stop(drain_s)
     while (record := process.find()) is not None:
         if time.monotonic() > deadline:
             fix = f"end it with `kill {record.pid}`, then run `cyxnode down` again"
             raise LocalError(f"the node (process {record.pid}) has not stopped in time", field="timeout", fix=fix)
-        time.sleep(POLL_S)
+        time.sleep(POLL_INTERVAL_S)
 
 
 async def _settle(
-    profile: Profile, key: KeyPair, pools: set[bytes], unstake: bool, is_local: bool
+    profile: Profile, key: KeyPair, pools: set[bytes], unstake: bool, local_chain_stopped: bool
 ) -> StakeReport | None:
+    """End leftover juror registrations, withdraw the free funds if `unstake` is set, and report the stake."""
     async with AsyncExitStack() as stack:
         rpc = profile.rpc
         program = profile.program
-        if is_local:
+        if local_chain_stopped:
             rpc = (await stack.enter_async_context(local.open_local_chain(profile.home))).facts["url"]
             program = None
         ledger = (await stack.enter_async_context(open_wallet(rpc, program, key))).ledger

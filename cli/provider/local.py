@@ -30,50 +30,52 @@ _HEADER = "# Written by `cyxnode up --local`, and removed when it stops.\n"
 
 
 def check_no_other_network(home: Path) -> None:
-    """Raises LocalError if the home has joined a network, whose settings a local one would replace."""
+    """Raise LocalError if the home has joined a network, whose settings a local one would replace."""
     if (invite := joined_invite(home)) is not None:
         fix = "use another --home, or run `cyxnode network leave` first"
         raise LocalError(f'{home} belongs to the network "{invite.name}"', field="local", fix=fix)
 
 
 def open_local_chain(home: Path, port: int = 0) -> AbstractAsyncContextManager[ChildProcess]:
-    """The stored chain alone."""
-    own = (home / FOLDER).absolute()
-    return open_child("chain", ["chain", "run", "--home", str(own), "--port", str(port)], own, isolated=True)
+    """Start only the local network's chain, without its bootstrap node and jurors."""
+    network_home = (home / FOLDER).absolute()
+    return open_child(
+        "chain", ["chain", "run", "--home", str(network_home), "--port", str(port)], network_home, isolated=True
+    )
 
 
 @asynccontextmanager
 async def open_local_network(home: Path, juror_options: Sequence[str]) -> AsyncIterator[DemoNetwork]:
-    """Run the home's own network while the context is open, on the ports of last time if they are free."""
-    own = (home / FOLDER).absolute()
-    own.mkdir(mode=0o700, parents=True, exist_ok=True)
+    """Run the home's local network while the context is open, reusing its last ports if they are free."""
+    network_home = (home / FOLDER).absolute()
+    network_home.mkdir(mode=0o700, parents=True, exist_ok=True)
     async with AsyncExitStack() as stack:
-        if not (lock := FileLock(own / _LOCK_FILE)).acquire():
+        lock = FileLock(network_home / _LOCK_FILE)
+        if not lock.acquire():
             fix = "add a node to it with `cyxnode up --name NAME`, without --local"
             raise LocalError(f"the local network of {home} is already running", field="local", fix=fix)
         stack.callback(lock.release)
         with suppress(FileExistsError):  # jurors can verify only the language models that they serve too
-            (own / MODELS_FOLDER).symlink_to(Path("..") / MODELS_FOLDER)
-        chain_port, bootstrap_port = _last_ports(own)
+            (network_home / MODELS_FOLDER).symlink_to(Path("..") / MODELS_FOLDER)
+        chain_port, bootstrap_port = _last_ports(network_home)
         rpc = (await stack.enter_async_context(open_local_chain(home, chain_port))).facts["url"]
-        (own / NETWORK_FILE).unlink(missing_ok=True)
-        common = ["--home", str(own), "--rpc", rpc]
+        (network_home / NETWORK_FILE).unlink(missing_ok=True)
+        common = ["--home", str(network_home), "--rpc", rpc]
         arguments = ["bootstrap", "run", *common, "--listen", f"127.0.0.1:{bootstrap_port}"]
-        addresses = (await stack.enter_async_context(open_child("bootstrap", arguments, own, isolated=True))).facts[
-            "addresses"
-        ]
+        bootstrap = await stack.enter_async_context(open_child("bootstrap", arguments, network_home, isolated=True))
+        addresses = bootstrap.facts["addresses"]
         settings = {"rpc": rpc, "bootstrap": addresses, "faucet": True, "min_jurors": JURORS_MIN}
         text = (_HEADER + toml_lines(settings)).encode()
-        write_atomically(own / NETWORK_FILE, text)
+        write_atomically(network_home / NETWORK_FILE, text)
         options = {f"juror{number + 1}": [*common, "--judge-only", *juror_options] for number in range(JURORS_MIN)}
-        jurors = await start_nodes(stack, own, options)
+        jurors = await start_nodes(stack, network_home, options)
         write_atomically(home / NETWORK_FILE, text)
         stack.callback(forget_local_settings, home)
-        yield DemoNetwork(own, rpc, tuple(addresses), {child.name: child.facts["node"] for child in jurors})
+        yield DemoNetwork(network_home, rpc, tuple(addresses), {child.name: child.facts["node"] for child in jurors})
 
 
 def is_running(home: Path) -> bool:
-    """Whether some process runs the local network of `home`."""
+    """Return whether any process is running the local network of `home`."""
     return FileLock(home / FOLDER / _LOCK_FILE).held_by_another()
 
 
@@ -85,12 +87,15 @@ def forget_local_settings(home: Path) -> None:
             path.unlink()
 
 
-def _last_ports(own: Path) -> tuple[int, int]:
-    """Of the chain and the bootstrap node, so that a gateway or notebook that is still open finds them again."""
-    last = load_config(own).network
-    if not last:
+def _last_ports(network_home: Path) -> tuple[int, int]:
+    """Return the previous ports of the chain and the bootstrap node, with 0 for a port that is now taken.
+
+    Reusing them lets a gateway or notebook that is still open reconnect.
+    """
+    settings = load_config(network_home).network
+    if not settings:
         return 0, 0
-    chain = urlsplit(last["rpc"]).port or 0
-    bootstrap = parse_address(last["bootstrap"][0]).port
+    chain = urlsplit(settings["rpc"]).port or 0
+    bootstrap = parse_address(settings["bootstrap"][0]).port
     chain_is_free = can_bind("127.0.0.1", chain) and can_bind("127.0.0.1", chain + 1)  # the second is for websockets
     return chain if chain_is_free else 0, bootstrap if can_bind("127.0.0.1", bootstrap) else 0

@@ -16,7 +16,7 @@ PORTS_TRIED = 100
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UpConfig(NodeConfig):
-    """The options of a node, and those of setting it up."""
+    """The options of `cyxnode run`, plus those for setting the node up."""
 
     listen: tuple[str, int] = setting(
         "127.0.0.1:0",

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 
 def can_bind(host: str, port: int) -> bool:
-    """Whether a server could listen there now."""
+    """Return whether a server could listen on this address now."""
     try:
         socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET).close()
     except OSError:
@@ -19,14 +19,18 @@ def can_bind(host: str, port: int) -> bool:
 
 @contextmanager
 def reserved_port(host: str, ports: Iterable[int]) -> Iterator[int]:
-    """The first free one, or 0. A node binds it only seconds later, so other nodes that start meanwhile are kept from
-    choosing it, by the name of an abstract socket: that belongs to the network namespace and ends with the process."""
+    """Reserve and yield the first free port of `ports`, or 0 if none is free.
+
+    The node binds the port only seconds later. Meanwhile, an abstract Unix socket named after the port keeps other
+    starting nodes from choosing it. Like a port, that name belongs to the network namespace and is released when the
+    process exits.
+    """
     with socket.socket(socket.AF_UNIX) as marker:
-        yield next((port for port in ports if can_bind(host, port) and _mark(marker, port)), 0)
+        yield next((port for port in ports if can_bind(host, port) and _try_reserve(marker, port)), 0)
 
 
-def _mark(marker: socket.socket, port: int) -> bool:
-    """A system without abstract sockets has no reservations."""
+def _try_reserve(marker: socket.socket, port: int) -> bool:
+    """Try to reserve `port`. This always succeeds on a system without abstract sockets."""
     try:
         marker.bind(f"\0cyxnode-port-{port}")
     except OSError as error:

@@ -22,19 +22,23 @@ MARKET_FACTOR_MAX = 10
 
 @dataclass(frozen=True, slots=True)
 class PriceProposal:
-    """`compared` is the number of live nodes that it is based on; with 0 it is the reference price."""
+    """A proposed price, based on `compared` live nodes. If that is 0, it is the reference price."""
 
     rate: MicroCyx
     compared: int
 
 
 def propose_price(kind: SlotKind, mflop_per_s: int, market: Iterable[Capability]) -> PriceProposal:
-    """For a slot with this float32 throughput, rounded down to two significant digits."""
+    """Propose a price for a slot with this float32 throughput, rounded down to two significant digits."""
     reference = REFERENCE_MICRO_PER_S * mflop_per_s / REFERENCE_MFLOP_PER_S
     if kind == "cuda":
         reference = min(reference, GPU_REFERENCE_CORES * REFERENCE_MICRO_PER_S)
-    rivals = [one for one in market if one.device == kind and one.rate_micro_per_s and one.mflop_per_s]
-    rate = median(one.rate_micro_per_s * mflop_per_s / one.mflop_per_s for one in rivals) if rivals else reference
+    competitors = [node for node in market if node.device == kind and node.rate_micro_per_s and node.mflop_per_s]
+    rate = (
+        median(node.rate_micro_per_s * mflop_per_s / node.mflop_per_s for node in competitors)
+        if competitors
+        else reference
+    )
     rate = max(1, int(min(max(rate, reference / MARKET_FACTOR_MAX), reference * MARKET_FACTOR_MAX)))
     step = 10 ** max(0, len(str(rate)) - 2)
-    return PriceProposal(MicroCyx(rate // step * step), len(rivals))
+    return PriceProposal(MicroCyx(rate // step * step), len(competitors))

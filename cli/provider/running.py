@@ -1,4 +1,4 @@
-"""What `cyxnode up` does about a node in another process: it waits until that is ready, and describes it."""
+"""Lets `cyxnode up` wait for a node that runs in another process, and report on it."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import click
 
 from ...node.process import NodeProcess, ProcessRecord
 from ...protocol.errors import LocalError
-from ..options.serving import say_ready
+from ..options.serving import print_ready
 from . import staking
 from .options import UpConfig
 from .service import UserService
@@ -17,26 +17,27 @@ from .service import UserService
 if TYPE_CHECKING:
     from ...client.network.joining import JoinResult
 
-READY_WAIT_S, READY_POLL_S = 900.0, 0.25  # a GPU's first start includes a comparison with the CPU
+READY_TIMEOUT_S = 900.0  # The first start on a GPU is slow, because it includes a comparison with the CPU.
+READY_POLL_S = 0.25
 
 
 def start_service(service: UserService, process: NodeProcess) -> ProcessRecord:
-    """Install the service and wait until its node is ready. One that cannot start is removed again."""
-    seen: list[ProcessRecord] = []
+    """Install the service and wait until its node is ready. If the node cannot start, remove the service."""
+    ready_records: list[ProcessRecord] = []
 
     def is_ready() -> bool:
         if (record := process.find()) is not None and record.phase == "ready":
-            seen.append(record)
-        return bool(seen)
+            ready_records.append(record)
+        return bool(ready_records)
 
     failure = "the node did not start, so the service was removed; `cyxnode down --unstake` returns any stake"
-    service.start(is_ready, READY_WAIT_S, failure)
-    return seen[0]
+    service.start(is_ready, READY_TIMEOUT_S, failure)
+    return ready_records[0]
 
 
 def wait_until_ready(process: NodeProcess, options: UpConfig) -> ProcessRecord | None:
-    """The running node; None if there is none. One that is starting or stopping is waited for."""
-    deadline = time.monotonic() + READY_WAIT_S
+    """Wait while the node is starting or stopping, then return its record, or None if it is not running."""
+    deadline = time.monotonic() + READY_TIMEOUT_S
     announced = False
     while (record := process.find()) is not None and record.phase != "ready":
         if time.monotonic() > deadline:
@@ -49,16 +50,21 @@ def wait_until_ready(process: NodeProcess, options: UpConfig) -> ProcessRecord |
     return record
 
 
-def say_running(options: UpConfig, record: ProcessRecord, changed: list[str]) -> None:
-    say_ready(options.as_json, "\n  ".join(summary(record, "is already running")), **record.facts, already_running=True)
+def report_already_running(options: UpConfig, record: ProcessRecord, changed: list[str]) -> None:
+    print_ready(
+        options.as_json, "\n  ".join(summary(record, "is already running")), **record.facts, already_running=True
+    )
     if options.service and not UserService(options.profile.home, options.profile.name).path.exists():
         changed = [*changed, "service"]
     if flags := ", ".join(f"--{key.replace('_', '-')}" for key in [*changed, *(["reset"] if options.reset else [])]):
         click.echo(f"warning: not applied: {flags} (fix: run `cyxnode down`, then this command again)", err=True)
 
 
-def say_whether_invite_applies(joined: JoinResult | None) -> None:
-    """A running node takes up a new invite's addresses and access token, and nothing else."""
+def report_invite_effect(joined: JoinResult | None) -> None:
+    """Tell the user which parts of a new invite the running node adopts.
+
+    It adopts only the addresses and the access token.
+    """
     from ...client.network.following import ROUND_S
 
     fix = "(fix: run `cyxnode down`, then `cyxnode up`)"
@@ -71,11 +77,11 @@ def say_whether_invite_applies(joined: JoinResult | None) -> None:
 
 
 def summary(record: ProcessRecord, state: str) -> list[str]:
-    facts: dict[str, Any] = record.facts
+    status: dict[str, Any] = record.facts
     return [
-        f"node {facts['node']} {state} (process {record.pid})",
-        *([f"at its start: {facts['cannot_sell']}"] if facts.get("cannot_sell") else []),
-        f"price {staking.cyx(facts['rate_micro_per_s'])} per slot and second",
-        *([f"dashboard {facts['dashboard']}"] if facts.get("dashboard") else []),
+        f"node {status['node']} {state} (process {record.pid})",
+        *([f"at its start: {status['cannot_sell']}"] if status.get("cannot_sell") else []),
+        f"price {staking.cyx(status['rate_micro_per_s'])} per slot and second",
+        *([f"dashboard {status['dashboard']}"] if status.get("dashboard") else []),
         "`cyxnode status` shows what it does, and `cyxnode down` stops it",
     ]

@@ -36,7 +36,11 @@ NOT_SAVED = {
 
 @dataclass(slots=True)
 class SavedChoices:
-    """`chosen` are the options that the user gave, `proposed` those that `up` picked; both by their config keys."""
+    """The contents of `up.toml`.
+
+    `chosen` holds the options that the user gave, and `proposed` those that `up` picked. Both use the keys of
+    `config.toml`.
+    """
 
     path: Path
     chosen: dict[str, Any]
@@ -44,12 +48,12 @@ class SavedChoices:
 
     @classmethod
     def load(cls, identity: Path) -> SavedChoices:
-        """Empty if nothing was saved."""
+        """Load an identity's saved choices, which are empty if there is no file."""
         saved = load_config(identity.parent).with_saved(identity).saved
         return cls(identity / SAVED_FILE, dict(saved.get("chosen", {})), dict(saved.get("proposed", {})))
 
     def save(self) -> None:
-        """The file is private, because an RPC URL may hold an API key."""
+        """Write the file with mode 0600, because an RPC URL may contain an API key."""
         text = f"{_HEADER}\n[chosen]\n{toml_lines(self.chosen)}\n[proposed]\n{toml_lines(self.proposed)}"
         try:
             write_atomically(self.path, text.encode(), mode=0o600)
@@ -57,22 +61,22 @@ class SavedChoices:
             raise LocalError(f"cannot write {self.path}: {error}", field="home", fix="choose another --home") from None
 
     @contextmanager
-    def saved_unless_it_fails(self) -> Iterator[None]:
-        """Save, and put back what was there if the context ends with a LocalError."""
-        before = self.path.read_bytes() if self.path.exists() else None
+    def save_with_rollback(self) -> Iterator[None]:
+        """Save the choices, and restore the previous file if the body raises LocalError."""
+        previous_content = self.path.read_bytes() if self.path.exists() else None
         self.save()
         try:
             yield
         except LocalError:
-            if before is None:
+            if previous_content is None:
                 self.path.unlink(missing_ok=True)
             else:
-                write_atomically(self.path, before, mode=0o600)
+                write_atomically(self.path, previous_content, mode=0o600)
             raise
 
 
 def options_given(ctx: click.Context, sources: Collection[ParameterSource], identity: Path) -> dict[str, Any]:
-    """The options of the running command that come from one of `sources`, as they are saved."""
+    """Return the running command's options that come from one of `sources`, in their saved form."""
     values = unparsed_values(ctx)
     return {
         key: _as_saved(values[option.name], identity)
@@ -83,9 +87,13 @@ def options_given(ctx: click.Context, sources: Collection[ParameterSource], iden
 
 
 def _as_saved(value: Any, identity: Path) -> Any:
-    """A path inside the home becomes relative to `up.toml`, so that the home can be moved; any other, absolute."""
+    """Convert an option's value to its saved form.
+
+    A path inside the home becomes relative to `up.toml`, so that the home can be moved. Any other path becomes
+    absolute.
+    """
     if isinstance(value, tuple | list):
-        return [_as_saved(one, identity) for one in value]
+        return [_as_saved(item, identity) for item in value]
     if isinstance(value, Path):
         return stored_location(value, identity)
     return value if isinstance(value, int) else str(value)

@@ -10,24 +10,27 @@ from ...common.systemd import RESTART_AFTER_S, STOP_TIMEOUT_S, UserUnit
 
 @dataclass(frozen=True, slots=True)
 class UserService(UserUnit):
-    """The unit of the node `name` in `home`."""
+    """The systemd unit that runs the node `name` in `home`."""
 
     home: Path
     name: str
 
     @property
     def unit(self) -> str:
-        """`cyxnode.service` for the default node."""
+        """The unit's name, which is `cyxnode.service` for the default node."""
         return self.unit_name(self.home, self.name, "node", "cyxnode.service")
 
     @property
     def arguments(self) -> list[str]:
-        """The node restarts with its saved choices, and never adds stake, since nobody could agree."""
+        """The arguments that restart the node with its saved options.
+
+        The service never adds stake, because no user is there to confirm it.
+        """
         return ["up", "--home", str(self.home.absolute()), "--name", self.name, "--keep-stake"]
 
     @property
     def template(self) -> str:
-        """See UserUnit."""
+        """The text of the unit file, with a placeholder for the command."""
         return f"""\
 # Written by `cyxnode up --service`; `cyxnode down` removes it.
 [Unit]

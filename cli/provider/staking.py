@@ -1,4 +1,4 @@
-"""The stake of a provider: asking before it is locked, and reporting and releasing it afterwards."""
+"""Plans and confirms a provider's stake before the start, and reports and releases it after the stop."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ START_LAMPORTS = 20_000_000  # rent of the escrow account and the juror registra
 
 
 def cyx(amount: int) -> str:
-    """An amount of micro-CYX with its unit, without trailing zeros."""
+    """Format micro-CYX as CYX, with the unit and without trailing zeros."""
     return f"{format_cyx(amount).rstrip('0').rstrip('.')} CYX"
 
 
 def duration(seconds: float) -> str:
-    """Rounded to the largest unit of which there are at least two."""
+    """Format a duration, rounded to the largest unit that fits at least twice."""
     for unit, length in (("days", 86_400), ("hours", 3_600), ("minutes", 60)):
         if seconds >= 2 * length:
             return f"{round(seconds / length)} {unit}"
@@ -37,10 +37,13 @@ def duration(seconds: float) -> str:
 
 @dataclass(frozen=True, slots=True)
 class StakePlan:
-    """What starting the node would do to its money. `available` is in its wallet and its escrow balance."""
+    """A node's funds and the stake that it should start with, in micro-CYX.
+
+    `available` is the sum of its wallet and escrow balances.
+    """
 
     address: str
-    wanted: int
+    target: int
     staked: int
     available: int
     lamports: int
@@ -50,60 +53,61 @@ class StakePlan:
 
     @property
     def missing(self) -> int:
-        """What would be staked now."""
-        return max(0, self.wanted - self.staked)
+        """The amount that still has to be staked."""
+        return max(0, self.target - self.staked)
 
     def explanation(self) -> list[str]:
-        """The amount, and how it can be lost."""
-        locked = duration(self.terms.waits.place_kept * self.slot_ms / 1_000)
-        beside = f", in addition to the {cyx(self.staked)} that are staked" if self.staked else ""
+        """Return lines that tell the user how much will be staked, and how stake can be lost."""
+        lock_time = duration(self.terms.waits.place_kept * self.slot_ms / 1_000)
+        staked_note = f", in addition to the {cyx(self.staked)} that are staked" if self.staked else ""
         share = f"1/{self.terms.deposit_divisor}"
         return [
-            f"The node {self.address} will stake {cyx(self.missing)}{beside}.",
-            f"  Registering as a juror locks {cyx(self.terms.place_stake)} until {locked} after `cyxnode down`.",
+            f"The node {self.address} will stake {cyx(self.missing)}{staked_note}.",
+            f"  Registering as a juror locks {cyx(self.terms.place_stake)} until {lock_time} after `cyxnode down`.",
             f"  The rest covers deposits: a claim locks {SIGNERS_MAX} juror fees and {share} of an instalment's price.",
             "  You can lose stake: the deposit of each claim that jurors do not approve, because the result is wrong,",
             "  too few of them answer, or the node goes offline while they verify. Judging never costs stake.",
         ]
 
 
-async def plan_stake(wallet: WalletSession, wanted: int) -> StakePlan:
-    """Read the chain; nothing is sent."""
+async def plan_stake(wallet: WalletSession, target: int) -> StakePlan:
+    """Read the node's funds from the chain and plan a stake of `target`. No transaction is sent."""
     ledger = wallet.ledger
-    me = wallet.key.node_id
+    node_id = wallet.key.node_id
     terms = await ledger.config()
-    purse = await ledger.purse(me)
-    held = await ledger.wallet(me)
-    staked, balance = (purse.stake, purse.balance) if purse else (0, 0)
+    purse = await ledger.purse(node_id)
+    holdings = await ledger.wallet(node_id)
+    staked = purse.stake if purse else 0
+    balance = purse.balance if purse else 0
     return StakePlan(
-        base58(me), wanted, staked, balance + held.micro_cyx, held.lamports, terms, ledger.slot_ms, balance
+        base58(node_id), target, staked, balance + holdings.micro_cyx, holdings.lamports, terms, ledger.slot_ms, balance
     )
 
 
 def check_amount(plan: StakePlan, *, bids: bool) -> None:
-    """Raises LocalError for a stake with which the node could not register as a juror, or never bid."""
-    each = plan.terms.place_stake
-    total = max(plan.wanted, plan.staked)
-    if total < each or (bids and total == each):
-        text = f"{cyx(total)} is too little: a juror registration locks {cyx(each)}, and claims need a deposit besides"
-        raise LocalError(text, field="stake", fix=f"give --stake {cyx(2 * each or 1).removesuffix(' CYX')} or more")
+    """Raise LocalError if the stake is too small to register as a juror or, with `bids`, to bid."""
+    lock = plan.terms.place_stake
+    total = max(plan.target, plan.staked)
+    if total < lock or (bids and total == lock):
+        text = f"{cyx(total)} is too little: a juror registration locks {cyx(lock)}, and claims need a deposit besides"
+        raise LocalError(text, field="stake", fix=f"give --stake {cyx(2 * lock or 1).removesuffix(' CYX')} or more")
 
 
 def check_funds(plan: StakePlan) -> None:
-    """Raises LocalError that says which address needs how much."""
+    """Raise LocalError, with the address and the missing amounts, if the node lacks CYX or SOL."""
     lacking = [cyx(plan.missing - plan.available)] if plan.missing > plan.available else []
     if plan.lamports < START_LAMPORTS:
         lacking.append(f"{format_sol(START_LAMPORTS - plan.lamports).rstrip('0').rstrip('.')} SOL")
     if lacking:
         needed = " and ".join(lacking)
-        how = f"send it there, or ask the network's operator for it (`cyxnode network grant {plan.address}`)"
+        advice = f"send it there, or ask the network's operator for it (`cyxnode network grant {plan.address}`)"
         text = f"the address {plan.address} needs {needed} more to stake {cyx(plan.missing)} and pay fees"
-        raise LocalError(f"{text}; nothing was staked", field="stake", fix=f"{how}, then run this command again")
+        raise LocalError(f"{text}; nothing was staked", field="stake", fix=f"{advice}, then run this command again")
 
 
-def confirm(plan: StakePlan, say: Callable[[str], None], *, yes: bool) -> None:
-    """Return only if the user agrees to stake. Without a terminal, only `yes` is agreement."""
-    say("\n".join(plan.explanation()))
+def confirm(plan: StakePlan, notify: Callable[[str], None], *, yes: bool) -> None:
+    """Explain the stake, and raise unless the user agrees. Without a terminal, `yes` must be set."""
+    notify("\n".join(plan.explanation()))
     if yes:
         return
     if not on_terminal():
@@ -128,22 +132,26 @@ class StakeReport:
     undecided_claims: int
     open_contracts: int
 
-    def facts(self) -> dict[str, Any]:
-        """For `--json`, with the unit in the name of each amount."""
-        plain = ("unlocks_in_s", "undecided_claims", "open_contracts")
-        return {name if name in plain else f"{name}_micro_cyx": value for name, value in asdict(self).items()}
+    def to_json(self) -> dict[str, Any]:
+        """Return the report as JSON, with the unit appended to the key of each amount."""
+        non_amounts = ("unlocks_in_s", "undecided_claims", "open_contracts")
+        return {name if name in non_amounts else f"{name}_micro_cyx": value for name, value in asdict(self).items()}
 
 
 async def leave_registries(ledger: Ledger, pools: set[bytes]) -> None:
-    """End the registrations that a crashed node has left behind. One without which other nodes' claims could not be
-    seated is left to expire."""
+    """End the juror registrations that a crashed node has left behind.
+
+    A registration is left to expire instead if other nodes' claims could not get a jury without it.
+    """
     from ...scheduler.juror.registration import is_dispensable
 
     for pool in sorted(pools | PROGRAM_POOLS.keys()):
         slot = await ledger.slot()
-        roll = await ledger.roll(pool)
-        own = [one for one in roll.places if one.key == ledger.signer and one.memory_mb and one.until >= slot]
-        if any(is_dispensable(one.key, roll, slot, one.memory_mb) for one in own):
+        registry = await ledger.roll(pool)
+        registrations = [
+            entry for entry in registry.places if entry.key == ledger.signer and entry.memory_mb and entry.until >= slot
+        ]
+        if any(is_dispensable(entry.key, registry, slot, entry.memory_mb) for entry in registrations):
             await ledger.submit(CheckIn(pool, 0))
 
 
@@ -160,21 +168,34 @@ async def withdraw_free(ledger: Ledger) -> int:
 
 
 async def report_stake(ledger: Ledger, pools: set[bytes], withdrawn: int) -> StakeReport | None:
-    """None for a key that has never staked."""
+    """Read from the chain which parts of the stake are free or locked. Returns None without an escrow account."""
     purse = await ledger.purse(ledger.signer)
     if purse is None:
         return None
-    kept = (await ledger.config()).waits.place_kept
+    lock_slots = (await ledger.config()).waits.place_kept
     slot = await ledger.slot()
-    ends = list[int]()
+    unlock_slots = list[int]()
     for pool in pools | PROGRAM_POOLS.keys():
-        ends += [one.until + kept for one in (await ledger.roll(pool)).places if one.key == ledger.signer]
-    unlocks_in_s = (max(ends) + 1 - slot) * ledger.slot_ms / 1_000 if ends and max(ends) >= slot else None
+        unlock_slots += [
+            entry.until + lock_slots for entry in (await ledger.roll(pool)).places if entry.key == ledger.signer
+        ]
+    unlocks_in_s = (
+        (max(unlock_slots) + 1 - slot) * ledger.slot_ms / 1_000 if unlock_slots and max(unlock_slots) >= slot else None
+    )
     free = max(0, purse.free_stake)
-    contracts = [one for one in await ledger.contracts(ledger.signer) if one.worker == ledger.signer and not one.closed]
+    contracts = [
+        contract
+        for contract in await ledger.contracts(ledger.signer)
+        if contract.worker == ledger.signer and not contract.closed
+    ]
     return StakeReport(
-        stake=purse.stake, free=free, in_contracts=purse.at_risk,
-        in_registrations=max(0, purse.stake - purse.at_risk - free), unlocks_in_s=unlocks_in_s, balance=purse.balance,
-        withdrawn=withdrawn, undecided_claims=sum(one.claim is not None for one in contracts),
+        stake=purse.stake,
+        free=free,
+        in_contracts=purse.at_risk,
+        in_registrations=max(0, purse.stake - purse.at_risk - free),
+        unlocks_in_s=unlocks_in_s,
+        balance=purse.balance,
+        withdrawn=withdrawn,
+        undecided_claims=sum(contract.claim is not None for contract in contracts),
         open_contracts=len(contracts),
-    )  # fmt: skip
+    )

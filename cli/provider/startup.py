@@ -17,7 +17,7 @@ from ...client.profile import program_id
 from ...client.seeds import SeedSources, current_sources, seeds
 from ...common.systemd import LINGER_ADVICE, lingers
 from ...node.process import NodeProcess
-from ...node.provider import arithmetic_of, check_simulated
+from ...node.provider import check_simulated, cpu_settings_of
 from ...node.uplink import is_on_loopback
 from ...protocol.contract.draw import JURORS_MIN
 from ...protocol.errors import CyxError, DeviceFailed, LocalError, TransientError
@@ -26,7 +26,7 @@ from ...protocol.units import MicroCyx, format_cyx
 from ..chain.session import open_wallet
 from ..node.run import run_node, serve
 from ..options.configured import config_for, file_values
-from ..options.serving import say_ready
+from ..options.serving import print_ready
 from . import local, staking
 from .options import FIRST_PORT, PORTS_TRIED, UpConfig
 from .ports import reserved_port
@@ -40,24 +40,24 @@ if TYPE_CHECKING:
     from ...protocol.ports.compute import Compute
     from ...scheduler.node import NodeSettings
 
-LOCAL_STAKE = MicroCyx(500_000_000)  # all that the faucet gives at once
+LOCAL_STAKE = MicroCyx(500_000_000)  # The most that the faucet gives for one request.
 MARKET_WAIT_S = 5.0
 
 
 class Startup:
-    """The steps from options to a running node."""
+    """Sets a node up and starts it. Each step may update `options` and the saved choices."""
 
     def __init__(self, ctx: click.Context, options: UpConfig, saved: SavedChoices) -> None:
         self.options = options
         self.saved = saved
         self._ctx = ctx
-        self.say: Callable[[str], None] = partial(click.echo, err=options.as_json)
+        self.notify: Callable[[str], None] = partial(click.echo, err=options.as_json)
         profile = options.profile
         self._folder = profile.home / profile.name
         config = config_for(profile.home, UP, None if options.reset else profile.name)
         self._from_files = file_values(config, ctx.command, UP)
         self._priced = False
-        self._reservation = ctx.with_resource(ExitStack())  # of the port
+        self._reservation = ctx.with_resource(ExitStack())  # Holds the port reservation.
 
     def run(self) -> None:
         """Set the node up, then run it here or hand it to systemd."""
@@ -79,7 +79,7 @@ class Startup:
             run_node(self.options, self._folder, self._main)
 
     def _is_chosen(self, name: str) -> bool:
-        """Whether the user has set an option, anywhere."""
+        """Return whether an option has a configured value, as opposed to a default or a proposal of `up`."""
         source = self._ctx.get_parameter_source(name)
         if source is ParameterSource.DEFAULT_MAP:
             return name in self._from_files and self._from_files[name].layer.table != ("proposed",)
@@ -89,15 +89,15 @@ class Startup:
         local.check_no_other_network(self.options.profile.home)
         for name in ("rpc", "program", "bootstrap", "seeds"):
             source = self._ctx.get_parameter_source(name)
-            found = self._from_files.get(name)
+            entry = self._from_files.get(name)
             if source is ParameterSource.COMMANDLINE:
                 raise LocalError(f"--{name} names another network", field="local", fix=f"remove --{name} or --local")
-            if source is ParameterSource.ENVIRONMENT or (found and found.layer.file.name == "config.toml"):
-                place = found.layer if found and source is ParameterSource.DEFAULT_MAP else "the environment"
-                self.say(f"warning: {name} is set in {place}, so other commands will not find the local network")
+            if source is ParameterSource.ENVIRONMENT or (entry and entry.layer.file.name == "config.toml"):
+                origin = entry.layer if entry and source is ParameterSource.DEFAULT_MAP else "the environment"
+                self.notify(f"warning: {name} is set in {origin}, so other commands will not find the local network")
 
     def _forget_local_stake(self) -> None:
-        """What was proposed for a local network's test tokens does not apply to a network that was joined since."""
+        """Drop the stake that was proposed for a local network, since it was meant for test tokens."""
         if self.saved.proposed.pop("stake", None) is not None and not self._is_chosen("stake"):
             from ...scheduler.node import NodeSettings
 
@@ -110,7 +110,7 @@ class Startup:
         )
 
     def _peers(self) -> tuple[str, ...]:
-        """Raises LocalError if nothing names a network."""
+        """Return the bootstrap addresses. Raises LocalError if no network is configured."""
         options = self.options
         peers = seeds(options.profile.home, options.bootstrap, self._folder)
         if not peers and not self._is_chosen("rpc"):
@@ -119,30 +119,36 @@ class Startup:
         return peers
 
     def _choose_listen(self, peers: tuple[str, ...]) -> None:
-        """A port that stays the same across restarts, so that peers and the router's port forwarding find it."""
+        """Choose a port that stays the same across restarts, so that peers and port forwarding keep working."""
         if self._is_chosen("listen"):
             return
         host = "127.0.0.1" if is_on_loopback(peers) else "0.0.0.0"
-        last = self.options.listen[1]
-        ports = (*([last] if last else []), *range(FIRST_PORT, FIRST_PORT + PORTS_TRIED))
+        last_port = self.options.listen[1]
+        ports = (*([last_port] if last_port else []), *range(FIRST_PORT, FIRST_PORT + PORTS_TRIED))
         port = self._reservation.enter_context(reserved_port(host, ports))
         self.options = replace(self.options, listen=(host, port))
         self.saved.proposed["listen"] = f"{host}:{port}"
 
     def _check_machine(self) -> None:
-        """Only before the first start: later, a node that may have open claims must not be kept away."""
+        """Run the doctor's checks.
+
+        This happens only before the first start. Later the node may have open claims, and a failed check must not keep
+        it offline.
+        """
         from .checks import check_machine
 
-        trio.run(partial(check_machine, self.options, self.say, network=not self.options.local))
+        trio.run(partial(check_machine, self.options, self.notify, network=not self.options.local))
 
     def _agree_on_stake(self) -> None:
-        """Afterwards `options.stake` is what the user has agreed to, and the money for it is there."""
+        """Get the user's consent to `options.stake`, and check that the funds for it are available."""
         options = self.options
         plan = trio.run(self._plan_stake)
         if options.keep_stake:
             if plan.missing:
-                self.say(f"warning: only {staking.cyx(plan.staked)} is staked; to add more, run `cyxnode up` by hand")
-            self.options = replace(options, stake=MicroCyx(min(plan.wanted, plan.staked)))
+                self.notify(
+                    f"warning: only {staking.cyx(plan.staked)} is staked; to add more, run `cyxnode up` by hand"
+                )
+            self.options = replace(options, stake=MicroCyx(min(plan.target, plan.staked)))
             return
         staking.check_amount(plan, bids=not options.judge_only)
         if not plan.missing:
@@ -164,22 +170,25 @@ class Startup:
                 await funding.refill(wallet.rpc, wallet.ledger, wallet.key.node_id, plan.missing - plan.balance)
             return await staking.plan_stake(wallet, self.options.stake)
 
-    async def _main(self, told_to_stop: trio.Event) -> None:
-        """Until the price is set nothing is staked, so a stop before that simply cancels the start."""
+    async def _main(self, stop: trio.Event) -> None:
+        """Start and run the node.
+
+        Nothing is staked before the price is set, so an earlier stop just cancels the start.
+        """
 
         async def cancel_start(scope: trio.CancelScope) -> None:
-            await told_to_stop.wait()
+            await stop.wait()
             if not self._priced:
                 scope.cancel()
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(cancel_start, nursery.cancel_scope)
-            await (self._serve_locally if self.options.local else self._serve)(told_to_stop)
+            await (self._serve_locally if self.options.local else self._serve)(stop)
             nursery.cancel_scope.cancel()
 
-    async def _serve_locally(self, told_to_stop: trio.Event) -> None:
+    async def _serve_locally(self, stop: trio.Event) -> None:
         options = self.options
-        self.say("starting the local network: a chain, a bootstrap node and three jurors")
+        self.notify("starting the local network: a chain, a bootstrap node and three jurors")
         hardware = ["--device", options.device, "--instructions", options.instructions, "--sandbox", options.sandbox]
         hardware += [f"--disable-gpu-sandbox={layer}" for layer in options.disable_gpu_sandbox]
         if options.simulated is not None:
@@ -195,25 +204,25 @@ class Startup:
                 listen=options.listen if self._is_chosen("listen") else ("127.0.0.1", 0),
             )
             self.saved.proposed["stake"] = format_cyx(LOCAL_STAKE)
-            self.say(f"the local network is at {network.rpc}; commands of this home use it without further settings")
+            self.notify(f"the local network is at {network.rpc}; commands of this home use it without further settings")
             staking.check_amount(await self._plan_stake(), bids=not options.judge_only)
-            await self._serve(told_to_stop)
+            await self._serve(stop)
 
-    async def _serve(self, told_to_stop: trio.Event) -> None:
+    async def _serve(self, stop: trio.Event) -> None:
         folder = self.options.profile.identity()[1]
         peers = seeds(self.options.profile.home, self.options.bootstrap, folder)
 
         async def adjust(settings: NodeSettings, compute: Compute) -> NodeSettings:
-            settings = await self._price(settings, compute, peers)
+            settings = await self._choose_price(settings, compute, peers)
             await trio.lowlevel.checkpoint()
-            self.saved.save()  # only now: options that the hardware refuses must not stick
+            self.saved.save()  # Save only now, so that options which the hardware rejects are not remembered.
             self._priced = True
             return settings
 
-        await serve(self.options, told_to_stop, adjust, fixed_stake=self._is_chosen("stake"))
+        await serve(self.options, stop, adjust, fixed_stake=self._is_chosen("stake"))
 
-    async def _price(self, settings: NodeSettings, compute: Compute, peers: tuple[str, ...]) -> NodeSettings:
-        """Measure the slots and propose a price, unless there is one. Bids then use that measurement too."""
+    async def _choose_price(self, settings: NodeSettings, compute: Compute, peers: tuple[str, ...]) -> NodeSettings:
+        """Measure the main slot and propose a price, unless one is already set. Bids also use that measurement."""
         from ...node.qualification import measure_throughput
 
         if self._is_chosen("rate") or "rate" in self.saved.proposed or self.options.simulated is not None:
@@ -223,17 +232,18 @@ class Startup:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._observe_market, peers, market)
             try:
-                mflop_per_s = await measure_throughput(slot, arithmetic_of(self.options))
+                mflop_per_s = await measure_throughput(slot, cpu_settings_of(self.options))
             except (DeviceFailed, TransientError) as error:
-                self.say(f"warning: the throughput could not be measured ({error}), so the default price applies")
+                self.notify(f"warning: the throughput could not be measured ({error}), so the default price applies")
                 return settings
         proposal = propose_price(slot.kind, mflop_per_s, market)
         basis = f"the median of {proposal.compared} live nodes" if proposal.compared else "the reference price"
-        self.say(f"measured {mflop_per_s / 1_000:,.1f} GFLOP/s on slot {slot.name}")
-        self.say(f"price: {staking.cyx(proposal.rate)} per slot and second, from {basis} (change it with --rate)")
+        self.notify(f"measured {mflop_per_s / 1_000:,.1f} GFLOP/s on slot {slot.name}")
+        self.notify(f"price: {staking.cyx(proposal.rate)} per slot and second, from {basis} (change it with --rate)")
         self.saved.proposed["rate"] = format_cyx(proposal.rate)
-        assumed = mflop_per_s if slot.kind == "cpu" else settings.mflop_per_s  # it stands for every unmeasured slot
-        return replace(settings, rate_micro_per_s=proposal.rate, mflop_per_s=assumed)
+        # This value applies to every unmeasured slot, so a GPU's throughput must not be used.
+        default_throughput = mflop_per_s if slot.kind == "cpu" else settings.mflop_per_s
+        return replace(settings, rate_micro_per_s=proposal.rate, mflop_per_s=default_throughput)
 
     async def _observe_market(self, peers: tuple[str, ...], market: list[Capability]) -> None:
         from ..models.market import observe
@@ -243,23 +253,23 @@ class Startup:
             try:
                 market += (await observe(profile.rpc, program_id(profile.program), peers, MARKET_WAIT_S)).values()
             except CyxError as error:
-                self.say(f"warning: the market could not be read: {error}")
+                self.notify(f"warning: the market could not be read: {error}")
 
     def _start_service(self) -> None:
-        """The stake is sent from here, where the user has agreed to it; the service never stakes."""
+        """Stake, and then start the node as a service, which never stakes by itself."""
         options = self.options
         service = UserService(options.profile.home, options.profile.name)
         process = NodeProcess(self._folder)
         if not options.local:
             trio.run(self._stake)
-        self._reservation.close()  # the service makes its own
-        with self.saved.saved_unless_it_fails():
+        self._reservation.close()  # The service reserves the port again itself.
+        with self.saved.save_with_rollback():
             record = start_service(service, process)
-        self.say(f"installed and started {service.path}")
+        self.notify(f"installed and started {service.path}")
         lines = [*summary(record, "runs as a service"), f"logs: journalctl --user -u {service.unit} -f"]
-        say_ready(options.as_json, "\n  ".join(lines), **record.facts, service=service.unit)
+        print_ready(options.as_json, "\n  ".join(lines), **record.facts, service=service.unit)
         if not lingers():
-            self.say(LINGER_ADVICE)
+            self.notify(LINGER_ADVICE)
 
     async def _stake(self) -> None:
         from ...scheduler.contract.funding import fill_purse

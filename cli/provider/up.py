@@ -1,4 +1,4 @@
-"""`cyxnode up`: from an invite to a node that bids, in one command."""
+"""`cyxnode up`: joins a network, sets a node up and starts it, in one command."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from ...common.systemd import require_systemd
 from ...node.process import NodeIsRunning, NodeProcess
 from ..options.configured import JOIN_RESULT, select_settings
 from .options import UpConfig
-from .running import say_running, say_whether_invite_applies, wait_until_ready
+from .running import report_already_running, report_invite_effect, wait_until_ready
 from .saved import SavedChoices, options_given
 from .startup import Startup
 
@@ -46,23 +46,23 @@ def up(ctx: click.Context, invite_file: Path | None, options: UpConfig) -> None:
     folder = identity_folder(profile.home, profile.name)
     saved = SavedChoices(folder / SAVED_FILE, {}, {}) if options.reset else SavedChoices.load(folder)
     sources = {ParameterSource.COMMANDLINE, *([ParameterSource.ENVIRONMENT] if options.service else [])}
-    given = options_given(ctx, sources, folder)
-    if (running := wait_until_ready(NodeProcess(folder), options)) is not None:
-        changed = [key for key, value in given.items() if saved.chosen.get(key) != value]
-        say_running(options, running, changed)
-        say_whether_invite_applies(ctx.meta.get(JOIN_RESULT))
+    explicit_options = options_given(ctx, sources, folder)
+    if (record := wait_until_ready(NodeProcess(folder), options)) is not None:
+        changed = [key for key, value in explicit_options.items() if saved.chosen.get(key) != value]
+        report_already_running(options, record, changed)
+        report_invite_effect(ctx.meta.get(JOIN_RESULT))
         return
-    if "local" not in given and joined_invite(profile.home) is not None and saved.chosen.pop("local", False):
+    if "local" not in explicit_options and joined_invite(profile.home) is not None and saved.chosen.pop("local", False):
         options = replace(options, local=False)  # the home has joined a network since
         saved.proposed.pop("rate", None)  # that market has other prices
     if options.service:
         require_systemd()
-    if any(saved.chosen.get(key) != given[key] for key in HARDWARE_KEYS & given.keys()):
+    if any(saved.chosen.get(key) != explicit_options[key] for key in HARDWARE_KEYS & explicit_options.keys()):
         saved.proposed.pop("rate", None)
-    saved.chosen |= given
+    saved.chosen |= explicit_options
     try:
         Startup(ctx, options, saved).run()
     except NodeIsRunning:  # another `up` was quicker
-        if (running := wait_until_ready(NodeProcess(folder), options)) is None:
+        if (record := wait_until_ready(NodeProcess(folder), options)) is None:
             raise
-        say_running(options, running, [])
+        report_already_running(options, record, [])

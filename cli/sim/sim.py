@@ -1,7 +1,7 @@
-"""`cyxnode sim`: the real node, many times, in virtual time.
+"""`cyxnode sim`: runs many real nodes on a simulated network, in virtual time.
 
-Each world plays in a process of its own with fixed string hashing: there a seed decides everything. Results go to
-standard output, progress and troubles to standard error.
+Each simulation runs in its own process with fixed string hashing, so that its seed determines the outcome. Results go
+to standard output, and progress and problems to standard error.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ SEED_MAX = 2**53
 Command = Callable[..., Any]
 
 
-class Share(click.ParamType):  # type: ignore[type-arg]
-    """A share of a whole: 20% or 0.2."""
+class FractionType(click.ParamType):  # type: ignore[type-arg]
+    """A click type for a fraction, written as 20% or 0.2."""
 
     name = "fraction"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        """A number from 0 to 1."""
+        """Return the fraction as a number from 0 to 1."""
         if isinstance(value, float):
             return value
         text = str(value).strip()
@@ -119,7 +119,7 @@ PLAN_OPTIONS = (
         "--cheaters",
         default="0%",
         show_default=True,
-        type=Share(),
+        type=FractionType(),
         help="Fraction of participants that cheat.",
         group=Heading.FAULTS,
     ),
@@ -135,7 +135,7 @@ PLAN_OPTIONS = (
         "--real-jobs",
         default="0%",
         show_default=True,
-        type=Share(),
+        type=FractionType(),
         help="Fraction of jobs with the sizes of real models.",
         group=Heading.WORKLOAD,
     ),
@@ -143,7 +143,7 @@ PLAN_OPTIONS = (
         "--gpus",
         default="0%",
         show_default=True,
-        type=Share(),
+        type=FractionType(),
         help="Fraction of nodes with a GPU.",
         group=Heading.WORKLOAD,
     ),
@@ -151,7 +151,7 @@ PLAN_OPTIONS = (
         "--prompt-jobs",
         default="0%",
         show_default=True,
-        type=Share(),
+        type=FractionType(),
         help="Fraction of jobs that are LLM inference.",
         group=Heading.WORKLOAD,
     ),
@@ -159,7 +159,7 @@ PLAN_OPTIONS = (
         "--absent",
         default="0%",
         show_default=True,
-        type=Share(),
+        type=FractionType(),
         help="Fraction of nodes that go offline while registered as jurors.",
         group=Heading.FAULTS,
     ),
@@ -167,7 +167,7 @@ PLAN_OPTIONS = (
         "--interruptions",
         default="0%",
         show_default=True,
-        type=Share(),
+        type=FractionType(),
         help="Fraction of jobs whose buyer sleeps, detaches or restarts, or whose worker sleeps or restarts.",
         group=Heading.FAULTS,
     ),
@@ -175,7 +175,7 @@ PLAN_OPTIONS = (
         "--long-jobs",
         default="0%",
         show_default=True,
-        type=Share(),
+        type=FractionType(),
         help="Fraction of jobs that are paid in several instalments.",
         group=Heading.WORKLOAD,
     ),
@@ -183,7 +183,7 @@ PLAN_OPTIONS = (
         "--nights",
         default="0%",
         show_default=True,
-        type=Share(),
+        type=FractionType(),
         help="Fraction of nodes that are switched off once, for longer than any timeout.",
         group=Heading.FAULTS,
     ),
@@ -194,7 +194,7 @@ PLAN_OPTIONS = (
 
 
 def plan_options(command: Command) -> Command:
-    """The options that make a Plan, given to the command as `plan_of(seed)`."""
+    """Add the options that define a Plan, and pass them to the command as a function `plan_of(seed)`."""
 
     @functools.wraps(command)
     def with_plan(*args: Any, cheats: tuple[str, ...], **options: Any) -> Any:
@@ -222,33 +222,35 @@ def _check_cheats(names: tuple[str, ...]) -> None:
     check_cheats(names)
 
 
-def _interruptible() -> None:
-    signal.signal(signal.SIGTERM, lambda *_: (_ for _ in ()).throw(KeyboardInterrupt()))
+def _interrupt_on_sigterm() -> None:
+    """Make SIGTERM raise KeyboardInterrupt, so that the simulation's processes are cleaned up."""
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
 
 
 class ProgressLine:
-    """One line on standard error: on a terminal rewritten each second, else a new one every ten."""
+    """Shows progress on standard error: in place every second on a terminal, otherwise every ten seconds."""
 
     def __init__(self, total_s: float) -> None:
         self._total_s = total_s
-        self._last = time.monotonic()
-        self._open = False
-        self._every_s = 1.0 if sys.stderr.isatty() else 10.0
+        self._last_update = time.monotonic()
+        self._is_visible = False
+        self._interval_s = 1.0 if sys.stderr.isatty() else 10.0
 
-    def tell(self, text: str) -> None:
-        """Say how far it is."""
-        if time.monotonic() - self._last < self._every_s:
+    def update(self, text: str) -> None:
+        """Show `text`, unless the last update was too recent."""
+        if time.monotonic() - self._last_update < self._interval_s:
             return
-        self._last, self._open = time.monotonic(), sys.stderr.isatty()
-        click.echo(f"\r{text:70}" if self._open else text, err=True, nl=not self._open)
+        self._last_update = time.monotonic()
+        self._is_visible = sys.stderr.isatty()
+        click.echo(f"\r{text:70}" if self._is_visible else text, err=True, nl=not self._is_visible)
 
-    def world(self, virtual_s: float, jobs: int) -> None:
-        """How far one world is."""
-        self.tell(f"{virtual_s:8.1f} of about {self._total_s:.0f} virtual s   {jobs} jobs ended")
+    def update_run(self, virtual_s: float, jobs: int) -> None:
+        """Show the progress of a single simulation."""
+        self.update(f"{virtual_s:8.1f} of about {self._total_s:.0f} virtual s   {jobs} jobs ended")
 
-    def end(self) -> None:
-        """Leave the line."""
-        if self._open:
+    def clear(self) -> None:
+        """Erase the progress line from the terminal."""
+        if self._is_visible:
             click.echo("\r" + " " * 70 + "\r", err=True, nl=False)
 
 
@@ -276,7 +278,9 @@ def sim() -> None:
     group=Heading.OUTPUT,
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object on standard output.")
-def run_world(seed: int, plan_of: Callable[..., Plan], drop: tuple[int, ...], html: Path | None, as_json: bool) -> int:
+def run_simulation(
+    seed: int, plan_of: Callable[..., Plan], drop: tuple[int, ...], html: Path | None, as_json: bool
+) -> int:
     """Run one simulation. The same seed and code give the same trace. Exits with code 8 if an invariant is violated."""
     from rich.console import Console
 
@@ -288,11 +292,11 @@ def run_world(seed: int, plan_of: Callable[..., Plan], drop: tuple[int, ...], ht
     if html is not None and not html.absolute().parent.is_dir():
         raise LocalError(f"{html.parent} is not a folder", field="html", fix="create it, or choose another path")
     plan = plan_of(seed, drop)
-    _interruptible()
+    _interrupt_on_sigterm()
     progress = ProgressLine(plan.minutes * 60)
-    with RunProcesses() as worlds:
-        report = worlds.play(plan, progress.world)
-    progress.end()
+    with RunProcesses() as processes:
+        report = processes.play(plan, progress.update_run)
+    progress.clear()
     if html is not None and "details" in report:
         html.write_text(html_of(report), encoding="utf-8")
         click.echo(f"wrote {html}", err=True)
@@ -336,23 +340,23 @@ def sweep_seeds(seeds: int, first: int, plan_of: Callable[..., Plan], trials: in
     from ...simulation.sweep.process import RunProcesses
     from ...simulation.sweep.sweep import sweep, totals
 
-    _interruptible()
+    _interrupt_on_sigterm()
     progress = ProgressLine(0.0)
-    played = 0
+    run_count = 0
 
     def observe(plan: Plan, report: dict[str, Any]) -> None:
-        nonlocal played
-        played += 1
+        nonlocal run_count
+        run_count += 1
         verdict = "violates" if report["invariants_violated"] else "holds"
-        what = f"seed {plan.seed}" if played <= seeds else f"shrinking: {len(plan.drop)} events dropped"
-        progress.tell(f"{played} runs done   {what} {verdict}")
+        label = f"seed {plan.seed}" if run_count <= seeds else f"shrinking: {len(plan.drop)} events dropped"
+        progress.update(f"{run_count} runs done   {label} {verdict}")
 
-    with RunProcesses(quiet=True) as worlds:
-        result = sweep(worlds, map(plan_of, range(first, first + seeds)), observe, trials_max=trials, width=at_once)
-    progress.end()
-    said = totals(result)
+    with RunProcesses(quiet=True) as processes:
+        result = sweep(processes, map(plan_of, range(first, first + seeds)), observe, trials_max=trials, width=at_once)
+    progress.clear()
+    summary = totals(result)
     if as_json:
-        click.echo(json.dumps(said))
+        click.echo(json.dumps(summary))
     else:
-        show_sweep(Console(), said)
-    return INVARIANT_VIOLATED if result.failed is not None or said["against"] else 0
+        show_sweep(Console(), summary)
+    return INVARIANT_VIOLATED if result.failed is not None or summary["against"] else 0

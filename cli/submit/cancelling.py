@@ -1,4 +1,4 @@
-"""Ctrl-C while a job runs: the first cancels the job, so that nobody works on for nothing; the second leaves."""
+"""Handles Ctrl-C while a job runs: the first press cancels the job, and the second detaches from it."""
 
 from __future__ import annotations
 
@@ -14,14 +14,17 @@ from rich.console import Console
 from ...protocol.errors import CyxError
 
 JOB_TIMEOUT_S = ContextVar[int | None]("job_timeout_s", default=None)
-"""After which the job is cancelled, as by Ctrl-C."""
+"""If set, the number of seconds after which the job is cancelled as if by Ctrl-C."""
 
 
 @asynccontextmanager
 async def cancelling(cancel: Callable[[], Awaitable[None]], console: Console) -> AsyncIterator[None]:
-    """While the context is open. Leaving loses nothing: `cyxnode job result` goes on with the job."""
+    """Call `cancel` at the first Ctrl-C inside the context, and raise KeyboardInterrupt at the second.
 
-    async def tell_worker() -> None:
+    Detaching loses nothing, because `cyxnode job result` resumes following the job.
+    """
+
+    async def request_cancel() -> None:
         try:
             await cancel()
         except CyxError as error:
@@ -30,22 +33,22 @@ async def cancelling(cancel: Callable[[], Awaitable[None]], console: Console) ->
     async def time_out(seconds: int) -> None:
         await trio.sleep(seconds)
         console.print(f"cancelling after {seconds} s: only the work that is complete is paid")
-        await tell_worker()
+        await request_cancel()
 
-    async def listen(task_status: Any) -> None:
+    async def handle_interrupts(task_status: Any) -> None:
         with trio.open_signal_receiver(signal.SIGINT) as signals:
             task_status.started()
-            told = False
+            cancel_requested = False
             async for _ in signals:
-                if told:
+                if cancel_requested:
                     console.print("detached: `cyxnode job result ID` resumes it, and `cyxnode job list` has its id")
                     raise KeyboardInterrupt
-                told = True
+                cancel_requested = True
                 console.print("cancelling: completed work is paid; press Ctrl-C again to detach from the job")
-                await tell_worker()
+                await request_cancel()
 
     async with trio.open_nursery() as nursery:
-        await nursery.start(listen)
+        await nursery.start(handle_interrupts)
         if (timeout_s := JOB_TIMEOUT_S.get()) is not None:
             nursery.start_soon(time_out, timeout_s)
         yield

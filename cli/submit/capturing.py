@@ -1,4 +1,4 @@
-"""`submit train | predict --dry-run`: the first unit of an order, tried on this machine."""
+"""Implements --dry-run, which validates a job and runs its first step or batch on this machine."""
 
 from __future__ import annotations
 
@@ -24,21 +24,26 @@ from ...scheduler.buyer.log.account import highest_price
 from ...scheduler.buyer.request import JobRequest
 from ...scheduler.buyer.spending import check_max_cost
 
-TRIED_UNIT_MAX_MFLOP = 10 * REFERENCE_MFLOP_PER_S  # ten seconds of a CPU core
+TRIAL_UNIT_MAX_MFLOP = 10 * REFERENCE_MFLOP_PER_S  # ten seconds of a CPU core
 
 
-def try_here(request: JobRequest, *, as_json: bool, pack: Path | None = None, preview: Preview | None = None) -> int:
-    """Do what a node does before it binds itself, and say what it found. Raises LocalError where it would decline.
-    A training that works is written to `pack`. An order with large steps, or with weights on a hub, is only checked."""
+def dry_run_job(request: JobRequest, *, as_json: bool, pack: Path | None = None, preview: Preview | None = None) -> int:
+    """Run the trial that a node runs before it accepts a job, and print the outcome.
+
+    Raises LocalError if a node would decline the job. A job with large steps, or with weights on a hub, is only
+    validated. If `pack` is given, the job is written to that file.
+    """
     order = request.order
     assert isinstance(order, ProgramOrder)
-    units, unit = ("steps", "step") if request.kind == "train" else ("batches", "batch")
-    check_max_cost(request.terms.max_cost, 1, request.cost_of(1))  # of all prices, only a juror's least fee is known
-    is_large = request.size.work_mflop > TRIED_UNIT_MAX_MFLOP * request.units
-    unit_ms = None if order.hub_files or is_large else _tried(request).unit_ms
+    units = "steps" if request.kind == "train" else "batches"
+    unit = "step" if request.kind == "train" else "batch"
+    # Without a network, the only known cost is the jurors' minimum fee.
+    check_max_cost(request.terms.max_cost, 1, request.cost_of(1))
+    is_large = request.size.work_mflop > TRIAL_UNIT_MAX_MFLOP * request.units
+    unit_ms = None if order.hub_files or is_large else _run_trial(request).unit_ms
     if pack is not None:
         write_packed(request, pack)
-    facts = {
+    fields = {
         units: request.units,
         f"{unit}_ms": unit_ms,
         "state_bytes": request.size.state_bytes,
@@ -56,11 +61,11 @@ def try_here(request: JobRequest, *, as_json: bool, pack: Path | None = None, pr
         "instalment_s": request.terms.instalment_s,
     }
     if as_json:
-        click.echo(json.dumps(facts | _preview_facts(preview)))
+        click.echo(json.dumps(fields | _preview_json(preview)))
         return 0
     if preview:
         _print_preview(preview)
-    told = ", ".join(request.metrics) or f"{size_text(request.size.state_bytes)} of outputs"
+    reported_values = ", ".join(request.metrics) or f"{size_text(request.size.state_bytes)} of outputs"
     if unit_ms is None:
         from_hub = f"nodes fetch {size_text(request.hub_bytes)} of weights from the hub"
         outcome = (
@@ -75,15 +80,15 @@ def try_here(request: JobRequest, *, as_json: bool, pack: Path | None = None, pr
     click.echo(
         f"{outcome}\n"
         f"a node would download {size_text(request.data_bytes - request.hub_bytes)} of model and data, and report "
-        f"{told}\n"
-        f"precision {order.precision}: {facts['guarantee']}\n"
-        f"{_limits(request)}\n"
+        f"{reported_values}\n"
+        f"precision {order.precision}: {fields['guarantee']}\n"
+        f"{_cost_limits_text(request)}\n"
         f"Nothing was sent{f'; the job was written to {pack}' if pack else ''}"
     )
     return 0
 
 
-def _limits(request: JobRequest) -> str:
+def _cost_limits_text(request: JobRequest) -> str:
     budget = f"{format_cyx(request.terms.budget)} CYX for all contracts" if request.terms.budget else "from live prices"
     minutes = request.terms.instalment_s / 60
     text = (
@@ -96,35 +101,38 @@ def _limits(request: JobRequest) -> str:
     return text
 
 
-def _preview_facts(preview: Preview | None) -> dict[str, object]:
-    facts: dict[str, object] = {"objective": preview.objective} if preview and preview.objective else {}
-    for name, runs in preview.sequences.items() if preview else ():
-        facts[f"{name}_example" if name else "example"] = [{"text": text, "trained": on} for text, on in runs]
-    return facts
+def _preview_json(preview: Preview | None) -> dict[str, object]:
+    fields: dict[str, object] = {"objective": preview.objective} if preview and preview.objective else {}
+    for name, spans in preview.sequences.items() if preview else ():
+        fields[f"{name}_example" if name else "example"] = [
+            {"text": text, "trained": is_trained} for text, is_trained in spans
+        ]
+    return fields
 
 
 def _print_preview(preview: Preview) -> None:
     if preview.objective:
         click.echo(f"objective: {preview.objective}")
     click.echo("one example as the model sees it, with the trained tokens in [[ ]]:")
-    for name, runs in preview.sequences.items():
-        marked = (click.style(f"[[{plain_lines(text)}]]", "green") if on else plain_lines(text) for text, on in runs)
+    for name, spans in preview.sequences.items():
+        marked = (
+            click.style(f"[[{plain_lines(text)}]]", "green") if is_trained else plain_lines(text)
+            for text, is_trained in spans
+        )
         click.echo(f"{name}:\n" * bool(name) + "".join(marked) + "\n")
 
 
-def _tried(request: JobRequest) -> TrialResult:
+def _run_trial(request: JobRequest) -> TrialResult:
     begin_phase("trying the job on this machine")
     configure_environment()
     pin_torch()
-    trying = open_work(Order(encode_order(request.order), request.blobs), choose_device("cpu")).attempt(
-        perturbed_runs=2
-    )
+    trial = open_work(Order(encode_order(request.order), request.blobs), choose_device("cpu")).attempt(perturbed_runs=2)
     while True:
         try:
-            next(trying)
-        except StopIteration as ended:
-            found: TrialResult = ended.value
+            next(trial)
+        except StopIteration as stop:
+            result: TrialResult = stop.value
             break
-    if found.objection:
-        raise LocalError(found.objection, field="job", fix="check the first batch and the training settings")
-    return found
+    if result.objection:
+        raise LocalError(result.objection, field="job", fix="check the first batch and the training settings")
+    return result

@@ -1,4 +1,4 @@
-"""`cyxnode finetune`: from a language model and conversations to a LoRA adapter."""
+"""`cyxnode finetune`: trains a LoRA adapter for a language model on the network."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from .train import TrainOptions, submit_training, training_options
 
 @dataclass(frozen=True, slots=True)
 class RecipeOptions:
-    """How the adapter is trained, and where."""
+    """The training hyperparameters of `cyxnode finetune`."""
 
     epochs: int | None
     max_steps: int | None
@@ -53,8 +53,11 @@ def _template_text(_: click.Context, __: click.Parameter, path: Path | None) -> 
         raise LocalError(f"{path} cannot be read: {error}", field="chat_template", fix="give a Jinja file") from None
 
 
-def _if_given(context: click.Context, option: click.Parameter, value: object) -> object:
-    """None for a default that the help shows, and that the data or a starting adapter may change."""
+def _none_if_default(context: click.Context, option: click.Parameter, value: object) -> object:
+    """Replace an option's default with None.
+
+    The help shows the usual default, but the actual one may depend on the data or on a starting adapter.
+    """
     return None if context.get_parameter_source(option.name or "") is ParameterSource.DEFAULT else value
 
 
@@ -66,7 +69,7 @@ def _if_given(context: click.Context, option: click.Parameter, value: object) ->
     "--adapter", metavar="DIR", help="PEFT adapter to continue from. It decides rank, alpha and target modules."
 )
 @click.option(
-    "--rank", "--lora-r", "rank", type=int, default=RANK, callback=_if_given, help="Rank of the LoRA adapter."
+    "--rank", "--lora-r", "rank", type=int, default=RANK, callback=_none_if_default, help="Rank of the LoRA adapter."
 )
 @click.option(
     "--alpha", "--lora-alpha", "alpha", type=float, help="LoRA scaling factor alpha.  [default: twice the rank]"
@@ -77,13 +80,13 @@ def _if_given(context: click.Context, option: click.Parameter, value: object) ->
     "dropout",
     type=float,
     default=0.0,
-    callback=_if_given,
+    callback=_none_if_default,
     help="Dropout on the adapter's input.",
 )
 @click.option(
     "--target-modules",
     default=ALL_LINEAR,
-    callback=lambda context, option, text: module_names(_if_given(context, option, text)),
+    callback=lambda context, option, text: module_names(_none_if_default(context, option, text)),
     help="Layers that get an adapter, such as q_proj,v_proj.",
 )
 @click.option(
@@ -96,7 +99,7 @@ def _if_given(context: click.Context, option: click.Parameter, value: object) ->
     "--batch-size",
     type=int,
     default=BATCH_SIZE,
-    callback=_if_given,
+    callback=_none_if_default,
     help="Examples per batch. If not given, batches are packed to the tokens of that many average examples.",
 )
 @click.option("--accumulation", type=int, default=1, help="Gradient accumulation: batches per optimizer step.")
@@ -106,7 +109,7 @@ def _if_given(context: click.Context, option: click.Parameter, value: object) ->
     "learning_rate",
     type=float,
     default=LEARNING_RATE,
-    callback=_if_given,
+    callback=_none_if_default,
     help=f"Peak learning rate of AdamW. For DPO, the default is {DPO_LEARNING_RATE:.5f}.",
 )
 @click.option(
@@ -152,28 +155,28 @@ def finetune(
     """Fine-tune a language model with LoRA, and get a PEFT adapter. MODEL is OWNER/NAME on Hugging Face, a model's
     folder, or an adapter's. DATA is a JSONL, JSON, Parquet or CSV file of conversations or texts (SFT), or of
     preference pairs (DPO); the worker and the jurors can read them."""
-    given = asdict(training) | {"validation": _share_or_path(training.validation)}
-    given |= {"precision": options.precision, "gpus": options.gpus, **options.intervals, **options.terms}
-    given = {name: one for name, one in given.items() if one is not None}
-    check_finetuning(model, data, settings, given)
-    check_validation(data, given)
+    arguments = asdict(training) | {"validation": _parse_validation(training.validation)}
+    arguments |= {"precision": options.precision, "gpus": options.gpus, **options.intervals, **options.terms}
+    arguments = {name: value for name, value in arguments.items() if value is not None}
+    check_finetuning(model, data, settings, arguments)
+    check_validation(data, arguments)
     show_phases()
     with collecting_rarely():
         from ...client.requester.adapter import AdapterPlan, free_folder
 
-        folder = "" if options.output is None or options.stays_here else str(free_folder(options.output))
+        folder = "" if options.output is None or options.is_offline else str(free_folder(options.output))
         options.check()
         with importing("PyTorch and transformers"):
             from ...client.training.finetuning import Finetuning
-        client = None if options.stays_here else options.client()
-        finetuning = Finetuning(model, data, settings, given, client, as_flags=True)
+        client = None if options.is_offline else options.client()
+        finetuning = Finetuning(model, data, settings, arguments, client, as_flags=True)
     plan = AdapterPlan(finetuning.config, folder).encode()
     with finetuning.advising():
         return submit_training(options, model, finetuning.prepared, terms_of(finetuning.terms), plan, finetuning.advise)
 
 
-def _share_or_path(given: str | None) -> float | str | None:
+def _parse_validation(text: str | None) -> float | str | None:
     try:
-        return None if given is None else float(given)
+        return None if text is None else float(text)
     except ValueError:
-        return given
+        return text

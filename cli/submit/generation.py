@@ -13,7 +13,7 @@ model_option = click.option(
 
 
 def generation_options(*, num_predict: int) -> Decorator:
-    """The system prompt and the sampling options. `num_predict` is the command's default."""
+    """Return a decorator that adds --system and the sampling options, with a default for --num-predict."""
     return grouped(
         Heading.GENERATION,
         click.option("--system", default="", help="System prompt."),

@@ -1,4 +1,4 @@
-"""`cyxnode submit infer`: prompts in; answers out, once jurors have found them right."""
+"""`cyxnode submit infer`: buys completions for prompts, which jurors verify."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from ...scheduler.buyer.terms import terms_of
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import bundled, faucet_option, profile_options
 from .generation import generation_options, model_option
-from .options import SubmitOptions, absence_options, term_options
-from .placing import place
+from .options import SubmitOptions, job_control_options, term_options
+from .placing import submit_job
 from .prices import parse_budget
 from .prompts import make_task, parse_model, read_prompts
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class InferOptions(SubmitOptions):
-    """What `cyxnode submit infer` is told."""
+    """The options of `cyxnode submit infer`."""
 
     model: str
     prompt: str | None
@@ -38,7 +38,7 @@ class InferOptions(SubmitOptions):
     seed: int
 
     def task(self) -> InferTask:
-        """Checked as far as it can be here; reads the prompts."""
+        """Read the prompts and return the task, validated as far as is possible without the model."""
         return make_task(
             read_prompts(self.prompt, self.batch),
             system=self.system,
@@ -62,7 +62,7 @@ class InferOptions(SubmitOptions):
 @profile_options("requester")
 @seed_options(IN_HOME)
 @term_options("budget", "max_cost", "min_jurors")
-@absence_options
+@job_control_options
 @click.option(
     "--output", type=click.Path(path_type=Path), default=None, help="Folder for the responses and the receipt."
 )
@@ -82,4 +82,4 @@ def submit_infer(options: InferOptions) -> int:
 
         return inference_request(await find_model(service, model, judged=True), task, terms_of(options.terms))
 
-    return place(options, make_request)
+    return submit_job(options, make_request)

@@ -1,4 +1,4 @@
-"""What the commands share that place an order: their options, and the network that these lead to."""
+"""The options shared by commands that buy compute, and the network connection that they describe."""
 
 from __future__ import annotations
 
@@ -27,18 +27,25 @@ if TYPE_CHECKING:
     from ...client.requester.client import Client
 
 PROGRAM_TERMS = (
-    "budget", "max_cost", "instalment", "value_of_time", "memory_mb", "region", "required_device", "min_jurors",
-)  # fmt: skip
+    "budget",
+    "max_cost",
+    "instalment",
+    "value_of_time",
+    "memory_mb",
+    "region",
+    "required_device",
+    "min_jurors",
+)
 _TERM_HEADINGS = (  # any other term is listed under Job
     dict.fromkeys(("budget", "max_cost", "instalment", "value_of_time"), Heading.PRICE)
     | dict.fromkeys(("memory_mb", "region", "required_device"), Heading.HARDWARE)
     | {"patience": Heading.TRAINING, "run_name": Heading.OUTPUT, "report_to": Heading.OUTPUT}
 )
-REPLACE_AFTER_LEAST_S = 30  # a worker reports every 10 s, and is dialled after 15
+REPLACE_AFTER_MIN_S = 30  # a worker reports every 10 s, and is dialled after 15
 
 
 def node_option(command: Command) -> Command:
-    """--node, given to the command as a set of ids"""
+    """Add the repeatable option --node, and pass it to the command as a set of node ids."""
 
     def parse(_: click.Context, __: click.Parameter, ids: tuple[str, ...]) -> frozenset[NodeId]:
         return frozenset(NodeId(parse_id(text, field="node")) for text in ids)
@@ -48,14 +55,17 @@ def node_option(command: Command) -> Command:
 
 
 def term_options(*names: str) -> Callable[[Command], Command]:
-    """A flag for each of these terms of a job. The command gets them as `terms`, for `JobTerms.updated`."""
+    """Return a decorator that adds a flag for each named job term.
+
+    The command receives the values that were given as `terms`, in the form that `JobTerms.updated` takes.
+    """
 
     def decorate(command: Command) -> Command:
         @wraps(command)
         def with_terms(**options: Any) -> Any:
-            given = {name: value for name in names if (value := options.pop(name)) not in (None, ())}
-            terms_of(given)  # before the model is captured
-            return command(**options, terms=given)
+            terms = {name: value for name in names if (value := options.pop(name)) not in (None, ())}
+            terms_of(terms)  # Validate now, before the slow capture of the model.
+            return command(**options, terms=terms)
 
         for term in (TERMS[name] for name in reversed(names)):
             kind = click.Choice(term.kind) if isinstance(term.kind, tuple) else term.kind
@@ -75,17 +85,17 @@ def term_options(*names: str) -> Callable[[Command], Command]:
 
 
 def pin_option(command: Command) -> Command:
-    """--pin"""
+    """Add --pin to a command."""
     text = "Pin the result in your own IPFS node (Kubo) under the CID in its receipt. This makes it public on IPFS."
     return option("--pin", is_flag=True, help=text, group=Heading.OUTPUT)(command)
 
 
-def absence_options(command: Command) -> Command:
-    """--detach, --replace-after and --pin"""
+def job_control_options(command: Command) -> Command:
+    """Add --detach, --replace-after and --pin to a command."""
     command = pin_option(command)
     command = option(
         "--replace-after",
-        type=click.IntRange(REPLACE_AFTER_LEAST_S, 86_400),
+        type=click.IntRange(REPLACE_AFTER_MIN_S, 86_400),
         default=None,
         metavar="SECONDS",
         show_default="3 to 30 minutes, by the job's length",
@@ -101,7 +111,7 @@ def absence_options(command: Command) -> Command:
 
 @dataclass(frozen=True, slots=True)
 class AccountOptions:
-    """Who buys, and on which network."""
+    """The options that select the buyer's identity and network."""
 
     profile: Profile
     bootstrap: SeedSources
@@ -112,7 +122,7 @@ class AccountOptions:
         return Account(self.profile, self.bootstrap, self.faucet, policy=send_policy())
 
     def join(self) -> tuple[Opened, Path]:
-        """See `connection`."""
+        """Return a function that connects to the network as this buyer, and the identity's folder."""
         from ...client.compose import connection
 
         return connection(self.account)
@@ -128,14 +138,14 @@ class AccountOptions:
 
 @dataclass(frozen=True, slots=True)
 class BuyerOptions(AccountOptions):
-    """The same with a budget."""
+    """The account options, plus --budget."""
 
     budget: str | None
 
 
 @dataclass(frozen=True, slots=True)
 class SubmitOptions(AccountOptions):
-    """What `cyxnode submit train` is told, and `cyxnode submit infer` among other things."""
+    """The options that all commands which submit a job have in common."""
 
     output: Path | None
     estimate: bool
@@ -154,7 +164,10 @@ class SubmitOptions(AccountOptions):
         trio.run(check_network, self.account)
 
     def results_folder(self) -> Path:
-        """Raises LocalError for a wrong key, a folder that cannot be written, and --pin without Kubo."""
+        """Return the folder for results.
+
+        Raises LocalError for an invalid key, an unwritable folder, or --pin without a running Kubo.
+        """
         from ...client.requester.pinning import check_pin
         from ...client.requester.results import writable
 

@@ -1,4 +1,4 @@
-"""Predictions as the file that their user wants."""
+"""Writes a job's predictions as CSV, NumPy or safetensors."""
 
 from __future__ import annotations
 
@@ -13,8 +13,11 @@ from ...protocol.errors import LocalError
 
 
 def write_outputs(result: Path, target: Path) -> None:
-    """Write what a job has left into `target`, as its name ends. A table has a row for each example, and a column for
-    each number of its output. LocalError when there is no room for it."""
+    """Convert the result file to `target`, whose suffix selects the format.
+
+    A CSV file has one row per example and one column per output element. Raises LocalError if the file cannot be
+    written.
+    """
     try:
         if target.suffix == ".safetensors":
             shutil.copyfile(result, target)

@@ -1,4 +1,4 @@
-"""How every `submit` shows a job, from its estimate to its receipt."""
+"""Submits a job and shows it on the terminal, from its estimate to its receipt."""
 
 from __future__ import annotations
 
@@ -31,13 +31,14 @@ if TYPE_CHECKING:
 WITHOUT_RESULT = 7
 
 
-def place(options: SubmitOptions, job: JobRequest | MakeRequest, file: Path | None = None) -> int:
-    """Show a job from its estimate to its end; returns the exit code. Predictions also go to `file`."""
+def submit_job(options: SubmitOptions, job: JobRequest | MakeRequest, file: Path | None = None) -> int:
+    """Estimate or run a job, and return the exit code. Predictions are also written to `file`."""
     from .render import JobView
 
     if options.estimate:
         return estimate_job(options, job)
-    result = show_job(options, job, view := JobView())
+    view = JobView()
+    result = show_job(options, job, view)
     return conclude(result, view, as_json=options.as_json, file=file)
 
 
@@ -52,8 +53,8 @@ def estimate_job(options: SubmitOptions, job: JobRequest | MakeRequest, advise: 
     begin_phase("asking the network for prices")
     view = JobView()
 
-    async def ask() -> tuple[Estimate, NoNodeFits | None]:
-        async with view.shown(), open_session(options.account) as session:
+    async def request_estimate() -> tuple[Estimate, NoNodeFits | None]:
+        async with view.live_display(), open_session(options.account) as session:
             request = await job(session.service) if callable(job) else job
             estimate = await session.estimate(request)
             refusal = await session.shortfall(request) if advise is not None and estimate.reason else None
@@ -62,7 +63,7 @@ def estimate_job(options: SubmitOptions, job: JobRequest | MakeRequest, advise: 
                 session.service.check_max_cost((await session.service.with_jury(Quote.of(request))).request)
             return estimate, refusal
 
-    estimate, refusal = trio.run(ask)
+    estimate, refusal = trio.run(request_estimate)
     if advise is not None and refusal is not None:
         estimate = no_fit(advise(refusal))
         click.echo(estimate, err=True)
@@ -72,22 +73,22 @@ def estimate_job(options: SubmitOptions, job: JobRequest | MakeRequest, advise: 
 
 
 def show_job(
-    options: SubmitOptions, job: JobRequest | MakeRequest, view: JobView, hear: Callable[[News], None] | None = None
+    options: SubmitOptions, job: JobRequest | MakeRequest, view: JobView, on_event: Callable[[News], None] | None = None
 ) -> Result:
-    """Show its estimate and its events, which `hear` gets too."""
+    """Submit a job, show its estimate and events, and return its result. Each event also goes to `on_event`."""
     from ...client.requester.session import open_session
     from .cancelling import cancelling
 
     results = options.results_folder()
     begin_phase("asking the network for prices")
 
-    def observe(news: News) -> None:
-        view.observe(news)
-        if hear is not None:
-            hear(news)
+    def observe(event: News) -> None:
+        view.observe(event)
+        if on_event is not None:
+            on_event(event)
 
-    async def work() -> Result:
-        async with view.shown(), open_session(options.account, observe) as session:
+    async def submit_and_wait() -> Result:
+        async with view.live_display(), open_session(options.account, observe) as session:
             request = await job(session.service) if callable(job) else job
             request = request.with_terms(replace_after_s=options.replace_after or 0)
             view.progress.expect(request)
@@ -97,11 +98,11 @@ def show_job(
                 await session.ended(name)
             return await session.result(name, pin=options.pin)
 
-    return trio.run(work)
+    return trio.run(submit_and_wait)
 
 
-def conclude(result: Result, view: JobView, *, as_json: bool, file: Path | None = None, **more: Any) -> int:
-    """Show the end; returns the exit code. `more` goes into the JSON."""
+def conclude(result: Result, view: JobView, *, as_json: bool, file: Path | None = None, **extra_fields: Any) -> int:
+    """Print a job's result and return the exit code. `extra_fields` is added to the JSON output."""
     from ...client.requester.results import summary
     from ...scheduler.buyer.log.phases import FINAL, JobPhase
     from .render import last_lines, show_waterfall
@@ -113,7 +114,7 @@ def conclude(result: Result, view: JobView, *, as_json: bool, file: Path | None 
         result = replace(result, files={**result.files, "outputs": str(file)})
     result = replace(result, validation_metrics={**view.progress.validation, **result.validation_metrics})
     if as_json:
-        click.echo(json.dumps(summary(result) | more))
+        click.echo(json.dumps(summary(result) | extra_fields))
     else:
         if result.receipt:
             show_waterfall(view.console, result.receipt["timeline_ms"])

@@ -1,4 +1,4 @@
-"""`cyxnode submit predict`: a module and examples in; its outputs out, once jurors have found them right."""
+"""`cyxnode submit predict`: runs a PyTorch module on a dataset, with outputs that jurors verify."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from ...protocol.precision import PRECISIONS
 from ...protocol.units import Precision
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import bundled, faucet_option, profile_options
-from .options import PROGRAM_TERMS, SubmitOptions, absence_options, term_options
-from .placing import place
+from .options import PROGRAM_TERMS, SubmitOptions, job_control_options, term_options
+from .placing import submit_job
 from .prices import parse_budget
 from .startup import importing, show_phases
 
@@ -25,7 +25,7 @@ FORMATS = (".csv", ".npy", ".safetensors")
 
 @dataclass(frozen=True, slots=True)
 class PredictOptions(SubmitOptions):
-    """What `cyxnode submit predict` is told."""
+    """The options of `cyxnode submit predict`."""
 
     weights: Path | None
     data: str | None
@@ -59,15 +59,12 @@ class PredictOptions(SubmitOptions):
 @profile_options("requester")
 @seed_options(IN_HOME)
 @term_options(*PROGRAM_TERMS)
-@absence_options
+@job_control_options
 @option(
     "--precision",
     type=click.Choice(PRECISIONS),
     default=None,
-    help=(
-        "Numeric precision; overrides the job file. bf16 is faster on GPUs but has a weaker verification "
-        "guarantee, which --dry-run prints."
-    ),
+    help=("Numeric precision. bf16 is faster on GPUs but has a weaker verification guarantee, which --dry-run prints."),
     group=Heading.JOB,
 )
 @click.option(
@@ -92,7 +89,8 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
     """Run batch prediction with a PyTorch module on the network.
 
     JOB is a Python file that defines `model` and `data`, as for `submit train`; it is executed only on this machine.
-    The worker and its jurors can read the model, inputs and outputs, and so can their replacements after a failover.
+    Flags override the job file. The worker and its jurors can read the model, inputs and outputs, and so can their
+    replacements after a failover.
     """
     from ...client.requester.results import check_free_space, writable
 
@@ -115,10 +113,10 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
     begin_phase(f"reading {job} and its data, and capturing the model")
     request = read_predictions(job, options.weights, options.data, options.size, options.terms, options.precision)
     if options.dry_run:
-        from .capturing import try_here
+        from .capturing import dry_run_job
 
-        return try_here(request, as_json=options.as_json)
+        return dry_run_job(request, as_json=options.as_json)
 
     if file is not None:
         check_free_space(file.parent, request.size.state_bytes)
-    return place(options, request, file=file)
+    return submit_job(options, request, file=file)

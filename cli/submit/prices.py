@@ -1,4 +1,4 @@
-"""What live nodes ask for an order, before anything is signed."""
+"""Parses budgets and prints price estimates."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 def parse_budget(text: str | None, *, field: str = "budget") -> MicroCyx:
-    """The most that somebody would pay, in CYX; 0 if they did not say."""
+    """Convert a budget from CYX to micro-CYX. Returns 0 if none was given, and refuses an explicit 0."""
     if text is None:
         return MicroCyx(0)
     budget = parse_cyx(text, field=field)
@@ -29,8 +29,11 @@ def parse_budget(text: str | None, *, field: str = "budget") -> MicroCyx:
 
 
 def show_estimate(console: Console, estimate: Estimate, terms: JobTerms, *, limits: bool) -> None:
-    """With `limits`, also what bounds the job, and which `max_cost` it needs. Without, the order follows, and says
-    itself why it cannot be sold; but one with a budget waits for a provider first."""
+    """Print a job's estimate and, with `limits`, its budget and the `max_cost` that it needs.
+
+    Without `limits`, the job is about to be submitted and will itself report why it cannot be sold, so that reason is
+    omitted. The exception is a job with a budget and no provider, which first waits for one.
+    """
     from ...client.requester.estimate import NO_PROVIDER
 
     lines = [str(estimate)]
@@ -41,13 +44,15 @@ def show_estimate(console: Console, estimate: Estimate, terms: JobTerms, *, limi
     if limits and not estimate.reason:
         default = "" if terms.budget else " (the default, which leaves room for higher prices after a failover)"
         costs = dict.fromkeys(map(format_cyx, (estimate.cost_low_micro_cyx, estimate.cost_high_micro_cyx)))
-        needed = f"{' to '.join(costs)} CYX"
-        lines.append(f"budget: {format_cyx(estimate.budget_micro_cyx)} CYX{default}; a max_cost has to cover {needed}")
+        cost_range = f"{' to '.join(costs)} CYX"
+        lines.append(
+            f"budget: {format_cyx(estimate.budget_micro_cyx)} CYX{default}; a max_cost has to cover {cost_range}"
+        )
     if 0 < terms.budget < estimate.price_low_micro_cyx:
         lines.append(f"the budget of {format_cyx(terms.budget)} CYX is below the lowest price")
     console.print("\n".join(lines), highlight=False, markup=False, soft_wrap=True)
 
 
 def estimate_json(estimate: Estimate) -> str:
-    least = estimate.cost_low_micro_cyx or None
-    return json.dumps(with_standard_keys({**asdict(estimate), "least_max_cost_micro_cyx": least}))
+    min_cost = estimate.cost_low_micro_cyx or None
+    return json.dumps(with_standard_keys({**asdict(estimate), "least_max_cost_micro_cyx": min_cost}))

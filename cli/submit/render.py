@@ -1,4 +1,4 @@
-"""How a job looks on a terminal: stages as they come, one live bar while it works, then waterfall and receipt."""
+"""Renders a job on a terminal: its stages, a live progress bar, and finally its timeline and summary."""
 
 from __future__ import annotations
 
@@ -28,7 +28,10 @@ WATERFALL = (
     ("more instalments", "checkpoint", "completed"),
     ("download and close", "carried", "completed"),
 )
-"""A timeline has the first time of each stage, so `work` and `verify` are those of the first instalment."""
+"""The rows of the final timeline, as (label, first stage, last stage).
+
+A timeline records only the first occurrence of each stage, so `work` and `verify` refer to the first instalment.
+"""
 
 COLOURS = {
     "trouble": "red",
@@ -53,10 +56,10 @@ class JobView:
         self._start_s: float | None = None
 
     @asynccontextmanager
-    async def shown(self) -> AsyncIterator[None]:
-        """While the context is open, a terminal has a live bar, and a log gets a line at least once a minute."""
+    async def live_display(self) -> AsyncIterator[None]:
+        """Show progress while the context is open: a live bar on a terminal, or else a line at least once a minute."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._keep_current)
+            nursery.start_soon(self._refresh_periodically)
             self._draws_bar = self.console.is_interactive
             try:
                 yield
@@ -65,19 +68,19 @@ class JobView:
                 self._update_bar()
             nursery.cancel_scope.cancel()
 
-    async def _keep_current(self) -> None:
+    async def _refresh_periodically(self) -> None:
         while True:
             if self._bar is None:
                 self._print(self.progress.due_lines(self._now_s()))
             self._update_bar()
             await trio.sleep(TICK_S)
 
-    def observe(self, news: News) -> None:
+    def observe(self, event: News) -> None:
         """Show the job's next event."""
-        lines = self.progress.update(news, self._now_s())
+        lines = self.progress.update(event, self._now_s())
         self._update_bar()
-        if isinstance(news, Stage) and news.name != "evaluated":
-            self._print([self.progress.stage_line(news)], COLOURS.get(news.name, ""))
+        if isinstance(event, Stage) and event.name != "evaluated":
+            self._print([self.progress.stage_line(event)], COLOURS.get(event.name, ""))
         self._print(lines)
 
     def enter(self, stage: str, line: Line) -> None:
@@ -107,7 +110,7 @@ class JobView:
 
 
 def waterfall(timeline_ms: Mapping[str, int]) -> list[tuple[str, int, int]]:
-    """(stage, start, duration) in milliseconds, for the stages that happened in this order."""
+    """Return (label, start_ms, duration_ms) for each row of WATERFALL whose stages occurred in order."""
     rows = []
     for name, start, end in WATERFALL[:-1] if "checkpoint" in timeline_ms else WATERFALL:
         if name == "work" and end not in timeline_ms:  # an unverified claim is paid at once
@@ -118,23 +121,23 @@ def waterfall(timeline_ms: Mapping[str, int]) -> list[tuple[str, int, int]]:
 
 
 def show_waterfall(console: Console, timeline_ms: Mapping[str, int]) -> None:
-    """Each stage as a bar on one time axis."""
+    """Print each stage as a bar on a common time axis."""
     rows = waterfall(timeline_ms)
     total = max((start + length for _, start, length in rows), default=1) or 1
     table = Table(title="waterfall", title_justify="left", box=None, padding=(0, 1), show_header=False)
     for name, start, length in rows:
-        left = round(40 * start / total)
+        offset = round(40 * start / total)
         width = max(1, round(40 * length / total))
-        table.add_row(name, f"{elapsed_text(length / 1_000):>9}", " " * left + "█" * width)
+        table.add_row(name, f"{elapsed_text(length / 1_000):>9}", " " * offset + "█" * width)
     console.print(table)
 
 
 def last_lines(result: Result) -> list[str]:
-    """What every job ends with: where its files are, what it has cost, and who verified it."""
+    """Return a job's final summary: where its files are, what it cost, and who verified it."""
     receipt = result.receipt or {}
     files = result.files
-    held_out = result.validation_metrics
-    verified = receipt.get("verified_by", [])
+    validation = result.validation_metrics
+    jurors = receipt.get("verified_by", [])
     lines = [
         f"job id        {result.job}",
         f"status        {result.status}" + (f": {plain(result.reason)}" if result.reason else ""),
@@ -145,7 +148,7 @@ def last_lines(result: Result) -> list[str]:
     if not files:
         return [*lines, *(money if result.money.contracts else ()), f"more          cyxnode job explain {result.job}"]
     lines += [
-        f"result        {next((path for what, path in files.items() if what != 'receipt'), '-')}",
+        f"result        {next((path for kind, path in files.items() if kind != 'receipt'), '-')}",
         f"receipt       {files.get('receipt') or '-'}",
         f"completed in  {elapsed_text(receipt.get('completed_in_ms', 0) / 1_000)}",
         *money,
@@ -154,14 +157,14 @@ def last_lines(result: Result) -> list[str]:
         lines.insert(3, f"pinned        {files['pinned']}")
     if "adapter" in files:
         lines.insert(3, f"adapter       {files['adapter']}")
-    lines[3:3] = (f"{what:13} {value}" for what, value in checkpoints_json(files, result.job).items())
-    if held_out:
-        lines.insert(3, f"validation    {metrics_text(held_out)}")
+    lines[3:3] = (f"{kind:13} {value}" for kind, value in checkpoints_json(files, result.job).items())
+    if validation:
+        lines.insert(3, f"validation    {metrics_text(validation)}")
     lines += _end_metrics(result)
-    if verified:
-        lines.append(f"verified by   {', '.join(verified)}")
+    if jurors:
+        lines.append(f"verified by   {', '.join(jurors)}")
     if receipt.get("verification") == NOT_VERIFIED:
-        lines.append(f"not verified  no juror checked {'some of ' * bool(verified)}the work")
+        lines.append(f"not verified  no juror checked {'some of ' * bool(jurors)}the work")
     if "adapter" in files:
         lines += adapter_hints(files["adapter"])
         lines += [f"{label:13} {text}" for label, text in loss_lines(result.training_loss)]
@@ -169,7 +172,7 @@ def last_lines(result: Result) -> list[str]:
 
 
 def adapter_hints(folder: str) -> list[str]:
-    """The commands that put an adapter to use."""
+    """Return suggested commands for serving and exporting an adapter."""
     adapter = shell_line(folder)
     return [
         f"to serve it   cyxnode models add NAME --from {adapter}",
@@ -178,9 +181,9 @@ def adapter_hints(folder: str) -> list[str]:
 
 
 def _end_metrics(result: Result) -> list[str]:
-    """The worker's own figures, which no juror checks."""
+    """Return lines for the metrics that the worker reports. Jurors do not verify these."""
     names = ("final_loss", "final_accuracy", "best_epoch")
-    ended = {name: result.training_metrics[name] for name in names if name in result.training_metrics}
+    final_metrics = {name: result.training_metrics[name] for name in names if name in result.training_metrics}
     figures = result.worker_figures
     work = list[str]()
     if "compute_time_ms" in figures:
@@ -189,5 +192,5 @@ def _end_metrics(result: Result) -> list[str]:
         work.append(f"{figures['tokens_generated']:,} tokens")
     if "gpu_utilization" in figures:
         work.append(f"GPU utilisation {figures['gpu_utilization']:.0%}")
-    lines = [f"end metrics   {metrics_text(ended)}"] if ended else []
+    lines = [f"end metrics   {metrics_text(final_metrics)}"] if final_metrics else []
     return [*lines, f"compute       {', '.join(work)}, as reported by the worker"] if work else lines

@@ -1,4 +1,4 @@
-"""`submit train --show` and `--picture`: what was captured of a module, layer by layer."""
+"""Implements --show and --diagram, which present a captured graph layer by layer."""
 
 from __future__ import annotations
 
@@ -13,24 +13,24 @@ from ...executor.program.check import read_program
 from ...executor.program.outline import Layer, outline
 from ...frontend.jobs.job import PreparedJob
 from ...protocol.errors import LocalError
-from .picture import brief, draw, sides
+from .picture import draw, operations_text, shape_text
 
-LAYERS_MOST = 40  # inner modules are taken together beyond
+LAYERS_MAX = 40  # Above this number, submodules are merged into their parents.
 
 
-def show(prepared: PreparedJob, title: str, picture: Path | None, *, as_json: bool) -> int:
-    """Print the layers of a training step, and draw them into a file. Nothing is sent."""
+def show(prepared: PreparedJob, title: str, diagram: Path | None, *, as_json: bool) -> int:
+    """Print the layers of a training step, and write a diagram to `diagram` if it is given. Nothing is sent."""
     program = read_program(prepared.captured.document)
-    layers = outline(program.document, program.training, LAYERS_MOST)
-    if picture is not None:
+    layers = outline(program.document, program.training, LAYERS_MAX)
+    if diagram is not None:
         try:
-            picture.write_text(draw(layers, title), encoding="utf-8")
+            diagram.write_text(draw(layers, title), encoding="utf-8")
         except OSError as error:
-            raise LocalError(f"{picture}: {error.strerror}", field="picture", fix="choose another file") from None
+            raise LocalError(f"{diagram}: {error.strerror}", field="picture", fix="choose another file") from None
     if as_json:
         click.echo(json.dumps([asdict(layer) for layer in layers]))
         return 0
-    _print(layers)
+    _print_layers(layers)
     click.echo(
         f"{sum(layer.trained for layer in layers):,} trainable parameters; a batch of "
         f"{program.training.rows} takes {program.training.operations / 1e6:,.1f} MFLOP forward and twice that "
@@ -39,7 +39,7 @@ def show(prepared: PreparedJob, title: str, picture: Path | None, *, as_json: bo
     return 0
 
 
-def _print(layers: list[Layer]) -> None:
+def _print_layers(layers: list[Layer]) -> None:
     from rich.console import Console
     from rich.table import Table
 
@@ -50,6 +50,6 @@ def _print(layers: list[Layer]) -> None:
     table.add_column("trainable", justify="right", no_wrap=True)
     table.add_column("MFLOP", justify="right", no_wrap=True)
     for layer in layers:
-        said = unmarked(plain(layer.name)), brief(layer.operations, 48), sides(layer.shape)
-        table.add_row(*said, f"{layer.trained:,}" if layer.trained else "", f"{layer.cost / 1e6:,.2f}")
+        cells = unmarked(plain(layer.name)), operations_text(layer.operations, 48), shape_text(layer.shape)
+        table.add_row(*cells, f"{layer.trained:,}" if layer.trained else "", f"{layer.cost / 1e6:,.2f}")
     Console(highlight=False).print(table)

@@ -15,7 +15,8 @@ import click
 from ...common.phases import begin_phase
 from ...common.screen import showing_phases
 
-YOUNG_OBJECTS_MAX = 500_000  # between two collections while a fine-tuning is prepared: some tens of MB
+YOUNG_OBJECTS_MAX = 500_000
+"""The allocations between two collections while a fine-tuning is prepared, which is some tens of MB."""
 
 
 def show_phases() -> None:

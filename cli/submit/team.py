@@ -1,4 +1,4 @@
-"""`submit train` for a job file with `nodes`: many jobs, and one set of weights."""
+"""Runs `submit train` for a job file that sets `nodes`, where the weights of several jobs are combined."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _NOT_WITH_NODES = {
 
 
 def check_team(options: SubmitOptions) -> None:
-    """Raises LocalError for options that need a single job."""
+    """Raise LocalError for options that work only with a single job."""
     for name, reason in _NOT_WITH_NODES.items():
         if getattr(options, name, None):
             raise LocalError(f"does not work with nodes: {reason}", field=name, fix=f"leave out --{name} or nodes")
@@ -35,27 +35,30 @@ def check_team(options: SubmitOptions) -> None:
 def estimate_team(options: SubmitOptions, training: Training) -> int:
     """Print the estimate for all jobs together."""
     with options.client() as client:
-        found = training.estimate(client)
-    needed = "" if found.reason else f"; a max_cost has to cover {format_cyx(found.cost_low_micro_cyx)} CYX"
-    click.echo(estimate_json(found) if options.as_json else f"{found}{needed}")
+        estimate = training.estimate(client)
+    max_cost_note = (
+        "" if estimate.reason else f"; a max_cost has to cover {format_cyx(estimate.cost_low_micro_cyx)} CYX"
+    )
+    click.echo(estimate_json(estimate) if options.as_json else f"{estimate}{max_cost_note}")
     return 0
 
 
 def train_team(options: SubmitOptions, training: Training, record: Record) -> int:
     """Run all rounds, and save the combined weights with each job's receipt."""
-    check_free_space(folder := options.results_folder(), training.request.size.state_bytes)
-    with options.client() as client, tracking(training.request, record) as diary:
-        result, jobs = training.run(client, diary)
+    folder = options.results_folder()
+    check_free_space(folder, training.request.size.state_bytes)
+    with options.client() as client, tracking(training.request, record) as tracker:
+        result, jobs = training.run(client, tracker)
     assert result.weights is not None
     by_job = {job.job: job.receipt for job in jobs if job.receipt is not None}
     weights, receipts = save_combined(result.job, result.weights, by_job, folder)
-    last = diary.rows[-1] if diary.rows else {}
-    validation = {name.removeprefix(HELD_OUT): value for name, value in last.items() if name.startswith(HELD_OUT)}
+    last_row = tracker.rows[-1] if tracker.rows else {}
+    validation = {name.removeprefix(HELD_OUT): value for name, value in last_row.items() if name.startswith(HELD_OUT)}
     if options.as_json:
-        ended = {"job_id": result.job, "status": result.status, "reason": result.reason, "weights": weights}
+        outcome = {"job_id": result.job, "status": result.status, "reason": result.reason, "weights": weights}
         parts = {"jobs": [job.job for job in jobs], "receipts": receipts}
-        metrics = {"held_out": validation, "training_metrics": end_metrics(diary.rows)}
-        click.echo(json.dumps(with_standard_keys({**ended, **parts, **money_json(result.money), **metrics})))
+        metrics = {"held_out": validation, "training_metrics": end_metrics(tracker.rows)}
+        click.echo(json.dumps(with_standard_keys({**outcome, **parts, **money_json(result.money), **metrics})))
         return 0
     rows = [
         ("jobs", f"{len(jobs)}; the last one is {result.job}"),

@@ -1,18 +1,16 @@
-"""`cyxnode submit`: `submit train` is one job from a Python file to its receipt, `submit predict` (predict.py) one from
-examples to outputs, `submit infer` (infer.py) one from prompts to answers."""
+"""The `cyxnode submit` group, its command `train`, and the training options that `finetune` shares."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from functools import reduce
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
 from ...client.training.preflight import check_path, check_settings
-from ...common.options import Heading, option
+from ...common.options import Heading, option, stacked
 from ...common.phases import begin_phase
 from ...protocol.errors import LocalError
 from ...protocol.precision import PRECISIONS
@@ -20,7 +18,7 @@ from ...protocol.units import Precision
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import Command, bundled, faucet_option, profile_options
 from .infer import submit_infer
-from .options import PROGRAM_TERMS, SubmitOptions, absence_options, term_options
+from .options import PROGRAM_TERMS, SubmitOptions, job_control_options, term_options
 from .placing import conclude, estimate_job, show_job
 from .predict import submit_predict
 from .startup import importing, show_phases
@@ -38,7 +36,7 @@ def submit() -> None:
 
 @dataclass(frozen=True, slots=True)
 class TrainOptions(SubmitOptions):
-    """What `cyxnode submit train` is told."""
+    """The options that `cyxnode submit train` and `cyxnode finetune` have in common."""
 
     dry_run: bool
     pack: Path | None
@@ -52,13 +50,13 @@ class TrainOptions(SubmitOptions):
 
     @property
     def intervals(self) -> dict[str, int]:
-        """The fields of a `Recipe` that are given for evaluating and saving."""
-        given = {"eval_steps": self.eval_steps, "save_steps": self.save_steps, "best": self.best}
-        return {name: value for name, value in given.items() if value is not None}
+        """The evaluation and checkpoint options that were given, as fields of a `Recipe`."""
+        values = {"eval_steps": self.eval_steps, "save_steps": self.save_steps, "best": self.best}
+        return {name: value for name, value in values.items() if value is not None}
 
     @property
-    def stays_here(self) -> bool:
-        """Whether nothing is sent."""
+    def is_offline(self) -> bool:
+        """Whether the command only inspects or packs the job, and so needs no network."""
         return bool(self.dry_run or self.pack or self.show or self.picture)
 
     def check(self) -> None:
@@ -67,10 +65,10 @@ class TrainOptions(SubmitOptions):
 
         check_settings({"gpus": self.gpus, **self.intervals})
         check_path(self.pack.parent if self.pack else None, "pack")
-        if not self.stays_here and not self.estimate:
+        if not self.is_offline and not self.estimate:
             self.check_detach(self.terms.get("report_to"))
             check_reporters(self.terms.get("report_to"))
-        if not self.stays_here:
+        if not self.is_offline:
             self.check_network()
 
     def check_detach(self, report_to: tuple[str, ...] | None) -> None:
@@ -80,18 +78,18 @@ class TrainOptions(SubmitOptions):
 
 
 def training_options(*, output: str = "Folder for weights and receipt.") -> Callable[[Command], Command]:
-    """The options of `TrainOptions`; `output` is the help text of --output."""
+    """Return a decorator that adds the options of `TrainOptions`. `output` is the help text of --output."""
     options: list[Callable[[Command], Command]] = [
         profile_options("requester"),
         seed_options(IN_HOME),
         term_options(*PROGRAM_TERMS, "patience", "run_name", "report_to"),
-        absence_options,
+        job_control_options,
         option(
             "--precision",
             type=click.Choice(PRECISIONS),
             default=None,
             help=(
-                "Numeric precision; overrides the job file. bf16 is faster on GPUs but has a weaker verification "
+                "Numeric precision. bf16 is faster on GPUs but has a weaker verification "
                 "guarantee, which --dry-run prints."
             ),
             group=Heading.TRAINING,
@@ -100,7 +98,7 @@ def training_options(*, output: str = "Folder for weights and receipt.") -> Call
             "--gpus",
             type=int,
             metavar="N",
-            help="Train on N GPUs of one node, which split each batch; overrides the job file.",
+            help="Train on N GPUs of one node, which split each batch.",
             group=Heading.HARDWARE,
         ),
         option(
@@ -166,7 +164,7 @@ def training_options(*, output: str = "Folder for weights and receipt.") -> Call
         faucet_option,
         click.option("--json", "as_json", is_flag=True, help="Print one JSON object at the end."),
     ]
-    return lambda command: reduce(lambda decorated, add: add(decorated), reversed(options), command)
+    return stacked(*options)
 
 
 @submit.command("train")
@@ -177,7 +175,7 @@ def submit_train(job: Path, options: TrainOptions) -> int:
     """Train a PyTorch module on the network.
 
     JOB is a Python file that defines `model`, `data` and the training settings; it is executed only on this machine. A
-    JSON or TOML file with a model graph also works. Flags override the file. The worker and its jurors can read the
+    JSON or TOML file with a model graph also works. Flags override the job file. The worker and its jurors can read the
     captured model and the data, and so can their replacements after a failover.
     """
     check_path(job, "job", "give the path of a Python file")
@@ -199,7 +197,7 @@ def submit_training(
     adapter: str = "",
     advise: Advise | None = None,
 ) -> int:
-    """Show, try or submit a captured training, as the options say; returns the exit code."""
+    """Show, dry-run, estimate or submit a captured training job, and return the exit code."""
     from ...client.requester.finishing import finish
     from ...client.training.following import ProgressTracker
     from ...client.training.reporters import open_reporters
@@ -209,12 +207,12 @@ def submit_training(
     from .showing import show
     from .team import check_team, estimate_team, train_team
 
-    only_shown = options.show or options.picture is not None
+    show_only = options.show or options.picture is not None
     terms = replace(terms, replace_after_s=options.replace_after or 0)
-    training = Training(prepared, replace(terms, nodes=None, rounds=None) if only_shown else terms, adapter)
+    training = Training(prepared, replace(terms, nodes=None, rounds=None) if show_only else terms, adapter)
     request = training.request
     team = training.team
-    if only_shown:
+    if show_only:
         return show(prepared, title, options.picture, as_json=options.as_json)
     if team is not None:
         check_team(options)
@@ -222,21 +220,23 @@ def submit_training(
     if options.dry_run or options.pack:
         if team is not None:
             click.echo(f"the training takes {team.jobs} jobs in {team.rounds} rounds; this is the first one", err=True)
-        from .capturing import try_here
+        from .capturing import dry_run_job
 
-        return try_here(request, as_json=options.as_json, pack=options.pack, preview=prepared.preview)
+        return dry_run_job(request, as_json=options.as_json, pack=options.pack, preview=prepared.preview)
     if options.estimate:
         return estimate_job(options, request, advise) if team is None else estimate_team(options, training)
     options.check_detach(terms.report_to)
     with open_reporters(terms.report_to or (), name=terms.name, output=options.output) as record:
         if team is not None:
             return train_team(options, training, record)
-        diary = ProgressTracker(lambda share, text: None, record, warns=False)
-        result = show_job(options, request, view := JobView(), diary.hear)
-        if not result.is_there and (other := upload_instead(request, result.unsold_reasons)):
-            result = show_job(options, other, view := JobView(), diary.hear)
+        tracker = ProgressTracker(lambda share, text: None, record, warns=False)
+        view = JobView()
+        result = show_job(options, request, view, tracker.hear)
+        if not result.is_there and (upload_request := upload_instead(request, result.unsold_reasons)):
+            view = JobView()
+            result = show_job(options, upload_request, view, tracker.hear)
         result = finish(result, measure=training.measure)
-        diary.conclude(result, prepared.order.steps)
+        tracker.conclude(result, prepared.order.steps)
         return conclude(result, view, as_json=options.as_json)
 
 

@@ -34,7 +34,12 @@ def treasury() -> None:
 @click.option("--worker", required=True, help="Name of your own node in --home. It must run with --decoys.")
 @profile_options("decoy")
 @seed_options(IN_HOME)
-@option("--budget", default=None, help="Budget in CYX. Overrides the job file.", group=Heading.PRICE)
+@option(
+    "--budget",
+    default=None,
+    help="Maximum price of the decoy job in CYX, excluding the jurors' fees. Overrides the job file.",
+    group=Heading.PRICE,
+)
 @faucet_option
 @bundled("options", BuyerOptions)
 def decoy(job: Path, worker: str, options: BuyerOptions) -> int:
@@ -49,23 +54,23 @@ def decoy(job: Path, worker: str, options: BuyerOptions) -> int:
 
     request = prepare_request(job, budget=options.budget)
     node, folder = identity(options.profile.home, worker, None)
-    opened, _ = options.join()
+    open_buyer, _ = options.join()
 
-    async def work() -> DecoyReport | Unsold:
+    async def submit_decoy() -> DecoyReport | Unsold:
         with marked_as_decoy(folder, encode_order(request.order)):
-            async with opened(lambda news: None) as service:
+            async with open_buyer(lambda event: None) as service:
                 return await service.set_decoy(request, node.node_id)
 
-    ended = trio.run(work)
-    if isinstance(ended, Unsold):
-        click.echo(f"your node did not take the job: {plain(ended.why)}")
+    outcome = trio.run(submit_decoy)
+    if isinstance(outcome, Unsold):
+        click.echo(f"your node did not take the job: {plain(outcome.why)}")
         return NOT_TAKEN
-    click.echo("\n".join(report_lines(ended)))
+    click.echo("\n".join(report_lines(outcome)))
     return 0
 
 
 def report_lines(report: DecoyReport) -> list[str]:
-    """The finding, then each juror's verdict."""
+    """Return a summary of the audit, followed by each juror's verdict."""
     answered = len(report.opinions)
     approved = len(report.approved)
     if not answered:

@@ -36,8 +36,8 @@ from .jobs import old_job
 _UPGRADE = f"it was open during the upgrade from release {FIRST_RELEASE}"
 
 
-class _KeptClaim(msgspec.Struct, frozen=True):
-    """What the worker and the committee stored of a settled job."""
+class _StoredClaim(msgspec.Struct, frozen=True):
+    """The evidence that the worker and the committee stored for a settled job."""
 
     certificate: bytes
     claim: bytes
@@ -56,27 +56,32 @@ class _Answers(msgspec.Struct, frozen=True):
 
 
 async def conclude_jobs(folder: Path, rpc: str, jobs: Sequence[JobLog]) -> str:
-    """Ask the chain about those of `jobs` that are unfinished, and record its answers. Returns why that failed."""
-    unfinished = [(told.number, job) for told in jobs if not (job := old_job(told)).ended and job.job is not None]
-    fault = ""
+    """Read from the chain how the unfinished ones among `jobs` ended, and record that in the journal.
+
+    Returns the reason for a failure, or an empty string on success.
+    """
+    unfinished = [
+        (job_log.number, job) for job_log in jobs if not (job := old_job(job_log)).ended and job.job is not None
+    ]
+    first_problem = ""
     try:
         async with open_http_rpc(rpc) as client:
             for number, job in unfinished:
                 with trio.fail_after(ACCOUNTS_READ_S):
-                    why_not = await _conclude(client, job, folder.parent)
-                fault = fault or why_not
-                if not why_not:
+                    problem = await _conclude(client, job, folder.parent)
+                first_problem = first_problem or problem
+                if not problem:
                     with closing(open_buyer_journal(folder / "journal")) as journal:
                         journal.put(archive_key(number), archived_record(job))
     except trio.TooSlowError:
         return f"the chain did not answer within {ACCOUNTS_READ_S:.0f} s"
     except CyxError as error:
         return str(error)
-    return fault
+    return first_problem
 
 
 async def _conclude(rpc: HistoryRpc, job: OldJob, home: Path) -> str:
-    """Append the job's end to its records; or return why the chain does not tell it."""
+    """Append a job's outcome to its records. Returns why the outcome is unavailable, or an empty string."""
     assert job.job is not None
     program = job.funded.program if job.funded is not None else first_program.LOCAL_PROGRAM
     if await rpc.get_account(program) is None or (job.funded and await rpc.genesis_hash() != job.funded.genesis):
@@ -86,11 +91,11 @@ async def _conclude(rpc: HistoryRpc, job: OldJob, home: Path) -> str:
     budget = f"{format_cyx(job.budget)} CYX"
     if await rpc.get_account(bytes(first_program.address(program, b"job", job.job))) is not None:
         return f"an escrow is still open in the program of release {FIRST_RELEASE}: run its `cyxnode job reclaim`"
-    known = outcome is not None or history.opened is not None or job.funded is None
+    outcome_known = outcome is not None or history.opened is not None or job.funded is None
     if outcome is not None and outcome.verdict == OK:
         state = "settled"
         cause = f"{_UPGRADE}; the worker was paid, and the rest of its {budget} was refunded"
-    elif not known:
+    elif not outcome_known:
         state = "cancelled"
         cause = f"{_UPGRADE}; its escrow is closed, and the chain no longer shows what it paid"
     else:
@@ -98,32 +103,35 @@ async def _conclude(rpc: HistoryRpc, job: OldJob, home: Path) -> str:
         money = f"its {budget} were refunded" if history.opened or outcome else "it was never funded"
         cause = f"{_UPGRADE}, and {money}: submit it again"
     now_ms = time.time_ns() // 1_000_000
-    job.append(now_ms, Concluded(outcome, known))
-    for kept in _kept_claims(home, job.job) if state == "settled" else ():
+    job.append(now_ms, Concluded(outcome, outcome_known))
+    for claim in _stored_claims(home, job.job) if state == "settled" else ():
         if not JobEvidence(job).result_uri:
-            for what, raw in msgspec.structs.asdict(kept).items():
+            for name, raw in msgspec.structs.asdict(claim).items():
                 if raw:
-                    job.append(now_ms, Kept(what, raw))
+                    job.append(now_ms, Kept(name, raw))
     job.append(now_ms, Moved(state, cause))
     return ""
 
 
-def _kept_claims(home: Path, job: bytes) -> Iterator[_KeptClaim]:
-    """From the nodes of this home."""
+def _stored_claims(home: Path, job: bytes) -> Iterator[_StoredClaim]:
+    """Yield the claims for `job` that the nodes of this home have stored."""
     for path in sorted(home.glob("*/journal")):
         with suppress(LocalError), read_journal(path) as journal:
             if value := journal.get(b"kept/" + job):
-                yield stored.decode(value, _KeptClaim, "a claim")
+                yield stored.decode(value, _StoredClaim, "a claim")
 
 
-def recover_files(told: JobLog, key: KeyPair, home: Path, results: Path) -> str:
-    """Write the missing receipt and result of a paid job. The result has to be in a blob store of this home, since no
-    node speaks the old protocol. Returns why a file is still missing, or nothing."""
-    receipt = _receipt(old_job(told), key)
+def recover_files(job_log: JobLog, key: KeyPair, home: Path, results: Path) -> str:
+    """Write the missing receipt and result of a paid job.
+
+    The result must be in a blob store of this home, since no node speaks the old protocol any more. Returns why a file
+    is still missing, or an empty string.
+    """
+    receipt = _rebuild_receipt(old_job(job_log), key)
     if receipt is None:
         return "it was paid, but its signed claim never reached this home, or this is not the key that bought it"
     result = receipt["result"]
-    is_training = told.placed is None or told.placed.kind == "train"
+    is_training = job_log.placed is None or job_log.placed.kind == "train"
     blobs = (path.read_bytes() for path in home.glob(f"*/data/blobs/{Path(result['uri']).name}"))
     data = next((blob for blob in blobs if sha256(blob).hexdigest() == result["sha256"]), None)
     files = {"receipt.json": _json(receipt)}
@@ -132,17 +140,17 @@ def recover_files(told: JobLog, key: KeyPair, home: Path, results: Path) -> str:
     try:
         results.mkdir(parents=True, exist_ok=True)
         for suffix, content in files.items():
-            if not (path := results / f"{told.name}.{suffix}").exists():
+            if not (path := results / f"{job_log.name}.{suffix}").exists():
                 write_atomically(path, content)
     except OSError as error:
         raise LocalError(f"{results}: {error.strerror}", field="output", fix="check owner, mode and space") from None
     if data is None:
-        place = f"data/blobs/{Path(result['uri']).name}"
-        return f"it was paid, but the result is not in this home: copy {place} from its worker, and run this again"
+        blob_path = f"data/blobs/{Path(result['uri']).name}"
+        return f"it was paid, but the result is not in this home: copy {blob_path} from its worker, and run this again"
     return ""
 
 
-def _receipt(job: OldJob, key: KeyPair) -> dict[str, Any] | None:
+def _rebuild_receipt(job: OldJob, key: KeyPair) -> dict[str, Any] | None:
     evidence = JobEvidence(job)
     funded = job.funded
     if evidence.outcome is None or funded is None:
@@ -177,13 +185,13 @@ def _answers(receipt: dict[str, Any], data: bytes) -> dict[str, Any]:
     units = receipt["metrics"]["units_total"]
     answers = [
         {
-            "text": one.text,
-            "prompt_tokens": one.prompt_tokens,
-            "tokens_generated": one.generated_tokens,
-            "stop_reason": one.stop_reason,
-            "cost_micro_cyx": price * token_units(one.prompt_tokens, one.generated_tokens) // units,
+            "text": answer.text,
+            "prompt_tokens": answer.prompt_tokens,
+            "tokens_generated": answer.generated_tokens,
+            "stop_reason": answer.stop_reason,
+            "cost_micro_cyx": price * token_units(answer.prompt_tokens, answer.generated_tokens) // units,
         }
-        for one in stored.decode(data, _Answers, "the answers of a job").answers
+        for answer in stored.decode(data, _Answers, "the answers of a job").answers
     ]
     return {"job": receipt["job"], "answers": answers}
 

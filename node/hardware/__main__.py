@@ -1,6 +1,7 @@
 """`python -m cyxnode.node.hardware throughput|compare DEVICE INSTRUCTIONS THREADS PRECISION...` prints JSON.
 
-A node runs it as a process of its own, since it never loads torch itself. No order of a stranger comes near it.
+A node runs this as a child process, because it never imports torch itself. Only built-in models are run, never an
+untrusted order.
 """
 
 from __future__ import annotations
@@ -22,16 +23,20 @@ from ...executor.limits import WORKER_NICENESS
 from ...protocol.precision import parse_precision
 
 
-def main(task: str, wanted: str, instructions: str, threads: str, *names: str) -> None:
-    """By precision: MFLOP per second, or why the device and the CPU disagree (empty if they agree)."""
+def main(task: str, device_choice: str, instructions: str, threads: str, *precision_names: str) -> None:
+    """Print a JSON object with one entry per precision.
+
+    For `throughput`, the value is MFLOP/s. For `compare`, it says why the device and the CPU disagree, and is empty if
+    they agree.
+    """
     os.nice(WORKER_NICENESS)
     configure_environment(arithmetic=CpuSettings(cast(Instructions, instructions)))
     pin_torch()
     import torch
 
     torch.set_num_threads(int(threads))
-    device = choose_device(cast(DeviceChoice, wanted))
-    precisions = [parse_precision(name) for name in names]
+    device = choose_device(cast(DeviceChoice, device_choice))
+    precisions = [parse_precision(name) for name in precision_names]
     if task == "throughput":
         from .throughput import measure
 
@@ -40,8 +45,10 @@ def main(task: str, wanted: str, instructions: str, threads: str, *names: str) -
     from .comparison import compare_with_cpu
 
     problems = dict.fromkeys(precisions, "")
-    for one in (one for precision in precisions for one in compare_with_cpu(device, precision) if one.problem):
-        problems[one.precision] = f"{one.model} on {one.worker}, verified on {one.juror}: {one.problem}"
+    for precision in precisions:
+        for result in compare_with_cpu(device, precision):
+            if result.problem:
+                problems[precision] = f"{result.model} on {result.worker}, verified on {result.juror}: {result.problem}"
     print(json.dumps(problems))
 
 

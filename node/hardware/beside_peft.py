@@ -1,6 +1,6 @@
-"""The README's fine-tuning in NF4, and the same training by transformers and PEFT. It needs the extra `finetune`.
+"""Builds the README's fine-tuning job in NF4, and repeats it with PEFT as a reference. It needs the extra `finetune`.
 
-PEFT gets the order's batches, first adapter and learning rates. Its frozen weights are rounded to NF4 but stay
+PEFT gets the order's batches, initial adapter and learning rates. Its frozen weights are rounded to NF4 but stay
 dequantized, so it needs no bitsandbytes, and does less work per step than a real QLoRA.
 """
 
@@ -45,7 +45,7 @@ class ExampleJob:
 
 
 def example_job(precision: Precision) -> ExampleJob:
-    """Prepares the job as `cyxnode finetune` does, and downloads the model. Raises LocalError or TransientError."""
+    """Prepare the job as `cyxnode finetune` does, and download the model. Raises LocalError or TransientError."""
     with warnings.catch_warnings():
         warnings.filterwarnings("ignore", NOT_REHEARSED)
         job = lora_job(MODEL, CHATS, FinetuneSettings(quantize="nf4"), {"precision": precision, "validation": 0})[0]
@@ -57,7 +57,7 @@ def example_job(precision: Precision) -> ExampleJob:
 
 
 def train_with_peft(job: ExampleJob, device: torch.device) -> tuple[list[float], float]:
-    """Returns the loss of each step, and the seconds that all steps took after a pass to warm up."""
+    """Train with PEFT, and return each step's loss and the total seconds, excluding a warm-up pass."""
     compute = Computation(job.checked, device)
     order = compute.order
     assert order.accumulation == 1, "the example takes one batch per step"

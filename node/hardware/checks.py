@@ -1,4 +1,4 @@
-"""The single checks of `cyxnode doctor --gpu`. Each returns whether it has passed, and a line of details."""
+"""The individual checks of `cyxnode doctor --gpu`. Each returns whether it has passed, and a line of details."""
 
 from __future__ import annotations
 
@@ -28,20 +28,20 @@ LOSS_DIFFERENCE_MAX = 0.05  # the mean over all steps, as a share of PEFT's mean
 
 
 def encoded_order(model: str, precision: Precision) -> Order:
-    """Returns the order of a fixed model as a worker receives it."""
+    """Return the order of a fixed model as a worker receives it."""
     order, blobs = fixed_order(model, precision)
     return Order(encode_order(order), blobs)
 
 
 def steps_in(order: Order) -> int:
-    """Returns the number of steps of a training."""
+    """Return the number of steps of a training."""
     training = decode_order(order.encoded)
     assert isinstance(training, TrainOrder)
     return training.units
 
 
 async def repeatability(runner: ProcessRunner, order: Order) -> Outcome:
-    """Runs the trial and the whole order in one sandboxed worker, then the order in another, as after a crash."""
+    """Run the trial and the whole order in one sandboxed worker, then the order in another, as after a crash."""
     steps = steps_in(order)
     async with runner.work(order) as session:
         if objection := (await session.attempt()).objection:
@@ -54,19 +54,19 @@ async def repeatability(runner: ProcessRunner, order: Order) -> Outcome:
 
 
 async def two_ranks(runners: Sequence[ProcessRunner]) -> Outcome:
-    """Checks that two sandboxed ranks compute the bits of one device."""
+    """Check that two sandboxed ranks compute bit for bit the same result as a single device."""
     order, blobs = fixed_order("cnn", "float32")
     order = msgspec.structs.replace(order, gpus=2, accumulation=2, steps=order.steps // 2)
     roots = []
-    for others in (runners[1:2], []):
-        async with runners[0].work(Order(encode_order(order), blobs), others) as session:
+    for other_ranks in (runners[1:2], []):
+        async with runners[0].work(Order(encode_order(order), blobs), other_ranks) as session:
             work = await session.repeat(order.units)
         roots.append(work.root.hex()[:12] if work.units == order.units else work.ended)
     return roots[0] == roots[1] and not work.ended, f"Merkle roots {roots[0]} on two devices and {roots[1]} on one"
 
 
 async def mutual_judging(device: torch.device, model: str, precision: Precision) -> Outcome:
-    """Has the device and the CPU judge each other's steps."""
+    """Check that the device and the CPU accept each other's training steps as jurors."""
     comparisons = list(compare_with_cpu(device, precision, [model]))
     details = (f"trained on {result.worker}: {result.excess:.2g} {result.problem}".strip() for result in comparisons)
     passed = not any(result.problem for result in comparisons)
@@ -74,17 +74,17 @@ async def mutual_judging(device: torch.device, model: str, precision: Precision)
 
 
 async def cuda_graphs(device: torch.device, precision: Precision) -> Outcome:
-    """Compares CUDA graphs with eager launches."""
+    """Compare CUDA graphs with eager launches."""
     return compare_graphs(device, precision)
 
 
 async def throughput(device: torch.device, precision: Precision) -> Outcome:
-    """Measures the speed that a node would bid by."""
+    """Measure the throughput that a node would base its bids on."""
     return True, f"{measure(device, precision)} MFLOP/s, as orders count work"
 
 
 async def example_beside_peft(runner: ProcessRunner, job: ExampleJob, device: torch.device) -> Outcome:
-    """Trains the README's job in a sandboxed worker and with PEFT, and compares the losses of all steps."""
+    """Train the README's job in a sandboxed worker and with PEFT, and compare the losses of all steps."""
     from .beside_peft import train_with_peft
 
     steps = job.checked.order.units
@@ -107,6 +107,9 @@ async def example_beside_peft(runner: ProcessRunner, job: ExampleJob, device: to
 
 
 async def example_judging(job: ExampleJob, device: torch.device) -> Outcome:
-    """Has the CPU judge two steps of the README's job. In the first, half of the adapter has no gradient yet."""
+    """Verify the README's job on the CPU.
+
+    This takes two steps, because half of the adapter has no gradient in the first.
+    """
     excess, problem = judge_steps(job.checked, device, CPU, 2)
     return not problem, f"largest distance in units of its limit: {excess:.2g} {problem}".strip()

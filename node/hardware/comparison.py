@@ -1,6 +1,7 @@
-"""Whether jurors would accept what a GPU computes, and it what they compute: each judges the other's steps.
+"""Checks that a GPU and the CPU accept each other's training steps as jurors.
 
-The limits of judging were measured on CPUs. A GPU that rounds more coarsely finds out here, where it costs no deposit.
+The verification tolerances were measured on CPUs. If a GPU rounds more coarsely, this check reveals it before the node
+loses a deposit.
 """
 
 from __future__ import annotations
@@ -23,48 +24,54 @@ from .models import STEPS, USUAL_MODELS, fixed_order
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """One model, trained on one device and judged on another."""
+    """The outcome of training one model on the device `worker` and verifying it on the device `juror`."""
 
     model: str
     precision: Precision
     worker: str
     juror: str
-    excess: float  # the largest distance in any step, in units of its limit
+    excess: float
+    """The largest error in any step, as a multiple of its tolerance."""
     problem: str  # empty if every step was accepted
 
 
 def compare_with_cpu(
     device: torch.device, precision: Precision, models: Iterable[str] = USUAL_MODELS
 ) -> Iterator[Comparison]:
-    """For each of these fixed models, in both directions."""
+    """Yield two comparisons for each built-in model: the device verified by the CPU, and the reverse."""
     for name in models:
-        checked = check_order(*fixed_order(name, precision))
+        order = check_order(*fixed_order(name, precision))
         for worker, juror in ((device, CPU), (CPU, device)):
-            yield Comparison(name, precision, worker.type, juror.type, *judge_steps(checked, worker, juror))
+            yield Comparison(name, precision, worker.type, juror.type, *judge_steps(order, worker, juror))
 
 
 def judge_steps(
-    checked: CheckedOrder, worker: torch.device, juror: torch.device, count: int = STEPS
+    order: CheckedOrder, worker: torch.device, juror: torch.device, count: int = STEPS
 ) -> tuple[float, str]:
-    """Over the first `count` steps: the largest excess, and the reason against the first step that has one."""
-    working = Computation(checked, worker)
-    judging = Computation(checked, juror)
+    """Compute up to `count` steps on `worker`, and verify each on `juror`.
 
-    def with_sides(state: State, step: int) -> Generator[None, None, Computation]:
+    Returns the largest error as a multiple of its tolerance, and why a step was not accepted, or an empty string. It
+    stops at the first such step.
+    """
+    worker_compute = Computation(order, worker)
+    juror_compute = Computation(order, juror)
+
+    def with_activation_masks(state: State, step: int) -> Generator[None, None, Computation]:
         yield
-        return judging.taking(working.sides(state, step))
+        return juror_compute.taking(worker_compute.sides(state, step))
 
-    state = working.first
-    worst = 0.0
+    state = worker_compute.first
+    max_excess = 0.0
     for step in range(count):
-        shown = working.gradient(state, step)
-        after = {**shown, **working.update(state, shown, step)}
-        shown_before, shown_after = ({name: one.to(juror) for name, one in each.items()} for each in (state, after))
-        gradient = attempt_gradient(judging, shown_before, step)
-        sides = partial(with_sides, state, step)
-        finding = result_of(judge_step(judging, step, shown_before, shown_after, gradient, step, sides))
-        state = after
-        worst = max(worst, finding.excess)
+        worker_gradient = worker_compute.gradient(state, step)
+        next_state = {**worker_gradient, **worker_compute.update(state, worker_gradient, step)}
+        juror_state = {name: tensor.to(juror) for name, tensor in state.items()}
+        juror_next_state = {name: tensor.to(juror) for name, tensor in next_state.items()}
+        gradient = attempt_gradient(juror_compute, juror_state, step)
+        apply_masks = partial(with_activation_masks, state, step)
+        finding = result_of(judge_step(juror_compute, step, juror_state, juror_next_state, gradient, step, apply_masks))
+        state = next_state
+        max_excess = max(max_excess, finding.excess)
         if finding.unclear or finding.excess > 1:
-            return worst, f"step {step}: {finding.reason}"
-    return worst, ""
+            return max_excess, f"step {step}: {finding.reason}"
+    return max_excess, ""

@@ -1,4 +1,4 @@
-"""Runs the executor's generators where nobody waits for their signs of life."""
+"""Runs the executor's generators to completion, for callers that do not need their heartbeats."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ T = TypeVar("T")
 
 
 def result_of(steps: Generator[None, None, T]) -> T:
-    """What a generator returns."""
+    """Exhaust a generator and return its return value."""
     while True:
         try:
             next(steps)
-        except StopIteration as ended:
-            return cast(T, ended.value)
+        except StopIteration as stop:
+            return cast(T, stop.value)

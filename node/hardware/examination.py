@@ -1,4 +1,4 @@
-"""Runs all checks of a GPU that tests without one cannot, for `cyxnode doctor --gpu` and `make gpu`."""
+"""Runs the checks that need a real GPU, for `cyxnode doctor --gpu` and `make gpu`."""
 
 from __future__ import annotations
 
@@ -35,7 +35,10 @@ class GpuResult:
 
 
 class GpuExamination:
-    """Collects results, and passes each to `on_result` at once. With the device `cpu`, the CPU stands in for a GPU."""
+    """Runs the GPU checks, and passes each result to `on_result` as soon as it is known.
+
+    With the device `cpu`, the CPU stands in for a GPU.
+    """
 
     def __init__(self, device: DeviceChoice, on_result: Callable[[GpuResult], None]) -> None:
         self.device = device
@@ -47,7 +50,7 @@ class GpuExamination:
         self._may_diagnose = device == "cuda"
 
     async def run(self) -> None:
-        """Runs all checks. If layers of the sandbox keep workers from starting, it goes on without those."""
+        """Run all checks. If some sandbox layers keep workers from starting, continue without those layers."""
         layers: list[str] = []
         while True:
             try:
@@ -63,7 +66,11 @@ class GpuExamination:
                 return
 
     async def check(self, name: str, outcome: Awaitable[checks.Outcome], order: Order | None = None) -> None:
-        """Adds a result, also if the check raises. `order` is what it gives to a sandboxed worker."""
+        """Await a check and record its result, or a failure if it raises.
+
+        If the check runs an order in a sandboxed worker, pass it as `order`, so that a failure can be traced to a
+        sandbox layer.
+        """
         try:
             self._add(name, *await outcome)
         except (CyxError, RuntimeError) as error:
@@ -76,7 +83,7 @@ class GpuExamination:
         self._on_result(self.results[-1])
 
     async def _diagnose(self, order: Order) -> list[str]:
-        """Looks for the cause of the first failure of a worker in its sandbox, and returns the layers at fault."""
+        """Return the sandbox layers that make `order` fail. Only the first failure is diagnosed."""
         if not self._may_diagnose:
             return []
         self._may_diagnose = False

@@ -1,4 +1,4 @@
-"""Whether this GPU replays CUDA graphs, and with the bits of eager launches."""
+"""Checks that CUDA graph replays on this GPU give bit for bit the same results as eager launches."""
 
 from __future__ import annotations
 
@@ -13,21 +13,23 @@ from .models import MODELS, fixed_order
 
 
 def compare_graphs(device: torch.device, precision: Precision) -> tuple[bool, str]:
-    """Trains each fixed model both ways. It passes if some model is replayed and no replay changes a bit; the text
-    says what became of each."""
-    found = {}
+    """Train each built-in model eagerly and with CUDA graphs, and return (passed, details per model).
+
+    The check passes if at least one model is replayed as a graph and no replay changes the result.
+    """
+    problems = {}
     for name in MODELS:
         compute = Computation(check_order(*fixed_order(name, precision)), device)
-        expected = _trained(compute)
+        expected = _train_and_hash(compute)
         with compute.graphed(STEPS_MIN) as graphs:
             if graphs is None:
                 return False, "graphs need cyxnode's own kernels"
-            found[name] = OTHER_BITS if _trained(compute) != expected else graphs.fallback_reason
-    passed = "" in found.values() and OTHER_BITS not in found.values()
-    return passed, "; ".join(f"{name}: {reason or 'the same bits'}" for name, reason in found.items())
+            problems[name] = OTHER_BITS if _train_and_hash(compute) != expected else graphs.fallback_reason
+    passed = "" in problems.values() and OTHER_BITS not in problems.values()
+    return passed, "; ".join(f"{name}: {reason or 'the same bits'}" for name, reason in problems.items())
 
 
-def _trained(compute: Computation) -> PartHashes:
+def _train_and_hash(compute: Computation) -> PartHashes:
     state = compute.new_first()
     for step in range(min(STEPS_MIN, compute.order.steps)):
         state = compute.update(state, compute.attempt(state, step).tensors, step, inplace=True)

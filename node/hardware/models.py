@@ -53,7 +53,7 @@ class SmallTransformer(nn.Module):
 
 
 class AttentionPooling(nn.Module):
-    """Its backward pass has an outer product, which PyTorch's CUDA build can hand to Triton's compiler."""
+    """A model whose backward pass has an outer product, which PyTorch's CUDA build may compile with Triton."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -92,7 +92,10 @@ def _cnn() -> nn.Module:
 
 
 def _vgg() -> nn.Module:
-    """Without normalization some gradients behind a ReLU are exactly zero, where Winograd's algorithm leaves noise."""
+    """Build a CNN without normalization.
+
+    Some of its gradients behind a ReLU are exactly zero, where Winograd's algorithm leaves rounding noise.
+    """
     first = nn.Conv2d(3, 32, 3, padding=1), nn.ReLU(), nn.MaxPool2d(2), nn.Conv2d(32, 32, 3, padding=1), nn.ReLU()
     second = nn.MaxPool2d(2), nn.Conv2d(32, 64, 3, padding=1), nn.ReLU()
     return nn.Sequential(*first, *second, nn.Flatten(), nn.Linear(64 * 4 * 4, CLASSES))
@@ -126,13 +129,16 @@ MODELS: dict[str, Callable[[Precision, int], tuple[CapturedTraining, Columns]]] 
     "embedding bag": partial(_capture_classifier, _embedding_bag),
     "lstm": partial(_capture_classifier, Recurrent),
 }
-"""Each captures a model, and makes data for so many steps. `cyxnode doctor --gpu` runs them all."""
+"""Maps a name to a function that captures the model and generates data for a given number of steps.
+
+`cyxnode doctor --gpu` runs all of them.
+"""
 USUAL_MODELS = ("mlp", "cnn", "vgg", "transformer", "packed QLoRA")
-"""A node compares these with its CPU before it takes work: a GPU that fails them is of no use."""
+"""The models on which a GPU must agree with the CPU before its node accepts jobs."""
 
 
 def fixed_order(name: str, precision: Precision) -> tuple[TrainOrder, Blobs]:
-    """STEPS steps of one of MODELS, with the same weights and random data on every machine."""
+    """Return an order for STEPS steps of a built-in model, with the same weights and data on every machine."""
     with torch.random.fork_rng(devices=[]):
         torch.default_generator.manual_seed(0)
         captured, data = MODELS[name](precision, STEPS)

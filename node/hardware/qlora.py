@@ -74,17 +74,17 @@ class _Decoder(nn.Module):
         )
         angles = positions[:, None, :, None] * (torch.arange(_HEAD_WIDTH // 2) / -4).exp()
         attended: Tensor = fused_packed_attention(
-            _rotated(query, angles),
-            _rotated(key, angles),
+            _apply_rotary(query, angles),
+            _apply_rotary(key, angles),
             value,
             positions,
-            sequences=len(_SEQUENCE_LENGTHS) + 1,  # real rows leave some unused too
+            sequences=len(_SEQUENCE_LENGTHS) + 1,  # Real packed rows also have unused sequence slots.
             window=max(_SEQUENCE_LENGTHS),
         )
         return attended.flatten(2)
 
 
-def _rotated(x: Tensor, angles: Tensor) -> Tensor:
+def _apply_rotary(x: Tensor, angles: Tensor) -> Tensor:
     first, second = x.chunk(2, -1)
     cos = angles.cos().to(x.dtype)
     sin = angles.sin().to(x.dtype)
@@ -92,7 +92,7 @@ def _rotated(x: Tensor, angles: Tensor) -> Tensor:
 
 
 def capture_qlora(precision: Precision, steps: int) -> tuple[CapturedTraining, Columns]:
-    """Returns the captured model and one packed row for each step, both drawn from PyTorch's generator."""
+    """Return the captured model and one packed row for each step, both drawn from PyTorch's generator."""
     positions = torch.cat([torch.arange(length) for length in _SEQUENCE_LENGTHS]).repeat(steps, 1)
     tokens = torch.randint(_VOCABULARY, positions.shape)
     labels = tokens.masked_fill(positions < _PROMPT_TOKENS, IGNORED)

@@ -19,35 +19,35 @@ _BUBBLEWRAP_RISK = "jobs share the machine's processes and network with you, and
 
 
 def plan_without(layers: Sequence[str]) -> SlotPlan:
-    """Returns the GPU slots of a node that is started with the options of `advice_for`."""
+    """Return the GPU slots of a node that is started with the options of `advice_for`."""
     return SlotPlan(
         "cuda", sandbox="none" if _BUBBLEWRAP in layers else "auto", disable_gpu_sandbox=_inner_layers(layers)
     )
 
 
 def open_runner_without(layers: Sequence[str], device: DeviceChoice) -> AbstractAsyncContextManager[ProcessRunner]:
-    """Opens a runner whose sandbox lacks these layers."""
+    """Open a runner whose sandbox lacks these layers."""
     plan = plan_without(layers)
     return open_runner(device=device, sandbox=plan.sandbox, disabled_layers=plan.disable_gpu_sandbox, warm=0)
 
 
 async def blocking_layers(order: Order) -> list[str] | None:
-    """Returns the layers that must be off for the order to run on the GPU, or None if it fails without any sandbox.
+    """Return the layers that must be off for the order to run on the GPU, or None if it fails without any sandbox.
 
-    It turns all layers off, and then one after another on again, so it also finds several that each stop CUDA.
+    All layers are disabled and then re-enabled one by one, which also works if several of them break CUDA.
     """
     disabled: list[str] = [_BUBBLEWRAP, *LAYER_RISKS]
     if not await _runs_without(disabled, order):
         return None
     for layer in tuple(disabled):
-        others = [other for other in disabled if other != layer]
-        if await _runs_without(others, order):
-            disabled = others
+        remaining = [other for other in disabled if other != layer]
+        if await _runs_without(remaining, order):
+            disabled = remaining
     return disabled
 
 
 def advice_for(layers: Sequence[str] | None) -> str:
-    """Explains a result of `blocking_layers`, with the options that turn those layers off and what that risks."""
+    """Explain a result of `blocking_layers`, with the options that turn those layers off and what that risks."""
     if layers is None:
         return "It also fails without any sandbox, so the sandbox is not the cause."
     if not layers:

@@ -1,4 +1,4 @@
-"""A device's throughput, in the unit in which orders announce their work.
+"""Measures a device's throughput, in the unit in which orders announce their work.
 
 It times real steps of one reference order, optimizer and hashing included, and divides the order's own `work_mflop` by
 that time. The order's graph is written out here, because capturing it would run its GPU-sized layers on the CPU.
@@ -31,15 +31,16 @@ from ...frontend.jobs.order import Recipe, order_of
 from ...protocol.units import Precision
 from .driving import result_of
 
-CPU_SHAPE, GPU_SHAPE = (256, 512), (8_192, 2_048)
-"""Rows of a batch, and width of a layer. A GPU's step has 0.8 TFLOP in 60 kernels, so launches do not bound it."""
+# A shape is (batch size, layer width).
+CPU_SHAPE = (256, 512)
+GPU_SHAPE = (8_192, 2_048)  # A step has 0.8 TFLOP in 60 kernels, so launch overhead does not limit it.
 LAYERS = 4
 TOKENS = 256
 ROUNDS = 3
 
 
 def measure(device: torch.device, precision: Precision) -> int:
-    """MFLOP per second. The quickest step counts, so a machine that is busy just now is not slow for good."""
+    """Return the device's MFLOP/s. The fastest round counts, so that a brief load does not lower the result."""
     checked = reference_order(*(CPU_SHAPE if device.type == "cpu" else GPU_SHAPE), precision)
     compute = Computation(checked, device)
     step_s = min(result_of(time_unit(lambda: first_leaf(compute), device, math.inf)).device_s for _ in range(ROUNDS))
@@ -47,16 +48,16 @@ def measure(device: torch.device, precision: Precision) -> int:
 
 
 def reference_order(rows: int, width: int, precision: Precision) -> CheckedOrder:
-    """One step of an embedding, LAYERS linear layers with layer norm and GELU, and a classifier."""
+    """Build a one-step order: an embedding, LAYERS linear layers with layer norm and GELU, and a classifier."""
     shapes = [(TOKENS, width), *[(width, width)] * LAYERS, (TOKENS, width)]
-    held = tuple(ModelTensor(f"weight{at}", "float32", shape, "trained") for at, shape in enumerate(shapes))
-    graph = _graph(len(held), rows, width)
+    tensors = tuple(ModelTensor(f"weight{index}", "float32", shape, "trained") for index, shape in enumerate(shapes))
+    graph = _graph(len(tensors), rows, width)
     if precision == "bf16":
-        graph = with_casts(held, graph, [True] * len(graph.nodes))
+        graph = with_casts(tensors, graph, [True] * len(graph.nodes))
     version = ".".join(torch.__version__.split(".")[:2])
-    document = encode_document(ProgramDocument(1, version, held, evaluation=graph, training=graph))
-    source = torch.Generator().manual_seed(0)
-    weights = {one.name: torch.randn(one.shape, generator=source) / math.sqrt(width) for one in held}
+    document = encode_document(ProgramDocument(1, version, tensors, evaluation=graph, training=graph))
+    generator = torch.Generator().manual_seed(0)
+    weights = {tensor.name: torch.randn(tensor.shape, generator=generator) / math.sqrt(width) for tensor in tensors}
     data = Columns({"tokens": np.arange(rows, dtype=np.int64) % TOKENS})
     return check_order(*order_of(CapturedTraining(document, weights, precision), data, None, Recipe()))
 

@@ -1,4 +1,4 @@
-"""The metrics of release 0.1.0 that counted committees and their jobs, from today's contracts and juries."""
+"""Derives the job and committee metrics of release 0.1.0 from the current contracts and juries."""
 
 from __future__ import annotations
 
@@ -23,16 +23,16 @@ ROWS = (
     ("verdicts_total", "Claims that this node has found valid (ok) or invalid (refuted).", "finding"),
     ("slashed_micro_cyx", "Lifetime losses: deposits, and slashing before release 0.4.0."),
 )
-"""Name, description and labels."""
+"""The metrics, as (name, description, *labels)."""
 
 
-def first_release_samples(node: Node, today: Samples) -> Samples:
-    """`today` are the samples of the current metrics."""
+def first_release_samples(node: Node, current: Samples) -> Samples:
+    """Return the samples of release 0.1.0's metrics. `current` holds those of the current metrics."""
     counts = node.party.counts
-    verifying = today["cyxnode_verifications_running"][()]
+    verifying = current["cyxnode_verifications_running"][()]
     ended = {ending: counts[f"jobs_ended/{ending}"] for ending in (PAID, REFUNDED)}
-    found: Samples = {
-        "cyxnode_jobs_open": {(): today["cyxnode_contracts_open"][()] + verifying},
+    samples: Samples = {
+        "cyxnode_jobs_open": {(): current["cyxnode_contracts_open"][()] + verifying},
         "cyxnode_jobs_announced_total": {(): node.bidder.bid_log.announced},
         "cyxnode_jobs_won_total": {(): counts["jobs_started"]},
         "cyxnode_jobs_handed_over_total": {(): ended[REFUNDED]},
@@ -43,6 +43,6 @@ def first_release_samples(node: Node, today: Samples) -> Samples:
         "cyxnode_seats_taken_total": {(): counts["verifications_started"]},
         "cyxnode_verdicts_total": {("ok",): counts["verdicts/valid"], ("refuted",): counts["verdicts/invalid"]},
     }
-    if "cyxnode_slashed_micro_cyx_total" in today:
-        found["cyxnode_slashed_micro_cyx"] = today["cyxnode_slashed_micro_cyx_total"]
-    return found
+    if "cyxnode_slashed_micro_cyx_total" in current:
+        samples["cyxnode_slashed_micro_cyx"] = current["cyxnode_slashed_micro_cyx_total"]
+    return samples

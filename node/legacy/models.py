@@ -47,31 +47,31 @@ class _OldRecord(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
 
 def migrate_models(folders: Iterable[Path]) -> dict[Path, str]:
     """Convert the old records in these registry folders. Returns those that cannot be converted, with the reason."""
-    failed = {}
+    failures = {}
     for path in (fault.path for fault in read_registry(folders)[1] if fault.reason == NOT_CONVERTED):
         try:
             _migrate_record(path, path.read_bytes())
         except (LocalError, OSError, ValueError) as error:
-            failed[path] = cause_of(error)
-    return failed
+            failures[path] = cause_of(error)
+    return failures
 
 
 def read_migrated(folders: Sequence[Path]) -> tuple[tuple[RegisteredModel, ...], tuple[UnreadableRecord, ...]]:
-    """`read_registry` after `migrate_models`, whose reasons the faults give."""
-    failed = migrate_models(folders)
+    """Migrate and read the registry. A record that cannot be migrated is reported as unreadable, with the cause."""
+    failures = migrate_models(folders)
     models, faults = read_registry(folders)
-    return models, tuple(UnreadableRecord(one.path, failed.get(one.path, one.reason)) for one in faults)
+    return models, tuple(UnreadableRecord(fault.path, failures.get(fault.path, fault.reason)) for fault in faults)
 
 
 def _migrate_record(path: Path, data: bytes) -> None:
-    """Replace the record at `path`, which holds `data`. ValueError says why not; then nothing has changed."""
+    """Replace the old record `data` at `path`. Raises ValueError, without any change, if that is impossible."""
     old = msgspec.json.decode(data, type=_OldRecord)
     manifest = msgspec.structs.replace(old.manifest, graph_cid=old.manifest.graph_cid or None)
     program = b""
     if path.stem != short_id(model_id(manifest)):
         raise ValueError(f"is the record of the model {short_id(model_id(manifest))}, and has another file name")
     if manifest.kind == "torch":
-        program, problem = _converted(manifest, path.with_suffix(".graph"), path.with_suffix(".safetensors"))
+        program, problem = _convert_graph(manifest, path.with_suffix(".graph"), path.with_suffix(".safetensors"))
         if problem:
             raise ValueError(f"is a model of release {FIRST_RELEASE} that cannot be converted: {problem}")
         manifest = msgspec.structs.replace(manifest, program_cid=cid_of(program))
@@ -88,18 +88,18 @@ def _migrate_record(path: Path, data: bytes) -> None:
     write_record(path.parent, record, program=program)
 
 
-def _converted(manifest: ModelManifest, graph: Path, weights: Path) -> tuple[bytes, str]:
-    """The program, or why there is none."""
+def _convert_graph(manifest: ModelManifest, graph: Path, weights: Path) -> tuple[bytes, str]:
+    """Capture an old model graph. Returns (captured graph, "") on success, and (b"", reason) on failure."""
     if cid_of(graph.read_bytes()) != manifest.graph_cid or sha256(weights.read_bytes()).digest() != manifest.digest:
         return b"", f"{graph.name} or {weights.name} has changed since the model was added"
     command = [sys.executable, "-m", __name__, str(graph), str(weights)]
     try:
-        done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=CAPTURE_TIMEOUT_S)
+        process = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=CAPTURE_TIMEOUT_S)
     except subprocess.TimeoutExpired:
         return b"", f"capturing it took more than {CAPTURE_TIMEOUT_S} s"
-    if done.returncode:
-        return b"", cause_of_exit(done.returncode, done.stderr)
-    return done.stdout, ""
+    if process.returncode:
+        return b"", cause_of_exit(process.returncode, process.stderr)
+    return process.stdout, ""
 
 
 if __name__ == "__main__":

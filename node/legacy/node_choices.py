@@ -1,4 +1,4 @@
-"""What release 0.1.0 kept in a node's account on the chain, and today's Solana program has no place for."""
+"""Stores in the home those node settings that release 0.1.0 kept on the chain, and the current program does not."""
 
 from __future__ import annotations
 
@@ -14,15 +14,19 @@ FOLDER = ".nodes"  # in the home; no identity can have this name
 
 
 class NodeChoices(msgspec.Struct, frozen=True, kw_only=True):
-    """`payout` is where `wallet withdraw` sends the node's money, in base58. `unbonding_at_s` is when its stake comes
-    free, from `wallet unstake` until `wallet stake --reactivate`. None leaves either to a migrated chain's record."""
+    """A node's payout address and unbonding time.
+
+    `payout` is where `wallet withdraw` sends its funds, in base58. `unbonding_at_s` is when its stake unlocks; `wallet
+    unstake` sets it, and `wallet stake --reactivate` resets it to 0. For a field that is None, the node's record on a
+    migrated chain applies.
+    """
 
     payout: str | None = None
     unbonding_at_s: int | None = None
 
 
 def read_choices(home: Path, node: bytes) -> NodeChoices:
-    """LocalError for a damaged file: money must not go to another address than the one that was asked for."""
+    """Read a node's choices. A damaged file raises LocalError, since the defaults might pay the wrong address."""
     path = _path(home, node)
     try:
         return msgspec.json.decode(path.read_bytes(), type=NodeChoices)

@@ -1,4 +1,4 @@
-"""Stakes of release 0.1.0: at a node's start and in `wallet balance --json`."""
+"""Handles stakes from release 0.1.0, when a node starts and in `wallet balance --json`."""
 
 from __future__ import annotations
 
@@ -19,26 +19,29 @@ _REPUTATION_HALF = 10 * MICRO
 _log = structlog.get_logger()
 
 
-async def affordable_stake(ledger: Ledger, wanted: int) -> int:
-    """For a node of a migrated chain. Release 0.1.0 staked 100 CYX, so the node may be unable to afford today's stake.
-    It then starts with as many multiples of a registration's stake as it owns, and is told so."""
+async def affordable_stake(ledger: Ledger, target: int) -> int:
+    """Return `target`, or a lower stake if a node on a migrated chain cannot afford it.
+
+    Release 0.1.0 needed only 100 CYX. A node with too few funds logs a warning, and stakes the largest multiple of the
+    registration stake that it owns.
+    """
     purse = await ledger.purse(ledger.signer)
     unit = (await ledger.config()).place_stake
     if purse is None or not purse.stake or not unit:
-        return wanted
-    owned = purse.stake + purse.balance + (await ledger.wallet(ledger.signer)).micro_cyx
-    if owned >= wanted:
-        return wanted
-    stake = max(purse.stake, owned // unit * unit)
+        return target
+    funds = purse.stake + purse.balance + (await ledger.wallet(ledger.signer)).micro_cyx
+    if funds >= target:
+        return target
+    stake = max(purse.stake, funds // unit * unit)
     fix = f"send it more CYX: a node needs {format_cyx(unit)} to verify, and more than that to sell"
-    _log.warning("the node cannot afford its full stake", staked=format_cyx(stake), wanted=format_cyx(wanted), fix=fix)
+    _log.warning("the node cannot afford its full stake", staked=format_cyx(stake), wanted=format_cyx(target), fix=fix)
     return stake
 
 
 async def node_json(rpc: Rpc, config: Config, purse: Purse, home: Path) -> dict[str, Any] | None:
-    """A key's stake as release 0.1.0 printed it; None for a key that is no node.
+    """Return a node's stake in release 0.1.0's JSON format, or None if the key is not a node.
 
-    Stake and earnings are those of the purse. The counters are the record that a migrated chain keeps of the node.
+    Stake and earnings come from the escrow account, and the counters from the node's record on a migrated chain.
     """
     account = await rpc.get_account(bytes(first_program.address(first_program.LOCAL_PROGRAM, b"node", purse.owner)))
     old = (

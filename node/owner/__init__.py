@@ -1,1 +1,1 @@
-"""The owner's rules: when a node may work, how it stops, and the commands `pause` and `resume`."""
+"""The usage limits that a machine's owner sets, such as working hours or temperature, and their enforcement."""

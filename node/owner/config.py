@@ -24,11 +24,11 @@ _UNITS |= {f"{name}I": 1_024**power for power, name in enumerate("KMGT", 1)}
 
 
 def parse_size(text: str, *, field: str, min_mb: int) -> int:
-    """Bytes, from `8G`, `1.5GB`, `512MiB`, or a number of MB. Raises LocalError."""
-    found = re.fullmatch(r"\s*([0-9]{1,15}(?:\.[0-9]+)?)\s*(?:([KMGT]I?)B?)?\s*", str(text).upper())
-    if found is None:
+    """Convert `8G`, `1.5GB`, `512MiB` or a plain number of MB to bytes. Raises LocalError if it is invalid."""
+    match = re.fullmatch(r"\s*([0-9]{1,15}(?:\.[0-9]+)?)\s*(?:([KMGT]I?)B?)?\s*", str(text).upper())
+    if match is None:
         raise LocalError(f"{text!r} is not a size", field=field, fix="write it as 8G, 8GiB or 8000M")
-    size: int = round(float(found[1]) * _UNITS[found[2] or ""])
+    size: int = round(float(match[1]) * _UNITS[match[2] or ""])
     if size < min_mb * MICRO:
         fix = f"allow at least {min_mb} MB; a number without a unit is in MB"
         raise LocalError(f"{size / MICRO:g} MB are too little for a node", field=field, fix=fix)
@@ -43,7 +43,7 @@ def _in_range(value: float, *, field: str, low: float, high: float, unit: str) -
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OwnerConfig:
-    """Sizes are in bytes."""
+    """The owner's limits on when a node works and what it may use. Sizes are in bytes."""
 
     hours: Hours | None = setting(
         None,
@@ -86,17 +86,18 @@ class OwnerConfig:
         parse=partial(parse_size, field="max-disk", min_mb=DISK_MIN_MB),
     )
 
-    def memory_share(self, wanted: int, slot_count: int = 1) -> int:
-        """The RAM for jobs, for verification, or for language models: what is `wanted`, within --max-memory.
+    def memory_share(self, requested_bytes: int, slot_count: int = 1) -> int:
+        """Cap the RAM for one use (jobs, verification or language models) according to --max-memory.
 
-        That is half of what the node itself leaves, unless its slots would then be too small for any job.
+        The cap is half of what remains after the node's own needs, or more if the slots would otherwise be too small
+        for any job.
         """
         if self.max_memory is None:
-            return wanted
-        left = self.max_memory - NODE_MEMORY_MB * MICRO
-        return min(wanted, left, max(left // 2, slot_count * SLOT_MEMORY_MIN_MB * MICRO))
+            return requested_bytes
+        available = self.max_memory - NODE_MEMORY_MB * MICRO
+        return min(requested_bytes, available, max(available // 2, slot_count * SLOT_MEMORY_MIN_MB * MICRO))
 
     @property
     def disk_share(self) -> int | None:
-        """Of the blob store, and as much again of the checkpoints."""
+        """The bytes that the blob store and the checkpoints may each use, or None without a limit."""
         return None if self.max_disk is None else self.max_disk // 2

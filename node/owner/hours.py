@@ -15,7 +15,7 @@ _TIME = r"\s*([0-9]{1,2})(?::([0-9]{2}))?\s*"
 
 @dataclass(frozen=True, slots=True)
 class Hours:
-    """Minutes after local midnight: from `start`, and before `end`, which may be on the next day."""
+    """A daily time range in minutes after local midnight. `end` is exclusive, and may fall on the next day."""
 
     start: int
     end: int
@@ -29,20 +29,22 @@ class Hours:
         return self.start <= minute < self.end if self.start < self.end else not self.end <= minute < self.start
 
     def seconds_left(self, unix_s: float) -> float:
-        """Until the hours end; 0 outside them. It follows the clock minute by minute, so a night in which daylight
-        saving time begins or ends has its real length."""
+        """Return the seconds until the range ends, or 0 outside of it.
+
+        Stepping through the clock minute by minute keeps this correct when daylight saving time begins or ends.
+        """
         first = int(unix_s // 60)
         minutes = range(first, first + 2 * _DAY_MINUTES)
         return next((max(0.0, 60 * minute - unix_s) for minute in minutes if not self.contains(60 * minute)), math.inf)
 
 
 def parse_hours(text: str) -> Hours:
-    """`22-7` or `22:30-07:00`. Raises LocalError."""
+    """Parse a range such as `22-7` or `22:30-07:00`. Raises LocalError if it is invalid or empty."""
     fix = "write START-END by the 24-hour clock, as in 22-7 or 22:30-07:00"
-    found = re.fullmatch(f"{_TIME}-{_TIME}", text)
-    if found is None:
+    match = re.fullmatch(f"{_TIME}-{_TIME}", text)
+    if match is None:
         raise LocalError(f"{text!r} is not a range of hours", field="hours", fix=fix)
-    times = [(int(found[group]), int(found[group + 1] or 0)) for group in (1, 3)]
+    times = [(int(match[group]), int(match[group + 1] or 0)) for group in (1, 3)]
     for hour, minute in times:
         if minute > 59 or 60 * hour + minute > _DAY_MINUTES:
             raise LocalError(f"{hour}:{minute:02} is not a time of day", field="hours", fix=fix)

@@ -1,4 +1,4 @@
-"""The owner's rules. Each one is asked again and again whether work must stop, and on which slots."""
+"""The owner's rules, each of which is polled to learn whether work must stop, and on which slots."""
 
 from __future__ import annotations
 
@@ -21,37 +21,42 @@ from .hours import Hours
 
 PAUSE_FILE = "paused"  # in the identity's folder
 CHECK_S = 0.5
-COOLING_CELSIUS = 5.0  # below the limit at which work resumes
-RESUME_SHARE = 0.9  # of the limit on power or memory, below which work resumes
+COOLING_CELSIUS = 5.0  # Work resumes this far below the temperature limit.
+RESUME_SHARE = 0.9  # Work resumes below this fraction of the power or memory limit.
 POWER_MEAN_S = 5.0  # the draw falls as soon as work stops, so work resumes by the mean over this time
 IDLE_CHECK_S = 5.0
-CORES_USED, GPU_USED = 0.25, 0.1  # from which others count as using this machine: of one core, and of a GPU
-USED_CHECKS = 3  # in a row: nobody minds a moment
+# The machine counts as in use when other programs take this share of one core, or of a GPU.
+CORES_USED = 0.25
+GPU_USED = 0.1
+USED_CHECKS = 3  # The usage must last for this many consecutive checks, so that brief spikes are ignored.
 
 
 @dataclass(frozen=True, slots=True)
 class StopReason:
-    """`brief`: it may well be over in seconds, so jobs are frozen before they are handed over."""
+    """A rule's reason to stop work.
+
+    A `brief` stop may be over within seconds, so jobs are frozen first and handed over only if it lasts.
+    """
 
     why: str
-    slot: str | None = None  # None: all of them
+    slot: str | None = None  # None stops all slots.
     brief: bool = False
 
 
 class Rule:
-    """A `blocking` rule is checked in a thread."""
+    """A condition that is checked every `interval_s` seconds, in a thread if the rule is `blocking`."""
 
     interval_s = CHECK_S
     blocking = False
 
     def check(self, now_s: float) -> list[StopReason]:
-        """What must stop now. `now_s` is monotonic."""
+        """Return the current reasons to stop work. `now_s` is the time on a monotonic clock."""
         raise NotImplementedError
 
 
 @dataclass
 class PauseRule(Rule):
-    """`cyxnode pause` leaves a file, so that it outlasts a restart."""
+    """Stops work while the file of `cyxnode pause` exists, so that a pause survives a restart."""
 
     folder: Path
 
@@ -65,6 +70,8 @@ class PauseRule(Rule):
 
 @dataclass
 class HoursRule(Rule):
+    """Stops work outside the working hours."""
+
     hours: Hours
     unix_s: Callable[[], float] = time.time
 
@@ -77,7 +84,7 @@ class HoursRule(Rule):
 
 @dataclass
 class BatteryRule(Rule):
-    """Brief, since a charger is often unplugged only to be moved."""
+    """Stops work on battery power. The stop is brief, since a charger is often unplugged only for a moment."""
 
     sensors: Sensors
     blocking = True
@@ -88,7 +95,7 @@ class BatteryRule(Rule):
 
 @dataclass
 class TemperatureRule(Rule):
-    """For one sensor: a GPU's stops its `slot`, the CPU's all slots. So does a sensor that stops answering."""
+    """Stops work while a sensor is too hot or unreadable: one `slot` for a GPU, and all slots for the CPU."""
 
     limit: float
     device: str
@@ -101,12 +108,14 @@ class TemperatureRule(Rule):
         if (celsius := self.read()) is None:
             return [StopReason(f"the temperature of {self.device} cannot be read", self.slot, brief=True)]
         self._hot = celsius > self.limit - COOLING_CELSIUS * self._hot
-        why = f"{self.device} went above {self.limit:g} °C, and must cool to {self.limit - COOLING_CELSIUS:g} °C"
-        return [StopReason(why, self.slot, brief=True)] if self._hot else []
+        message = f"{self.device} went above {self.limit:g} °C, and must cool to {self.limit - COOLING_CELSIUS:g} °C"
+        return [StopReason(message, self.slot, brief=True)] if self._hot else []
 
 
 @dataclass
 class PowerRule(Rule):
+    """Stops work while the sum of all power meters is above the limit, or one of them is unreadable."""
+
     limit: float
     meters: Sequence[Callable[[], float | None]]
     blocking = True
@@ -117,14 +126,15 @@ class PowerRule(Rule):
         readings = [read() for read in self.meters]
         if None in readings:
             return [StopReason("the power draw cannot be read", brief=True)]
-        self._recent.append(watts := sum(filter(None, readings)))
+        watts = sum(filter(None, readings))
+        self._recent.append(watts)
         self._over = max(watts, fmean(self._recent)) > RESUME_SHARE * self.limit if self._over else watts > self.limit
         return [StopReason(f"the power draw went above {self.limit:g} W", brief=True)] if self._over else []
 
 
 @dataclass
 class MemoryRule(Rule):
-    """Each process has a limit of its own. This catches jobs, jurors and models that exceed the total together."""
+    """Stops work when the node's processes together exceed the RAM limit, even if each is within its own."""
 
     limit_bytes: int
     read: Callable[[int], int] = family_memory_bytes
@@ -140,10 +150,13 @@ class MemoryRule(Rule):
 
 @dataclass
 class IdleRule(Rule):
-    """Somebody may have been here a minute ago, so it begins as if the machine were in use."""
+    """Stops work until no other program has used the machine for `idle_s` seconds.
+
+    Usage before the node started is unknown, so the machine initially counts as in use.
+    """
 
     idle_s: float
-    look: Callable[[], Usage]
+    read_usage: Callable[[], Usage]
     interval_s = IDLE_CHECK_S
     blocking = True
     _in_use: bool = True
@@ -151,9 +164,9 @@ class IdleRule(Rule):
     _used_s: float = math.nan
 
     def check(self, now_s: float) -> list[StopReason]:
-        cores, gpu = self.look()
+        cores, gpu = self.read_usage()
         if math.isnan(self._used_s) or cores >= CORES_USED or gpu >= GPU_USED:
-            self._used_checks = self._used_checks + 1
+            self._used_checks += 1
             self._used_s = now_s
             self._in_use |= self._used_checks >= USED_CHECKS
         else:
@@ -163,7 +176,7 @@ class IdleRule(Rule):
 
 
 def rules_for(config: OwnerConfig, folder: Path, slots: Sequence[DeviceSlot], sensors: Sensors) -> list[Rule]:
-    """The rules of a node with these slots. Raises LocalError for a rule whose sensor cannot be read."""
+    """Build the rules for a node with these slots. Raises LocalError if a rule's sensor is unreadable."""
     rules: list[Rule] = [PauseRule(folder)]
     local = [slot for slot in slots if not slot.host and not slot.failure]
     if config.hours is not None:
@@ -172,14 +185,16 @@ def rules_for(config: OwnerConfig, folder: Path, slots: Sequence[DeviceSlot], se
         rules.append(BatteryRule(sensors))
     if config.max_temperature is not None:
         fix = "load the coretemp or k10temp kernel module (a virtual machine has neither)"
-        found = _readable("max-temperature", "temperature", local, sensors.gpu_celsius, sensors.cpu_celsius, fix)
+        readers = _sensor_readers(
+            "max-temperature", "temperature", local, sensors.gpu_celsius, sensors.cpu_celsius, fix
+        )
         rules += [
-            TemperatureRule(config.max_temperature, slot or "the CPU", read, slot) for slot, read in found.items()
+            TemperatureRule(config.max_temperature, slot or "the CPU", read, slot) for slot, read in readers.items()
         ]
     if config.max_power is not None:
         fix = "let this user read /sys/class/powercap/intel-rapl:*/energy_uj (a virtual machine has none)"
-        found = _readable("max-power", "power draw", local, sensors.gpu_watts, sensors.cpu_watts, fix)
-        rules.append(PowerRule(config.max_power, list(found.values())))
+        readers = _sensor_readers("max-power", "power draw", local, sensors.gpu_watts, sensors.cpu_watts, fix)
+        rules.append(PowerRule(config.max_power, list(readers.values())))
     if config.max_memory is not None:
         rules.append(MemoryRule(config.max_memory))
     if config.when_idle is not None:
@@ -187,24 +202,27 @@ def rules_for(config: OwnerConfig, folder: Path, slots: Sequence[DeviceSlot], se
     return rules
 
 
-def _readable(
+def _sensor_readers(
     flag: str,
-    what: str,
+    quantity: str,
     slots: Sequence[DeviceSlot],
-    of_gpu: Callable[[str], float | None],
-    of_cpu: Callable[[], float | None],
+    read_gpu: Callable[[str], float | None],
+    read_cpu: Callable[[], float | None],
     cpu_fix: str,
 ) -> dict[str | None, Callable[[], float | None]]:
-    """A sensor for each GPU slot by its name, and the CPU's under None. A node on GPUs alone can do without it."""
-    found = dict[str | None, Callable[[], float | None]]()
+    """Return a reader for each GPU slot's sensor by slot name, and for the CPU's sensor under None.
+
+    Raises LocalError if one is unreadable. The CPU's sensor is optional if all slots are GPUs.
+    """
+    readers = dict[str | None, Callable[[], float | None]]()
     gpus = [slot for slot in slots if slot.kind == "cuda"]
     for slot in gpus:
-        found[slot.name] = partial(of_gpu, slot.gpu_id)
-        if of_gpu(slot.gpu_id) is None:
+        readers[slot.name] = partial(read_gpu, slot.gpu_id)
+        if read_gpu(slot.gpu_id) is None:
             fix = f"check that `nvidia-smi` shows it, or leave out --{flag}"
-            raise LocalError(f"NVML does not report the {what} of {slot.name}", field=flag, fix=fix)
-    if of_cpu() is not None:
-        found[None] = of_cpu
+            raise LocalError(f"NVML does not report the {quantity} of {slot.name}", field=flag, fix=fix)
+    if read_cpu() is not None:
+        readers[None] = read_cpu
     elif not gpus or len(gpus) < len(slots):
-        raise LocalError(f"the CPU's {what} cannot be read", field=flag, fix=f"{cpu_fix}, or leave out --{flag}")
-    return found
+        raise LocalError(f"the CPU's {quantity} cannot be read", field=flag, fix=f"{cpu_fix}, or leave out --{flag}")
+    return readers

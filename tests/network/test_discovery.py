@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from cyxnode.cli.doctor.checkup import Level
-from cyxnode.node.metrics import METRICS, of_discovery
+from cyxnode.node.metrics import METRICS, discovery_samples
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.messages.presence import Capability
 from cyxnode.protocol.units import NodeId
@@ -29,7 +29,7 @@ with warnings.catch_warnings():
     warnings.simplefilter("ignore")
     from cyxnode.bootstrap import discovery as service
     from cyxnode.bootstrap.discovery import Discovery, DiscoveryModes, open_discovery
-    from cyxnode.cli.doctor.discovery import DhtCheck, judged
+    from cyxnode.cli.doctor.discovery import DhtCheck, assess_lookup
     from cyxnode.client.world import SystemClock, SystemRandomness
     from cyxnode.p2p.discovery import dht as dht_node
     from cyxnode.p2p.transport import Libp2pTransport
@@ -158,7 +158,7 @@ async def test_every_figure_of_discovery_is_told() -> None:
     async with peer(1, b"", point=True, lan=False) as lamp, peer(2, HERE, lamp.address):
         await until(lambda: lamp.discovery.point is not None and len(lamp.discovery.point) == 1)
         await until(lambda: lamp.discovery.dht.gate.served["add_provider"] == 1)
-        told = of_discovery(lamp.discovery)
+        told = discovery_samples(lamp.discovery)
         of_all = ("cyxnode_dht_", "cyxnode_rendezvous_", "cyxnode_lan_", "cyxnode_peers_found_")
         assert set(told) == {name for name in METRICS if name.startswith(of_all)}
         assert told["cyxnode_rendezvous_registrations"] == {(): 1}
@@ -189,7 +189,7 @@ async def test_the_doctor_tells_of_the_dht() -> None:
         lamp.discovery.dht.serve = lambda _on: None  # its discovery would switch it on again
         (silent,) = await DhtCheck(open_transport, genesis, lambda: (lamp.address,)).dht()
         assert nobody.level is silent.level is Level.WARNING and nobody.fix and "serves the DHT" in silent.fix
-    assert judged(3, 0, 3, 0.1).level is judged(3, 3, 3, 60.0).level is Level.WARNING
+    assert assess_lookup(3, 0, 3, 0.1).level is assess_lookup(3, 3, 3, 60.0).level is Level.WARNING
 
 
 async def test_an_idle_node_looks_up_little() -> None:

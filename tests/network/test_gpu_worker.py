@@ -17,7 +17,7 @@ from cyxnode.executor.device import startup
 from cyxnode.executor.kernels.registry import kernels_for
 from cyxnode.executor.kernels.selftest import self_test
 from cyxnode.executor.worker import landlock, launch
-from cyxnode.node.decoys import spoiled
+from cyxnode.node.decoys import falsify_order
 from cyxnode.node.hardware.models import fixed_order
 from cyxnode.node.qualification import slot_lines
 from cyxnode.protocol.errors import DeviceFailed, LocalError
@@ -83,7 +83,7 @@ async def test_a_gpu_juror_accepts_an_honest_cpu_worker_and_rejects_a_cheat(monk
         monkeypatch.setattr(launch, "start_worker", lambda path: started.append(path.device) or start(path))
         async with cpu.work(order) as work:
             assert (await judged(gpu, order, work, await work.work(ignore)), started) == (ClaimStatus.VALID, [])
-        async with cpu.work(spoiled(order)) as work:
+        async with cpu.work(falsify_order(order)) as work:
             assert (await judged(gpu, order, work, await work.work(ignore)), started) == (ClaimStatus.INVALID, ["cpu"])
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from cyxnode.cli.demo.demo import _clear
+from cyxnode.cli.demo.demo import _clean_home
 
 
 def test_results_stay_also_those_of_others(tmp_path: Path) -> None:
@@ -12,7 +12,7 @@ def test_results_stay_also_those_of_others(tmp_path: Path) -> None:
         path = tmp_path / "home" / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text("x")
-    _clear(tmp_path / "home")
+    _clean_home(tmp_path / "home")
     left = {str(path.relative_to(tmp_path / "home")) for path in (tmp_path / "home").rglob("*") if path.is_file()}
     assert left == {"results/a", "alice/results/b"}
     assert not (tmp_path / "home" / "node1").exists()

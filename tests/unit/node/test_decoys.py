@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from cyxnode.executor.training.work import TrainingWork
-from cyxnode.node.decoys import DecoyCompute, is_marked, marked_as_decoy, spoiled
+from cyxnode.node.decoys import DecoyCompute, falsify_order, is_marked, marked_as_decoy
 from cyxnode.protocol.order import continued, decode_order, encode_order
 from cyxnode.protocol.ports.compute import ClaimStatus, Order
 from process_claims import judged_here, task_of
@@ -18,7 +18,7 @@ from training_orders import CPU, posted, result_of
 @pytest.mark.parametrize("optimizer", ["adamw", "sgd"])
 def test_whoever_looks_rejects_a_decoy(optimizer: str) -> None:
     order = posted(optimizer=optimizer)
-    for worked, status in (order, ClaimStatus.VALID), (spoiled(order), ClaimStatus.INVALID):
+    for worked, status in (order, ClaimStatus.VALID), (falsify_order(order), ClaimStatus.INVALID):
         work = TrainingWork(worked, CPU)
         done = result_of(work.work(4))
         assert judged_here(order, task_of(order, done), done, work).status is status
@@ -30,6 +30,6 @@ def test_each_instalment_of_a_marked_order_is_spoiled_and_nothing_else(tmp_path:
     rest = Order(encode_order(continued(asked, 8, asked.train, 100)), order.blobs)
     others = [posted(secret=b"s" * 32), Order(b"no order", {})]
     with marked_as_decoy(tmp_path, order.encoded):
-        assert list(map(compute.work, [order, rest, *others])) == [spoiled(order), spoiled(rest), *others]
+        assert list(map(compute.work, [order, rest, *others])) == [falsify_order(order), falsify_order(rest), *others]
         assert is_marked(tmp_path, order.encoded)
     assert compute.work(order) == order

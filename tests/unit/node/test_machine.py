@@ -19,7 +19,7 @@ def test_what_can_be_read_is_told_under_its_name(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(psutil, "sensors_temperatures", lambda: {"coretemp": [sensor], "battery": [sensor]})
     monkeypatch.setattr(psutil, "cpu_freq", lambda percpu: [SimpleNamespace(current=2_000.0)])
     found = read_machine(lambda: CARDS)
-    assert set(found) == {name for name, one in METRICS.items() if one.who == "machine" and "slot" not in one.labels}
+    assert set(found) == {name for name, one in METRICS.items() if one.scope == "machine" and "slot" not in one.labels}
     assert all(len(labels) == len(METRICS[name].labels) for name, values in found.items() for labels in values)
     assert found["cyxnode_cpu_frequency_hertz"] == {("0",): 2e9} and found["cyxnode_cpu_temperature_celsius"] == {
         ("Package",): 55.0

@@ -17,7 +17,7 @@ from prometheus_client.samples import Sample
 from commands import in_process
 from cyxnode.dashboard.status import SlotRow
 from cyxnode.node.metric_table import RENAMED
-from cyxnode.node.metrics import METRICS, Gauges, of_slots
+from cyxnode.node.metrics import METRICS, Gauges, slot_samples
 from cyxnode.node.metrics_server import open_metrics
 from cyxnode.p2p.figures import TransportFigures, counted
 from cyxnode.protocol.errors import ChainUnreachable, LocalError
@@ -82,7 +82,7 @@ async def test_a_node_tells_every_metric_and_counts_what_happens(autojump_clock:
         assert_all_is_served(board, b"".join(raw).decode())
         texts = list(map(told, raw))
         assert set(texts[0]) == {
-            name for name, one in METRICS.items() if one.who != "machine" and not name.startswith(OF_DISCOVERY)
+            name for name, one in METRICS.items() if one.scope != "machine" and not name.startswith(OF_DISCOVERY)
         }
 
         def total(name: str) -> float:
@@ -104,7 +104,7 @@ async def test_a_node_tells_every_metric_and_counts_what_happens(autojump_clock:
         await trio.sleep(60)
         alarmed = [told(await one.text()) for one in gauges]
         assert [text["cyxnode_split_alarm"] for text in alarmed[:2]] == [{(): 1}] * 2
-        assert "4 of 5 nodes" in gauges[0].trouble()
+        assert "4 of 5 nodes" in gauges[0].health_warning()
         assert texts[0]["cyxnode_gossip_received_total"] == {("trade",): 5}
         assert texts[0]["cyxnode_gossip_dropped_total"] == {("trade", "ignore"): 2, ("presence", "reject"): 9}
 
@@ -172,7 +172,7 @@ async def test_the_three_paths_and_nothing_else() -> None:
         head, body = await ask(port, b"GET /metrics HTTP/1.1\r\nHost: [::1]\r\n\r\n")
         assert head.startswith(b"HTTP/1.1 200") and b"version=0.0.4" in head
         assert set(told(body)) == {
-            name for name, one in METRICS.items() if one.who == "all" and not name.startswith(OF_DISCOVERY)
+            name for name, one in METRICS.items() if one.scope == "all" and not name.startswith(OF_DISCOVERY)
         }
         assert (await ask(port, b"GET /health HTTP/1.1\r\nHost: [::1]\r\n\r\n"))[1] == b"ok\n"
         assert (await ask(port, b"GET /ready?x=1 HTTP/1.1\r\nHost: [::1]\r\n\r\n"))[1] == b"ready\n"
@@ -229,7 +229,7 @@ def assert_all_is_served(board: dict, text: str) -> None:
     """That a Grafana board queries. A slot gets the sensor readings that a machine without a GPU lacks."""
     served = [sample for family in text_string_to_metric_families(text) for sample in family.samples]
     gpu = SlotRow(id="gpu0", kind="cuda", name="GPU", utilization=0.5, temperature_celsius=60, power_watts=200)
-    served += [Sample(name, {"slot": "gpu0"}, 1) for name in of_slots([gpu]) if METRICS[name].who == "machine"]
+    served += [Sample(name, {"slot": "gpu0"}, 1) for name in slot_samples([gpu]) if METRICS[name].scope == "machine"]
     targets = [target for panel in board["panels"] for target in panel["targets"]]
     assert len(targets) > 15
     for target in targets:

@@ -10,7 +10,7 @@ import trio.testing
 
 from cyxnode.cli.doctor.checkup import Level
 from cyxnode.cli.doctor.reach import ReachChecks
-from cyxnode.node.reachability import reachability_line, tell_changes
+from cyxnode.node.reachability import reachability_line, report_reachability
 from cyxnode.p2p.reach.figures import ReachReport
 from cyxnode.p2p.reach.reachability import NatMapping, ReachVerdict
 from cyxnode.protocol.units import NodeId
@@ -69,7 +69,7 @@ async def test_a_change_is_said_once_and_new_addresses_are_announced(autojump_cl
         await trio.lowlevel.checkpoint()
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(tell_changes, transport, said.append, announce)
+        nursery.start_soon(report_reachability, transport, said.append, announce)
         await trio.testing.wait_all_tasks_blocked()
         for now in (report(NO), report(NO, relays=1)):
             transport.change(now)

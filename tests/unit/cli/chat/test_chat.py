@@ -35,12 +35,12 @@ OFFER = ModelOffer(
 
 def test_earlier_turns_stand_before_a_prompt_as_long_as_they_fit() -> None:
     history = ChatHistory("Be kind.", context=300 + FRAMING_TOKENS_MAX, answer=100)
-    assert history.before("Hello") == ()
+    assert history.turns_before("Hello") == ()
     history.add("Hello", " Good day!\n")
-    assert history.before("Who?") == (Turn("user", "Hello"), Turn("assistant", "Good day!"))
+    assert history.turns_before("Who?") == (Turn("user", "Hello"), Turn("assistant", "Good day!"))
     history.add("Long?", "y" * 130)
-    assert [turn.text[:5] for turn in history.before("And?")] == ["Long?", "yyyyy"]
-    assert history.before("x" * 190) == (), "and what was left out stays out"
+    assert [turn.text[:5] for turn in history.turns_before("And?")] == ["Long?", "yyyyy"]
+    assert history.turns_before("x" * 190) == (), "and what was left out stays out"
     assert not history.turns
 
 
@@ -60,7 +60,7 @@ async def test_each_line_that_says_something_is_a_prompt(pipe: tuple[InputLines,
 
 @pytest.mark.parametrize("line", [b"\xff\n", b"x" * (PROMPT_MAX_BYTES + 1)])
 async def test_a_line_that_is_no_prompt_is_refused(line: bytes) -> None:
-    lines = InputLines(-1, _read=line)
+    lines = InputLines(-1, _buffer=line)
     with pytest.raises(LocalError, match="prompt"):
         await lines.next()
 
@@ -100,7 +100,7 @@ class Hesitant:
     then: Callable[[], object]
     pause_s: float = 2 * PLACE_HELD_S
     prompts: list[str] = field(default_factory=lambda: ["And then?", "Hello"])
-    is_person: bool = True
+    is_interactive: bool = True
 
     async def next(self) -> str | None:
         if len(self.prompts) == 1:
@@ -116,7 +116,9 @@ async def test_a_chat_goes_on_with_another_worker_when_its_place_was_taken(
     async with talkers() as here:
 
         def somebody_pays() -> None:
-            worker = next(node for node in here.nodes.values() if node.party.me == chat.talks[0].contract.worker)
+            worker = next(
+                node for node in here.nodes.values() if node.party.me == chat.conversations[0].contract.worker
+            )
             assert worker.bidder.take(JobId(b"of somebody else"), "train", b"")
 
         law = {"node": frozenset(), "system": "", "temperature": "0", "top_k": 40, "num_predict": 20, "seed": 0}
@@ -124,10 +126,12 @@ async def test_a_chat_goes_on_with_another_worker_when_its_place_was_taken(
         chat = _Chat(options, MicroCyx(0), Hesitant(somebody_pays))  # type: ignore[arg-type]
         served = await find_model(here.service, "sim", nodes=5)
         history = ChatHistory("", served.context, 20)
-        while not await chat._under_one_contract(here.service, served, history):
+        while not await chat._chat_with_worker(here.service, served, history):
             pass
-        first, second = (talk.contract.worker for talk in chat.talks)
-        assert first != second and [talk.usage.number for talk in chat.talks] == [1, 1] and len(history.turns) == 4
+        first, second = (talk.contract.worker for talk in chat.conversations)
+        assert (
+            first != second and [talk.usage.number for talk in chat.conversations] == [1, 1] and len(history.turns) == 4
+        )
 
 
 @pytest.mark.slow

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import trio
 
-from cyxnode.cli.doctor.checkup import Check, CheckResult, Level, examine, fine, in_turn
+from cyxnode.cli.doctor.checkup import Check, CheckResult, Level, in_sequence, run_checks, success
 
 
 async def test_of_two_in_turn_the_second_waits_even_for_a_first_that_fails(autojump_clock: object) -> None:
@@ -19,9 +19,9 @@ async def test_of_two_in_turn_the_second_waits_even_for_a_first_that_fails(autoj
 
     async def works() -> Sequence[CheckResult]:
         over.append("second")
-        return [fine("here")]
+        return [success("here")]
 
-    first, second = in_turn(fails, works)
-    found = await examine([Check("second", second), Check("first", first)])
+    first, second = in_sequence(fails, works)
+    found = await run_checks([Check("second", second), Check("first", first)])
     assert over == ["first", "second"]
     assert [(name, one.level) for name, one in found] == [("second", Level.OK), ("first", Level.FAILURE)]

@@ -28,7 +28,7 @@ def test_the_port_of_the_running_node_is_no_warning(tmp_path):
 
         def said():
             checks = Examination(profile, SeedSources(), f"127.0.0.1:{port}").checks()
-            return trio.run(next(one for one in checks if one.name == "port").ask)[0].text
+            return trio.run(next(one for one in checks if one.name == "port").run)[0].text
 
         assert "cannot be bound" in said()
         with node.claimed():

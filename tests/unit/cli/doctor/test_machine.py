@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from cyxnode.cli.doctor import machine
-from cyxnode.cli.doctor.checkup import Check, CheckResult, Level, aside, examine, fine
+from cyxnode.cli.doctor.checkup import Check, CheckResult, Level, in_thread, run_checks, success
 from cyxnode.cli.limits import DISK_FREE_MIN_BYTES, DISK_FREE_WANTED_BYTES
 from cyxnode.client.profile import save_key
 from cyxnode.ledger.journal import LevelJournal
@@ -52,10 +52,10 @@ async def test_no_check_hides_another(autojump_clock: object) -> None:
         raise KeyError("a defect")
 
     async def well() -> list[CheckResult]:
-        return [fine("a"), fine("b")]
+        return [success("a"), success("b")]
 
     asked = {"lingers": lingers, "refuses": refuses, "away": unreachable, "surprised": surprised, "well": well}
-    found = await examine([Check(name, ask) for name, ask in asked.items()])
+    found = await run_checks([Check(name, ask) for name, ask in asked.items()])
     assert [name for name, _ in found] == ["lingers", "refuses", "away", "surprised", "well", "well"]
     assert levels([one for _, one in found]) == [FAILURE] * 4 + [OK] * 2
     assert "timed out after 60 s" in found[0][1].text
@@ -70,12 +70,12 @@ async def _raise(error: Exception) -> None:
 async def test_a_check_that_blocks_is_left_behind() -> None:
     def blocks() -> list[CheckResult]:
         time.sleep(0.3)
-        return [fine("too late")]
+        return [success("too late")]
 
     async def well() -> list[CheckResult]:
-        return [fine("quick")]
+        return [success("quick")]
 
-    found = await examine([Check("blocks", aside(blocks), 0.05), Check("well", well)])
+    found = await run_checks([Check("blocks", in_thread(blocks), 0.05), Check("well", well)])
     assert [one.level for _, one in found] == [FAILURE, OK]
 
 
@@ -146,7 +146,7 @@ async def test_a_key_that_others_may_read(tmp_path: Path) -> None:
     save_key(path, KeyPair(bytes(32)))
     assert levels(machine.check_key(path)) == [OK]
     path.chmod(0o644)
-    ((_, found),) = await examine([Check("key", aside(lambda: machine.check_key(path)))])
+    ((_, found),) = await run_checks([Check("key", in_thread(lambda: machine.check_key(path)))])
     assert levels([found]) == [FAILURE] and "chmod 600" in found.fix
 
 
@@ -165,7 +165,7 @@ def test_a_sandbox_that_does_not_work() -> None:
 
 @pytest.mark.slow
 def test_seccomp_is_tried_in_a_child() -> None:
-    assert machine.confines()
+    assert machine.seccomp_works()
     open(__file__).close()  # this process is not confined
 
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import trio
 
-from cyxnode.cli.doctor.checkup import Check, CheckResult, Level, examine
+from cyxnode.cli.doctor.checkup import Check, CheckResult, Level, run_checks
 from cyxnode.cli.doctor.network import ChainChecks, PeerChecks
 from cyxnode.cli.limits import RPC_SLOW_S
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
@@ -74,7 +74,7 @@ async def test_a_chain_that_is_well_slow_or_away(autojump_clock: object) -> None
         assert levels(await chain_checks(world, rpc=Slow(DirectRpc(world.cluster))).rpc()) == [WARNING]
         checks = replace(checks, open_rpc=nobody, node=world.new_peer("somebody").node_id)
         asked = [Check("rpc", checks.rpc), Check("genesis", checks.genesis), Check("wallet", checks.wallet)]
-        found = await examine(asked)
+        found = await run_checks(asked)
         assert levels([one for _, one in found]) == [FAILURE] * 3 and found[0][1].text == "the RPC server is away"
 
 

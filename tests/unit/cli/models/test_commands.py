@@ -12,7 +12,15 @@ import trio
 from trio.testing import MockClock
 
 from command_line import Command, refused
-from cyxnode.cli.models.market import NOBODY, QUIET_S, heard, node_facts, node_lines, rows, words
+from cyxnode.cli.models.market import (
+    NO_NODES_HINT,
+    QUIET_S,
+    group_offers,
+    model_lines,
+    node_json,
+    node_lines,
+    wait_for_nodes,
+)
 from cyxnode.executor.data.tensors import write_tensors
 from cyxnode.executor.models.record import read_registry, write_record
 from cyxnode.protocol.messages.presence import Capability, ModelOffer
@@ -172,12 +180,12 @@ def test_offers_of_one_model_and_class_are_one_row() -> None:
         capability(offer(tokens_per_s_micro=12_000_000), offer(backend=2)),
         capability(),
     ]
-    other, tiny, elsewhere = [row.facts() for row in rows(nodes)]
+    other, tiny, elsewhere = [row.to_json() for row in group_offers(nodes)]
     assert (other["name"], other["nodes"], other["tokens_per_s_micro"]) == ("other", 1, (0, 0))
     assert (tiny["name"], tiny["nodes"], tiny["warm"]) == ("tiny", 3, 1)
     assert (tiny["price_micro_cyx"], tiny["tokens_per_s_micro"]) == ((700, 2_000), (9_000_000, 12_000_000))
     assert (elsewhere["model"], elsewhere["backend"]) == ("01" * 32, "02" * 32)
-    text = words(nodes)
+    text = model_lines(nodes)
     assert text[2].split()[:7] == ["tiny", "01" * 8, "torch", "float32", "64", "0.000700–0.002000", "3"]
     assert "4 nodes were found" in text[-1]
 
@@ -187,18 +195,18 @@ def test_nodes_are_listed_with_what_they_ask() -> None:
     heading, first, second = node_lines(found)
     assert heading.split()[:2] == ["node", "CYX/s"] and len(heading.split()) == 9
     assert first.split()[:2] == [base58(found[0][0]), "0.000001"] and second.split()[-2:] == ["2", "now"]
-    assert node_facts(*found[1])["models"] == 2
-    assert node_lines([]) == [NOBODY]
+    assert node_json(*found[1])["models"] == 2
+    assert node_lines([]) == [NO_NODES_HINT]
 
 
 def test_an_empty_market_is_told_in_words() -> None:
-    assert words([]) == ["no node was found: try again, or use a longer --wait"]
-    assert words([capability(), capability()]) == ["no node serves a model: 2 nodes were found"]
+    assert model_lines([]) == ["no node was found: try again, or use a longer --wait"]
+    assert model_lines([capability(), capability()]) == ["no node serves a model: 2 nodes were found"]
 
 
 @dataclass
 class Heard:
-    """What `heard` needs of a PresenceService."""
+    """What `wait_for_nodes` needs of a PresenceService."""
 
     nodes: dict[NodeId, Capability] = field(default_factory=dict)
     changed: trio.Event = field(default_factory=trio.Event)
@@ -223,6 +231,6 @@ async def test_waiting_for_presence_is_bounded(
     presence, started = Heard(), trio.current_time()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(presence.appear, *after_s)
-        await heard(cast(PresenceService, presence), 8.0)
+        await wait_for_nodes(cast(PresenceService, presence), 8.0)
         assert trio.current_time() - started == pytest.approx(until_s, abs=0.01)
         nursery.cancel_scope.cancel()

@@ -53,7 +53,7 @@ def on_chain(url, home, action):
 
 def is_untouched(url, home):
     return (
-        on_chain(url, home, partial(staking.plan_stake, wanted=0)).available == 0
+        on_chain(url, home, partial(staking.plan_stake, target=0)).available == 0
         and not (home / "node/up.toml").exists()
     )
 

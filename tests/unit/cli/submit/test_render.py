@@ -65,7 +65,7 @@ def report(step: int, step_s: float = 11.0, validation: float | None = None, ste
 async def logged(stage: str, **console: bool):
     text = io.StringIO()
     view = JobView(Console(file=text, width=80, _environ={"TERM": "xterm"}, **console))
-    async with view.shown():
+    async with view.live_display():
         view.observe(Stage(stage, 0, ""))
         yield view, text
 

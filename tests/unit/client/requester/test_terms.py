@@ -8,7 +8,7 @@ from datetime import timedelta
 import pytest
 
 from commands import in_process
-from cyxnode.cli.submit.capturing import try_here
+from cyxnode.cli.submit.capturing import dry_run_job
 from cyxnode.client.requester.packed import read_packed, write_packed
 from cyxnode.client.training.train import More, train
 from cyxnode.frontend.request import prepare_request
@@ -34,7 +34,7 @@ def test_a_job_file_names_it_and_the_caller_overrides_it(tmp_path):
         700_000,
     ]
     with pytest.raises(LocalError, match=r"max_cost: 0\.100000 CYX is too little"):
-        try_here(prepare_request(order, max_cost=0.1), as_json=True)
+        dry_run_job(prepare_request(order, max_cost=0.1), as_json=True)
 
 
 @pytest.mark.parametrize("given", [0, "0", -1, "", "two", True, float("nan"), "0.0000001"])
