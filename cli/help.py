@@ -1,37 +1,86 @@
-"""Lays out `--help`: a command with many options lists them under headings (see `common.options.grouped`)."""
+"""Lays out the help of commands.
+
+`--help` lists all options, under headings if there are many (see `common.options.grouped`). For the commands in
+`ESSENTIAL_OPTIONS`, `-h` lists only the options that most people need. For all others, it is the same as `--help`.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 
 import click
 
 from ..common.options import Heading, heading_of
+from .essential_options import ESSENTIAL_OPTIONS
 
-FLAT_OPTIONS_MAX = 10  # a command with no more than these lists them without headings
+FLAT_OPTIONS_MAX = 10  # A command with at most this many options lists them without headings.
 
 
 def option_groups(command: click.Command, ctx: click.Context) -> dict[Heading, list[click.Option]]:
-    """The options that a command shows, by heading, in the order of the help."""
-    options = [one for one in command.get_params(ctx) if isinstance(one, click.Option) and not one.hidden]
-    groups = {heading: [one for one in options if heading_of(one) is heading] for heading in Heading}
+    """Return the options that `--help` shows, grouped by heading and in display order."""
+    options = [param for param in command.get_params(ctx) if isinstance(param, click.Option) and not param.hidden]
+    groups = {heading: [option for option in options if heading_of(option) is heading] for heading in Heading}
     return {heading: members for heading, members in groups.items() if members and heading is not Heading.UNLISTED}
 
 
-def use_headings(command: click.Command) -> None:
-    """Give this layout to a command and its subcommands, so that none of them has to ask for it."""
+def install_help(command: click.Command, path: str) -> None:
+    """Give this layout to the command at `path`, such as "submit train", and to its subcommands."""
     command.format_options = partial(_format_options, command)  # type: ignore[method-assign]
+    if path in ESSENTIAL_OPTIONS:
+        short_help = partial(_short_help, flags=set(ESSENTIAL_OPTIONS[path].split()))
+        help_options = [_help_option(["--help"], command.get_help), _help_option(["-h"], short_help, hidden=True)]
+    else:
+        help_options = [_help_option(["-h", "--help"], command.get_help)]
+    # These replace click's own help option. They stay out of `command.params`, which defines the keys of config.toml.
+    command.get_params = lambda ctx: [*command.params, *help_options]  # type: ignore[method-assign]
     if isinstance(command, click.Group):
-        for inner in command.commands.values():
-            use_headings(inner)
+        for name, subcommand in command.commands.items():
+            install_help(subcommand, f"{path} {name}")
+
+
+def _help_option(flags: list[str], render: Callable[[click.Context], str], *, hidden: bool = False) -> click.Option:
+    def print_help(ctx: click.Context, _: click.Parameter, requested: bool) -> None:
+        if requested and not ctx.resilient_parsing:
+            click.echo(render(ctx), color=ctx.color)
+            ctx.exit()
+
+    return click.Option(
+        flags,
+        is_flag=True,
+        is_eager=True,
+        expose_value=False,
+        hidden=hidden,
+        callback=print_help,
+        help="Show this message and exit.",
+    )
+
+
+def _short_help(ctx: click.Context, flags: set[str]) -> str:
+    command = ctx.command
+    options = [option for members in option_groups(command, ctx).values() for option in members]
+    formatter = ctx.make_formatter()
+    command.format_usage(ctx, formatter)
+    command.format_help_text(ctx, formatter)
+    _write_section(ctx, formatter, "Common options", [option for option in options if flags.intersection(option.opts)])
+    if isinstance(command, click.Group):
+        command.format_commands(ctx, formatter)
+    formatter.write_paragraph()
+    formatter.write_text(f"`{ctx.command_path} --help` shows all {len(options)} options.")
+    return formatter.getvalue().rstrip("\n")
 
 
 def _format_options(command: click.Command, ctx: click.Context, formatter: click.HelpFormatter) -> None:
     groups = option_groups(command, ctx)
-    if len(shown := [one for members in groups.values() for one in members]) <= FLAT_OPTIONS_MAX:
-        groups = {Heading.OPTIONS: shown}
+    options = [option for members in groups.values() for option in members]
+    if len(options) <= FLAT_OPTIONS_MAX:
+        groups = {Heading.OPTIONS: options}
     for heading, members in groups.items():
-        with formatter.section(heading.value):
-            formatter.write_dl([record for one in members if (record := one.get_help_record(ctx))])
+        _write_section(ctx, formatter, heading.value, members)
     if isinstance(command, click.Group):
         command.format_commands(ctx, formatter)
+
+
+def _write_section(ctx: click.Context, formatter: click.HelpFormatter, title: str, options: list[click.Option]) -> None:
+    with formatter.section(title):
+        formatter.write_dl([record for option in options if (record := option.get_help_record(ctx))])

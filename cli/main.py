@@ -25,7 +25,7 @@ from ..protocol.errors import (
     TransactionUnknown,
     first_error,
 )
-from .help import use_headings
+from .help import install_help
 from .legacy import extend
 from .linux_only import LINUX_COMMANDS, LinuxOnlyCommand, replace_linux_subcommands
 
@@ -89,7 +89,7 @@ class LazyGroup(click.Group):
         command = getattr(importlib.import_module(f".{module}", __package__), name)
         assert isinstance(command, click.Command)
         extend(cmd_name, command)
-        use_headings(command)
+        install_help(command, cmd_name)
         if not is_linux():
             replace_linux_subcommands(cmd_name, command)
         return command

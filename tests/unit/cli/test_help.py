@@ -5,6 +5,8 @@ import re
 
 import click
 
+from cyxnode.cli.essential_options import ESSENTIAL_OPTIONS
+from cyxnode.cli.main import cli
 from cyxnode.common.options import Heading, grouped, heading_of, option
 
 
@@ -44,3 +46,47 @@ def test_an_option_that_does_not_apply_is_not_shown_but_still_accepted(command, 
     (home / "node").mkdir(parents=True, exist_ok=True)
     assert command("pause", "--priority-fee-max", "0").code == 0
     assert "priority_fee_max" in json.loads(command("config", "show", "--json", "pause").out)
+
+
+def all_commands(group=cli, path=()):
+    context = click.Context(group)
+    for name in group.list_commands(context):
+        subcommand = group.get_command(context, name)
+        yield (*path, name), subcommand
+        if isinstance(subcommand, click.Group):
+            yield from all_commands(subcommand, (*path, name))
+
+
+def listed_flags(text):
+    return {word for words in sections(text).values() for word in words if word.startswith("--")} - {"--help"}
+
+
+def test_short_help_has_at_most_a_dozen_options_and_points_to_the_rest(command):
+    shortened = set()
+    for words, definition in all_commands():
+        path = " ".join(words)
+        short = command(*words, "-h")
+        full = command(*words, "--help")
+        assert short.code == full.code == 0, path
+        if len(listed_flags(full.out)) <= 12:
+            assert short.out == full.out, path
+            continue
+        shortened.add(path)
+        flags = listed_flags(short.out)
+        required = {param.opts[0] for param in definition.params if isinstance(param, click.Option) and param.required}
+        assert required <= flags < listed_flags(full.out), path
+        assert len(flags) == len(ESSENTIAL_OPTIONS[path].split()) <= 12, path
+        assert f"{path} --help` shows all" in " ".join(short.out.split())
+        assert sections(short.out).get("Commands") == sections(full.out).get("Commands")
+    assert shortened == set(ESSENTIAL_OPTIONS)
+
+
+def test_short_help_wins_over_invalid_options(command):
+    result = command("finetune", "--epochs", "many", "-h")
+    assert result.code == 0
+    assert "--quantize" in listed_flags(result.out)
+    assert "--commitment" not in listed_flags(result.out)
+
+
+def test_finetune_does_not_mention_a_job_file(command):
+    assert "job file" not in " ".join(command("finetune", "--help").out.split())

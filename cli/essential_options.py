@@ -1,0 +1,28 @@
+"""Lists the options that `-h` shows, for each command that has more than a dozen."""
+
+_NETWORK = "--name --host --out --service --min-jurors --faucet --rpc-port --peer-port --rpc --payer --home"
+_SIMULATION = "--peers --minutes --jobs --buyers --faults --cheaters --json"
+_SUBMISSION = "--estimate --max-cost --detach --output"
+
+ESSENTIAL_OPTIONS = {
+    "doctor": "--gpu --report --json --listen --rpc --home --name",
+    "finetune": f"--validation --max-length --rank --quantize --epochs --batch-size --lr --dry-run {_SUBMISSION}",
+    "submit train": f"--precision --patience --gpus --required-device --dry-run --report-to --json {_SUBMISSION}",
+    "submit predict": f"--weights --data --precision --required-device --dry-run --json {_SUBMISSION}",
+    "submit infer": f"--model --prompt --batch --system --temperature --num-predict --json {_SUBMISSION}",
+    "job checkpoint": "--output --json --home --name",
+    "job result": "--pin --json --home --name",
+    "chat": "--model --system --temperature --num-predict --budget --node --home",
+    "gateway": "--local --from --no-key --listen --daily-budget --prefer --node --home",
+    "up": "--local --service --yes --rate --stake --device --hours --when-idle --max-memory --display-name --home",
+    "run": "--rate --stake --device --slots --judge-only --hours --max-memory --invite --listen --faucet --home --name",
+    "network create": _NETWORK,
+    "network run": f"{_NETWORK} --new-invite",
+    "bootstrap run": "--listen --invite --bootstrap --metrics --rpc --program --home",
+    "chain deploy": "--payer --rpc --program-key --upgrade --initialise --mint --create-mint --treasury --json",
+    "treasury decoy": "--worker --budget --faucet --home --name",
+    "sim run": f"--seed --html {_SIMULATION}",
+    "sim sweep": f"--seeds --from --max-concurrency {_SIMULATION}",
+    "sim compare": f"--seeds --from {_SIMULATION}",
+}
+"""Maps a command's path to its essential flags, separated by spaces."""
