@@ -81,7 +81,7 @@ async def open_provider(
     check_simulated(config)
     key_pair, folder = config.profile.identity()
     peers = seeds(config.profile.home, config.bootstrap, folder)
-    (host, port) = config.listen
+    host, port = config.listen
     rpc = config.profile.rpc
     program = program_id(config.profile.program)
     discovery_modes = DiscoveryModes(lan=wants_lan(host, config.mdns))

@@ -85,7 +85,7 @@ async def _former_defaults(profile: Profile, parameters: Json, unset_options: se
         async with open_wallet(profile.rpc, profile.program, profile.identity()[0]) as wallet:
             ledger = wallet.ledger
             registration_stake = (await ledger.config()).place_stake
-            (holdings, purse) = await wallet.balances(wallet.address)
+            holdings, purse = await wallet.balances(wallet.address)
             if purse is not None:
                 node = await node_json(wallet.rpc, await ledger.config(), purse, profile.home)
             funds = holdings.micro_cyx + (purse.balance + purse.stake if purse else 0)

@@ -12,7 +12,7 @@ import click
 
 from ...protocol.stored import FIRST_RELEASE
 from ...simulation.plan import Plan
-from ..sim.sim import PEERS_MAX, SEED_MAX, SEEDS_MAX, FractionType, plan_options
+from ..sim.sim import PEERS_MAX, SEED_MAX, SEEDS_MAX, Share, plan_options
 from .extending import (
     Callback,
     Json,
@@ -55,7 +55,7 @@ def extend_sim(group: click.Command) -> None:
         add_removed_option(command, "--classes", pools, type=click.IntRange(1, 100), default=1)
         jurors = "up to seven jurors are drawn, of whom a majority has to agree"
         add_removed_option(command, "--k", jurors, type=click.Choice(["3", "5", "7"]), default="3")
-        add_option(command, "--prompts", type=FractionType(), default="0%")
+        add_option(command, "--prompts", type=Share(), default="0%")
         parameter(command, "peers").type = click.IntRange(1, PEERS_MAX)
         wrap(command, _plan)
     run = subcommand(group, "run")

@@ -94,7 +94,7 @@ async def open_bootstrap_node(
     from ..chain.session import open_wallet
 
     profile = options.profile
-    (host, port) = options.listen
+    host, port = options.listen
     with closing(open_node_journal(folder / "journal")) as journal:
         transport = Libp2pTransport(
             key_pair, host=host, port=port, deny_list=options.deny_list, bans=Bans(journal), relay=True

@@ -29,7 +29,7 @@ SEED_MAX = 2**53
 Command = Callable[..., Any]
 
 
-class FractionType(click.ParamType):  # type: ignore[type-arg]
+class Share(click.ParamType):  # type: ignore[type-arg]
     """A click type for a fraction, written as 20% or 0.2."""
 
     name = "fraction"
@@ -119,7 +119,7 @@ PLAN_OPTIONS = (
         "--cheaters",
         default="0%",
         show_default=True,
-        type=FractionType(),
+        type=Share(),
         help="Fraction of participants that cheat.",
         group=Heading.FAULTS,
     ),
@@ -135,7 +135,7 @@ PLAN_OPTIONS = (
         "--real-jobs",
         default="0%",
         show_default=True,
-        type=FractionType(),
+        type=Share(),
         help="Fraction of jobs with the sizes of real models.",
         group=Heading.WORKLOAD,
     ),
@@ -143,7 +143,7 @@ PLAN_OPTIONS = (
         "--gpus",
         default="0%",
         show_default=True,
-        type=FractionType(),
+        type=Share(),
         help="Fraction of nodes with a GPU.",
         group=Heading.WORKLOAD,
     ),
@@ -151,7 +151,7 @@ PLAN_OPTIONS = (
         "--prompt-jobs",
         default="0%",
         show_default=True,
-        type=FractionType(),
+        type=Share(),
         help="Fraction of jobs that are LLM inference.",
         group=Heading.WORKLOAD,
     ),
@@ -159,7 +159,7 @@ PLAN_OPTIONS = (
         "--absent",
         default="0%",
         show_default=True,
-        type=FractionType(),
+        type=Share(),
         help="Fraction of nodes that go offline while registered as jurors.",
         group=Heading.FAULTS,
     ),
@@ -167,7 +167,7 @@ PLAN_OPTIONS = (
         "--interruptions",
         default="0%",
         show_default=True,
-        type=FractionType(),
+        type=Share(),
         help="Fraction of jobs whose buyer sleeps, detaches or restarts, or whose worker sleeps or restarts.",
         group=Heading.FAULTS,
     ),
@@ -175,7 +175,7 @@ PLAN_OPTIONS = (
         "--long-jobs",
         default="0%",
         show_default=True,
-        type=FractionType(),
+        type=Share(),
         help="Fraction of jobs that are paid in several instalments.",
         group=Heading.WORKLOAD,
     ),
@@ -183,7 +183,7 @@ PLAN_OPTIONS = (
         "--nights",
         default="0%",
         show_default=True,
-        type=FractionType(),
+        type=Share(),
         help="Fraction of nodes that are switched off once, for longer than any timeout.",
         group=Heading.FAULTS,
     ),

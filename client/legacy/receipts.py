@@ -40,7 +40,7 @@ async def check_on_chain(receipt: dict[str, Any], rpc: HistoryRpc, program: byte
     if history.opened is None or history.seated is None or history.outcome is None:
         fix = "ask a server that keeps older transactions"
         raise LocalError("the server does not know all transactions of this job", field="receipt.transactions", fix=fix)
-    (slot, open_instruction) = history.opened
+    slot, open_instruction = history.opened
     chain_outcome = history.outcome
     signed_outcome = proof.outcome
     terms = (job.k, job.units, job.budget, job.work_deadline_s, job.nonce, job.spec_hash, job.execution_class)
