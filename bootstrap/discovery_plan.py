@@ -1,10 +1,11 @@
-"""When to look for peers, and when to be found: decided from the clock and a few facts, without asking anybody.
+"""The schedule of peer discovery, decided from the time and the node's state without any I/O.
 
-Rule 1: who serves the DHT and has somebody to ask finds its own place, at once and then every WALK_INTERVAL_S; a mere
-client only while it is short of connections.
-Rule 2: a node of a class says so: in the DHT every PROVIDE_INTERVAL_S, at rendezvous points every REGISTER_INTERVAL_S.
-Rule 3: while connections to the class are short it searches, each time after twice the wait, up to SEARCH_LAST_S.
-Rule 4: what failed is tried again after SEARCH_FIRST_S, then after twice as long, up to its interval.
+- A DHT server that knows a peer looks up its own id immediately, and then every WALK_INTERVAL_S. A DHT client does so
+  only while it has too few connections.
+- A node in a pool advertises that in the DHT every PROVIDE_INTERVAL_S, and at rendezvous points every
+  REGISTER_INTERVAL_S.
+- While it has too few connections to its pool, it searches with exponential backoff up to SEARCH_LAST_S.
+- A failed step is retried with exponential backoff, from SEARCH_FIRST_S up to the step's usual interval.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from ..p2p.limits.discovery import (
 
 
 class DiscoveryStep(Enum):
-    """What can be due; in this order when several are."""
+    """The discovery actions, in the order in which they run if several are due."""
 
     REGISTER = "register"
     WALK = "walk"
@@ -40,37 +41,38 @@ INTERVALS_S = {
 
 
 @dataclass(frozen=True, slots=True)
-class Facts:
-    """How it stands: `neighbours` in the table of the DHT, rendezvous `points` known, whether we are `of_class`,
-    whether connections are `short`, and whether others may ask us (`serves`)."""
+class DiscoveryState:
+    """The state of a node that decides which steps are possible."""
 
-    neighbours: int
-    points: int
-    of_class: bool
-    short: bool
-    serves: bool = True
+    neighbours: int  # peers in the DHT's routing table
+    points: int  # known rendezvous points
+    in_pool: bool
+    needs_peers: bool
+    serves: bool = True  # whether the node answers DHT requests
 
 
 @dataclass(slots=True)
 class DiscoveryPlan:
-    """`jittered` varies an interval, so that nodes do not act in step."""
+    """Tracks when each step is next due. `jittered` randomizes an interval, so that nodes do not act in lockstep."""
 
     jittered: Callable[[float], float] = lambda seconds: seconds
     _due_s: dict[DiscoveryStep, float] = field(default_factory=dict)
     _wait_s: dict[DiscoveryStep, float] = field(default_factory=dict)
 
-    def due(self, facts: Facts, now_s: float) -> list[DiscoveryStep]:
-        """What to do now."""
-        if not facts.short:
+    def due(self, facts: DiscoveryState, now_s: float) -> list[DiscoveryStep]:
+        """Return the steps to run now."""
+        if not facts.needs_peers:
             self._forget(DiscoveryStep.SEARCH)
         if not facts.neighbours:
             self._forget(DiscoveryStep.WALK)
         return [
-            step for step in DiscoveryStep if _possible(step, facts) and now_s >= self._due_s.get(step, float("-inf"))
+            step
+            for step in DiscoveryStep
+            if _is_possible(step, facts) and now_s >= self._due_s.get(step, float("-inf"))
         ]
 
     def done(self, step: DiscoveryStep, ok: bool, now_s: float) -> None:
-        """A step was taken. A search counts as in vain: what it was for shows in the facts."""
+        """Schedule a step's next run. A search always backs off; it stops once there are enough connections."""
         wait_s = self._wait_s.get(step, SEARCH_FIRST_S)
         if ok and step is not DiscoveryStep.SEARCH:
             self._wait_s.pop(step, None)
@@ -84,13 +86,13 @@ class DiscoveryPlan:
         self._wait_s.pop(step, None)
 
 
-def _possible(step: DiscoveryStep, facts: Facts) -> bool:
+def _is_possible(step: DiscoveryStep, facts: DiscoveryState) -> bool:
     match step:
         case DiscoveryStep.WALK:
-            return facts.neighbours > 0 and (facts.serves or facts.short)
+            return facts.neighbours > 0 and (facts.serves or facts.needs_peers)
         case DiscoveryStep.PROVIDE:
-            return facts.of_class and facts.neighbours > 0
+            return facts.in_pool and facts.neighbours > 0
         case DiscoveryStep.REGISTER:
-            return facts.of_class and facts.points > 0
+            return facts.in_pool and facts.points > 0
         case DiscoveryStep.SEARCH:
-            return facts.of_class and facts.short and facts.neighbours + facts.points > 0
+            return facts.in_pool and facts.needs_peers and facts.neighbours + facts.points > 0

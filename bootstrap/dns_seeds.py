@@ -1,7 +1,8 @@
-"""Bootstrap addresses from DNS: TXT records at `_dnsaddr.NAME`, as libp2p's dnsaddr writes them.
+"""Resolves bootstrap addresses from the TXT records at `_dnsaddr.NAME`, in libp2p's dnsaddr format.
 
-A record `dnsaddr=/ip4/…/p2p/ID` is an address, `dnsaddr=/dnsaddr/OTHER` leads on. Answers are a stranger's: what is not
-an address is passed over, and lookups, depth, records and addresses are bounded, so that no zone can keep us busy.
+A record `dnsaddr=/ip4/…/p2p/ID` is an address, and `dnsaddr=/dnsaddr/OTHER` refers to another name. DNS answers are
+untrusted: invalid records are skipped, and lookups, depth, records and addresses are limited, so that no zone can keep
+the node busy.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from ..protocol.errors import CyxError, LocalError, TransientError
 from ..protocol.units import NodeId
 
 Resolver = Callable[[str], Iterable[str]]
-"""The TXT records of a name, none when it has none; TransientError when nobody answers."""
+"""Returns a name's TXT records, if any. Raises TransientError if DNS does not answer."""
 
 _DNSADDR = re.compile(
     r"/dnsaddr/(?P<name>(?=.{1,244}(?:/|$))[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?(\.[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?)*)"
@@ -39,20 +40,20 @@ log = structlog.get_logger()
 
 
 def is_dnsaddr(text: str) -> bool:
-    """Whether `text` asks for a lookup in DNS."""
+    """Return whether `text` is a /dnsaddr/ address."""
     return text.startswith("/dnsaddr/")
 
 
 def resolve_dnsaddr(text: str, resolver: Resolver) -> tuple[str, ...]:
-    """The addresses behind '/dnsaddr/NAME' or '/dnsaddr/NAME/p2p/ID' (then of that node alone), in the zone's order.
+    """Return the addresses of '/dnsaddr/NAME' in the zone's order, or with the suffix '/p2p/ID' only that node's.
 
-    LocalError (field 'bootstrap') when it is malformed or leads to no address, TransientError when DNS is away.
+    Raises LocalError if `text` is malformed or yields no address, and TransientError if DNS does not answer.
     """
     name, peer = _parse(text)
     search = _Search(resolver)
     search.follow(name, peer, 0)
-    if search.found:
-        return tuple(search.found)
+    if search.addresses:
+        return tuple(search.addresses)
     if search.failure is not None:
         raise search.failure
     raise LocalError(
@@ -65,33 +66,33 @@ def resolve_dnsaddr(text: str, resolver: Resolver) -> tuple[str, ...]:
 @dataclass(slots=True)
 class _Search:
     resolver: Resolver
-    found: dict[str, None] = field(default_factory=dict)
+    addresses: dict[str, None] = field(default_factory=dict)
     failure: TransientError | None = None
-    _asked: set[str] = field(default_factory=set)
+    _visited: set[str] = field(default_factory=set)
 
     def follow(self, name: str, peer: NodeId | None, depth: int) -> None:
         """Look `name` up, unless that was done or a bound is reached."""
         host = f"_dnsaddr.{name.lower()}"
-        if host in self._asked or depth >= SEED_DEPTH_MAX or len(self._asked) >= SEED_LOOKUPS_MAX:
+        if host in self._visited or depth >= SEED_DEPTH_MAX or len(self._visited) >= SEED_LOOKUPS_MAX:
             return
-        self._asked.add(host)
+        self._visited.add(host)
         try:
             records = list(self.resolver(host))[:SEED_RECORDS_MAX]
         except TransientError as error:
             self.failure = error
             return
         for record in records:
-            if record.startswith(_PREFIX) and len(self.found) < SEEDS_MAX:
-                self._take(record.removeprefix(_PREFIX), peer, depth)
+            if record.startswith(_PREFIX) and len(self.addresses) < SEEDS_MAX:
+                self._add_record(record.removeprefix(_PREFIX), peer, depth)
 
-    def _take(self, text: str, peer: NodeId | None, depth: int) -> None:
+    def _add_record(self, text: str, peer: NodeId | None, depth: int) -> None:
         try:
             if is_dnsaddr(text):
                 name, inner = _parse(text)
                 if peer is None or inner is None or inner == peer:
                     self.follow(name, peer or inner, depth + 1)
             elif peer in (None, parse_address(text).node):
-                self.found[text] = None
+                self.addresses[text] = None
         except CyxError as error:
             log.info("DNS record skipped", cause=str(error))
 
@@ -105,7 +106,7 @@ def _parse(text: str) -> tuple[str, NodeId | None]:
 
 
 def system_resolver(host: str) -> list[str]:
-    """The TXT records of `host` by this machine's own resolver; blocks for at most DNS_TIMEOUT_S."""
+    """Look up the TXT records of `host` with this machine's resolver, blocking for at most DNS_TIMEOUT_S."""
     import dns.exception
     import dns.resolver
 

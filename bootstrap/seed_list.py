@@ -1,7 +1,7 @@
-"""A list of bootstrap addresses that its publisher signs: it may travel by any way, and ends by itself.
+"""A signed, expiring list of bootstrap addresses, which can be distributed over any channel.
 
-The file is JSON: the list, its signer and the signature over SEEDS_DOMAIN and the list's canonical bytes. Whoever uses
-it names the publisher's key; a list by another key, a changed or an expired one is refused.
+The JSON file holds the list, its signer, and a signature over SEEDS_DOMAIN and the list's canonical bytes. The user
+names the publisher's key. A list that another key signed, that was modified or that has expired is refused.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from ..protocol.limits.shared import ADDRESS_MAX_CHARS
 from ..protocol.units import base58, parse_id
 
 SEEDS_DOMAIN = b"cyx/seeds/1"
-_FRESH = "fetch the file again from its publisher"
+_REFETCH_FIX = "fetch the file again from its publisher"
 
 
 class SeedList(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Addresses with their peer ids, and the Unix seconds from which and until which they hold."""
+    """Bootstrap addresses with their peer ids, and the times of signing and expiry in Unix seconds."""
 
     kind: Literal["cyxnode bootstrap list 1"] = "cyxnode bootstrap list 1"
     addresses: Annotated[
@@ -45,36 +45,36 @@ class _SeedFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
 
 
 def sign_seed_list(key: KeyPair, addresses: Sequence[str], now_s: int, lifetime_s: int) -> bytes:
-    """The file's bytes; LocalError names an address that is none."""
-    seeds = SeedList(addresses=_checked(addresses), signed_at_s=now_s, expires_at_s=now_s + lifetime_s)
+    """Sign a list of addresses and return the file's content. Raises LocalError for an invalid address."""
+    seeds = SeedList(addresses=_validate_addresses(addresses), signed_at_s=now_s, expires_at_s=now_s + lifetime_s)
     signature = key.sign(_signed_bytes(seeds))
     file = _SeedFile(list=seeds, signer=base58(key.node_id), signature=signature.hex())
     return msgspec.json.format(msgspec.json.encode(file), indent=1) + b"\n"
 
 
 def open_seed_list(raw: bytes, publisher: bytes, now_s: int) -> SeedList:
-    """The list, if `publisher` (32 bytes) signed it and it still holds; LocalError (field 'seeds') otherwise."""
+    """Decode a list. Raises LocalError unless the 32-byte key `publisher` signed it and it has not expired."""
     if len(raw) > SEED_FILE_MAX_BYTES:
-        raise LocalError(f"is larger than {SEED_FILE_MAX_BYTES} bytes", field="seeds", fix=_FRESH)
+        raise LocalError(f"is larger than {SEED_FILE_MAX_BYTES} bytes", field="seeds", fix=_REFETCH_FIX)
     try:
         file = msgspec.json.decode(raw, type=_SeedFile)
         signature = bytes.fromhex(file.signature)
     except (ValueError, msgspec.DecodeError, RecursionError) as error:
-        raise LocalError(shortened(f"is not a bootstrap list: {error}", 200), field="seeds", fix=_FRESH) from None
+        raise LocalError(shortened(f"is not a bootstrap list: {error}", 200), field="seeds", fix=_REFETCH_FIX) from None
     if file.signer != base58(publisher):
-        fix = f"check --seeds-key, or {_FRESH}"
+        fix = f"check --seeds-key, or {_REFETCH_FIX}"
         raise LocalError(f"is signed by {file.signer[:64]!r}, not by {base58(publisher)}", field="seeds", fix=fix)
     if not verify(publisher, _signed_bytes(file.list), signature):
-        raise LocalError("was changed after it was signed", field="seeds", fix=_FRESH)
+        raise LocalError("was changed after it was signed", field="seeds", fix=_REFETCH_FIX)
     if now_s >= file.list.expires_at_s:
         days = (now_s - file.list.expires_at_s) // 86_400
-        raise LocalError(f"expired {days} days ago", field="seeds", fix=f"{_FRESH}, or remove --seeds")
-    _checked(file.list.addresses)
+        raise LocalError(f"expired {days} days ago", field="seeds", fix=f"{_REFETCH_FIX}, or remove --seeds")
+    _validate_addresses(file.list.addresses)
     return file.list
 
 
 def read_seed_list(path: Path, publisher: str, now_s: int) -> SeedList:
-    """The list in a file, signed by `publisher` (base58)."""
+    """Read a list from a file, and verify it against the base58 key `publisher`."""
     key = parse_id(publisher, field="seeds_key")
     try:
         with path.open("rb") as file:
@@ -85,11 +85,11 @@ def read_seed_list(path: Path, publisher: str, now_s: int) -> SeedList:
 
 
 def write_seed_list(path: Path, raw: bytes) -> None:
-    """Put a list in place at once: a reader sees the old file or the new one, never a part."""
-    part = path.with_name(path.name + ".part")
+    """Write a list atomically, so that a reader sees either the old file or the new one."""
+    temporary = path.with_name(path.name + ".part")
     try:
-        part.write_bytes(raw)
-        os.replace(part, path)
+        temporary.write_bytes(raw)
+        os.replace(temporary, path)
     except OSError as error:
         raise LocalError(f"{path}: {error.strerror}", field="out", fix="choose a writable path") from None
 
@@ -98,7 +98,7 @@ def _signed_bytes(seeds: SeedList) -> bytes:
     return SEEDS_DOMAIN + codec.encode(seeds)
 
 
-def _checked(addresses: Sequence[str]) -> tuple[str, ...]:
+def _validate_addresses(addresses: Sequence[str]) -> tuple[str, ...]:
     if not 0 < len(addresses) <= SEEDS_MAX:
         fix = f"give 1 to {SEEDS_MAX} addresses"
         raise LocalError(f"a list cannot have {len(addresses)} addresses", field="addresses", fix=fix)

@@ -1,8 +1,8 @@
-"""A bootstrap node: a well-known address where newcomers learn whom else to call.
+"""A bootstrap node: a well-known address through which newcomers find other peers.
 
-It hears presence and answers peer exchange; its transport calls nodes back, and relays to those that cannot be dialled.
-It has no power over the market: it offers nothing, and what it hands on is signed by others. A network whose bootstrap
-nodes are gone goes on among those who know one another.
+It follows presence messages and answers peer exchange requests. Its transport performs dial-backs, and relays to nodes
+that cannot be dialled. It has no power over the market: it sells nothing, and the records that it passes on are signed
+by their authors. Without bootstrap nodes, peers that already know each other keep working.
 """
 
 from __future__ import annotations

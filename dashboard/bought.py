@@ -22,29 +22,29 @@ from ..scheduler.worker.throughput import PACE
 from .status import JobRow, Spending
 
 STATUSES = {"draft": "queued", "claimed": "verifying", "carried": "verified", "settled": "completed"}
-REST_FACTOR = 5  # a large journal is read again after so many times the duration of its last reading
+REREAD_PAUSE_FACTOR = 5  # the minimum pause between two reads of a journal, as a multiple of the last read's duration
 
 
-def bought_row(one: JobSummary, identity: str) -> JobRow:
-    share = one.progress.get("progress_ppm")
+def bought_row(summary: JobSummary, identity: str) -> JobRow:
+    progress_ppm = summary.progress.get("progress_ppm")
     return JobRow(
-        job_id=one.job_id,
+        job_id=summary.job_id,
         role="bought",
         identity=identity,
-        name=one.name,
-        what=one.what,
-        kind=one.kind,
-        status="detached" if one.left else _status(one.status, verified=bool(one.verified_by)),
-        active=one.completed_at_ms is None and not one.left,
-        reason=one.reason,
-        peer=one.worker,
-        started_at_ms=one.submitted_at_ms,
-        ended_at_ms=one.completed_at_ms,
-        progress=None if share is None else share / MICRO,
-        price_micro_cyx=one.price_micro_cyx,
-        cost_micro_cyx=one.cost_micro_cyx,
-        locked_micro_cyx=one.locked_micro_cyx,
-        metrics=one.training_metrics,
+        name=summary.name,
+        what=summary.what,
+        kind=summary.kind,
+        status="detached" if summary.left else _status(summary.status, verified=bool(summary.verified_by)),
+        active=summary.completed_at_ms is None and not summary.left,
+        reason=summary.reason,
+        peer=summary.worker,
+        started_at_ms=summary.submitted_at_ms,
+        ended_at_ms=summary.completed_at_ms,
+        progress=None if progress_ppm is None else progress_ppm / MICRO,
+        price_micro_cyx=summary.price_micro_cyx,
+        cost_micro_cyx=summary.cost_micro_cyx,
+        locked_micro_cyx=summary.locked_micro_cyx,
+        metrics=summary.training_metrics,
     )
 
 
@@ -58,35 +58,39 @@ class _Cost:
 
 @dataclass(slots=True)
 class BoughtJobs:
-    """Reads an identity's journal, and only when that has changed. Of a job that is over and not shown, only
-    the cost is remembered."""
+    """The jobs in an identity's journal, which is reread only when it has changed.
+
+    For a finished job that is not shown, only the cost is kept.
+    """
 
     folder: Path
     rows: list[JobRow] = field(default_factory=list)  # the newest first
-    endpoint: str = ""  # through which it last bought
-    has_sold: bool = False  # the journal is that of a node
+    endpoint: str = ""  # the RPC endpoint of its last purchase
+    has_sold: bool = False  # whether the journal belongs to a node
     _costs: dict[int, _Cost] = field(default_factory=dict)
     _followed: set[int] = field(default_factory=set)
-    _seen: object = None
+    _last_stamp: object = None
     _limit: int = 0
-    _rest_until_s: float = 0.0
+    _next_read_s: float = 0.0
 
     def refresh(self, limit: int) -> None:
-        """Blocks. Raises LocalError when the journal is damaged."""
+        """Reread the journal if necessary. This blocks, and raises LocalError if the journal is damaged."""
         path = self.folder / "journal"
         programs = ProgramFiles(self.folder)
         if not path.is_dir():
             return
         followed = {number for number in self._followed if programs.follows_elsewhere(number)}
-        seen = _stamp(path)
+        stamp = _stamp(path)
         began_s = time.monotonic()
-        unchanged = (seen, followed) == (self._seen, self._followed)
-        if limit <= self._limit and (unchanged or began_s < self._rest_until_s):
+        unchanged = (stamp, followed) == (self._last_stamp, self._followed)
+        if limit <= self._limit and (unchanged or began_s < self._next_read_s):
             return
         with read_journal(path) as journal:
             self._read(journal, programs, limit)
-        took_s = time.monotonic() - began_s if self._seen is not None else 0.0
-        self._seen, self._limit, self._rest_until_s = seen, limit, time.monotonic() + REST_FACTOR * took_s
+        took_s = time.monotonic() - began_s if self._last_stamp is not None else 0.0
+        self._last_stamp = stamp
+        self._limit = limit
+        self._next_read_s = time.monotonic() + REREAD_PAUSE_FACTOR * took_s
 
     @property
     def spending(self) -> Spending:
@@ -94,10 +98,10 @@ class BoughtJobs:
         today = date.today()
         return Spending(
             jobs=len(costs),
-            cost_micro_cyx=sum(one.cost or 0 for one in costs),
-            today_micro_cyx=sum(one.cost or 0 for one in costs if one.day == today),
-            locked_micro_cyx=sum(one.locked for one in costs),
-            unknown_jobs=sum(one.cost is None for one in costs),
+            cost_micro_cyx=sum(entry.cost or 0 for entry in costs),
+            today_micro_cyx=sum(entry.cost or 0 for entry in costs if entry.day == today),
+            locked_micro_cyx=sum(entry.locked for entry in costs),
+            unknown_jobs=sum(entry.cost is None for entry in costs),
         )
 
     def _read(self, journal: Journal, programs: ProgramFiles, limit: int) -> None:
@@ -105,60 +109,64 @@ class BoughtJobs:
         costs = dict[int, _Cost]()
         followed = set[int]()
         for number in numbers_kept(journal):
-            if len(rows) >= limit and (known := self._costs.get(number)) is not None and known.final:
-                costs[number] = known
-            elif (told := read_job_log(journal, number)) is not None:
-                if running := not told.ended and programs.follows_elsewhere(number):
+            cached_cost = self._costs.get(number)
+            if len(rows) >= limit and cached_cost is not None and cached_cost.final:
+                costs[number] = cached_cost
+            elif (job_log := read_job_log(journal, number)) is not None:
+                running = not job_log.ended and programs.follows_elsewhere(number)
+                if running:
                     followed.add(number)
-                one = summarise(told, running=running)
-                day = date.fromtimestamp(told.ended_at_ms / 1_000) if told.ended else None
-                costs[number] = _Cost(day, one.cost_micro_cyx, one.locked_micro_cyx, _is_final(told))
-                if len(rows) < limit or running or (told.bound is not None and not told.ended):
-                    rows.append(_with_history(bought_row(one, self.folder.name), told, running=running))
+                summary = summarise(job_log, running=running)
+                day = date.fromtimestamp(job_log.ended_at_ms / 1_000) if job_log.ended else None
+                costs[number] = _Cost(day, summary.cost_micro_cyx, summary.locked_micro_cyx, _is_final(job_log))
+                if len(rows) < limit or running or (job_log.bound is not None and not job_log.ended):
+                    rows.append(_with_history(bought_row(summary, self.folder.name), job_log, running=running))
         self.rows = rows
         self._costs = costs
         self._followed = followed
-        self.endpoint, self.has_sold = last_endpoint(journal), next(journal.items(PACE), None) is not None
+        self.endpoint = last_endpoint(journal)
+        self.has_sold = next(journal.items(PACE), None) is not None
 
 
-def _with_history(row: JobRow, told: JobLog, *, running: bool) -> JobRow:
-    row = replace(row, events=_events(told), waits_for=waits_for(told, running=running))
-    if told.worked is None:
+def _with_history(row: JobRow, job_log: JobLog, *, running: bool) -> JobRow:
+    row = replace(row, events=_events(job_log), waits_for=waits_for(job_log, running=running))
+    if job_log.worked is None:
         return row
-    return replace(row, curve=told.worked[1].metrics.curve, charts=told.worked[1].metrics.charts())
+    return replace(row, curve=job_log.worked[1].metrics.curve, charts=job_log.worked[1].metrics.charts())
 
 
-def waits_for(told: JobLog, *, running: bool) -> str:
-    """Empty unless the job is open. `running` says whether its `submit` is."""
-    if told.ended or not (running or told.bound):
+def waits_for(job_log: JobLog, *, running: bool) -> str:
+    """Return what an open job is waiting for, or ''. `running` says whether its `submit` process is alive."""
+    if job_log.ended or not (running or job_log.bound):
         return ""
     if not running:
         return "you to resume it"
-    found = explain(told, told.last_ms, running=True)
-    declines = "; ".join(map(str, found.causes)) if told.phase is JobPhase.QUEUED else ""
-    return f"{found.waits_for} ({declines})" if declines else found.waits_for
+    explanation = explain(job_log, job_log.last_ms, running=True)
+    declines = "; ".join(map(str, explanation.causes)) if job_log.phase is JobPhase.QUEUED else ""
+    return f"{explanation.waits_for} ({declines})" if declines else explanation.waits_for
 
 
 def _status(phase: str, *, verified: bool) -> str:
     return "paid" if phase == JobPhase.CARRIED.value and not verified else STATUSES.get(phase, phase)
 
 
-def _is_final(told: JobLog) -> bool:
-    return told.ended and told.account.is_final
+def _is_final(job_log: JobLog) -> bool:
+    return job_log.ended and job_log.account.is_final
 
 
-def _events(told: JobLog) -> tuple[tuple[int, str], ...]:
+def _events(job_log: JobLog) -> tuple[tuple[int, str], ...]:
     moves = (
-        (at_ms, _status(phase.value, verified=place not in told.unverified_places), cause)
-        for place, at_ms, phase, cause in told.moves[-12:]
+        (at_ms, _status(phase.value, verified=place not in job_log.unverified_places), cause)
+        for place, at_ms, phase, cause in job_log.moves[-12:]
     )
     return tuple((at_ms, f"{status}: {cause}" if cause else status) for at_ms, status, cause in moves)
 
 
 def _stamp(path: Path) -> object:
-    """Changes whenever the journal does."""
+    """Return a value that changes whenever the journal does."""
     try:
-        files = ((one.name, one.stat()) for one in path.iterdir() if not one.name.endswith("-shm"))  # readers change it
+        # Skip SQLite's shared-memory file, which readers also modify.
+        files = ((file.name, file.stat()) for file in path.iterdir() if not file.name.endswith("-shm"))
         return sorted((name, status.st_size, status.st_mtime_ns) for name, status in files)
     except OSError:
         return object()  # a file was just removed

@@ -1,4 +1,4 @@
-"""Why a node gets no work, and what its owner can do about it. Pure."""
+"""Pure functions that explain why a node gets no work, and what its owner can do about it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .limits import RECENT_MS
 from .status import Balances, Diagnosis, IdentityStatus
 
 LOW_LAMPORTS = 1_000_000  # the rent of a wallet, and about 20 transactions
-AWARD_WAIT_MS = 60_000  # after which a bid without an award counts as unanswered
+AWARD_WAIT_MS = 60_000  # a bid without an award counts as unanswered after this time
 OUTAGES = {
     "chain": "The chain is down",
     "bootstrap": "The bootstrap node is down",
@@ -35,7 +35,10 @@ class OtherJurors:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeFacts:
-    """`outcomes` are the oldest first. `paused` has the reason of each slot that takes no jobs."""
+    """The state of a node that `diagnose` examines.
+
+    `outcomes` are sorted oldest first. `paused` has a (slot, reason) pair for each slot that takes no jobs.
+    """
 
     name: str
     now_ms: int
@@ -57,36 +60,43 @@ class NodeFacts:
 
 
 def diagnose(facts: NodeFacts) -> tuple[Diagnosis, ...]:
-    """The most important first. What keeps the node from bidding at all makes the market irrelevant."""
+    """Return a node's problems, most important first. The market is only examined if nothing prevents bidding."""
     blockers = tuple(_blockers(facts))
-    return blockers if blockers or not facts.has_free_slot else tuple(_market(facts))
+    return blockers if blockers or not facts.has_free_slot else tuple(_market_findings(facts))
 
 
 def missing_jurors(jurors: OtherJurors | None, min_jurors: int) -> Diagnosis | None:
-    """Why a node can sell no verified job, on a network that sells no others. Absent jurors are drawn too, so those
-    online must also be a majority."""
+    """Return a diagnosis if too few jurors are online for a network that sells only verified jobs.
+
+    Offline jurors can be selected too, so those online must also be a majority.
+    """
     if jurors is None or not min_jurors:
         return None
     needed = max(min_jurors, majority(jurors.registered))
-    if (missing := needed - jurors.online) <= 0:
+    missing = needed - jurors.online
+    if missing <= 0:
         return None
     text = f"No job can be sold: {needed} other nodes must be online as jurors, and {missing} "
     text += "is missing." if missing == 1 else "are missing."
     fix = "Invite more providers, or start a juror here with `cyxnode up --name juror --judge-only`."
     if jurors.registered >= needed:
         fix = "Start the nodes that `cyxnode network status` lists as missing."
-    return Diagnosis("jurors", text, fix + _lower_min_jurors(min_jurors))
+    return Diagnosis("jurors", text, fix + _min_jurors_advice(min_jurors))
 
 
-def _lower_min_jurors(min_jurors: int) -> str:
-    """Not below the jury that buyers sign on any network."""
-    return f" In a small network, lower --min-jurors from {min_jurors} to {JURORS_MIN}." * (min_jurors > JURORS_MIN)
+def _min_jurors_advice(min_jurors: int) -> str:
+    """Return advice to lower --min-jurors, or '' if it is already at the smallest jury that buyers accept."""
+    if min_jurors <= JURORS_MIN:
+        return ""
+    return f" In a small network, lower --min-jurors from {min_jurors} to {JURORS_MIN}."
 
 
 def outages(identities: Sequence[IdentityStatus], problems: Sequence[Diagnosis]) -> tuple[str, ...]:
-    """What is down, of a home's nodes and its network, each in a few words."""
-    codes = {one.code for one in problems} | {found.code for one in identities for found in one.findings}
-    stopped = [one.name for one in identities if one.is_node and one.running is None]
+    """Return a short headline for each part of the network, and for the home's nodes, if they are down."""
+    codes = {problem.code for problem in problems} | {
+        finding.code for identity in identities for finding in identity.findings
+    }
+    stopped = [identity.name for identity in identities if identity.is_node and identity.running is None]
     nodes = [f"{len(stopped)} nodes are down"] if len(stopped) > 1 else [f"Node {name} is down" for name in stopped]
     nodes = ["Your node is down"] if stopped == ["node"] else nodes  # the default name
     return *(text for code, text in OUTAGES.items() if code in codes), *nodes
@@ -105,62 +115,64 @@ def _blockers(facts: NodeFacts) -> Iterator[Diagnosis]:
         fix = "Run `cyxnode doctor`. The node reconnects by itself."
         yield Diagnosis("partition", f"The network may be partitioned: {facts.partition}.", fix)
     for reason in dict.fromkeys(reason for _, reason in facts.paused):
-        slots = [slot for slot, why in facts.paused if why == reason]
-        which = "" if facts.all_paused and len(slots) == len(facts.paused) else f" ({', '.join(slots)})"
-        is_explained = any(words in reason for words in ("cyxnode ", "(fix: ", "Ray"))  # or no rule of the owner
-        yield Diagnosis("paused", f"Paused{which}: {reason}.", "" if is_explained else PAUSE_FIX)
+        slots = [slot for slot, slot_reason in facts.paused if slot_reason == reason]
+        slot_list = "" if facts.all_paused and len(slots) == len(facts.paused) else f" ({', '.join(slots)})"
+        # PAUSE_FIX does not apply if the reason has its own advice or is not one of the owner's rules.
+        is_explained = any(marker in reason for marker in ("cyxnode ", "(fix: ", "Ray"))
+        yield Diagnosis("paused", f"Paused{slot_list}: {reason}.", "" if is_explained else PAUSE_FIX)
     if not facts.sells:
         yield Diagnosis("judge_only", "The node only judges.", "Start it without --judge-only to bid for jobs.")
     elif facts.peers and (shortage := missing_jurors(facts.jurors, facts.min_jurors)):
         yield shortage
-    if (held := facts.balances) is None:
+    balances = facts.balances
+    if balances is None:
         return
-    if held.wallet_lamports < LOW_LAMPORTS:
-        text = f"The wallet has {format_sol(held.wallet_lamports)} SOL, too little for transaction fees."
+    if balances.wallet_lamports < LOW_LAMPORTS:
+        text = f"The wallet has {format_sol(balances.wallet_lamports)} SOL, too little for transaction fees."
         yield Diagnosis("no_sol", text, "Send SOL to the node's address.")
-    if facts.sells and not held.free_stake_micro_cyx and not facts.working:
-        text = f"All {format_cyx(held.stake_micro_cyx)} CYX of stake are locked, and deposits need free stake."
+    if facts.sells and not balances.free_stake_micro_cyx and not facts.working:
+        text = f"All {format_cyx(balances.stake_micro_cyx)} CYX of stake are locked, and deposits need free stake."
         yield Diagnosis("stake", text, MORE_STAKE.format(name=facts.name))
 
 
-def _market(facts: NodeFacts) -> Iterator[Diagnosis]:
-    """What became of the announcements since the last one that the node won."""
-    recent = [one for one in facts.outcomes if one.at_ms > facts.now_ms - RECENT_MS]
+def _market_findings(facts: NodeFacts) -> Iterator[Diagnosis]:
+    """Explain the outcomes of the recent announcements since the node last won one."""
+    recent = [bid for bid in facts.outcomes if bid.at_ms > facts.now_ms - RECENT_MS]
     if not recent and not facts.working:
         since = "in the last hour" if facts.started_at_ms < facts.now_ms - RECENT_MS else "since the node started"
         fix = "The node waits for buyers. `cyxnode market nodes` shows what others ask."
         yield Diagnosis("no_announcements", f"No job was announced {since}.", fix)
-    lost = recent[max((at + 1 for at, one in enumerate(recent) if one.outcome == "won"), default=0) :]
-    if outbid := [one for one in lost if one.outcome == "outbid"]:
+    since_last_win = recent[max((index + 1 for index, bid in enumerate(recent) if bid.outcome == "won"), default=0) :]
+    if outbid := [bid for bid in since_last_win if bid.outcome == "outbid"]:
         yield _outbid(outbid, facts)
-    declined = [one for one in lost if one.reason not in (None, Reason.BUSY, Reason.DRAINING)]
-    for reason, times in Counter(one.reason for one in declined).most_common(3):
+    declined = [bid for bid in since_last_win if bid.reason not in (None, Reason.BUSY, Reason.DRAINING)]
+    for reason, count in Counter(bid.reason for bid in declined).most_common(3):
         assert reason is not None
-        hint = next(one.hint for one in reversed(declined) if one.reason is reason)
+        hint = next(bid.hint for bid in reversed(declined) if bid.reason is reason)
         fix = decline_text(reason.name, hint).owner.format(name=facts.name)
-        fix += _lower_min_jurors(facts.min_jurors) if reason is Reason.ROLL else ""
+        fix += _min_jurors_advice(facts.min_jurors) if reason is Reason.ROLL else ""
         yield Diagnosis(
             f"declined_{reason.name.lower()}",
-            f"Declined {_jobs(times)}: {hint or decline_text(reason.name).label}.",
+            f"Declined {_job_count_text(count)}: {hint or decline_text(reason.name).label}.",
             fix,
         )
-    if unanswered := sum(one.outcome == "bid" and one.at_ms < facts.now_ms - AWARD_WAIT_MS for one in lost):
+    if unanswered := sum(bid.outcome == "bid" and bid.at_ms < facts.now_ms - AWARD_WAIT_MS for bid in since_last_win):
         fix = "The buyer cancelled, or did not get the bid. If this repeats, run `cyxnode doctor`."
-        yield Diagnosis("no_award", f"Bid for {_jobs(unanswered)} that nobody was awarded.", fix)
+        yield Diagnosis("no_award", f"Bid for {_job_count_text(unanswered)} that nobody was awarded.", fix)
 
 
 def _outbid(outbid: Sequence[BidOutcome], facts: NodeFacts) -> Diagnosis:
     last = outbid[-1]
-    text = f"Outbid on {_jobs(len(outbid))}. This node last bid {format_cyx(last.price)} CYX"
+    text = f"Outbid on {_job_count_text(len(outbid))}. This node last bid {format_cyx(last.price)} CYX"
     if not last.winning_price:
         return Diagnosis("outbid", f"{text}.", "Lower --rate.")
     text += f", the winner {format_cyx(last.winning_price)} CYX."
     if last.winning_price >= last.price:
         return Diagnosis("outbid", text, "The buyer also weighs speed and the record of paid and failed claims.")
-    matching = format_cyx(facts.rate_micro_cyx_per_s * last.winning_price // last.price)
+    matching_rate = format_cyx(facts.rate_micro_cyx_per_s * last.winning_price // last.price)
     models = " For inference jobs, lower the model's --price." if facts.serves_models else ""
-    return Diagnosis("outbid", text, f"`--rate {matching}` would have matched it.{models}")
+    return Diagnosis("outbid", text, f"`--rate {matching_rate}` would have matched it.{models}")
 
 
-def _jobs(count: int) -> str:
+def _job_count_text(count: int) -> str:
     return "1 job" if count == 1 else f"{count} jobs"

@@ -29,7 +29,7 @@ from ..protocol.errors import RemoteError
 from ..protocol.ports.ledger import Ledger
 from ..protocol.units import NodeId, base58
 from .limits import FULL_SYNC_INTERVAL_S, HISTORY_LAG_S, SIGNATURE_PAGES_MAX, SYNC_BATCH
-from .record import Booking, EarningsRecord, Listed
+from .record import Booking, EarningsRecord, ListedTransaction
 from .status import Balances, Earnings, JobRow
 
 T = TypeVar("T")
@@ -41,14 +41,17 @@ def now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-async def blocking(call: Callable[..., T], *arguments: object, **named: object) -> T:
-    """The record may wait for the disk or for another process, which a node's event loop must not."""
-    return await trio.to_thread.run_sync(partial(call, *arguments, **named))
+async def blocking(call: Callable[..., T], *arguments: object, **keywords: object) -> T:
+    """Run `call` in a thread, so that waiting for the disk or another process does not stall the event loop."""
+    return await trio.to_thread.run_sync(partial(call, *arguments, **keywords))
 
 
 @dataclass(slots=True)
 class EarningsSync:
-    """Of the key `owner`. `ledger` and `rpc` are on one chain. Methods raise CyxError when that or the record fails."""
+    """Copies the transactions of the key `owner` from the chain into its earnings record.
+
+    `ledger` and `rpc` must use the same chain. Methods raise CyxError if the chain or the record fails.
+    """
 
     record: EarningsRecord
     ledger: Ledger
@@ -63,7 +66,7 @@ class EarningsSync:
         self._history = ContractHistory(self.rpc, self.ledger.program)
 
     async def account(self) -> int:
-        """Its id in the record."""
+        """Return the key's account id in the record, creating the account if necessary."""
         if self._account is None or not self.record.path.exists():
             network = (await self.ledger.config()).genesis, self.ledger.program
             self._account = await blocking(self.record.account, network, self.owner)
@@ -71,7 +74,7 @@ class EarningsSync:
         return self._account
 
     async def earnings(self) -> Earnings:
-        """As recorded so far."""
+        """Return the earnings recorded so far."""
         return await blocking(self.record.earnings, await self.account())
 
     async def read_balances(self, purse: Purse | None) -> None:
@@ -89,23 +92,26 @@ class EarningsSync:
         await blocking(self.record.update, await self.account(), now_ms(), balances=balances, work_paid=paid)
 
     async def update(self) -> Purse | None:
-        """Book all that is new; returns the escrow account. It costs one request while that does not change. It may be
-        cancelled at any time, and goes on from there."""
+        """Record all new transactions and return the escrow account.
+
+        This costs one request while the escrow account is unchanged. If it is cancelled, the next call resumes where it
+        stopped.
+        """
         async with self._lock:
             account = await self.account()
             purse = await self.ledger.purse(self.owner)
-            at_s, known = self._settled or (-FULL_SYNC_INTERVAL_S, None)
-            if self._settled is not None and known == purse and trio.current_time() < at_s + FULL_SYNC_INTERVAL_S:
+            at_s, last_purse = self._settled or (-FULL_SYNC_INTERVAL_S, None)
+            if self._settled is not None and last_purse == purse and trio.current_time() < at_s + FULL_SYNC_INTERVAL_S:
                 return purse
             for address in (self._purse_address, self.owner):
                 since = await blocking(self.record.cursor, account, address)
-                await blocking(self.record.queue, account, address, await self._list(address, since))
+                await blocking(self.record.queue, account, address, await self._list_transactions(address, since))
             await self.read_balances(purse)
             booked, waiting = await self._book_queued(account)
             if not waiting and purse == await self.ledger.purse(self.owner):
                 await blocking(self.record.reconcile, account, purse.balance + purse.stake if purse else 0, now_ms())
             # An endpoint's history may trail its accounts, so every change is followed by one more pass.
-            quiet = not booked and not waiting and known == purse
+            quiet = not booked and not waiting and last_purse == purse
             self._settled = trio.current_time() - (0 if quiet else FULL_SYNC_INTERVAL_S), purse
             return purse
 
@@ -113,26 +119,27 @@ class EarningsSync:
     def _purse_address(self) -> bytes:
         return bytes(purse_address(Pubkey.from_bytes(self.ledger.program), self.owner))
 
-    async def _list(self, address: bytes, since_slot: int) -> list[Listed]:
-        found: list[Listed] = []
+    async def _list_transactions(self, address: bytes, since_slot: int) -> list[ListedTransaction]:
+        transactions: list[ListedTransaction] = []
         for limit in (FIRST_PAGE, *[SIGNATURES_PAGE_MAX] * SIGNATURE_PAGES_MAX):
-            page = await self.rpc.signatures(address, limit=limit, before=found[-1][0] if found else None)
-            found += [
-                (*one, _unix_s(raw.get("blockTime"))) for one, raw in zip(signatures_and_slots(page), page, strict=True)
+            page = await self.rpc.signatures(address, limit=limit, before=transactions[-1][0] if transactions else None)
+            transactions += [
+                (*entry, _unix_s(raw.get("blockTime")))
+                for entry, raw in zip(signatures_and_slots(page), page, strict=True)
             ]
-            if len(page) < limit or found[-1][1] < since_slot:
+            if len(page) < limit or transactions[-1][1] < since_slot:
                 break
-        return found
+        return transactions
 
     async def _book_queued(self, account: int) -> tuple[int, int]:
-        """How many were booked, and how many the endpoint cannot describe yet."""
+        """Record the queued transactions. Return how many were recorded, and how many are not available yet."""
         booked = waiting = 0
         while batch := await blocking(self.record.queued, account, SYNC_BATCH, waiting):
             bookings = list[Booking]()
             try:
                 for signature, _, unix_s in batch:
                     booking = Booking(signature, unix_s)
-                    if await self._read(booking) or time.time() > unix_s + HISTORY_LAG_S:
+                    if await self._fill_booking(booking) or time.time() > unix_s + HISTORY_LAG_S:
                         bookings.append(booking)
                     else:
                         waiting += 1
@@ -142,63 +149,71 @@ class EarningsSync:
             booked += len(bookings)
         return booked, waiting
 
-    async def _read(self, booking: Booking) -> bool:
+    async def _fill_booking(self, booking: Booking) -> bool:
         """Fill in the booking; False if the endpoint lacks a transaction that it needs."""
-        past = await read_transaction(self._history.cached, booking.signature)
-        if past is None:
+        transaction = await read_transaction(self._history.cached, booking.signature)
+        if transaction is None:
             return False
         config = await self.ledger.config()
-        booking.unix_s = booking.unix_s if past.unix_s is None else _unix_s(past.unix_s)
-        booking.add("fee_lamports", past.fee if past.payer == self.owner else 0)
+        booking.unix_s = booking.unix_s if transaction.unix_s is None else _unix_s(transaction.unix_s)
+        booking.add("fee_lamports", transaction.fee if transaction.payer == self.owner else 0)
         try:
-            moved = await movements(self._history, past, self.owner, config)
+            transfers = await movements(self._history, transaction, self.owner, config)
         except (struct.error, ValueError, IndexError, RemoteError) as error:  # an instruction of an older program
             log.info("transaction not understood", tx=booking.signature, cause=str(error))
             return False
-        for one in moved:
-            self._add(booking, past, one)
-        return all(one.known or one.fine_max for one in moved)
+        for movement in transfers:
+            self._add(booking, transaction, movement)
+        return all(movement.known or movement.fine_max for movement in transfers)
 
-    def _add(self, booking: Booking, past: PastTransaction, moved: Movement) -> None:
-        booking.add("moved", moved.purse + moved.stake)
-        booking.add("slashed", max(0, -moved.earned))
-        contract = moved.contract
-        gained = max(0, moved.earned)
+    def _add(self, booking: Booking, transaction: PastTransaction, movement: Movement) -> None:
+        booking.add("moved", movement.purse + movement.stake)
+        booking.add("slashed", max(0, -movement.earned))
+        contract = movement.contract
+        gained = max(0, movement.earned)
         if contract is None or contract.requester == self.owner:
             return
         if contract.worker != self.owner:
             booking.add("judging", gained)
-            booking.add("fine_max", moved.fine_max)
+            booking.add("fine_max", movement.fine_max)
         else:
-            before, after = past.lamports.get(self._purse_address, (0, 0))
+            before, after = transaction.lamports.get(self._purse_address, (0, 0))
             booking.amounts["refund_lamports"] = max(0, after - before)
-            if moved.price:
+            if movement.price:
                 booking.add("inference" if _is_inference(contract) else "work", gained)
-                booking.add("shares", moved.price - gained)
+                booking.add("shares", movement.price - gained)
             else:
                 booking.add("slashed", -gained)  # an upgrade has returned a penalty
-        booking.jobs.append(_job_change(contract, self.owner, moved, 1_000 * booking.unix_s))
+        booking.jobs.append(_job_change(contract, self.owner, movement, 1_000 * booking.unix_s))
 
 
 def _unix_s(block_time: object) -> int:
-    """An endpoint may not know when a block was made."""
+    """Return a block's Unix time, or the current time if the endpoint does not know it."""
     return block_time if isinstance(block_time, int) and 0 < block_time < 2**33 else int(time.time())
 
 
 def _is_inference(contract: Contract) -> bool:
-    """A conversation's contract names the float32 pool, but it has no instalments, and is paid without a claim."""
+    """Return whether a contract is for inference.
+
+    A conversation's contract names the float32 pool like a training job, but has no instalments and is paid without a
+    claim.
+    """
     is_conversation = not contract.terms.instalment or (contract.paid_units > 0 and contract.result == NO_DIGEST)
     return is_conversation or contract.terms.pool not in PROGRAM_POOLS
 
 
-def _job_change(contract: Contract, owner: NodeId, moved: Movement, at_ms: int) -> JobRow:
-    """What one instruction adds to a job's row. A conversation, or a juror's part, may be over with any payment."""
+def _job_change(contract: Contract, owner: NodeId, movement: Movement, at_ms: int) -> JobRow:
+    """Return what one instruction adds to a job's row. Any payment may be the last of a conversation or a juror."""
     is_worker = contract.worker == owner
     is_open = not contract.closed and contract.terms.instalment > 0
-    if is_worker:
-        status = "running" if is_open else "paid" if contract.paid_units else "not paid"
+    if is_worker and is_open:
+        status = "running"
+    elif is_worker:
+        status = "paid" if contract.paid_units else "not paid"
+    elif movement.earned > 0:
+        status = "paid"
     else:
-        status = "paid" if moved.earned > 0 else "slashed" if moved.lost or moved.fine_max else "not paid"
+        status = "slashed" if movement.lost or movement.fine_max else "not paid"
     return JobRow(
         job_id=base58(contract.job),
         role="worked" if is_worker else "judged",
@@ -208,8 +223,8 @@ def _job_change(contract: Contract, owner: NodeId, moved: Movement, at_ms: int) 
         started_at_ms=at_ms,
         ended_at_ms=None if status == "running" else at_ms,
         price_micro_cyx=contract.terms.price,
-        earned_micro_cyx=moved.earned if moved.known else None,
-        lost_micro_cyx=moved.lost,
+        earned_micro_cyx=movement.earned if movement.known else None,
+        lost_micro_cyx=movement.lost,
         units=contract.terms.units if is_worker else None,
         paid_units=contract.paid_units if is_worker else None,
     )

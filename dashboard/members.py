@@ -1,4 +1,4 @@
-"""Turns what is known of a network into the rows that people read: its members, and what open jobs wait for. Pure."""
+"""Pure functions that build the rows for a network's members, and for what its open jobs are waiting for."""
 
 from __future__ import annotations
 
@@ -16,23 +16,29 @@ ID_CHARS = 8
 
 
 def member_rows(
-    known: Sequence[KnownMember], online: Collection[bytes], jurors: Collection[bytes], *, is_connected: bool
+    members: Sequence[KnownMember], online: Collection[bytes], jurors: Collection[bytes], *, is_connected: bool
 ) -> tuple[MemberRow, ...]:
-    """Missing members first. Unless this machine `is_connected` to some peer, nobody can be called missing."""
-    short_ids = _short_ids([one.id for one in known])
+    """Return a row for each member, missing ones first.
+
+    Unless this machine `is_connected` to some peer, a silent member's state is unknown rather than missing.
+    """
+    short_ids = _short_ids([member.id for member in members])
+    offline_state: MemberState = "missing" if is_connected else "unknown"
     rows = []
-    for one in known:
-        is_online = one.node in online
+    for member in members:
+        is_online = member.node in online
         rows.append(
             MemberRow(
-                node=one.id,
-                short_id=short_ids[one.id],
-                name=one.name,
-                state=_activity(one) if is_online else "missing" if is_connected else "unknown",
-                last_seen_ms=one.last_seen_ms,
-                juror=one.node in jurors,
-                judge_only=one.judge_only,
-                devices=one.devices if is_online else tuple(replace(each, busy=0, paused=0) for each in one.devices),
+                node=member.id,
+                short_id=short_ids[member.id],
+                name=member.name,
+                state=_activity(member) if is_online else offline_state,
+                last_seen_ms=member.last_seen_ms,
+                juror=member.node in jurors,
+                judge_only=member.judge_only,
+                devices=member.devices
+                if is_online
+                else tuple(replace(device, busy=0, paused=0) for device in member.devices),
             )
         )
     return tuple(sorted(rows, key=lambda row: (row.state != "missing", not row.name, row.name.casefold(), row.node)))
@@ -45,20 +51,30 @@ def _activity(member: KnownMember) -> MemberState:
 
 
 def _short_ids(ids: Sequence[str]) -> dict[str, str]:
-    """The shortest prefixes that differ: anybody can take another member's name, and search for a similar key."""
-    found = dict[str, str]()
+    """Return a short unique prefix of each id.
+
+    A fixed length would not do, because an impostor can copy a member's name and search for a similar key.
+    """
+    prefixes = dict[str, str]()
     length = ID_CHARS
-    while rest := [one for one in ids if one not in found]:
-        counts = Counter(one[:length] for one in rest)
-        found |= {one: one[:length] for one in rest if counts[one[:length]] == 1 or length >= len(one)}
+    while unresolved := [node_id for node_id in ids if node_id not in prefixes]:
+        counts = Counter(node_id[:length] for node_id in unresolved)
+        prefixes |= {
+            node_id: node_id[:length]
+            for node_id in unresolved
+            if counts[node_id[:length]] == 1 or length >= len(node_id)
+        }
         length += 4
-    return found
+    return prefixes
 
 
 def waiting_job(job: JobRow, contract: Contract | None, members: Mapping[str, MemberRow]) -> WaitingJob:
-    """The chain knows more than the journal: who the jurors are, and how a job stands whose `submit` has exited."""
+    """Describe what an open job is waiting for.
+
+    The contract takes precedence over the journal: it names the jurors, and stays current after `submit` has exited.
+    """
     waits_for = job.waits_for or "its next instalment to be computed"
-    nodes = [job.peer] * (job.role == "bought")
+    nodes = [job.peer] if job.role == "bought" else []
     if contract is not None and contract.closed:
         waits_for = "its result to be downloaded" if job.role == "bought" else waits_for
         nodes = []
@@ -70,6 +86,11 @@ def waiting_job(job: JobRow, contract: Contract | None, members: Mapping[str, Me
     awaited = tuple(members[node] for node in nodes if node in members)
     fix = f"`cyxnode job result {job.job_id[:10]}` resumes it." if job.status == "detached" else ""
     return WaitingJob(
-        job_id=job.job_id, role=job.role, name=job.name or job.what, status=job.status, waits_for=waits_for,
-        nodes=tuple(one.node for one in awaited), fix=fix,
-    )  # fmt: skip
+        job_id=job.job_id,
+        role=job.role,
+        name=job.name or job.what,
+        status=job.status,
+        waits_for=waits_for,
+        nodes=tuple(member.node for member in awaited),
+        fix=fix,
+    )

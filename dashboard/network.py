@@ -56,8 +56,11 @@ log = structlog.get_logger()
 
 @dataclass(slots=True)
 class NetworkWatcher:
-    """`rpc`, `program` and `bootstrap` override the home's settings. `presence` and `ledger` are those of this
-    process, if it has any."""
+    """Surveys a home's network and keeps the latest result.
+
+    `rpc`, `program` and `bootstrap` override the home's settings. `presence` and `ledger` are this process's own
+    services, if it has them.
+    """
 
     home: Path
     rpc: str | None = field(default=None, repr=False)
@@ -65,8 +68,8 @@ class NetworkWatcher:
     bootstrap: SeedSources = SeedSources()  # noqa: RUF009 - frozen
     presence: PresenceService | None = None
     ledger: Ledger | None = None
-    last_rpc: str = field(default="", repr=False)  # that an identity used, for a home without settings
-    own_addresses: tuple[str, ...] = ()  # of the home's running nodes, for the same
+    last_rpc: str = field(default="", repr=False)  # an identity's last endpoint, for a home without settings
+    own_addresses: tuple[str, ...] = ()  # addresses of the home's running nodes, if it has no bootstrap node
     _jobs: Sequence[JobRow] = ()
     _name: str = ""
     _members: tuple[MemberRow, ...] = ()
@@ -78,12 +81,13 @@ class NetworkWatcher:
     _checked_at_ms: int | None = None
     _checked_s: float = -math.inf
     _jurors_read_s: float = -math.inf
-    _asked_s: float = -math.inf
+    _requested_s: float = -math.inf
     _is_watching: bool = False
 
     def status(self, open_jobs: Sequence[JobRow]) -> NetworkStatus:
-        """As of the last survey. It never waits."""
-        self._jobs, members = open_jobs, {one.node: one for one in self._members}
+        """Return the result of the last survey, without waiting."""
+        self._jobs = open_jobs
+        members = {member.node: member for member in self._members}
         contracts = {base58(job): contract for job, contract in self._contracts.items()}
         return NetworkStatus(
             name=self._name,
@@ -98,8 +102,8 @@ class NetworkWatcher:
         return trio.current_time() - self._checked_s < SURVEY_FRESH_S
 
     def keep_watching(self, nursery: trio.Nursery) -> None:
-        """Somebody is looking: survey the network until nobody has for WATCH_LINGER_S."""
-        self._asked_s = trio.current_time()
+        """Survey the network in the background until WATCH_LINGER_S after the last call."""
+        self._requested_s = trio.current_time()
         if not self._is_watching:
             self._is_watching = True
             nursery.start_soon(self._watch)
@@ -109,22 +113,24 @@ class NetworkWatcher:
             await self._survey(stack)
 
     async def record_members(self) -> None:
-        """For a running node, until cancelled: store whom it hears, so that the home knows when a member went missing
-        although nobody was looking. It sends nothing."""
+        """Periodically save the members that a running node hears from, without sending anything.
+
+        The home then knows when a member went missing, even if no dashboard was open.
+        """
         assert self.presence is not None, "only a node hears members without asking"
         while True:
             await trio.sleep(ROSTER_INTERVAL_S)
-            heard = list(heard_members(self.presence, self.presence.state.staked))
-            await blocking(remember, self.home, self.presence.wire.genesis, heard, self._clock.unix_ms())
+            seen_members = list(heard_members(self.presence, self.presence.state.staked))
+            await blocking(remember, self.home, self.presence.wire.genesis, seen_members, self._clock.unix_ms())
 
     async def _watch(self) -> None:
         try:
             async with AsyncExitStack() as stack:
-                while trio.current_time() < self._asked_s + WATCH_LINGER_S:
+                while trio.current_time() < self._requested_s + WATCH_LINGER_S:
                     await self._survey(stack)
                     await trio.sleep(SURVEY_INTERVAL_S)
         except Exception:
-            log.exception("the dashboard failed to survey the network")  # which must not end a node or a gateway
+            log.exception("the dashboard failed to survey the network")  # this must not end a node or a gateway
             await trio.sleep(WATCH_LINGER_S)
         finally:
             self._is_watching = False
@@ -138,31 +144,37 @@ class NetworkWatcher:
             rpc, program, bootstrap, invited_genesis = await blocking(self._settings)
         except CyxError as error:
             return self._publish((), [Diagnosis("settings", f"The network's settings cannot be used: {error}")])
-        stored = await blocking(load_roster, self.home)
-        if not (rpc or bootstrap or stored.members or self.ledger):
+        roster = await blocking(load_roster, self.home)
+        if not (rpc or bootstrap or roster.members or self.ledger):
             return self._publish((), [NO_NETWORK])
         problems = []
         if cause := await self._read_chain(rpc or DEFAULT_RPC, program):
             text = f"The chain is down or unreachable, so no job can start or be paid: {cause}."
             problems.append(Diagnosis("chain", text, f"{RESTART} Otherwise run `cyxnode doctor`."))
-            self._problems = (*problems, *(one for one in self._problems if one.code != "chain"))
-        genesis = self.presence.wire.genesis if self.presence else self._genesis or invited_genesis or stored.genesis
+            self._problems = (*problems, *(problem for problem in self._problems if problem.code != "chain"))
+        genesis = self.presence.wire.genesis if self.presence else self._genesis or invited_genesis or roster.genesis
         if not genesis:  # without it no peer accepts a request
             return self._publish((), problems)
         presence = self.presence or await self._observe(stack, genesis)
-        known = stored.members if stored.genesis == genesis else ()
-        peers = await survey_peers(presence, bootstrap or self.own_addresses, known, self._jurors)
+        members = roster.members if roster.genesis == genesis else ()
+        peers = await survey_peers(presence, bootstrap or self.own_addresses, members, self._jurors)
         self._publish(await self._rows(presence, peers), [*problems, *_peer_problems(peers, bootstrap)])
 
     def _publish(self, members: tuple[MemberRow, ...], problems: Sequence[Diagnosis]) -> None:
-        self._members, self._problems = members, tuple(problems)
-        self._checked_at_ms, self._checked_s = self._clock.unix_ms(), trio.current_time()
+        self._members = members
+        self._problems = tuple(problems)
+        self._checked_at_ms = self._clock.unix_ms()
+        self._checked_s = trio.current_time()
 
     def _settings(self) -> tuple[str, bytes, tuple[str, ...], bytes]:
-        """Read at each survey, since the home may join a network while its dashboard runs. Blocks."""
+        """Read the RPC URL, program id, bootstrap addresses and invited genesis hash from disk.
+
+        They are read for each survey, since the home may join a network while its dashboard runs.
+        """
         config = load_config(self.home)
         invite = joined_invite(self.home)
-        self._name, genesis = (invite.name, parse_id(invite.genesis, field="genesis")) if invite else ("", b"")
+        genesis = parse_id(invite.genesis, field="genesis") if invite else b""
+        self._name = invite.name if invite else ""
         rpc = self.rpc or config.get(["submit"], "rpc") or self.last_rpc
         program = program_id(self.program or config.get([], "program"))
         if self.presence is not None:
@@ -174,17 +186,18 @@ class NetworkWatcher:
         return rpc, program, seeds(self.home, sources), genesis
 
     async def _read_chain(self, url: str, program: bytes) -> str:
-        """Returns why it could not be read; empty when it was."""
-        named = [job.job_id for job in self._jobs if not job.job_id.startswith("draft-")][:OPEN_JOBS_READ_MAX]
+        """Read the jurors and the open jobs' contracts. Return the error message, or '' on success."""
+        job_ids = [job.job_id for job in self._jobs if not job.job_id.startswith("draft-")][:OPEN_JOBS_READ_MAX]
         with trio.move_on_after(CHAIN_TIMEOUT_S) as scope:
             try:
                 async with self._open_ledger(url, program) as ledger:
                     genesis = await ledger.genesis()
-                    scope.deadline += SURVEY_FRESH_S / 2  # it answers; a rate limit may slow down the rest
+                    scope.deadline += SURVEY_FRESH_S / 2  # the chain is up, but a rate limit may slow the rest
                     if genesis != self._genesis or trio.current_time() >= self._jurors_read_s + JURORS_FRESH_S:
                         self._jurors = await read_jurors(ledger, self._clock.unix_ms())
-                        self._genesis, self._jurors_read_s = genesis, trio.current_time()
-                    jobs = [JobId(parse_id(job, field="job_id")) for job in named]
+                        self._genesis = genesis
+                        self._jurors_read_s = trio.current_time()
+                    jobs = [JobId(parse_id(job, field="job_id")) for job in job_ids]
                     self._contracts = await read_contracts(ledger, jobs)
                 return ""
             except CyxError as error:
@@ -200,7 +213,7 @@ class NetworkWatcher:
             yield LedgerClient(rpc, KeyPair.generate(), program)
 
     async def _observe(self, stack: AsyncExitStack, genesis: bytes) -> PresenceService:
-        """The observer of this network. It keeps its connections from one survey to the next, until `stack` closes."""
+        """Return an observer with a temporary key, which stays connected between surveys until `stack` closes."""
         from ..p2p.transport import Libp2pTransport
 
         if self._observer is None or self._observer.wire.genesis != genesis:
@@ -214,15 +227,16 @@ class NetworkWatcher:
         return self._observer
 
     async def _rows(self, presence: PresenceService, peers: PeerSurvey) -> tuple[MemberRow, ...]:
-        heard = list(heard_members(presence, self._jurors))
+        seen_members = list(heard_members(presence, self._jurors))
         now_ms = self._clock.unix_ms()
-        online = {one.node for one in heard if now_ms - one.last_seen_ms < DEAD_AFTER_MS}
+        online = {member.node for member in seen_members if now_ms - member.last_seen_ms < DEAD_AFTER_MS}
         registered = [KnownMember(node=node, last_seen_ms=at_ms, staked=True) for node, at_ms in self._jurors.items()]
-        roster = await blocking(remember, self.home, presence.wire.genesis, [*heard, *registered], now_ms)
+        roster = await blocking(remember, self.home, presence.wire.genesis, [*seen_members, *registered], now_ms)
         # In a large network a node hears only its own gossip shard.
-        known = [one for one in roster.members if presence.cell.holds(NodeId(one.node))]
-        jurors = self._jurors.keys() if self._genesis else {one.node for one in known if one.staked}  # as last known
-        return member_rows(known, online, jurors, is_connected=peers.answered)
+        members = [member for member in roster.members if presence.cell.holds(NodeId(member.node))]
+        # If the chain has not been read, fall back on the members last known to have stake.
+        jurors = self._jurors.keys() if self._genesis else {member.node for member in members if member.staked}
+        return member_rows(members, online, jurors, is_connected=peers.answered)
 
 
 def _peer_problems(peers: PeerSurvey, bootstrap: Sequence[str]) -> list[Diagnosis]:
@@ -231,6 +245,6 @@ def _peer_problems(peers: PeerSurvey, bootstrap: Sequence[str]) -> list[Diagnosi
     if any(address not in peers.bootstrap_errors for address in bootstrap):
         return []
     effect = "Members that know each other still work" if peers.answered else "No member answers either"
-    place = bootstrap[0].split("/p2p/")[0]
-    text = f"The bootstrap node at {place} is down or unreachable: {peers.bootstrap_errors[bootstrap[0]]}. {effect}."
+    endpoint = bootstrap[0].split("/p2p/")[0]
+    text = f"The bootstrap node at {endpoint} is down or unreachable: {peers.bootstrap_errors[bootstrap[0]]}. {effect}."
     return [Diagnosis("bootstrap", text, RESTART)]

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal
 
 import structlog
 import trio
@@ -45,22 +45,33 @@ log = structlog.get_logger()
 
 
 async def registered_jurors(node: Node) -> set[NodeId] | None:
-    """The others in the node's first pool; None if the chain does not say so at once."""
+    """Return the other jurors of the node's first pool, or None if the chain does not answer promptly."""
     with trio.move_on_after(WATCHED_SYNC_WAIT_S), suppress(CyxError):
         slot = await node.party.ledger.slot()
-        roll = await node.party.ledger.roll(node.compute.pools[0])
-        return capable_jurors(roll, slot + 1, 1, node.party.me)
+        registry = await node.party.ledger.roll(node.compute.pools[0])
+        return capable_jurors(registry, slot + 1, 1, node.party.me)
     return None
+
+
+def _node_state(*, working: bool, paused: bool, judging: bool) -> Literal["working", "idle", "paused", "judging"]:
+    if working:
+        return "working"
+    if paused:
+        return "paused"
+    return "judging" if judging else "idle"
 
 
 @dataclass(slots=True)
 class NodeObserver:
-    """`name` is that of the node's identity. Nothing that fails here stops the node; it becomes a finding."""
+    """Tracks the earnings, jobs and slots of a running node, whose identity is called `name`.
+
+    A failure here never stops the node; it is reported as a finding.
+    """
 
     node: Node
     sync: EarningsSync
     name: str
-    rpc: str = field(default="", repr=False)  # is recorded, for whoever reads the chain while the node is down
+    rpc: str = field(default="", repr=False)  # recorded so that others can read the chain while the node is down
     earnings: Earnings | None = None  # as last read from the record
     synced: trio.Event = field(default_factory=trio.Event)  # is set, and replaced, after each reading of the chain
     _balances: Balances | None = None
@@ -78,19 +89,19 @@ class NodeObserver:
         self._jobs = WorkedJobs(self.node)
 
     async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Until cancelled; started once `earnings` is what the record held before this run."""
+        """Observe the node until cancelled. The task counts as started once `earnings` is loaded from the record."""
         chain = self.node.chain
-        log_it = chain.tell
+        previous_handler = chain.tell
         changed = trio.Event()
 
-        def tell(job: JobId, news: JobEvent | Progress) -> None:
-            log_it(job, news)
-            contained(self._jobs.hear, job, news)
+        def on_event(job: JobId, event: JobEvent | Progress) -> None:
+            previous_handler(job, event)
+            contained(self._jobs.on_event, job, event)
             changed.set()
-            if isinstance(news, Paid) or (isinstance(news, Reached) and news.stage == "claim paid"):
+            if isinstance(event, Paid) or (isinstance(event, Reached) and event.stage == "claim paid"):
                 self._wake.set()
 
-        chain.tell = tell
+        chain.tell = on_event
         try:
             await self._load()
             task_status.started()
@@ -103,17 +114,17 @@ class NodeObserver:
                     await supervised(NO_JOB, self._save)
                     await trio.sleep(SAVE_INTERVAL_S)
         finally:
-            chain.tell = log_it
+            chain.tell = previous_handler
             with trio.CancelScope(deadline=trio.current_time() + SAVE_INTERVAL_S, shield=True):
                 await self._save()
 
     async def refresh(self) -> None:
-        """Somebody is looking: record the jobs' progress, and read the chain unless that has just been done, but do not
-        wait long for it."""
+        """Prepare for a report: save the jobs' progress, and briefly wait for a chain read if one is due."""
         local = not self.rpc or is_own_validator(self.rpc)
         interval_s = LOCAL_SYNC_INTERVAL_S if local else WATCHED_SYNC_INTERVAL_S
         synced = self.synced
-        if is_due := trio.current_time() >= self._synced_s + interval_s:
+        is_due = trio.current_time() >= self._synced_s + interval_s
+        if is_due:
             self._wake.set()
         with trio.move_on_after(WATCHED_SYNC_WAIT_S):
             await supervised(NO_JOB, self._save)
@@ -122,7 +133,7 @@ class NodeObserver:
                 await synced.wait()
 
     async def read_jurors(self) -> None:
-        """For `findings`, unless that has just been done."""
+        """Update the registered jurors for `findings`, unless they were read recently."""
         if trio.current_time() >= self._jurors_read_s + WATCHED_SYNC_INTERVAL_S:
             self._jurors_read_s = trio.current_time()
             if (jurors := await registered_jurors(self.node)) is not None:
@@ -139,14 +150,14 @@ class NodeObserver:
         paused = bool(slots) and all(slot.paused for slot in slots)
         return NodeReport(
             node=base58(node.party.me),
-            state="working" if node.bidder.busy else "paused" if paused else "judging" if judging else "idle",
+            state=_node_state(working=node.bidder.busy, paused=paused, judging=bool(judging)),
             version=__version__,
             started_at_ms=self._started_at_ms,
             peers=len(node.party.wire.transport.connected()),
             addresses=node.party.wire.transport.addresses(),
             rate_micro_cyx_per_s=node.settings.rate_micro_per_s,
             slots=tuple(slots),
-            utilization_history={name: tuple(shares) for name, shares in self._history.items()},
+            utilization_history={name: tuple(samples) for name, samples in self._history.items()},
             history_step_s=SAMPLE_S,
             open_jobs=tuple(base58(job) for job in node.worker.runs),
             contracts=self._jobs.open_contracts(),
@@ -160,9 +171,10 @@ class NodeObserver:
         error = self._error
         jurors = None
         if self._jurors is not None:
-            jurors = OtherJurors(len(self._jurors), sum(node.bidder.is_live(one, 0) for one in self._jurors))
+            jurors = OtherJurors(len(self._jurors), sum(node.bidder.is_live(juror, 0) for juror in self._jurors))
         chain_error = "" if error is None or isinstance(error, LocalError) else str(error)
-        if (silent_s := trio.current_time() - self._syncing_since_s) > CHAIN_SILENT_S:  # the client is still retrying
+        silent_s = trio.current_time() - self._syncing_since_s
+        if silent_s > CHAIN_SILENT_S:  # the client is still retrying
             chain_error = chain_error or f"no answer for {silent_s:.0f} s"
         facts = NodeFacts(
             name=self.name,
@@ -183,8 +195,9 @@ class NodeObserver:
             min_jurors=node.settings.judges_least,
             jurors=jurors,
         )
-        unrecorded = [Diagnosis("record", f"Earnings are not being recorded: {error}")] * isinstance(error, LocalError)
-        return *diagnose(facts), *unrecorded
+        if isinstance(error, LocalError):
+            return *diagnose(facts), Diagnosis("record", f"Earnings are not being recorded: {error}")
+        return diagnose(facts)
 
     async def _load(self) -> None:
         try:
@@ -202,7 +215,9 @@ class NodeObserver:
                 if self.earnings is None or not self.sync.record.path.exists():
                     await self._load()
                 await self.sync.update()
-                self.earnings, account = await self.sync.earnings(), await blocking(self.sync.record.latest)
+                earnings = await self.sync.earnings()
+                account = await blocking(self.sync.record.latest)
+                self.earnings = earnings
                 self._balances = account.state.balances if account is not None else None
                 self._error = None
             except CyxError as error:
@@ -225,9 +240,9 @@ class NodeObserver:
 
     async def _sample_slots(self) -> None:
         while True:
-            earlier = self._history
+            previous = self._history
             self._history = {}
             for slot in self.node.offers.slot_status():
-                shares = self._history[slot.name] = earlier.get(slot.name) or deque(maxlen=SAMPLES_KEPT)
-                shares.append(round(bool(slot.jobs) if slot.utilization is None else slot.utilization, 2))
+                samples = self._history[slot.name] = previous.get(slot.name) or deque(maxlen=SAMPLES_KEPT)
+                samples.append(round(bool(slot.jobs) if slot.utilization is None else slot.utilization, 2))
             await trio.sleep(SAMPLE_S)

@@ -46,11 +46,11 @@ Kind = Literal[
 ]
 """`slashed` is the stored name of all losses. `moved` is every change of escrow balance and stake together. `fine_max`
 bounds a juror's fine, from before release 0.4.0, whose amount is not known."""
-Listed = tuple[str, int, int]  # a transaction's signature, slot and Unix time
+ListedTransaction = tuple[str, int, int]  # a transaction's signature, slot and Unix time
 
 
 class AccountState(msgspec.Struct, frozen=True, kw_only=True):
-    """What the chain last said of a key. `unexplained` is the money that the recorded transactions do not explain."""
+    """A key's last known state on the chain. `unexplained` is money that no recorded transaction accounts for."""
 
     balances: Balances | None = None
     work_paid: int = 0  # the program's lifetime counter of paid prices, before shares
@@ -71,7 +71,7 @@ class EarningsAccount:
 
 @dataclass(slots=True)
 class Booking:
-    """What one transaction meant for a key, and what it adds to the rows of its jobs."""
+    """The effect of one transaction on a key's sums and on the rows of its jobs."""
 
     signature: str
     unix_s: int
@@ -89,16 +89,19 @@ class EarningsRecord:
         self.path = folder / RECORD_FILE
 
     def latest(self, network: tuple[bytes, bytes] | None = None) -> EarningsAccount | None:
-        """The account that was last read from a chain, or from this one. Creates nothing."""
+        """Return the most recently updated account, of `network` if given, or None. This never creates the file."""
         if not self.path.is_file():
             return None
         with self._open() as db:
             rows = db.execute("SELECT id, genesis, program, owner, state FROM accounts ORDER BY read_at_ms DESC")
-            found = (EarningsAccount(one[0], (one[1], one[2]), one[3], _state(one[4])) for one in rows.fetchall())
-            return next((one for one in found if network in (None, one.network)), None)
+            accounts = (
+                EarningsAccount(entry[0], (entry[1], entry[2]), entry[3], _decode_state(entry[4]))
+                for entry in rows.fetchall()
+            )
+            return next((entry for entry in accounts if network in (None, entry.network)), None)
 
     def account(self, network: tuple[bytes, bytes], owner: bytes) -> int:
-        """Its id; it is created if it is missing."""
+        """Return the id of a key's account on a network, creating the account if necessary."""
         with self._open(write=True) as db:
             key = (*network, owner)
             empty = stored.encode(AccountState())
@@ -114,21 +117,21 @@ class EarningsRecord:
     # transactions
 
     def cursor(self, account: int, address: bytes) -> int:
-        """The slot before which all transactions of an address were queued."""
+        """Return the slot before which all of an address's transactions have been queued."""
         with self._open() as db:
             return _cursor(db, account, address)
 
-    def queue(self, account: int, address: bytes, listed: Sequence[Listed]) -> None:
-        """`listed` are all transactions of the address from its cursor on."""
+    def queue(self, account: int, address: bytes, transactions: Sequence[ListedTransaction]) -> None:
+        """Queue `transactions`, which must be all of the address's since its cursor, and advance the cursor."""
         with self._open(write=True) as db:
             since = _cursor(db, account, address)
-            new = [(account, *one) for one in listed if one[1] >= since]
-            db.executemany("INSERT OR IGNORE INTO transactions VALUES (?, ?, ?, ?, 0)", new)
-            newest = max([since, *(slot for _, slot, _ in listed)])
+            rows = [(account, *entry) for entry in transactions if entry[1] >= since]
+            db.executemany("INSERT OR IGNORE INTO transactions VALUES (?, ?, ?, ?, 0)", rows)
+            newest = max([since, *(slot for _, slot, _ in transactions)])
             db.execute("INSERT OR REPLACE INTO cursors VALUES (?, ?, ?)", (account, address, newest))
 
-    def queued(self, account: int, limit: int, skip: int = 0) -> list[Listed]:
-        """Transactions that are not booked yet, newest first."""
+    def queued(self, account: int, limit: int, skip: int = 0) -> list[ListedTransaction]:
+        """Return the transactions that are not booked yet, newest first."""
         with self._open() as db:
             query = "SELECT signature, slot, unix_s FROM transactions WHERE account = ? AND done = 0"
             order = "ORDER BY slot DESC, rowid LIMIT ? OFFSET ?"
@@ -136,37 +139,39 @@ class EarningsRecord:
 
     def book(self, account: int, bookings: Sequence[Booking]) -> None:
         with self._open(write=True) as db:
-            for one in bookings:
+            for booking in bookings:
                 mark = "UPDATE transactions SET done = 1 WHERE account = ? AND signature = ? AND done = 0"
-                if db.execute(mark, (account, one.signature)).rowcount:
-                    _add(db, account, date.fromtimestamp(one.unix_s).isoformat(), one.amounts)
-                    for job in one.jobs:
+                if db.execute(mark, (account, booking.signature)).rowcount:
+                    _add(db, account, date.fromtimestamp(booking.unix_s).isoformat(), booking.amounts)
+                    for job in booking.jobs:
                         _book_job(db, account, job)
 
-    def reconcile(self, account: int, held: int, now_ms: int) -> None:
-        """Compare the record with `held`, the escrow balance and stake at a moment when all transactions were booked.
+    def reconcile(self, account: int, on_chain: int, now_ms: int) -> None:
+        """Compare the record with the chain, and prune old transactions and jobs.
 
-        An earlier release's fine depended on the juror's free stake, which no transaction tells. It is what is missing.
+        `on_chain` is the escrow balance plus the stake at a moment when all transactions were booked. In earlier
+        releases the amount slashed from a juror depended on its free stake, which no transaction shows, so it is
+        inferred from the difference.
         """
         with self._open(write=True) as db:
             sums = _sums(db, account)
-            before = _read_state(db, account).unexplained
-            missing = sums.get("moved", 0) + before - held
-            fined = db.execute("SELECT max(day) FROM sums WHERE account = ? AND kind = 'fine_max'", (account,))
+            unexplained = _read_state(db, account).unexplained
+            missing = sums.get("moved", 0) + unexplained - on_chain
+            last_slashing = db.execute("SELECT max(day) FROM sums WHERE account = ? AND kind = 'fine_max'", (account,))
             if 0 < missing <= sums.get("fine_max", 0):
-                _add(db, account, fined.fetchone()[0], {"slashed": missing, "moved": -missing})
+                _add(db, account, last_slashing.fetchone()[0], {"slashed": missing, "moved": -missing})
                 missing = 0
             db.execute("DELETE FROM sums WHERE account = ? AND kind = 'fine_max'", (account,))
-            _update(db, account, now_ms, {"unexplained": before - missing})
+            _update(db, account, now_ms, {"unexplained": unexplained - missing})
             oldest = "(SELECT min(slot) FROM cursors WHERE account = :id)"
             db.execute(f"DELETE FROM transactions WHERE account = :id AND done AND slot < {oldest}", {"id": account})
             for role in ("worked", "judged"):
-                same = "FROM jobs WHERE account = :id AND role = :role"
-                cut = f"(SELECT at_ms {same} ORDER BY at_ms DESC LIMIT 1 OFFSET {JOBS_KEPT})"
-                db.execute(f"DELETE {same} AND at_ms <= {cut}", {"id": account, "role": role})
+                role_filter = "FROM jobs WHERE account = :id AND role = :role"
+                cutoff = f"(SELECT at_ms {role_filter} ORDER BY at_ms DESC LIMIT 1 OFFSET {JOBS_KEPT})"
+                db.execute(f"DELETE {role_filter} AND at_ms <= {cutoff}", {"id": account, "role": role})
 
     def earnings(self, account: int, today: date | None = None) -> Earnings:
-        """Days are those of this machine's time zone when the payment was recorded."""
+        """Return an account's lifetime and daily earnings. Days follow this machine's time zone at booking time."""
         today = today or date.today()
         days = [(today - timedelta(age)).isoformat() for age in reversed(range(DAYS_SHOWN))]
         with self._open() as db:
@@ -190,23 +195,23 @@ class EarningsRecord:
     # jobs
 
     def put_jobs(self, account: int, rows: Sequence[JobRow]) -> None:
-        """Progress of jobs that a node works on. What the chain has said of a job stays."""
+        """Store the progress of a node's jobs, keeping what was already booked from the chain."""
         with self._open(write=True) as db:
             for row in rows:
-                known = _job(db, account, row.job_id)
-                _put_job(db, account, row if known is None else _continued(known, row))
-                if known is None:
+                existing = _job(db, account, row.job_id)
+                _put_job(db, account, row if existing is None else _merge_progress(existing, row))
+                if existing is None:
                     _drop_old_charts(db, account)
 
     def jobs(self, account: int, role: str, limit: int) -> list[JobRow]:
-        """Newest first."""
+        """Return up to `limit` jobs of one role, newest first."""
         with self._open() as db:
             query = "SELECT row FROM jobs WHERE account = ? AND role = ? ORDER BY at_ms DESC LIMIT ?"
-            return [_row(raw) for (raw,) in db.execute(query, (account, role, limit))]
+            return [_decode_row(raw) for (raw,) in db.execute(query, (account, role, limit))]
 
     @contextmanager
     def _open(self, *, write: bool = False) -> Iterator[sqlite3.Connection]:
-        """One database transaction."""
+        """Open the database for one transaction, creating its tables if necessary."""
         try:
             if write and not self.path.exists():
                 self.path.touch(mode=0o600)  # the endpoint's URL may hold an API key
@@ -223,14 +228,18 @@ class EarningsRecord:
                 yield db
                 db.execute("COMMIT")
         except (sqlite3.OperationalError, OSError) as error:
-            raise LocalError(f"{self.path}: {error}", field="data dir", fix="check owner, mode and space") from None
+            raise LocalError(
+                f"{self.path}: {error}",
+                field="data dir",
+                fix="check the file's owner and permissions, and the free disk space",
+            ) from None
         except sqlite3.DatabaseError as error:
             fix = "restore it from a backup, or move it away to have it rebuilt from the chain's history"
             raise LocalError(f"{self.path} is damaged: {error}", field="data dir", fix=fix) from None
 
 
 def net_of_shares(prices: int) -> int:
-    """What a worker gets of a price. Of a sum of prices it is too little by less than 1 micro-CYX for each."""
+    """Return the worker's part of a price. For a sum of prices, it is low by less than 1 micro-CYX per price."""
     return prices - prices // 10
 
 
@@ -260,17 +269,17 @@ def _sums(db: sqlite3.Connection, account: int) -> dict[str, int]:
 
 
 def _cursor(db: sqlite3.Connection, account: int, address: bytes) -> int:
-    found = db.execute("SELECT slot FROM cursors WHERE account = ? AND address = ?", (account, address)).fetchone()
-    return int(found[0]) if found else 0
+    row = db.execute("SELECT slot FROM cursors WHERE account = ? AND address = ?", (account, address)).fetchone()
+    return int(row[0]) if row else 0
 
 
-def _state(raw: bytes) -> AccountState:
+def _decode_state(raw: bytes) -> AccountState:
     return stored.decode(raw, AccountState, "an account of the earnings record")
 
 
 def _read_state(db: sqlite3.Connection, account: int) -> AccountState:
-    found = db.execute("SELECT state FROM accounts WHERE id = ?", (account,)).fetchone()
-    return _state(found[0]) if found else AccountState()
+    row = db.execute("SELECT state FROM accounts WHERE id = ?", (account,)).fetchone()
+    return _decode_state(row[0]) if row else AccountState()
 
 
 def _update(db: sqlite3.Connection, account: int, now_ms: int, changes: Mapping[str, object]) -> None:
@@ -278,13 +287,13 @@ def _update(db: sqlite3.Connection, account: int, now_ms: int, changes: Mapping[
     db.execute("UPDATE accounts SET read_at_ms = ?, state = ? WHERE id = ?", (now_ms, state, account))
 
 
-def _row(raw: bytes) -> JobRow:
+def _decode_row(raw: bytes) -> JobRow:
     return stored.decode(raw, JobRow, "a job of the earnings record")
 
 
 def _job(db: sqlite3.Connection, account: int, job_id: str) -> JobRow | None:
-    found = db.execute("SELECT row FROM jobs WHERE account = ? AND job = ?", (account, job_id)).fetchone()
-    return _row(found[0]) if found else None
+    row = db.execute("SELECT row FROM jobs WHERE account = ? AND job = ?", (account, job_id)).fetchone()
+    return _decode_row(row[0]) if row else None
 
 
 def _put_job(db: sqlite3.Connection, account: int, row: JobRow) -> None:
@@ -293,36 +302,39 @@ def _put_job(db: sqlite3.Connection, account: int, row: JobRow) -> None:
 
 
 def _book_job(db: sqlite3.Connection, account: int, change: JobRow) -> None:
-    known = _job(db, account, change.job_id)
-    _put_job(db, account, _with_booked(known, change) if known else change)
+    existing = _job(db, account, change.job_id)
+    _put_job(db, account, _with_booked(existing, change) if existing else change)
 
 
-def _continued(known: JobRow, row: JobRow) -> JobRow:
-    """A node that was restarted knows only what happened since, and nothing of the amounts."""
-    charts = known.charts | {name: _joined(known.charts.get(name, ()), later) for name, later in row.charts.items()}
-    row = replace(row, curve=_joined(known.curve, row.curve), charts=charts)
-    progress = row.progress or known.progress
-    return _with_booked(replace(row, progress=progress, metrics=row.metrics or known.metrics), known)
+def _merge_progress(existing: JobRow, row: JobRow) -> JobRow:
+    """Merge a node's row into the stored one. The node knows no amounts, and nothing from before its last restart."""
+    charts = existing.charts | {
+        name: _join_curves(existing.charts.get(name, ()), later) for name, later in row.charts.items()
+    }
+    row = replace(row, curve=_join_curves(existing.curve, row.curve), charts=charts)
+    progress = row.progress or existing.progress
+    return _with_booked(replace(row, progress=progress, metrics=row.metrics or existing.metrics), existing)
 
 
-def _joined(known: tuple[Point, ...], later: tuple[Point, ...]) -> tuple[Point, ...]:
+def _join_curves(points: tuple[Point, ...], later: tuple[Point, ...]) -> tuple[Point, ...]:
     first = later[0][0] if later else math.inf
-    earlier = tuple(point for point in known if point[0] < first)
+    earlier = tuple(point for point in points if point[0] < first)
     return reduce(extended, later, earlier) if earlier else later
 
 
 def _drop_old_charts(db: sqlite3.Connection, account: int) -> None:
-    """Of the jobs that have just left what the dashboard can list. Charts are most of a row."""
+    """Remove the charts, which are most of a row's size, from jobs that have become too old to be listed."""
     query = "SELECT row FROM jobs WHERE account = ? AND role = 'worked' ORDER BY at_ms DESC LIMIT ? OFFSET ?"
     for (raw,) in db.execute(query, (account, JOBS_SHOWN, JOBS_SHOWN_MAX)).fetchall():
-        if (row := _row(raw)).charts:
+        row = _decode_row(raw)
+        if row.charts:
             _put_job(db, account, replace(row, charts={}))
 
 
 def _with_booked(row: JobRow, booked: JobRow) -> JobRow:
-    """Adds the amounts. A job's transactions are booked in any order, so a contract that has ended stays so."""
-    earned = [one.earned_micro_cyx for one in (row, booked) if one.earned_micro_cyx is not None]
-    paid_units = [one.paid_units for one in (row, booked) if one.paid_units is not None]
+    """Add the amounts of `booked` to `row`. Transactions are booked in any order, so an ended contract stays ended."""
+    earned = [job.earned_micro_cyx for job in (row, booked) if job.earned_micro_cyx is not None]
+    paid_units = [job.paid_units for job in (row, booked) if job.paid_units is not None]
     return replace(
         row,
         status=row.status if booked.status in OPEN_STATUSES else booked.status,

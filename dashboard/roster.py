@@ -24,7 +24,7 @@ ROSTER_FILE = "members.json"
 
 
 class KnownMember(msgspec.Struct, frozen=True, kw_only=True):
-    """What a node last said about itself. `staked`: it has been seen in a juror registry."""
+    """A node's latest description of itself. `staked` means that it has been seen in a juror registry."""
 
     node: bytes
     last_seen_ms: int
@@ -46,40 +46,49 @@ class Roster(msgspec.Struct, frozen=True):
     members: tuple[KnownMember, ...] = ()
 
     def updated(self, seen: Iterable[KnownMember], now_ms: int) -> Roster:
-        """With the newer of both entries for each node, and without those that are too old or too many."""
-        latest = {one.node: one for one in self.members}
-        for one in seen:
-            known = latest.get(one.node, one)
-            is_newer = one.last_seen_ms >= min(known.last_seen_ms, now_ms) or not known.devices
-            described = one if one.devices and is_newer else known
-            seen_ms = min(now_ms, max(one.last_seen_ms, known.last_seen_ms))
-            latest[one.node] = replace(described, last_seen_ms=seen_ms, staked=one.staked or known.staked)
-        kept = [
-            one
-            for one in latest.values()
-            if now_ms - one.last_seen_ms < (MEMBER_KEPT_MS if one.staked else UNSTAKED_KEPT_MS)
+        """Return the roster merged with `seen`, keeping each node's newer entry and dropping old or surplus ones."""
+        latest = {member.node: member for member in self.members}
+        for member in seen:
+            previous = latest.get(member.node, member)
+            is_newer = member.last_seen_ms >= min(previous.last_seen_ms, now_ms) or not previous.devices
+            newest = member if member.devices and is_newer else previous
+            seen_ms = min(now_ms, max(member.last_seen_ms, previous.last_seen_ms))
+            latest[member.node] = replace(newest, last_seen_ms=seen_ms, staked=member.staked or previous.staked)
+        members = [
+            member
+            for member in latest.values()
+            if now_ms - member.last_seen_ms < (MEMBER_KEPT_MS if member.staked else UNSTAKED_KEPT_MS)
         ]
-        kept.sort(key=lambda one: (not one.staked, -one.last_seen_ms, one.node))
-        return Roster(self.genesis, tuple(kept[:MEMBERS_MAX]))
+        members.sort(key=lambda member: (not member.staked, -member.last_seen_ms, member.node))
+        return Roster(self.genesis, tuple(members[:MEMBERS_MAX]))
 
 
-def known_member(node: NodeId, said: Capability, seen_ms: int, *, staked: bool) -> KnownMember:
-    """The entry for a node's capability record."""
+def known_member(node: NodeId, capability: Capability, seen_ms: int, *, staked: bool) -> KnownMember:
+    """Build a roster entry from a node's capability record."""
     devices = tuple(
         DeviceRow(
-            kind=one.kind, name=plain_name(one.model) or ("GPU" if one.kind == "cuda" else "CPU"), slots=one.slots,
-            memory_mb=one.memory_mb, busy=min(one.busy, one.slots), paused=min(one.paused, one.slots),
+            kind=device.kind,
+            name=plain_name(device.model) or ("GPU" if device.kind == "cuda" else "CPU"),
+            slots=device.slots,
+            memory_mb=device.memory_mb,
+            busy=min(device.busy, device.slots),
+            paused=min(device.paused, device.slots),
         )
-        for one in said.hardware
-    )  # fmt: skip
+        for device in capability.hardware
+    )
     return KnownMember(
-        node=node, last_seen_ms=seen_ms, name=plain_name(said.display_name), devices=devices,
-        judge_only=said.judge_only, addresses=said.addresses[:MEMBER_ADDRESSES_KEPT], staked=staked,
-    )  # fmt: skip
+        node=node,
+        last_seen_ms=seen_ms,
+        name=plain_name(capability.display_name),
+        devices=devices,
+        judge_only=capability.judge_only,
+        addresses=capability.addresses[:MEMBER_ADDRESSES_KEPT],
+        staked=staked,
+    )
 
 
 def load_roster(home: Path) -> Roster:
-    """Empty if the file is missing or damaged."""
+    """Read the home's roster, or return an empty one if the file is missing or damaged."""
     try:
         return msgspec.json.decode((home / ROSTER_FILE).read_bytes(), type=Roster)
     except (OSError, msgspec.MsgspecError, UnicodeError, RecursionError):
@@ -87,7 +96,10 @@ def load_roster(home: Path) -> Roster:
 
 
 def remember(home: Path, genesis: bytes, seen: Iterable[KnownMember], now_ms: int) -> Roster:
-    """Add to the stored roster, which other processes of the home update too. That of another network is replaced."""
+    """Merge `seen` into the stored roster and return the result.
+
+    The file is reread because the home's other processes update it too. The roster of another network is replaced.
+    """
     stored = load_roster(home)
     roster = (stored if stored.genesis == genesis else Roster(genesis)).updated(seen, now_ms)
     if roster != stored:

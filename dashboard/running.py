@@ -28,7 +28,10 @@ def _lock(folder: Path) -> FileLock:
 
 @contextmanager
 def published(folder: Path, url: str) -> Iterator[None]:
-    """The system releases the lock when the node is killed, so a URL that is left behind is never used."""
+    """Publish the node's dashboard URL while the context is open.
+
+    The operating system releases the lock if the node is killed, so a stale URL is never used.
+    """
     lock = _lock(folder)
     lock.path.parent.mkdir(mode=0o700, exist_ok=True)
     for _ in range(10 * LOCK_TRIES):
@@ -44,7 +47,7 @@ def published(folder: Path, url: str) -> Iterator[None]:
 
 
 def node_url(folder: Path) -> str:
-    """Of the node that runs under this identity; empty when none does."""
+    """Return the dashboard URL of the node running under this identity, or '' if none is."""
     lock = _lock(folder)
     try:
         url = lock.path.read_text(errors="replace")[:100] if lock.held_by_another() else ""
@@ -54,7 +57,7 @@ def node_url(folder: Path) -> str:
 
 
 async def ask_node(url: str) -> NodeReport:
-    """Raises TransientError when it does not answer. No proxy is used, and no TLS certificates are loaded."""
+    """Fetch a local node's report, without proxies or TLS certificates. Raises TransientError if that fails."""
     body = bytearray()
     try:
         with trio.fail_after(NODE_TIMEOUT_S):

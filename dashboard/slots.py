@@ -1,4 +1,4 @@
-"""A node's slots, with what this machine's sensors say of them."""
+"""The dashboard's rows for a node's slots, with this machine's sensor readings."""
 
 from __future__ import annotations
 
@@ -16,42 +16,48 @@ CPU_SENSORS = ("coretemp", "k10temp", "zenpower", "cpu_thermal")  # as Linux nam
 
 
 def slot_rows(slots: Sequence[SlotStatus]) -> list[SlotRow]:
-    """Blocks for some milliseconds. A slot in another machine has no sensor readings."""
-    local = {slot.kind for slot in slots if not slot.host}
-    gpus = gpus_by_id(read_gpus(), list(gpu_minors())) if "cuda" in local else {}
-    celsius = _cpu_celsius() if "cpu" in local else None
+    """Return a row for each slot, blocking for a few milliseconds. Remote slots have no sensor readings."""
+    local_kinds = {slot.kind for slot in slots if not slot.host}
+    gpus = gpus_by_id(read_gpus(), list(gpu_minors())) if "cuda" in local_kinds else {}
+    celsius = _cpu_celsius() if "cpu" in local_kinds else None
     return [_row(slot, None if slot.host else gpus.get(slot.gpu_id), None if slot.host else celsius) for slot in slots]
 
 
-def gpus_by_id(found: Sequence[GpuReading], uuids: Sequence[str]) -> dict[str, GpuReading]:
-    """By what CUDA_VISIBLE_DEVICES may call them. CUDA numbers GPUs of different models in another order than NVML."""
-    by_id = dict(zip(uuids, found, strict=True)) if len(uuids) == len(found) else {}
-    if len({card.name for card in found}) == 1:
-        by_id |= {str(index): card for index, card in enumerate(found)}
-    return by_id | ({"": found[0]} if len(found) == 1 else {})
+def gpus_by_id(readings: Sequence[GpuReading], uuids: Sequence[str]) -> dict[str, GpuReading]:
+    """Map the ids that CUDA_VISIBLE_DEVICES may use to the GPUs' readings.
+
+    Indices are included only if all GPUs are the same model, because CUDA orders different models differently from
+    NVML.
+    """
+    by_id = dict(zip(uuids, readings, strict=True)) if len(uuids) == len(readings) else {}
+    if len({gpu.name for gpu in readings}) == 1:
+        by_id |= {str(index): gpu for index, gpu in enumerate(readings)}
+    return by_id | ({"": readings[0]} if len(readings) == 1 else {})
 
 
-def _row(slot: SlotStatus, card: GpuReading | None, cpu_celsius: float | None) -> SlotRow:
-    """Without a reading of the GPU, the memory in use is what jobs have reserved."""
+def _row(slot: SlotStatus, gpu: GpuReading | None, cpu_celsius: float | None) -> SlotRow:
+    """Build a slot's row. Without a GPU reading, the memory in use is what jobs have reserved."""
     is_gpu = slot.kind == "cuda"
-    used, free = (slot.vram_reserved_mb, slot.vram_free_mb) if is_gpu else (slot.ram_reserved_mb, slot.ram_free_mb)
-    card = card if is_gpu else None
-    measured = card is not None and card.memory_bytes is not None
+    used_mb = slot.vram_reserved_mb if is_gpu else slot.ram_reserved_mb
+    free_mb = slot.vram_free_mb if is_gpu else slot.ram_free_mb
+    fallback_celsius = None if is_gpu else cpu_celsius
+    gpu = gpu if is_gpu else None
+    measured = gpu is not None and gpu.memory_bytes is not None
     return SlotRow(
         id=slot.name,
         kind=slot.kind,
         name=f"{slot.device} on {slot.host}" if slot.host else slot.device,
         jobs=slot.jobs,
         paused=slot.paused,
-        utilization=card.used if card is not None and slot.utilization is None else slot.utilization,
-        memory_used_bytes=card.memory_used_bytes if card is not None and measured else used * MICRO,
-        memory_total_bytes=card.memory_bytes if card is not None and measured else (used + free) * MICRO,
-        temperature_celsius=card.celsius if card is not None else None if is_gpu else cpu_celsius,
-        power_watts=card.watts if card is not None else None,
+        utilization=gpu.used if gpu is not None and slot.utilization is None else slot.utilization,
+        memory_used_bytes=gpu.memory_used_bytes if gpu is not None and measured else used_mb * MICRO,
+        memory_total_bytes=gpu.memory_bytes if gpu is not None and measured else (used_mb + free_mb) * MICRO,
+        temperature_celsius=gpu.celsius if gpu is not None else fallback_celsius,
+        power_watts=gpu.watts if gpu is not None else None,
         gflops=slot.mflop_per_s / 1_000,
     )
 
 
 def _cpu_celsius() -> float | None:
     sensors: Mapping[str, list[Any]] = getattr(psutil, "sensors_temperatures", dict)()
-    return max((one.current for name in CPU_SENSORS for one in sensors.get(name, ())), default=None)
+    return max((sensor.current for name in CPU_SENSORS for sensor in sensors.get(name, ())), default=None)

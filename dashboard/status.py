@@ -20,7 +20,11 @@ ChartPoint = tuple[int, float | None, float | None]  # a step, and a metric on i
 
 
 class Amounts(Struct, frozen=True):
-    """`earned` is the sum of the four that follow it. Nothing after those is subtracted from it."""
+    """A key's income and costs over some period.
+
+    `earned_micro_cyx` is the sum of work, inference, judging and undated income. Losses, shares and fees are not
+    subtracted from it.
+    """
 
     earned_micro_cyx: int = 0
     work_micro_cyx: int = 0  # training and prediction jobs
@@ -31,7 +35,7 @@ class Amounts(Struct, frozen=True):
     slashed_micro_cyx: int = 0  # the former name of `lost_micro_cyx`
     shares_micro_cyx: int = 0  # the part of the prices that went to jurors and the treasury
     fee_lamports: int = 0  # transaction fees
-    refund_lamports: int = 0  # that buyers paid towards those fees
+    refund_lamports: int = 0  # what buyers paid towards those fees
 
     def __add__(self, other: Amounts) -> Amounts:
         return Amounts(*(a + b for a, b in zip(astuple(self), astuple(other), strict=True)))
@@ -43,7 +47,7 @@ class EarningsDay(Struct, frozen=True):
 
 
 class Earnings(Struct, frozen=True, kw_only=True):
-    """`complete`: the recorded transactions explain the escrow balance and the stake to the last micro-CYX."""
+    """Earnings in total and by day. `complete` means that they explain the escrow balance and stake exactly."""
 
     lifetime: Amounts = Amounts()
     today: Amounts = Amounts()
@@ -53,7 +57,7 @@ class Earnings(Struct, frozen=True, kw_only=True):
 
     @property
     def caveat(self) -> str:
-        """What these figures lack; empty when they are complete."""
+        """A note on what these figures lack, or '' if they are complete."""
         if self.unread_transactions:
             return f"{self.unread_transactions} transactions are still to be read from the chain."
         if self.complete:
@@ -64,18 +68,18 @@ class Earnings(Struct, frozen=True, kw_only=True):
         )
 
 
-def total(each: Iterable[Earnings]) -> Earnings:
-    """Of several nodes."""
-    all_of = list(each)
+def total(earnings: Iterable[Earnings]) -> Earnings:
+    """Return the combined earnings of several nodes."""
+    nodes = list(earnings)
     days = dict[str, Amounts]()
-    for day in (day for one in all_of for day in one.days):
+    for day in (day for node in nodes for day in node.days):
         days[day.day] = days.get(day.day, Amounts()) + day.amounts
     return Earnings(
-        lifetime=sum((one.lifetime for one in all_of), Amounts()),
-        today=sum((one.today for one in all_of), Amounts()),
+        lifetime=sum((node.lifetime for node in nodes), Amounts()),
+        today=sum((node.today for node in nodes), Amounts()),
         days=tuple(EarningsDay(day, amounts) for day, amounts in sorted(days.items())),
-        unread_transactions=sum(one.unread_transactions for one in all_of),
-        complete=all(one.complete for one in all_of),
+        unread_transactions=sum(node.unread_transactions for node in nodes),
+        complete=all(node.complete for node in nodes),
     )
 
 
@@ -105,7 +109,7 @@ class JobRow(Struct, frozen=True, kw_only=True):
     role: Literal["bought", "worked", "judged"]
     identity: str = ""
     name: str = ""
-    what: str = ""
+    what: str = ""  # a short description, such as "training of 100 steps"
     kind: str = ""
     status: str = ""
     active: bool = False
@@ -133,7 +137,7 @@ class OpenContract(Struct, frozen=True, kw_only=True):
     """What a running node adds to the JobRow of a contract that it works under."""
 
     status: Literal["running", "verifying", "waiting"]
-    reason: str = ""  # why it does not compute
+    reason: str = ""  # why the node is not computing
     waits_for: str = ""
     paid_units: int = 0
     claim: ClaimRow | None = None
@@ -164,7 +168,7 @@ class Diagnosis(Struct, frozen=True):
 
 
 class NodeReport(Struct, frozen=True, kw_only=True):
-    """What only a running node knows."""
+    """The live state that a running node reports about itself."""
 
     node: str
     state: Literal["working", "idle", "paused", "judging"]
@@ -196,13 +200,13 @@ class IdentityStatus(Struct, frozen=True, kw_only=True):
 
 
 class Spending(Struct, frozen=True):
-    """Over the bought jobs that the journals still hold."""
+    """The total cost of the bought jobs that are still in the journals."""
 
     jobs: int = 0
     cost_micro_cyx: int = 0
     today_micro_cyx: int = 0  # for jobs that ended today
     locked_micro_cyx: int = 0
-    unknown_jobs: int = 0  # whose cost cannot be known, and is missing in the sums
+    unknown_jobs: int = 0  # jobs whose cost is unknown and missing from the sums
 
     def __add__(self, other: Spending) -> Spending:
         return Spending(*(a + b for a, b in zip(astuple(self), astuple(other), strict=True)))
@@ -228,7 +232,7 @@ class MemberRow(Struct, frozen=True, kw_only=True):
     name: str
     state: MemberState
     last_seen_ms: int
-    juror: bool  # it is registered as one
+    juror: bool  # whether it is in a juror registry
     judge_only: bool
     devices: tuple[DeviceRow, ...]
 
@@ -257,7 +261,10 @@ class NetworkStatus(Struct, frozen=True, kw_only=True):
 
 
 class Status(Struct, frozen=True, kw_only=True):
-    """`jobs` are the active ones and then the newest of each role; `more_jobs` says that there are older ones."""
+    """The status report of a home.
+
+    `jobs` lists the active jobs and then the newest of each role. `more_jobs` says that there are older ones.
+    """
 
     at_ms: int
     home: str = ""

@@ -1,4 +1,4 @@
-"""One look at a network: what its chain says of jurors and contracts, and which of its nodes answer."""
+"""Surveys a network: reads its jurors and contracts from the chain, and checks which nodes answer."""
 
 from __future__ import annotations
 
@@ -23,23 +23,26 @@ from .roster import KnownMember, known_member
 
 @dataclass(frozen=True, slots=True)
 class PeerSurvey:
-    """`bootstrap_errors` has the cause for each address that did not answer. If nobody has `answered`, the silence of
-    a member says nothing about it."""
+    """The outcome of asking a network's peers.
+
+    `bootstrap_errors` has the cause for each bootstrap address that did not answer. If no peer has `answered`, a
+    member's silence proves nothing.
+    """
 
     answered: bool = False
     bootstrap_errors: Mapping[str, str] = field(default_factory=dict)
 
 
 async def read_jurors(ledger: Ledger, now_ms: int) -> dict[NodeId, int]:
-    """The registered jurors, each with the time of its last registration, when it was certainly online."""
+    """Return the registered jurors, each with the time of its last registration, when it was certainly online."""
     config = await ledger.config()
     slot = await ledger.slot()
     jurors = dict[NodeId, int]()
     for pool in PROGRAM_POOLS:
-        for place in (await ledger.roll(pool)).places:
-            if place.until > slot:
-                age_ms = max(0, slot - place.until + config.waits.check_in) * ledger.slot_ms
-                jurors[place.key] = max(jurors.get(place.key, 0), now_ms - age_ms)
+        for registration in (await ledger.roll(pool)).places:
+            if registration.until > slot:
+                age_ms = max(0, slot - registration.until + config.waits.check_in) * ledger.slot_ms
+                jurors[registration.key] = max(jurors.get(registration.key, 0), now_ms - age_ms)
     return jurors
 
 
@@ -48,54 +51,58 @@ async def read_contracts(ledger: Ledger, jobs: Sequence[JobId]) -> dict[JobId, C
 
 
 async def survey_peers(
-    presence: PresenceService, bootstrap: Sequence[str], known: Sequence[KnownMember], jurors: Collection[NodeId]
+    presence: PresenceService,
+    bootstrap: Sequence[str],
+    known_members: Sequence[KnownMember],
+    jurors: Collection[NodeId],
 ) -> PeerSurvey:
     """Bring `presence` up to date. Members are asked directly, since only they know whether they are busy right now.
-    The addresses of `known` members find them while the bootstrap node is down."""
+    The addresses of `known_members` members find them while the bootstrap node is down."""
     exchange = presence.exchange
     wire = presence.wire
-    asked = {wire.me}
-    answered = set[NodeId]()
+    contacted = {wire.me}
+    responders = set[NodeId]()
     errors = dict[str, str]()
 
-    expected = list(dict.fromkeys([*jurors, *(NodeId(one.node) for one in known)]))[:MEMBERS_MAX]
+    expected = list(dict.fromkeys([*jurors, *(NodeId(member.node) for member in known_members)]))[:MEMBERS_MAX]
 
     async def ask(node: NodeId) -> None:
         alive = presence.alive()
-        wanted = exchange.rotated([one for one in expected if one not in alive])[:PEERS_ASKED_MAX]
-        if await exchange.ask(node, within_s=SURVEY_TIMEOUT_S, wanted=tuple(wanted)):
-            answered.add(node)
+        missing = exchange.rotated([peer for peer in expected if peer not in alive])[:PEERS_ASKED_MAX]
+        if await exchange.ask(node, within_s=SURVEY_TIMEOUT_S, wanted=tuple(missing)):
+            responders.add(node)
             ask_the_rest()
 
     def ask_the_rest() -> None:
-        for node in sorted({*exchange.candidates, *presence.alive()} - asked, key=lambda one: one not in jurors):
-            if len(asked) <= MEMBERS_DIALLED_MAX:
-                asked.add(node)
+        for node in sorted({*exchange.candidates, *presence.alive()} - contacted, key=lambda peer: peer not in jurors):
+            if len(contacted) <= MEMBERS_DIALLED_MAX:
+                contacted.add(node)
                 nursery.start_soon(ask, node)
 
     async def ask_bootstrap_node(address: str) -> None:
         errors[address] = f"no answer within {SURVEY_TIMEOUT_S:.0f} s"
         try:
             with trio.move_on_after(SURVEY_TIMEOUT_S):
-                await ask(node := await wire.transport.connect(address))
-                if node in answered:
+                node = await wire.transport.connect(address)
+                await ask(node)
+                if node in responders:
                     del errors[address]
         except CyxError as error:
             errors[address] = str(error)
 
-    for one in known:
-        if one.addresses and one.node not in presence.state.members:
-            exchange.suggest(NodeId(one.node), one.addresses)
+    for member in known_members:
+        if member.addresses and member.node not in presence.state.members:
+            exchange.suggest(NodeId(member.node), member.addresses)
     with trio.move_on_after(2 * SURVEY_TIMEOUT_S):
         async with plain_nursery() as nursery:
             for address in bootstrap:
                 nursery.start_soon(ask_bootstrap_node, address)
             ask_the_rest()
-    return PeerSurvey(bool(answered), errors)
+    return PeerSurvey(bool(responders), errors)
 
 
 def heard_members(presence: PresenceService, jurors: Collection[NodeId]) -> Iterator[KnownMember]:
-    """Every node whose record `presence` holds, and its own node if it has one."""
+    """Yield every node whose capability record `presence` holds, including the local node."""
     wire = presence.wire
     now_ms = wire.clock.unix_ms()
     monotonic_ms = wire.clock.monotonic_ms()
@@ -103,5 +110,5 @@ def heard_members(presence: PresenceService, jurors: Collection[NodeId]) -> Iter
         if member.capability is not None:
             seen_ms = now_ms - (monotonic_ms - member.seen_at_ms)
             yield known_member(node, member.capability, seen_ms, staked=node in jurors)
-    if own := presence.fresh_record():
-        yield known_member(wire.me, open_as(own, wire.genesis, Capability).message, now_ms, staked=True)
+    if own_record := presence.fresh_record():
+        yield known_member(wire.me, open_as(own_record, wire.genesis, Capability).message, now_ms, staked=True)

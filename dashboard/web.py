@@ -55,7 +55,7 @@ async def index(_: Request) -> Response:
 
 
 async def static_file(request: Request) -> Response:
-    """One of FILES."""
+    """Serve one of the scripts and style sheets in FILES."""
     return _file(request.scope["path"].removeprefix("/"))
 
 
@@ -64,7 +64,7 @@ def json_response(value: object) -> Response:
 
 
 def jobs_limit(request: Request) -> int:
-    """The query's `limit`. Raises LocalError."""
+    """Return the query parameter `limit`. Raises LocalError if it is not a number in range."""
     text = request.query_params.get("limit", str(JOBS_SHOWN))
     if not (text.isascii() and text.isdigit() and len(text) < 9 and 1 <= int(text) <= JOBS_SHOWN_MAX):
         raise LocalError(f"is {text[:20]!r}", field="limit", fix=f"give a number from 1 to {JOBS_SHOWN_MAX}")
@@ -77,20 +77,21 @@ def dashboard_routes(reader: HomeReader) -> list[Route]:
 
 
 def loopback_app(routes: Sequence[Route]) -> ASGIApp:
-    """Serves the routes to this machine's own programs and pages, and to no page of another site."""
+    """Return an application that serves `routes` only to this machine's own programs and pages."""
     paths = ", ".join(route.path for route in routes if route.path not in FILES)
 
     async def not_found(*_: object) -> Response:
         return PlainTextResponse(f"not found; this port serves {paths}\n", 404)
 
-    app = Starlette(routes=routes, exception_handlers={404: not_found, CyxError: _refused})
+    app = Starlette(routes=routes, exception_handlers={404: not_found, CyxError: _handle_error})
 
     async def guarded(scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
             return await send({"type": "websocket.close"})
         headers = Headers(scope=scope)
         reason = refusal_reason(headers.get("host", ""), headers.get("origin", ""))
-        await (PlainTextResponse(f"{reason}\n", 403) if reason else app)(scope, receive, send)
+        handler = PlainTextResponse(f"{reason}\n", 403) if reason else app
+        await handler(scope, receive, send)
 
     return guarded
 
@@ -99,7 +100,7 @@ async def _status(reader: HomeReader, request: Request) -> Response:
     return json_response(await reader.status(jobs_limit(request)))
 
 
-async def _refused(_: Request, error: Exception) -> Response:
+async def _handle_error(_: Request, error: Exception) -> Response:
     return PlainTextResponse(f"{error}\n", 400 if isinstance(error, LocalError) else 503, headers=HEADERS)
 
 

@@ -1,4 +1,4 @@
-"""The gateway as an ASGI application: which path speaks which dialect, and the authentication before them."""
+"""The gateway's ASGI application: its route tables, authentication and error responses."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 
 import trio
-from msgspec.structs import replace as altered
+from msgspec import structs
 from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
 from starlette.middleware.cors import CORSMiddleware
@@ -29,16 +29,16 @@ from .auth.keys import Key, Keys
 from .auth.orders import Orders
 from .batches import serving as batches
 from .batches.runner import BatchRunner
-from .description import Endpoint, described
+from .description import Endpoint, build_openapi
 from .dialects import anthropic, ollama, openai
-from .dialects.reply import Answer, written
+from .dialects.reply import Answer, json_response
 from .files import serving as files
 from .files.files import Files
 from .jobs import looking
 from .jobs.graphs import GraphPacker
 from .jobs.receipts import keep_receipt, show_answer_receipt
 from .jobs.submitting import submit
-from .page.answers import Answers
+from .page.answers import ResponseHistory
 from .page.metrics import metrics
 from .page.network import network
 from .page.own_nodes import OwnNodes
@@ -50,26 +50,26 @@ from .routing.router import Router
 from .tuning import serving as tunings
 from .tuning.tuner import Tuner
 
-OWN_PAGES = r"https?://(localhost|127\.0\.0\.1|\[::1\])(:\d+)?"
-Answering = Callable[[Answer, Request], Awaitable[ASGIApp]]
-"""An endpoint that has prompts answered: it reads what is asked, and returns what responds."""
-ANSWERING: dict[str, Answering] = {
+LOCAL_ORIGINS = r"https?://(localhost|127\.0\.0\.1|\[::1\])(:\d+)?"
+GenerationEndpoint = Callable[[Answer, Request], Awaitable[ASGIApp]]
+"""An endpoint that generates text. It parses the request and returns the ASGI application that responds."""
+GENERATION_ROUTES: dict[str, GenerationEndpoint] = {
     "/v1/chat/completions": openai.chat,
     "/v1/completions": openai.complete,
     "/v1/responses": openai.respond,
     "/v1/messages": anthropic.message,
 }
-Finding = Callable[[Market, Answer, Request], Awaitable[ASGIApp]]
-"""The same where the model is looked up first: only some make vectors, and some clients ask for nothing else."""
-FINDING: dict[str, Finding] = {
+ModelLookupEndpoint = Callable[[Market, Answer, Request], Awaitable[ASGIApp]]
+"""An inference endpoint that looks its model up first, to check that it makes embeddings or just that it exists."""
+MODEL_LOOKUP_ROUTES: dict[str, ModelLookupEndpoint] = {
     "/api/chat": ollama.chat,
     "/api/generate": ollama.generate,
     "/v1/embeddings": openai.embed,
     "/api/embed": ollama.embed,
     "/api/embeddings": ollama.embed_one,
 }
-Telling = Callable[[Market, Request], Awaitable[Response]]  # an endpoint that tells what there is
-TELLING: dict[tuple[str, str], Telling] = {
+ModelInfoEndpoint = Callable[[Market, Request], Awaitable[Response]]  # reports on models and buys nothing
+MODEL_INFO_ROUTES: dict[tuple[str, str], ModelInfoEndpoint] = {
     ("GET", "/v1/models"): openai.list_models,
     ("GET", "/v1/models/{name:path}"): openai.show_model,
     ("GET", "/api/tags"): ollama.tags,
@@ -78,8 +78,8 @@ TELLING: dict[tuple[str, str], Telling] = {
     ("POST", "/api/show"): ollama.show,
     ("GET", "/api/version"): ollama.version,
 }
-Working = Callable[[looking.Counter, Request], Awaitable[ASGIApp]]  # an endpoint for what a key has ordered
-WORKING: dict[tuple[str, str], Working] = {
+JobEndpoint = Callable[[looking.VisibleJobs, Request], Awaitable[ASGIApp]]
+JOB_ROUTES: dict[tuple[str, str], JobEndpoint] = {
     ("GET", "/v1/jobs"): looking.list_jobs,
     ("GET", "/v1/jobs/{name}"): looking.show_job,
     ("DELETE", "/v1/jobs/{name}"): looking.cancel_job,
@@ -88,23 +88,23 @@ WORKING: dict[tuple[str, str], Working] = {
     ("GET", "/v1/jobs/{name}/receipt"): looking.show_receipt,
     ("GET", "/v1/answers/{name}/receipt"): show_answer_receipt,
 }
-Filing = Callable[[Files, Request], Awaitable[Response]]  # an endpoint for the files of a key
-FILING: dict[tuple[str, str], Filing] = {
+FileEndpoint = Callable[[Files, Request], Awaitable[Response]]
+FILE_ROUTES: dict[tuple[str, str], FileEndpoint] = {
     ("POST", "/v1/files"): files.upload,
     ("GET", "/v1/files"): files.list_files,
     ("GET", "/v1/files/{name}"): files.show_file,
     ("GET", "/v1/files/{name}/content"): files.read_file,
     ("DELETE", "/v1/files/{name}"): files.remove_file,
 }
-Batching = Callable[[BatchRunner, Request], Awaitable[Response]]  # an endpoint for batches of requests
-BATCHING: dict[tuple[str, str], Batching] = {
+BatchEndpoint = Callable[[BatchRunner, Request], Awaitable[Response]]
+BATCH_ROUTES: dict[tuple[str, str], BatchEndpoint] = {
     ("POST", "/v1/batches"): batches.create_batch,
     ("GET", "/v1/batches"): batches.list_batches,
     ("GET", "/v1/batches/{name}"): batches.show_batch,
     ("POST", "/v1/batches/{name}/cancel"): batches.cancel_batch,
 }
-Tuning = Callable[[Tuner, Request], Awaitable[Response]]  # an endpoint for fine-tunings
-TUNING: dict[tuple[str, str], Tuning] = {
+TuningEndpoint = Callable[[Tuner, Request], Awaitable[Response]]
+TUNING_ROUTES: dict[tuple[str, str], TuningEndpoint] = {
     ("POST", "/v1/fine_tuning/jobs"): tunings.create_tuning,
     ("GET", "/v1/fine_tuning/jobs"): tunings.list_tunings,
     ("GET", "/v1/fine_tuning/jobs/{name}"): tunings.show_tuning,
@@ -112,75 +112,101 @@ TUNING: dict[tuple[str, str], Tuning] = {
     ("GET", "/v1/fine_tuning/jobs/{name}/events"): tunings.list_events,
     ("GET", "/v1/fine_tuning/jobs/{name}/checkpoints"): tunings.list_checkpoints,
 }
-FREE = frozenset({"/", "/api/version", "/openapi.json", *FILES})  # paths that tell nothing and cost nothing
+# these reveal nothing and cost nothing, so they need no key
+PUBLIC_PATHS = frozenset({"/", "/api/version", "/openapi.json", *FILES})
 
 
 @dataclass(frozen=True, slots=True)
 class GatewayContext:
-    """What all dialects stand on."""
+    """The services that all endpoints share."""
 
     market: Market
-    board: Router
+    router: Router
     budgets: Budgets
     session: JobSession
-    answers: Answers = field(default_factory=Answers)
+    answers: ResponseHistory = field(default_factory=ResponseHistory)
 
     @property
     def keys(self) -> Keys:
         return self.budgets.keys
 
-    async def answer(self, key: Key, asked: InferenceRequest, spoken: ResponseStream) -> CompletedResponse:
-        """As `Router.answer`, and charged to a key. What others ask with theirs is read apart from it."""
-        begun = trio.current_time()
-        heard = list[float]()
-        hear = spoken.hear
+    async def answer(self, key: Key, request: InferenceRequest, stream: ResponseStream) -> CompletedResponse:
+        """Route an inference request, charge it to `key`, and record its receipt and timing.
 
-        def listen(text: str) -> None:
-            if not heard:
-                heard.append(trio.current_time())
-            hear(text)
+        The task is salted with the key's digest, so that different keys never share a worker's prefix cache.
+        """
+        started_at = trio.current_time()
+        first_text_at = list[float]()
+        forward_text = stream.on_text
 
-        spoken.hear, spoken.buying = listen, partial(self.budgets.buying, key)
-        spoken.charge = partial(self.budgets.spend, key)
-        said = await self.board.answer(replace(asked, task=altered(asked.task, salt=key.digest)), spoken)
-        ended = trio.current_time()
-        keep_receipt(self.session.service.party, key, said)
-        self.answers.add(key, asked.model, said, first_s=(heard or [ended])[0] - begun, took_s=ended - begun)
-        return said
+        def on_text(text: str) -> None:
+            if not first_text_at:
+                first_text_at.append(trio.current_time())
+            forward_text(text)
 
-    async def work(self, endpoint: Working, request: Request) -> ASGIApp:
-        """What a key wants to know of its jobs."""
-        return await endpoint(looking.Counter(self.session, self.keys, request.scope["key"]), request)
+        stream.on_text = on_text
+        stream.reserve = partial(self.budgets.reserve, key)
+        stream.charge = partial(self.budgets.spend, key)
+        salted_task = structs.replace(request.task, salt=key.digest)
+        response = await self.router.answer(replace(request, task=salted_task), stream)
+        ended_at = trio.current_time()
+        keep_receipt(self.session.service.party, key, response)
+        self.answers.add(
+            key,
+            request.model,
+            response,
+            first_s=(first_text_at or [ended_at])[0] - started_at,
+            took_s=ended_at - started_at,
+        )
+        return response
 
-    async def file(self, endpoint: Filing, request: Request) -> Response:
-        """What a key does with its files."""
+    async def call_job_endpoint(self, endpoint: JobEndpoint, request: Request) -> ASGIApp:
+        """Call a job endpoint with the jobs that the request's API key may see."""
+        return await endpoint(looking.VisibleJobs(self.session, self.keys, request.scope["key"]), request)
+
+    async def call_file_endpoint(self, endpoint: FileEndpoint, request: Request) -> Response:
+        """Call a file endpoint with the files of the request's API key."""
         return await endpoint(Files(self.keys.folder_of(request.scope["key"])), request)
 
 
 def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False) -> ASGIApp:
-    """The whole application. `local` and `no_key` are those of `AuthMiddleware`. Unfinished batches resume."""
+    """Build the application, and resume unfinished batches, fine-tunings and job charges.
 
-    def answering(endpoint: Answering) -> Callable[[Request], Awaitable[ASGIApp]]:
+    With `local`, requests for other hosts and from other origins are refused. With `no_key`, no API key is required.
+    """
+
+    def bind_api_key(endpoint: GenerationEndpoint) -> Callable[[Request], Awaitable[ASGIApp]]:
         async def respond(request: Request) -> ASGIApp:
             return await endpoint(partial(context.answer, request.scope["key"]), request)
 
         return respond
 
     orders = Orders(context.session, context.budgets)
-    own = OwnNodes(context.session)
+    own_nodes = OwnNodes(context.session)
     tuner = Tuner(context.market, orders)
-    routes = [Route(path, answering(endpoint), methods=["POST"]) for path, endpoint in ANSWERING.items()]
+    routes = [Route(path, bind_api_key(endpoint), methods=["POST"]) for path, endpoint in GENERATION_ROUTES.items()]
     routes += [
-        Route(path, answering(partial(endpoint, context.market)), methods=["POST"])
-        for path, endpoint in FINDING.items()
+        Route(path, bind_api_key(partial(endpoint, context.market)), methods=["POST"])
+        for path, endpoint in MODEL_LOOKUP_ROUTES.items()
     ]
-    routes += [Route(path, partial(tell, context.market), methods=[how]) for (how, path), tell in TELLING.items()]
-    routes += [Route(path, partial(context.work, work), methods=[how]) for (how, path), work in WORKING.items()]
-    routes += [Route(path, partial(context.file, serve), methods=[how]) for (how, path), serve in FILING.items()]
-    routes += [Route(path, partial(serve, tuner), methods=[how]) for (how, path), serve in TUNING.items()]
+    routes += [
+        Route(path, partial(handler, context.market), methods=[method])
+        for (method, path), handler in MODEL_INFO_ROUTES.items()
+    ]
+    routes += [
+        Route(path, partial(context.call_job_endpoint, handler), methods=[method])
+        for (method, path), handler in JOB_ROUTES.items()
+    ]
+    routes += [
+        Route(path, partial(context.call_file_endpoint, handler), methods=[method])
+        for (method, path), handler in FILE_ROUTES.items()
+    ]
+    routes += [
+        Route(path, partial(handler, tuner), methods=[method]) for (method, path), handler in TUNING_ROUTES.items()
+    ]
     routes.append(Route("/v1/jobs", partial(submit, context.market, orders, GraphPacker()), methods=["POST"]))
     routes.append(Route("/v1/answers", context.answers.show))
-    routes.append(Route("/v1/network", partial(network, context.market, own, context.budgets)))
+    routes.append(Route("/v1/network", partial(network, context.market, own_nodes, context.budgets)))
     routes.append(Route("/openapi.json", _describe))
     routes.append(Route("/", greet))
     routes += [Route(path, static_file) for path in FILES]
@@ -188,56 +214,70 @@ def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False
     folder = context.session.folder
     watcher = NetworkWatcher(folder.parent, presence=service.presence, ledger=service.party.ledger)
     home = HomeReader(folder.parent, context.session.nursery, network=watcher)
-    routes.append(Route(STATUS_PATH, partial(context.work, partial(status, home))))
-    handlers = {CyxError: _refused, 404: _unknown, 405: _unknown}
+    routes.append(Route(STATUS_PATH, partial(context.call_job_endpoint, partial(status, home))))
+    handlers = {CyxError: _handle_error, 404: _handle_unknown_route, 405: _handle_unknown_route}
     app = Starlette(routes=routes, exception_handlers=handlers)
     batch_runner = BatchRunner(app, context.keys, context.session.nursery)
     app.routes.extend(
-        Route(path, partial(serve, batch_runner), methods=[how]) for (how, path), serve in BATCHING.items()
+        Route(path, partial(handler, batch_runner), methods=[method])
+        for (method, path), handler in BATCH_ROUTES.items()
     )
     batch_runner.resume()
     tuner.resume()
     orders.resume()
-    auth = AuthMiddleware(app, context.keys, refusal, FREE, local=local, open=no_key)
+    auth = AuthMiddleware(app, context.keys, error_response, PUBLIC_PATHS, local=local, open=no_key)
     caches: dict[str, Cache[Any, Any]]
     caches = {
         "job": context.session.statuses,
-        "node": own.kept,
+        "node": own_nodes.cache,
         "session": auth.sessions,
         "metrics": context.session.metrics,
     }
     app.routes.append(Route("/metrics", partial(metrics, context.answers, caches)))
-    # pages that this machine serves may read what they get; `AuthMiddleware` refuses all others
-    return CORSMiddleware(auth, allow_origin_regex=OWN_PAGES, allow_methods=["*"], allow_headers=["*"])
+    # Pages served by this machine may read the responses. `AuthMiddleware` refuses all other origins.
+    return CORSMiddleware(auth, allow_origin_regex=LOCAL_ORIGINS, allow_methods=["*"], allow_headers=["*"])
 
 
-def refusal(path: str, error: CyxError) -> Response:
-    """An error in the words of whoever calls this path, and whether asking again may help."""
-    dialect = anthropic if path.startswith("/v1/messages") else ollama if path.startswith("/api/") else openai
+def error_response(path: str, error: CyxError) -> Response:
+    """Return `error` in the format of the API that `path` belongs to, with a header that says whether to retry."""
+    if path.startswith("/v1/messages"):
+        body = anthropic.error_body(error)
+    elif path.startswith("/api/"):
+        body = ollama.error_body(error)
+    else:
+        body = openai.error_body(error)
     status = status_of(error)
-    again = {"x-should-retry": "true" if status in (429, 503) else "false"}
-    return written(dialect.error_body(error), status=status, headers=again)
+    headers = {"x-should-retry": "true" if status in (429, 503) else "false"}
+    return json_response(body, status=status, headers=headers)
 
 
-async def _refused(request: Request, error: Exception) -> Response:
+async def _handle_error(request: Request, error: Exception) -> Response:
     assert isinstance(error, CyxError)
-    return refusal(request.url.path, error)
+    return error_response(request.url.path, error)
 
 
-async def _unknown(request: Request, error: Exception) -> Response:
+async def _handle_unknown_route(request: Request, error: Exception) -> Response:
     assert isinstance(error, HTTPException)
     path = request.url.path
-    what = f"{request.method} {request.url.path[:96]} is not served by this gateway"
-    response = refusal(path, Refused(error.status_code, what, fix="see docs/gateway.md"))
+    message = f"{request.method} {request.url.path[:96]} is not served by this gateway"
+    response = error_response(path, Refused(error.status_code, message, fix="see docs/gateway.md"))
     if error.status_code == 405:
-        served = (route for route in request.app.routes if route.matches(request.scope)[0] is not Match.NONE)
-        response.headers["allow"] = ", ".join(sorted({method for route in served for method in route.methods}))
+        matching_routes = (route for route in request.app.routes if route.matches(request.scope)[0] is not Match.NONE)
+        response.headers["allow"] = ", ".join(sorted({method for route in matching_routes for method in route.methods}))
     return response
 
 
 async def _describe(_: Request) -> Response:
-    tables: tuple[dict[tuple[str, str], Endpoint], ...] = (TELLING, WORKING, FILING, BATCHING, TUNING)
-    endpoints: list[tuple[str, str, Endpoint]] = [("POST", path, endpoint) for path, endpoint in ANSWERING.items()]
-    endpoints += [("POST", path, endpoint) for path, endpoint in FINDING.items()]
-    endpoints += [(how, path, endpoint) for table in tables for (how, path), endpoint in table.items()]
-    return written(described([*endpoints, ("POST", "/v1/jobs", submit)], FREE))
+    tables: tuple[dict[tuple[str, str], Endpoint], ...] = (
+        MODEL_INFO_ROUTES,
+        JOB_ROUTES,
+        FILE_ROUTES,
+        BATCH_ROUTES,
+        TUNING_ROUTES,
+    )
+    endpoints: list[tuple[str, str, Endpoint]] = [
+        ("POST", path, endpoint) for path, endpoint in GENERATION_ROUTES.items()
+    ]
+    endpoints += [("POST", path, endpoint) for path, endpoint in MODEL_LOOKUP_ROUTES.items()]
+    endpoints += [(method, path, endpoint) for table in tables for (method, path), endpoint in table.items()]
+    return json_response(build_openapi([*endpoints, ("POST", "/v1/jobs", submit)], PUBLIC_PATHS))

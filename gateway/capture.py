@@ -1,7 +1,7 @@
-"""Captures a training in a process of its own, so that the gateway holds neither torch nor a key's model and data.
+"""Captures a training job in a subprocess, so that the gateway loads neither torch nor a user's model and data.
 
-`python -m cyxnode.gateway.capture KIND FOLDER` reads what is wanted from its standard input. It leaves in FOLDER the
-packed training and its outcome, and for a fine-tuning the adapter's configuration.
+`python -m cyxnode.gateway.capture KIND FOLDER` reads the request from standard input. It writes the packed job and the
+outcome to FOLDER, and for a fine-tuning also the adapter's configuration.
 """
 
 from __future__ import annotations
@@ -36,12 +36,15 @@ from .limits import FILE_MAX_BYTES
 PACKED = "training.order"
 OUTCOME = "outcome.json"
 GRAPH_JOB_MEMORY_BYTES = 8 * 1024**3
-GRAPH_JOB_FILE_MAX_BYTES = 2 * 1024**3  # of each file that it writes: an upload may unpack to far more than its size
+GRAPH_JOB_FILE_MAX_BYTES = 2 * 1024**3  # per written file, since an upload may unpack to far more than its size
 MEMORY_POLL_S = 0.05
 
 
 class TuningRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """A fine-tuning. `model`: its name on a hub, its or an adapter's folder, or a GGUF file. The next two are paths."""
+    """The input for capturing a fine-tuning job.
+
+    `model` is a hub name, the folder of a model or adapter, or a GGUF file. `train` and `validation` are file paths.
+    """
 
     model: str
     train: str
@@ -63,24 +66,31 @@ class _Outcome(msgspec.Struct, frozen=True):
     refusal: tuple[str, str, str] | None = None  # a LocalError as message, field and fix
 
 
-async def capture(wanted: GraphJobRequest | TuningRequest, folder: Path) -> tuple[JobRequest, tuple[str, ...]]:
-    """The request, and notes and warnings about it. Raises LocalError for what is wrong with model or data, and
-    ExecutionFailed if the process dies. That of a graph has `folder` as its home and scratch space, so it sees no
-    stored dataset and leaves nothing."""
+async def capture(spec: GraphJobRequest | TuningRequest, folder: Path) -> tuple[JobRequest, tuple[str, ...]]:
+    """Capture a job in a subprocess, and return its request with any notes and warnings.
+
+    Raises LocalError for a problem with the model or data, and ExecutionFailed if the process dies. For a graph job,
+    `folder` is the process's home and scratch space, so it sees no stored dataset and leaves nothing behind.
+    """
     kind = "finetuning"
     home = None
     environment = None
-    if isinstance(wanted, GraphJobRequest):
+    if isinstance(spec, GraphJobRequest):
         kind = "graph"
         home = folder
         environment = {**os.environ, "CYXNODE_HOME": str(folder), "TMPDIR": str(folder), "CUDA_VISIBLE_DEVICES": ""}
     command = (sys.executable, "-s", "-P", "-m", __name__, kind, str(folder))
-    done = await trio.run_process(
-        command, stdin=msgspec.json.encode(wanted), capture_stdout=True, capture_stderr=True, check=False, cwd=home,
+    process = await trio.run_process(
+        command,
+        stdin=msgspec.json.encode(spec),
+        capture_stdout=True,
+        capture_stderr=True,
+        check=False,
+        cwd=home,
         env=environment,
-    )  # fmt: skip
-    if done.returncode:
-        raise ExecutionFailed(cause_of_exit(done.returncode, done.stderr))
+    )
+    if process.returncode:
+        raise ExecutionFailed(cause_of_exit(process.returncode, process.stderr))
     outcome = msgspec.json.decode(await trio.Path(folder / OUTCOME).read_bytes(), type=_Outcome)
     if outcome.refusal is not None:
         message, field, fix = outcome.refusal
@@ -89,16 +99,19 @@ async def capture(wanted: GraphJobRequest | TuningRequest, folder: Path) -> tupl
 
 
 def _limit_resources() -> None:
-    """Only Linux enforces a limit of memory, so a thread watches it elsewhere. Windows has no limit of file sizes."""
+    """Limit this process's memory and file sizes.
+
+    Only Linux enforces a memory limit, so elsewhere a thread watches the usage. Windows cannot limit file sizes.
+    """
     if not is_linux():
         threading.Thread(target=_watch_memory, daemon=True).start()
     if sys.platform != "win32":
         import resource
 
         limits = {resource.RLIMIT_DATA: GRAPH_JOB_MEMORY_BYTES} if is_linux() else {}
-        for kind, most in (limits | {resource.RLIMIT_FSIZE: GRAPH_JOB_FILE_MAX_BYTES}).items():
+        for kind, limit in (limits | {resource.RLIMIT_FSIZE: GRAPH_JOB_FILE_MAX_BYTES}).items():
             soft, hard = resource.getrlimit(kind)
-            resource.setrlimit(kind, (most if soft == resource.RLIM_INFINITY else min(soft, most), hard))
+            resource.setrlimit(kind, (limit if soft == resource.RLIM_INFINITY else min(soft, limit), hard))
 
 
 def _watch_memory() -> None:
@@ -108,43 +121,43 @@ def _watch_memory() -> None:
     os._exit(1)
 
 
-def _graph(given: bytes, _: Path) -> tuple[JobRequest, tuple[str, ...]]:
+def _capture_graph(spec_json: bytes, _: Path) -> tuple[JobRequest, tuple[str, ...]]:
     _limit_resources()
 
     from ..frontend.jobs.graph_job import graph_job
     from ..frontend.jobs.job import prepare
     from ..frontend.readers.ipfs import download
 
-    wanted = msgspec.json.decode(given, type=GraphJobRequest)
-    job, rest = graph_job(wanted)
-    terms = terms_of(rest)
+    spec = msgspec.json.decode(spec_json, type=GraphJobRequest)
+    job, term_values = graph_job(spec)
+    terms = terms_of(term_values)
     try:
-        if is_ipfs(wanted.dataset_uri):
-            download(wanted.dataset_uri, FILE_MAX_BYTES)  # `prepare` finds this copy
+        if is_ipfs(spec.dataset_uri):
+            download(spec.dataset_uri, FILE_MAX_BYTES)  # `prepare` finds this copy
         prepared = prepare(job)
     except TransientError as error:
         raise LocalError(str(error), field="dataset_uri", fix="try again later") from None
     return training_request(prepared, terms), prepared.notes
 
 
-def _finetuning(given: bytes, folder: Path) -> tuple[JobRequest, tuple[str, ...]]:
+def _capture_finetuning(spec_json: bytes, folder: Path) -> tuple[JobRequest, tuple[str, ...]]:
     from ..client.training.training import check_by_shapes
     from ..frontend.finetuning.lora import lora_job
 
-    wanted = msgspec.json.decode(given, type=TuningRequest)
-    training = {name: getattr(wanted, name) for name in ("epochs", "batch_size", "learning_rate", "seed", "precision")}
-    if wanted.validation is not None:
-        training["validation"] = _named(folder / "validation.jsonl", wanted.validation)
-    data = _named(folder / "train.jsonl", wanted.train)
-    settings = FinetuneSettings(objective=wanted.objective, beta=wanted.beta)
-    training |= {name: value for name, value in (wanted.intervals | wanted.terms).items() if value is not None}
-    job, terms, config = lora_job(wanted.model, data, settings, training, check_by_shapes, lambda: wanted.gpu_precision)
+    spec = msgspec.json.decode(spec_json, type=TuningRequest)
+    training = {name: getattr(spec, name) for name in ("epochs", "batch_size", "learning_rate", "seed", "precision")}
+    if spec.validation is not None:
+        training["validation"] = _link_as(folder / "validation.jsonl", spec.validation)
+    data = _link_as(folder / "train.jsonl", spec.train)
+    settings = FinetuneSettings(objective=spec.objective, beta=spec.beta)
+    training |= {name: value for name, value in (spec.intervals | spec.terms).items() if value is not None}
+    job, terms, config = lora_job(spec.model, data, settings, training, check_by_shapes, lambda: spec.gpu_precision)
     write_adapter_config(config, folder)
     return prepare_request(job, **terms), ()
 
 
-def _named(link: Path, file: str) -> Path:
-    """A file under a name that tells what it is."""
+def _link_as(link: Path, file: str) -> Path:
+    """Link `file` to `link`, whose suffix tells the dataset readers its format, and return `link`."""
     link.unlink(missing_ok=True)
     link_or_copy(Path(file), link)
     return link
@@ -152,10 +165,14 @@ def _named(link: Path, file: str) -> Path:
 
 def _main(kind: str, folder: Path) -> None:
     try:
-        with warnings.catch_warnings(record=True) as heard:
-            request, notes = (_graph if kind == "graph" else _finetuning)(sys.stdin.buffer.read(), folder)
+        with warnings.catch_warnings(record=True) as caught_warnings:
+            request, notes = (_capture_graph if kind == "graph" else _capture_finetuning)(
+                sys.stdin.buffer.read(), folder
+            )
             write_packed(request, folder / PACKED)
-        outcome = _Outcome((*notes, *(str(one.message) for one in heard if one.filename == "cyxnode")))
+        outcome = _Outcome(
+            (*notes, *(str(warning.message) for warning in caught_warnings if warning.filename == "cyxnode"))
+        )
     except LocalError as error:
         outcome = _Outcome(refusal=(error.message, error.field, error.fix))
     (folder / OUTCOME).write_bytes(msgspec.json.encode(outcome))

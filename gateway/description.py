@@ -1,6 +1,7 @@
-"""`GET /openapi.json`: all that the gateway serves, for tools that read such a document.
+"""The OpenAPI document served at `GET /openapi.json`.
 
-It follows from the code: what an endpoint does is its own first line, and what it takes are the fields that it reads.
+It is generated from the code: an operation's summary is the first line of its endpoint's docstring, and its request
+schema comes from the `Body` that the endpoint parses.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import msgspec
 
 from .batches.serving import BATCH, create_batch
 from .dialects import anthropic, ollama, openai
-from .dialects.anthropic.messages import COUNTED, MESSAGE
+from .dialects.anthropic.messages import COUNT_TOKENS, MESSAGE
 from .dialects.fields import Body
 from .dialects.ollama.answers import CHAT as OLLAMA_CHAT
 from .dialects.ollama.answers import GENERATE, OPTIONS
@@ -23,7 +24,7 @@ from .dialects.openai.chat import CHAT
 from .dialects.openai.completions import COMPLETION
 from .dialects.openai.embeddings import EMBEDDING
 from .dialects.openai.responses import RESPONSE
-from .files.files import UPLOADED
+from .files.files import UPLOAD_PURPOSES
 from .files.serving import read_file, upload
 from .jobs.looking import cancel_job, fetch_result, watch_job
 from .jobs.submitting import GRAPH, JOB, TRAINING, submit
@@ -36,7 +37,7 @@ _BODIES: dict[Endpoint, Body[Any]] = {
     openai.respond: RESPONSE,
     openai.embed: EMBEDDING,
     anthropic.message: MESSAGE,
-    anthropic.count_tokens: COUNTED,
+    anthropic.count_tokens: COUNT_TOKENS,
     ollama.chat: OLLAMA_CHAT,
     ollama.generate: GENERATE,
     ollama.embed: EMBED,
@@ -49,7 +50,7 @@ _BODIES: dict[Endpoint, Body[Any]] = {
 _JSON = "application/json"
 _EVENTS = "text/event-stream"
 _LINES = "application/x-ndjson"
-_KINDS: dict[Endpoint, tuple[str, ...]] = {
+_MEDIA_TYPES: dict[Endpoint, tuple[str, ...]] = {
     openai.chat: (_JSON, _EVENTS),
     openai.complete: (_JSON, _EVENTS),
     openai.respond: (_JSON, _EVENTS),
@@ -61,37 +62,39 @@ _KINDS: dict[Endpoint, tuple[str, ...]] = {
     fetch_result: ("application/octet-stream",),
     cancel_job: (),
 }
-"""Of answers that are not always JSON."""
+"""The response media types of the endpoints that do not always return JSON."""
 _SCHEMAS = "#/components/schemas/{name}"
-_FORM = {
+_UPLOAD_FORM = {
     "type": "object",
-    "properties": {"file": {"type": "string", "format": "binary"}, "purpose": {"enum": list(UPLOADED)}},
+    "properties": {"file": {"type": "string", "format": "binary"}, "purpose": {"enum": list(UPLOAD_PURPOSES)}},
     "required": ["file", "purpose"],
 }
 
 
-def described(endpoints: Iterable[tuple[str, str, Endpoint]], free: Collection[str]) -> dict[str, Any]:
-    """Of methods, paths, and what they lead to. `free` are paths that need no key."""
-    told = [*_BODIES.values(), OPTIONS, TRAINING, GRAPH]
-    references, schemas = msgspec.json.schema_components([one.kind for one in told], ref_template=_SCHEMAS)
-    for schema in schemas.values():  # whatever may be left out may be null
+def build_openapi(endpoints: Iterable[tuple[str, str, Endpoint]], public_paths: Collection[str]) -> dict[str, Any]:
+    """Build the OpenAPI document from (method, path, endpoint) triples. `public_paths` need no API key."""
+    parsers = [*_BODIES.values(), OPTIONS, TRAINING, GRAPH]
+    references, schemas = msgspec.json.schema_components([parser.kind for parser in parsers], ref_template=_SCHEMAS)
+    for schema in schemas.values():  # every optional field also accepts null
         fields = schema["properties"]
         fields |= {
             name: {"anyOf": [fields[name], {"type": "null"}]} for name in fields.keys() - set(schema["required"])
         }
-    for body, reference in zip(told, references, strict=True):
-        _tell_all(schemas[reference["$ref"].rpartition("/")[2]], body)
+    for body, reference in zip(parsers, references, strict=True):
+        _complete_schema(schemas[reference["$ref"].rpartition("/")[2]], body)
     bodies = dict(zip(_BODIES, references, strict=False))
-    bodies[submit] = {"anyOf": [bodies[submit], *(references[told.index(one)] for one in (TRAINING, GRAPH))]}
+    bodies[submit] = {"anyOf": [bodies[submit], *(references[parsers.index(parser)] for parser in (TRAINING, GRAPH))]}
     paths = dict[str, dict[str, Any]]()
     for method, path, endpoint in endpoints:
         path = path.replace(":path}", "}")
-        said = (endpoint.__doc__ or "").partition("\n")[0]
-        kinds = _KINDS.get(endpoint, (_JSON,))
-        done: dict[str, Any] = {"description": "Success"} | ({"content": {kind: {} for kind in kinds}} if kinds else {})
-        refused = {"description": "Error", "content": {_JSON: {}}}
-        operation: dict[str, Any] = {"summary": said, "responses": {"2XX": done, "default": refused}}
-        if path in free:
+        summary = (endpoint.__doc__ or "").partition("\n")[0]
+        media_types = _MEDIA_TYPES.get(endpoint, (_JSON,))
+        success: dict[str, Any] = {"description": "Success"} | (
+            {"content": {media_type: {} for media_type in media_types}} if media_types else {}
+        )
+        failure = {"description": "Error", "content": {_JSON: {}}}
+        operation: dict[str, Any] = {"summary": summary, "responses": {"2XX": success, "default": failure}}
+        if path in public_paths:
             operation["security"] = []
         if names := re.findall(r"\{(\w+)\}", path):
             common = {"in": "path", "required": True, "schema": {"type": "string"}}
@@ -99,7 +102,7 @@ def described(endpoints: Iterable[tuple[str, str, Endpoint]], free: Collection[s
         if endpoint in bodies:
             operation["requestBody"] = _body(_JSON, bodies[endpoint])
         elif endpoint is upload:
-            operation["requestBody"] = _body("multipart/form-data", _FORM)
+            operation["requestBody"] = _body("multipart/form-data", _UPLOAD_FORM)
         paths.setdefault(path, {})[method.lower()] = operation
     return {
         "openapi": "3.1.0",
@@ -110,13 +113,13 @@ def described(endpoints: Iterable[tuple[str, str, Endpoint]], free: Collection[s
     }
 
 
-def _tell_all(schema: dict[str, Any], body: Body[Any]) -> None:
-    """Of a body as it is read: what nobody knows is refused."""
-    told = schema["properties"]
-    told |= {name: {"enum": [*values, None]} for name, values in body.neutral.items()}
-    told |= {name: {} for name in body.harmless}
+def _complete_schema(schema: dict[str, Any], body: Body[Any]) -> None:
+    """Add the body's neutral and ignored fields to `schema`, and forbid unknown fields as the parser does."""
+    properties = schema["properties"]
+    properties |= {name: {"enum": [*values, None]} for name, values in body.neutral.items()}
+    properties |= {name: {} for name in body.ignored}
     schema["additionalProperties"] = False
 
 
-def _body(kind: str, schema: dict[str, Any]) -> dict[str, Any]:
-    return {"required": True, "content": {kind: {"schema": schema}}}
+def _body(media_type: str, schema: dict[str, Any]) -> dict[str, Any]:
+    return {"required": True, "content": {media_type: {"schema": schema}}}

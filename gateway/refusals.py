@@ -1,4 +1,4 @@
-"""Why a request comes to nothing, as an HTTP status: each dialect has words of its own for it."""
+"""Maps errors to HTTP status codes. Each API formats the error's body in its own way."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from ..protocol.errors import CyxError, DamagedRecord, ExecutionFailed, LocalErr
 
 
 class Refused(LocalError):
-    """A request that is not served, for another reason than what it says."""
+    """A refusal with its own HTTP status, such as a missing API key or an exhausted budget."""
 
     def __init__(self, status: int, message: str, *, field: str = "", fix: str = "") -> None:
         self.status = status
@@ -14,7 +14,7 @@ class Refused(LocalError):
 
 
 def status_of(error: CyxError) -> int:
-    """400 where asking otherwise helps, 503 where asking again may."""
+    """Return the HTTP status for `error`: by default 400 for an invalid request, and 503 if a retry may help."""
     if isinstance(error, Refused):
         return error.status
     if isinstance(error, DamagedRecord):

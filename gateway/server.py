@@ -1,4 +1,4 @@
-"""The gateway's port."""
+"""The gateway's HTTP server."""
 
 from __future__ import annotations
 
@@ -8,13 +8,16 @@ import trio
 from starlette.types import ASGIApp
 
 from ..common.http_server import HttpLimits, open_listeners, serve_asgi, url_of
-from .limits import ANSWER_TAKEN_S
+from .limits import SEND_TIMEOUT_S
 
-KEPT_ALIVE_S = 60
+KEEPALIVE_TIMEOUT_S = 60
 
 
 async def serve_app(app: ASGIApp, host: str, port: int, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
-    """Serve until cancelled; started with the URL. Raises LocalError when the port cannot be bound."""
+    """Serve `app` until cancelled, reporting its URL to `task_status`.
+
+    Raises LocalError if the port cannot be bound.
+    """
     listeners = await open_listeners(host, port, field="listen")
     task_status.started(url_of(listeners))
-    await serve_asgi(app, listeners, HttpLimits(idle_s=KEPT_ALIVE_S, send_s=ANSWER_TAKEN_S))
+    await serve_asgi(app, listeners, HttpLimits(idle_s=KEEPALIVE_TIMEOUT_S, send_s=SEND_TIMEOUT_S))

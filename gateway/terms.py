@@ -10,12 +10,13 @@ import msgspec
 from ..scheduler.buyer.terms import TERMS, Term, terms_of
 
 Fields = TypeVar("Fields", bound=msgspec.Struct)
-_LED_BY_THE_CALLER = ("nodes", "rounds", "report_to")  # the buyer's own process combines weights and writes curves
+# these need the buyer's process to average weights or log metrics
+_CLIENT_ONLY_TERMS = ("nodes", "rounds", "report_to")
 
 
 def with_terms(kind: type[Fields], without: Collection[str] = ()) -> type[Fields]:
-    """`kind` with a field for each term that it lacks, except those that do not apply to it."""
-    skipped = {*without, *_LED_BY_THE_CALLER, *kind.__struct_fields__}
+    """Return a subclass of `kind` with a field for each job term that it lacks, except those in `without`."""
+    skipped = {*without, *_CLIENT_ONLY_TERMS, *kind.__struct_fields__}
     fields = [(term.name, _type_of(term), None) for name, term in TERMS.items() if name == term.name not in skipped]
     namespace = {"__doc__": kind.__doc__}
     extended = msgspec.defstruct(
@@ -24,11 +25,13 @@ def with_terms(kind: type[Fields], without: Collection[str] = ()) -> type[Fields
     return cast(type[Fields], extended)
 
 
-def terms_given(asked: msgspec.Struct) -> dict[str, Any]:
-    """Those of a request, for `JobTerms.updated`. Raises LocalError for a value that is not allowed."""
-    given = {name: one for name, one in msgspec.structs.asdict(asked).items() if name in TERMS and one is not None}
-    terms_of(given)
-    return given
+def terms_given(body: msgspec.Struct) -> dict[str, Any]:
+    """Return the terms that a request sets, for `JobTerms.updated`. Raises LocalError for an invalid value."""
+    values = {
+        name: value for name, value in msgspec.structs.asdict(body).items() if name in TERMS and value is not None
+    }
+    terms_of(values)
+    return values
 
 
 def _type_of(term: Term) -> Any:

@@ -44,9 +44,9 @@ class Worker:
         for start in range(0, len(self.text), 3):
             spoken.take(self.text[start : start + 3])
         spoken.finish()
-        ended = "stop" if spoken.word else "end"
+        ended = "stop" if spoken.stop_sequence else "end"
         return CompletedResponse(
-            spoken.told, 1, 2, ended, spoken.word, MicroCyx(3), JobId(bytes(32)), NodeId(bytes(32))
+            spoken.emitted_text, 1, 2, ended, spoken.stop_sequence, MicroCyx(3), JobId(bytes(32)), NodeId(bytes(32))
         )  # type: ignore[arg-type]
 
 

@@ -1,7 +1,7 @@
-"""The port `Compute` for jobs of prompts, over the models that a node serves.
+"""Implements the `Compute` port for batch inference jobs, using the models that a node serves.
 
-Whoever has the same model can judge its answers, so each model is a pool. A model server that gives no logits can judge
-nobody, and nobody could judge its answers: they are sold in conversations only, which no jury judges.
+Any node with the same model can verify its responses, so each model forms a pool. A model server that returns no logits
+can neither verify nor be verified. Its responses are sold only in conversations, which have no jury.
 """
 
 from __future__ import annotations
@@ -20,73 +20,83 @@ from ...protocol.ports.compute import Finding, InferenceSession, JudgingTask, Mo
 from ...protocol.units import Buffer
 from ..text.model import check_task
 from .judge import AnswerJudge
-from .work import AnswerWork, ConversationTry
+from .work import AnswerWork, ConversationTrial
 
-_JOBS_KEPT = 16  # whose answers stay in memory for a later session
+_CACHED_JOBS_MAX = 16  # jobs whose responses stay in memory for a later session
 
 
 class AnswerCompute:
-    """What a node answers and judges with."""
+    """Runs and verifies a node's batch inference jobs."""
 
     def __init__(self, models: Models) -> None:
         self._models = models
-        self._working = list[AnswerWork]()
-        self._written: BoundedDict[tuple[bytes, bytes], list[Reply]] = BoundedDict(_JOBS_KEPT)  # by job and order hash
+        self._active_work = list[AnswerWork]()
+        self._reply_cache: BoundedDict[tuple[bytes, bytes], list[Reply]] = BoundedDict(
+            _CACHED_JOBS_MAX
+        )  # by job and order hash
 
     @property
     def pools(self) -> tuple[bytes, ...]:
-        """One for each model that is served right now."""
+        """One pool id for each model that is currently served."""
         return tuple(model_pool(offer.model) for offer in self._models.offers())
 
     @property
     def description(self) -> dict[str, str]:
-        """The models by name."""
+        """The names of the served models."""
         return {"models": ", ".join(offer.name for offer in self._models.offers())}
 
     def discard_checkpoints(self, is_obsolete: Callable[[bytes], bool]) -> None:
-        """Forget the answers of these jobs."""
-        for key in [key for key in self._written if is_obsolete(key[0])]:
-            del self._written[key]
+        """Drop the cached responses of obsolete jobs."""
+        for key in [key for key in self._reply_cache if is_obsolete(key[0])]:
+            del self._reply_cache[key]
 
     def prepare(self) -> None:
-        """The registry keeps its models warm."""
+        """Do nothing, because the registry already keeps its models loaded."""
 
     def interrupt(self) -> None:
-        """End all jobs of prompts before the response that is being written."""
-        for work in self._working:
+        """End all running jobs immediately, discarding the responses in progress."""
+        for work in self._active_work:
             work.interrupt()
 
     def work(self, order: Order) -> AbstractAsyncContextManager[AnswerWork]:
-        """A worker's session; for a conversation, one that can only try it. Entering raises RemoteError for bytes that
-        are no order, LocalError for one of another kind or with impossible prompts. That the model is not served here
-        shows when it is needed: ExecutionFailed."""
+        """Open a worker's session for an order.
+
+        For a conversation, the session can only run the trial. Entering raises RemoteError if the order cannot be
+        decoded, and LocalError if it is of another kind or has invalid prompts. If the model is not served here,
+        ExecutionFailed is raised when it is first needed.
+        """
         return self._work(order)
 
     async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
-        """See the port; raises the same."""
-        asked = _answer_order(order)
-        return await AnswerJudge(partial(self._session, asked), asked.task).judge(task, bytes(result))
+        """Verify a claim on a batch inference job. Raises the same errors as `work`."""
+        decoded_order = _answer_order(order)
+        return await AnswerJudge(partial(self._session, decoded_order), decoded_order.task).judge(task, bytes(result))
 
     @asynccontextmanager
     async def _work(self, order: Order) -> AsyncIterator[AnswerWork]:
-        asked = decode_order(order.encoded)
-        if isinstance(asked, ConversationOrder):
-            dimensions = next((one.dimensions for one in self._models.offers() if one.model == asked.model), 0)
-            yield ConversationTry(partial(self._session, asked), asked, dimensions, partial(self._is_warm, asked))
+        decoded_order = decode_order(order.encoded)
+        if isinstance(decoded_order, ConversationOrder):
+            dimensions = next(
+                (offer.dimensions for offer in self._models.offers() if offer.model == decoded_order.model), 0
+            )
+            yield ConversationTrial(
+                partial(self._session, decoded_order), decoded_order, dimensions, partial(self._is_warm, decoded_order)
+            )
         else:
-            asked = _answer_order(order)
+            decoded_order = _answer_order(order)
             key = order.job, order_hash(order.encoded)
-            written = self._written.get(key) or []
+            cached_replies = self._reply_cache.get(key) or []
             if order.job:
-                self._written[key] = written
-            self._working.append(work := AnswerWork(partial(self._session, asked), asked.task, written))
+                self._reply_cache[key] = cached_replies
+            work = AnswerWork(partial(self._session, decoded_order), decoded_order.task, cached_replies)
+            self._active_work.append(work)
             try:
                 yield work
             finally:
-                self._working.remove(work)
+                self._active_work.remove(work)
 
     def _is_warm(self, order: ConversationOrder) -> bool:
-        return all(one.warm for one in self._models.offers() if one.model == order.model)
+        return all(offer.warm for offer in self._models.offers() if offer.model == order.model)
 
     def _session(
         self, order: AnswerOrder | ConversationOrder, task: InferTask
@@ -98,8 +108,8 @@ class AnswerCompute:
 
 
 def _answer_order(order: Order) -> AnswerOrder:
-    asked = decode_order(order.encoded)
-    if not isinstance(asked, AnswerOrder):
+    decoded_order = decode_order(order.encoded)
+    if not isinstance(decoded_order, AnswerOrder):
         raise LocalError("is not a batch of prompts", field="order", fix="use the executor for this kind of order")
-    check_task(asked.task)
-    return asked
+    check_task(decoded_order.task)
+    return decoded_order

@@ -1,7 +1,8 @@
-"""A juror at a job of prompts: the delivered file against the claim, and the drawn answers by one prefill each.
+"""A juror's verification of a batch inference job.
 
-Each token must be the one that the order's own random numbers pick from the juror's own logits, or nearly: as far as
-another machine's arithmetic may move it.
+The delivered file is checked against the claim, and each randomly selected response with one prefill. Every token must
+be the one that the order's seeded random numbers pick from the juror's own logits, within the tolerance for another
+machine's arithmetic.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from ...protocol.units import JobId
 
 
 class AnswerJudge:
-    """The session of one order with one claim."""
+    """Verifies a claim on one batch inference order."""
 
     def __init__(
         self, open_session: Callable[[InferTask], AbstractAsyncContextManager[InferenceSession]], task: InferTask
@@ -31,10 +32,10 @@ class AnswerJudge:
         self._task = task
 
     async def judge(self, task: JudgingTask, result: bytes) -> Finding:
-        """What is to be said of the claim. Raises ExecutionFailed when this machine cannot judge it."""
+        """Return the verdict on a claim. Raises ExecutionFailed if this machine cannot verify it."""
         claim = task.claim
         prompts = len(self._task.prompts)
-        # whoever begins has read all prompts, and knows that they fit: the order's only fault is room that is left over
+        # A worker checks all prompts before it starts, so a claim that ends early may not blame the order.
         may_end = claim.units == prompts or (claim.ended and claim.fault is UNSET)
         if not 1 <= claim.units <= prompts or not may_end:
             return Finding(ClaimStatus.INVALID, "the claim is not valid for a batch of prompts")
@@ -43,15 +44,17 @@ class AnswerJudge:
         except RemoteError as error:
             return Finding(ClaimStatus.INVALID, str(error))
         async with self._open(self._task) as session:
-            for unit in dict.fromkeys((*task.drawn, *_drawn_by_tokens(replies, task))):
+            for unit in dict.fromkeys((*task.drawn, *_sample_by_tokens(replies, task))):
                 check = await session.check(claimed_response(replies[unit - 1], unit - 1))
                 if not check.ok:
                     return Finding(ClaimStatus.INVALID, f"response {unit}: {check.reason}")
         return Finding(ClaimStatus.VALID)
 
 
-def _drawn_by_tokens(replies: Sequence[Reply], task: JudgingTask) -> list[int]:
-    """More answers to check, 1-based, drawn by what they charge. Else one of many could charge the whole price, and be
-    drawn as seldom as any other."""
+def _sample_by_tokens(replies: Sequence[Reply], task: JudgingTask) -> list[int]:
+    """Select further responses to check (numbered from 1), weighted by their billable tokens.
+
+    Otherwise one response among many could account for the whole price, and still be checked as rarely as any other.
+    """
     *ends, total = accumulate(reply.weighed for reply in replies)
     return [bisect_left(ends, token) + 1 for token in drawn_units(task.seed, JobId(task.claim.root), total)]

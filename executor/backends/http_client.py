@@ -1,4 +1,4 @@
-"""HTTP to the operator's model server, with errors that say whose fault a failure is.
+"""An HTTP client for the operator's model server, with errors that say whose fault a failure is.
 
 LocalError is the requester's fault, ExecutionFailed this node's, and TransientError a server that may be back later.
 """
@@ -17,14 +17,14 @@ from ...protocol.causes import cause_of, shortened
 from ...protocol.errors import ExecutionFailed, TransientError
 from ...protocol.limits.compute import MODEL_SERVER_BUSY_S
 from ..limits import MODEL_SERVER_AGAIN_S, MODEL_SERVER_CONNECT_S, MODEL_SERVER_REPLY_MAX_BYTES
-from .openai_api import BUSY, refusal_of
-from .repeated_text import unwind
+from .openai_api import BUSY_STATUSES, server_error
+from .repeated_text import abort_stream
 
 T = TypeVar("T")
 
 
 def root_url(url: str) -> str:
-    """The URL of a server itself, given that of its OpenAI-compatible API."""
+    """Return a server's root URL, given the URL of its OpenAI-compatible API."""
     return url.rstrip("/").removesuffix("/v1")
 
 
@@ -38,37 +38,37 @@ class ModelServerClient:
         self._start_hint = start_hint
 
     async def get(self, path: str) -> httpx2.Response:
-        """The response, whatever its status."""
-        async with self.errors_named():
+        """Send a GET request and return the response, whatever its status."""
+        async with self.translate_errors():
             return await self._client.get(self._resolve(path))
 
-    async def post(self, path: str, body: dict[str, Any], answer: type[T], index: int = 0) -> T:
-        """The decoded response. A refusal names prompt `index`."""
-        async with self._posted(path, body, index) as response:
-            return msgspec.json.decode(await response.aread(), type=answer)
+    async def post(self, path: str, body: dict[str, Any], response_type: type[T], index: int = 0) -> T:
+        """Post `body` and decode the response as `response_type`. A refusal is attributed to prompt `index`."""
+        async with self._post_with_retries(path, body, index) as response:
+            return msgspec.json.decode(await response.aread(), type=response_type)
 
     async def lines(self, path: str, body: dict[str, Any], index: int) -> AsyncGenerator[bytes, None]:
-        """The lines of a streamed response. Closing the generator closes the connection, which stops the server."""
-        async with self._posted(path, body, index) as response:
+        """Yield the lines of a streamed response. Closing the generator disconnects, which stops the generation."""
+        async with self._post_with_retries(path, body, index) as response:
             parts = response.aiter_bytes()
             size = 0
-            rest = b""
+            partial_line = b""
             try:
                 async for part in parts:
                     size += len(part)
                     if size > MODEL_SERVER_REPLY_MAX_BYTES:
                         raise ExecutionFailed(f"the model server sent more than {MODEL_SERVER_REPLY_MAX_BYTES} bytes")
-                    *lines, rest = (rest + part).split(b"\n")
+                    *lines, partial_line = (partial_line + part).split(b"\n")
                     for line in lines:
                         yield line
-                if rest:
-                    yield rest
+                if partial_line:
+                    yield partial_line
             finally:
-                await unwind(parts)
+                await abort_stream(parts)
 
     @asynccontextmanager
-    async def errors_named(self) -> AsyncIterator[None]:
-        """Turn errors of HTTP and of decoding into those that the module names."""
+    async def translate_errors(self) -> AsyncIterator[None]:
+        """Convert connect errors and timeouts to TransientError, and other failures to ExecutionFailed."""
         try:
             yield
         except (httpx2.ConnectError, httpx2.ConnectTimeout):
@@ -85,14 +85,14 @@ class ModelServerClient:
         return root_url(self.url) + path if path.startswith("/") else path
 
     @asynccontextmanager
-    async def _posted(self, path: str, body: dict[str, Any], index: int) -> AsyncIterator[httpx2.Response]:
-        """A successful response. The request is repeated for a while if the server is busy."""
-        until_s = trio.current_time() + MODEL_SERVER_BUSY_S
+    async def _post_with_retries(self, path: str, body: dict[str, Any], index: int) -> AsyncIterator[httpx2.Response]:
+        """Post a request and yield its successful response, retrying for a while if the server is busy."""
+        deadline = trio.current_time() + MODEL_SERVER_BUSY_S
         while True:
-            async with self.errors_named(), self._client.stream("POST", self._resolve(path), json=body) as response:
-                if response.status_code not in BUSY or trio.current_time() >= until_s:
+            async with self.translate_errors(), self._client.stream("POST", self._resolve(path), json=body) as response:
+                if response.status_code not in BUSY_STATUSES or trio.current_time() >= deadline:
                     if not response.is_success:
-                        raise refusal_of(response.status_code, await response.aread(), index)
+                        raise server_error(response.status_code, await response.aread(), index)
                     yield response
                     return
             await trio.sleep(MODEL_SERVER_AGAIN_S)
@@ -100,7 +100,7 @@ class ModelServerClient:
 
 @asynccontextmanager
 async def open_client(url: str, silence_max_s: float, start_hint: str) -> AsyncIterator[ModelServerClient]:
-    """`start_hint` tells the operator how to start a server that is down."""
+    """Open a client for the server at `url`. `start_hint` tells the operator how to start it if it is down."""
     timeout = httpx2.Timeout(silence_max_s, connect=MODEL_SERVER_CONNECT_S)
     # Proxies from the environment are for the internet, not for the operator's own server. Loading the system's
     # certificates takes longer than a request on loopback.

@@ -1,11 +1,13 @@
-"""How an answer is judged that nobody can write again: by how much it surprises the model.
+"""A log-likelihood check for responses that cannot be reproduced exactly.
 
-Servers that answer many at once draw tokens by random numbers of their own, and what their engine rounds differs from
-one moment to the next. So a juror lets its own server read the answer once, which tells how likely each token was, and
-the likeliest ones beside it; all others count as one. With q for such probabilities at the temperature of the task, the
-model's own draws make `exp(-ln q / 2) / sum of the roots of q` 1 on average, so its product over a stretch of an answer
-is above e^14 once in a million times at most (Markov). What another model writes, or somebody who puts in a few words,
-gets there sooner or later. The largest product over all stretches is Page's cumulative sum of the logarithms.
+Servers that batch requests sample with their own random numbers, and their rounding varies from run to run. The
+verifier therefore has its own server read the response once. That gives the probability of each token and of its most
+likely alternatives; all other tokens are pooled into one.
+
+Let q be these probabilities at the task's temperature. For a token that the model sampled itself, `q(token) ** -0.5 /
+sum(sqrt(q))` has a mean of 1. By Markov's inequality, its product over a span of tokens exceeds e^14 with a probability
+below one in a million. Text from another model, or with inserted words, eventually exceeds that bound. The largest
+product over all spans is computed as Page's cumulative sum (CUSUM) of the logarithms.
 """
 
 from __future__ import annotations
@@ -16,26 +18,36 @@ import numpy as np
 from numpy.typing import NDArray
 
 _NATS_MAX = 14.0
-_EACH = 0.02  # nats that another server's arithmetic may add for each token
-_IMPOSSIBLE = -60.0  # a logarithm below which all are one, so that no probability becomes 0
-_TEMPERATURE_LEAST = 0.1  # nearly equal tokens change places between machines, as if they were drawn
+_SLACK_PER_TOKEN = 0.02  # nats that another server's arithmetic may add for each token
+_LOGPROB_MIN = -60.0  # keeps every probability above 0
+_TEMPERATURE_MIN = 0.1  # nearly tied tokens swap ranks between machines, as if they were sampled
 
 
-def excess(likeliest: NDArray[np.float64], chosen: NDArray[np.float64], temperature: float, top_k: int) -> float:
-    """How surprising the worst stretch of an answer is, as a share of what could be the model's own: above 1 it is
-    false. `likeliest` has the natural logarithms of the likeliest tokens' probabilities at each place, the largest
-    first; `chosen` that of the token which came."""
-    likeliest = np.maximum(likeliest, _IMPOSSIBLE)
-    chosen = np.maximum(chosen, _IMPOSSIBLE)
-    sharpness = 1 / max(temperature, _TEMPERATURE_LEAST)
-    told = likeliest.shape[1]
-    rest = np.maximum(1 - np.exp(likeliest).sum(1), 1e-9)
-    if sharpness < 1:
-        others = max(1, top_k - told) ** (1 - sharpness) * rest**sharpness
+def excess(
+    top_logprobs: NDArray[np.float64], chosen_logprobs: NDArray[np.float64], temperature: float, top_k: int
+) -> float:
+    """Return the statistic of a response's least likely span, relative to its limit.
+
+    Above 1 the response is invalid. `top_logprobs` holds the natural log-probabilities of the most likely tokens at
+    each position, largest first. `chosen_logprobs` holds those of the response's tokens.
+    """
+    top_logprobs = np.maximum(top_logprobs, _LOGPROB_MIN)
+    chosen_logprobs = np.maximum(chosen_logprobs, _LOGPROB_MIN)
+    inverse_temperature = 1 / max(temperature, _TEMPERATURE_MIN)
+    top_count = top_logprobs.shape[1]
+    tail_mass = np.maximum(1 - np.exp(top_logprobs).sum(1), 1e-9)
+    if inverse_temperature < 1:
+        tail_weight = max(1, top_k - top_count) ** (1 - inverse_temperature) * tail_mass**inverse_temperature
     else:
-        others = rest * np.exp(likeliest[:, -1] * (sharpness - 1))
-    weights = np.column_stack((np.exp(likeliest * sharpness), others))
-    own = np.where(chosen < likeliest[:, -1], others, np.exp(chosen * sharpness))
-    whole = weights.sum(1)
-    nats = np.log(whole / own) / 2 - np.log(np.sqrt(weights / whole[:, None]).sum(1)) - _EACH
-    return float(max(accumulate(nats, lambda before, now: max(0.0, before + now), initial=0.0)) / _NATS_MAX)
+        tail_weight = tail_mass * np.exp(top_logprobs[:, -1] * (inverse_temperature - 1))
+    weights = np.column_stack((np.exp(top_logprobs * inverse_temperature), tail_weight))
+    chosen_weight = np.where(
+        chosen_logprobs < top_logprobs[:, -1], tail_weight, np.exp(chosen_logprobs * inverse_temperature)
+    )
+    total_weight = weights.sum(1)
+    nats = (
+        np.log(total_weight / chosen_weight) / 2
+        - np.log(np.sqrt(weights / total_weight[:, None]).sum(1))
+        - _SLACK_PER_TOKEN
+    )
+    return float(max(accumulate(nats, lambda total, term: max(0.0, total + term), initial=0.0)) / _NATS_MAX)

@@ -1,9 +1,9 @@
-"""llama.cpp through the `xllamacpp` package (extra `llama`): models as GGUF files, each in a process of its own.
+"""The llama.cpp backend (package `xllamacpp`, extra `llama`), which runs each GGUF model in its own process.
 
-The process stands behind the same walls as those that train, and can read its file, but not the node's: neither a hole
-in native code nor a crafted file reaches the node's key. Where it dies, whoever waits for an answer is told so, and the
-next session has another one. Sessions of a loaded model take turns; a session of the backend itself loads, and frees at
-its end.
+The process has the same sandbox as a training worker. It can read its model file but not the node's files, so neither a
+bug in native code nor a crafted file exposes the node's key. If it dies, the pending request fails and the next session
+starts a new process. Sessions of a loaded model run one at a time. A session opened directly on the backend loads the
+model and frees it afterwards.
 """
 
 from __future__ import annotations
@@ -47,72 +47,72 @@ _READ_BYTES = 1 << 20
 
 
 class LlamaModel:
-    """A loaded file, until `free`."""
+    """A GGUF model that stays loaded in its process until `free` is called."""
 
     def __init__(self, start: Callable[[], Awaitable[WorkerPipe]], pipe: WorkerPipe, manifest: ModelManifest) -> None:
-        """`start` makes another process like that of `pipe`."""
+        """Wrap the process behind `pipe`. `start` launches a replacement when one is needed."""
         self._start = start
         self._pipe = pipe
         self._manifest = manifest
-        self._turn = trio.Lock()
+        self._lock = trio.Lock()
         self._freed = False
-        self._left = True
-        """Whether the process has let go of the last task."""
+        self._is_idle = True
+        """Whether the process has finished with the last task."""
 
     def prepare(self) -> None:
-        """It is ready."""
+        """Do nothing, because the process is already running."""
 
     def session(self, task: InferTask) -> AbstractAsyncContextManager[ProcessInferenceSession]:
-        """A session, once those before it have ended. Entering raises LocalError for a task that does not fit."""
+        """Open a session once all earlier ones have ended. Entering raises LocalError if the task does not fit."""
         return self._session(task)
 
     @asynccontextmanager
     async def _session(self, task: InferTask) -> AsyncIterator[ProcessInferenceSession]:
         check_task(task)
-        async with self._turn:
+        async with self._lock:
             if self._freed:
                 raise ExecutionFailed("the model has been unloaded")
-            pipe = await self._waiting()
+            pipe = await self._ready_pipe()
             load = LoadModel(self._manifest, b"", b"", task)
-            talk = WorkerExchange(pipe, load, silence_max_s=MODEL_SILENCE_MAX_S, time_max_s=WORKER_TIME_MAX_S)
-            self._left = False
+            exchange = WorkerExchange(pipe, load, silence_max_s=MODEL_SILENCE_MAX_S, time_max_s=WORKER_TIME_MAX_S)
+            self._is_idle = False
             try:
-                # half a command would make nonsense of the next one
+                # A partly sent command would corrupt the next one.
                 with trio.CancelScope(shield=True):
-                    await talk.load()
-                yield ProcessInferenceSession(talk, task)
+                    await exchange.load()
+                yield ProcessInferenceSession(exchange, task)
             finally:
-                # who has gone does not wait until the process notices; the next one does
+                # Do not wait for the process to acknowledge the stop; the next session does that.
                 deadline = trio.current_time() + WORKER_EXIT_MAX_S
                 with trio.CancelScope(shield=True, deadline=deadline), suppress(ExecutionFailed):
                     await pipe.send(StopTraining())
 
-    async def _waiting(self) -> WorkerPipe:
-        """The process, once it waits for a task; another one where it is dead, or deaf."""
+    async def _ready_pipe(self) -> WorkerPipe:
+        """Wait until the process is ready for a task and return its pipe. Replace it if it is dead or unresponsive."""
         with trio.move_on_after(WORKER_FORK_MAX_S), suppress(CyxError):
-            while not self._left and self._pipe.alive:
-                self._left = isinstance(await self._pipe.receive(silence_max_s=WORKER_FORK_MAX_S), Ready)
-        if not self._left or not self._pipe.alive:
+            while not self._is_idle and self._pipe.alive:
+                self._is_idle = isinstance(await self._pipe.receive(silence_max_s=WORKER_FORK_MAX_S), Ready)
+        if not self._is_idle or not self._pipe.alive:
             log.warning("model_process_replaced", model=self._manifest.name)
             await self._pipe.close()
             self._pipe = await self._start()
-            self._left = True
+            self._is_idle = True
         return self._pipe
 
     async def free(self) -> None:
-        """Give its memory back, once the session that runs has ended. Idempotent."""
+        """End the process once the running session is over. Calling this again has no effect."""
         with trio.CancelScope(shield=True):
-            async with self._turn:
+            async with self._lock:
                 self._freed = True
                 await self._pipe.close()
 
 
 class LlamaInference:
-    """Makes sessions. Raises LocalError when the package is not installed, or there is no sandbox as demanded."""
+    """Opens sessions of GGUF models. Raises LocalError if `xllamacpp` or the required sandbox is unavailable."""
 
     def __init__(self, sandbox: SandboxChoice = "auto") -> None:
-        package = _package()
-        self._described = {
+        package = _import_xllamacpp()
+        self._build_info = {
             "llama": str(package.BUILD_INFO),
             "package": str(package.__version__),
             "machine": platform.machine(),
@@ -125,19 +125,19 @@ class LlamaInference:
 
     @property
     def execution_class(self) -> bytes:
-        """Digest of build, instruction sets and threads."""
-        return class_digest(self._described)
+        """The hardware fingerprint: a digest of the build, the CPU instruction sets and the thread count."""
+        return class_digest(self._build_info)
 
     @property
     def description(self) -> dict[str, str]:
-        """What the class covers, `device`, and `sandbox` as a ProcessRunner says it."""
-        kept = "landlock" if self._sandbox == "none" and landlock.version() else self._sandbox
-        return {**self._described, "device": "cpu", "sandbox": kept}
+        """The inputs of the fingerprint, plus `device` and `sandbox` in the terms of `ProcessRunner`."""
+        sandbox = "landlock" if self._sandbox == "none" and landlock.version() else self._sandbox
+        return {**self._build_info, "device": "cpu", "sandbox": sandbox}
 
     def inference_session(
         self, model: ModelFiles, task: InferTask
     ) -> AbstractAsyncContextManager[ProcessInferenceSession]:
-        """A session; the file is loaded when it is entered."""
+        """Open a session that loads the model on entry and frees it on exit."""
         return self._inference_session(model, task)
 
     @asynccontextmanager
@@ -151,8 +151,11 @@ class LlamaInference:
             await loaded.free()
 
     async def load(self, model: ModelFiles, size: int = MODEL_FILE_MAX_BYTES) -> LlamaModel:
-        """Load a file, which takes `size` bytes at most with the cache of its context. Raises LocalError for a manifest
-        that is not of one, ExecutionFailed when it is not here, is another one, or does not load."""
+        """Load a GGUF model that needs at most `size` bytes, including its KV cache.
+
+        Raises LocalError for the manifest of another kind of model, and ExecutionFailed if the file is missing, has the
+        wrong digest or fails to load.
+        """
         check_manifest(model.manifest)
         if model.manifest.kind != "gguf":
             raise LocalError(f"is {model.manifest.kind}", field="model.kind", fix="this backend runs gguf models")
@@ -162,8 +165,8 @@ class LlamaInference:
     async def _start(self, model: ModelFiles, size: int) -> WorkerPipe:
         path = model.path
         manifest = model.manifest
-        await trio.to_thread.run_sync(digest_matches, Path(path), manifest.digest)
-        # beside the file, llama.cpp may hold its weights in another order
+        await trio.to_thread.run_sync(check_digest, Path(path), manifest.digest)
+        # llama.cpp may keep a repacked copy of the weights in addition to the file.
         arguments = [path, str(manifest.context_length), str(2 * size + WORKER_MEMORY_MAX_BYTES)]
         module = "cyxnode.executor.backends.llama_process"
         command = worker_command(self._sandbox, arguments, ENVIRONMENT, gpu=False, module=module, file=path)
@@ -173,8 +176,8 @@ class LlamaInference:
         return pipe
 
 
-def digest_matches(path: Path, digest: bytes) -> None:
-    """Raises ExecutionFailed unless the file is there and has this sha256."""
+def check_digest(path: Path, digest: bytes) -> None:
+    """Raise ExecutionFailed unless the file exists and has this SHA-256."""
     try:
         if path.stat().st_size > MODEL_FILE_MAX_BYTES:
             raise ExecutionFailed(f"{path} has more than {MODEL_FILE_MAX_BYTES} bytes")
@@ -188,7 +191,7 @@ def digest_matches(path: Path, digest: bytes) -> None:
         raise ExecutionFailed(f"{path} does not match the model's manifest: its sha256 is {hasher.hexdigest()}")
 
 
-def _package() -> Any:
+def _import_xllamacpp() -> Any:
     try:
         import xllamacpp
     except ImportError:

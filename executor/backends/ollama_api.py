@@ -14,7 +14,7 @@ from ...protocol.json_text import replace_lone_surrogates
 from ...protocol.limits.compute import CONTEXT_MAX
 from ...protocol.limits.shared import MICRO
 from ..limits import MODEL_IDLE_MAX_S
-from .openai_api import Delta, Logprobs, ServerChoice, Token, refusal_of
+from .openai_api import Delta, Logprobs, ServerChoice, Token, server_error
 
 _SEEDS = 2**31
 
@@ -43,7 +43,7 @@ class Completion(msgspec.Struct):
     error: Any = None
 
     def as_choice(self) -> ServerChoice:
-        """The same in OpenAI's form."""
+        """Convert this line to a choice in OpenAI's format."""
         delta = Delta(content=self.response or self.message.content, reasoning=self.thinking or self.message.thinking)
         return ServerChoice(delta=delta, logprobs=Logprobs(self.logprobs))
 
@@ -73,10 +73,10 @@ class ModelInfo(msgspec.Struct):
 
 
 def read_completion(line: bytes, index: int) -> Completion:
-    """Raises the error that the line reports, if any."""
+    """Decode one line of a streamed response, raising the error that it reports, if any."""
     part = msgspec.json.decode(replace_lone_surrogates(line), type=Completion)
     if part.error:
-        raise refusal_of(400 if exceeds_context(part.error) else 500, str(part.error).encode(), index)
+        raise server_error(400 if exceeds_context(part.error) else 500, str(part.error).encode(), index)
     return part
 
 
@@ -85,12 +85,15 @@ def exceeds_context(error: object) -> bool:
 
 
 def load_request(model: str, num_ctx: int | None) -> dict[str, Any]:
-    """The fields that decide how a model is loaded. Ollama reloads it whenever they change."""
+    """Return the request fields that decide how a model is loaded. Ollama reloads it whenever they change."""
     return {"model": model, "keep_alive": MODEL_IDLE_MAX_S, "options": {"num_ctx": num_ctx} if num_ctx else {}}
 
 
 def completion_request(task: InferTask, index: int, model: str, num_ctx: int | None) -> dict[str, Any]:
-    """Everything of a request but the prompt. Every sampling option is set, or the Modelfile's would apply."""
+    """Build a request without its prompt.
+
+    Every sampling option is set, because otherwise the Modelfile's would apply.
+    """
     penalties = task.penalties or Penalties()
     digest = sha256(b"cyx/infer/ollama" + struct.pack("<2Q", task.seed, index)).digest()
     # By default Ollama drops old turns that do not fit, and forgets the start of the context when the answer fills it.
@@ -110,7 +113,7 @@ def completion_request(task: InferTask, index: int, model: str, num_ctx: int | N
     }
     if task.form:
         request["format"] = msgspec.json.decode(task.form)
-    # Models that can think do so by default, and the others refuse `true`. Thoughts before a document would break it.
+    # Reasoning models think by default, and other models refuse `true`. Reasoning would break structured output.
     if task.thinking is False or task.form:
         request["think"] = False
     if task.logprobs is not None:

@@ -1,7 +1,7 @@
-"""The words of OpenAI's API as model servers speak it: what is asked, and what comes back.
+"""Requests and responses of OpenAI's API, as model servers implement it.
 
-Each make leaves other things out, and adds its own. `tests/unit/executor/backends/test_makes.py` has what some of them
-say.
+Each server omits some fields and adds its own. `tests/unit/executor/backends/test_makes.py` has responses of several of
+them.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from ...protocol.inference import InferTask, Likely, Odds, Penalties
 from ...protocol.limits.compute import CONTEXT_MAX, TOKEN_TEXT_MAX_BYTES
 from ...protocol.limits.shared import MICRO
 
-BUSY = 429, 503  # what a server says that has no room for a prompt just now, or loads its model
+BUSY_STATUSES = 429, 503  # the server is at capacity or is loading its model
 _SEEDS = 2**31
-_THOUGHTS = "<think>\n", "\n</think>\n\n"
-"""Around what a server tells apart from the answer, as the model has written it."""
+_THINK_TAGS = "<think>\n", "\n</think>\n\n"
+"""The tags that the model wrote around its reasoning, which servers strip and report separately."""
 
 
 class Token(msgspec.Struct):
@@ -31,9 +31,9 @@ class Token(msgspec.Struct):
     bytes: list[int] | None = None
     top_logprobs: list[Token] = []
 
-    def likely(self) -> Likely:
+    def as_pair(self) -> Likely:
         text = self.token.encode() if self.bytes is None else bytes(self.bytes)
-        # what a form forbids has the least number that a float can be
+        # A token that the output schema forbids is reported with the lowest possible float.
         return text[:TOKEN_TEXT_MAX_BYTES], min(0, max(-(2**53), round(MICRO * self.logprob)))
 
 
@@ -71,12 +71,12 @@ class PromptLogprob(msgspec.Struct):
 
 
 class PromptLogprobs(msgspec.Struct):
-    """For each token that was read, by its number, how likely it was, and the likeliest ones; None for the first."""
+    """The log-probabilities of each prompt token and its likeliest alternatives, by token id; None for the first."""
 
     prompt_logprobs: list[dict[str, PromptLogprob] | None]
 
 
-class Readings(msgspec.Struct):
+class ScoredPrompt(msgspec.Struct):
     choices: Annotated[list[PromptLogprobs], Meta(min_length=1)]
 
 
@@ -112,7 +112,7 @@ class ServerModels(msgspec.Struct):
 
 
 def request_of(task: InferTask, index: int, model: str) -> tuple[str, dict[str, Any]]:
-    """Path and body of one prompt."""
+    """Return the path and body of the request for one prompt."""
     digest = sha256(b"cyx/infer/server" + struct.pack("<2Q", task.seed, index)).digest()
     penalties = task.penalties or Penalties()
     repetition = penalties.repetition_micro / MICRO
@@ -122,7 +122,8 @@ def request_of(task: InferTask, index: int, model: str) -> tuple[str, dict[str, 
         "top_k": task.top_k,
         "top_p": task.top_p_ppm / MICRO,
         "min_p": task.min_p_ppm / MICRO,
-        # what is left out, vLLM and SGLang take from the model's generation_config.json, and others from their settings
+        # Set every penalty. vLLM and SGLang default to the model's generation_config.json, and others to their
+        # settings.
         "frequency_penalty": penalties.frequency_micro / MICRO,
         "presence_penalty": penalties.presence_micro / MICRO,
         "repetition_penalty": repetition,  # vLLM, SGLang
@@ -141,58 +142,58 @@ def request_of(task: InferTask, index: int, model: str) -> tuple[str, dict[str, 
         body["response_format"] = {"type": "json_schema", "json_schema": schema}
     if task.logprobs is not None and not task.plain:
         body |= {"logprobs": True, "top_logprobs": task.logprobs}
-    return "completions" if task.plain else "chat/completions", body | words_of(task, index)
+    return "completions" if task.plain else "chat/completions", body | prompt_fields(task, index)
 
 
-def words_of(task: InferTask, index: int) -> dict[str, Any]:
-    """All that is read for one prompt."""
+def prompt_fields(task: InferTask, index: int) -> dict[str, Any]:
+    """Return the request fields that make up the model's input for one prompt."""
     if task.plain:
         return {"prompt": task.prompts[index]}
     messages = [{"role": turn.role, "content": turn.text} for turn in task.dialogue(index)]
-    words: dict[str, Any] = {"messages": messages}
-    if isinstance(task.thinking, bool):  # templates have two names for it
-        words["chat_template_kwargs"] = {"enable_thinking": task.thinking, "thinking": task.thinking}
+    fields: dict[str, Any] = {"messages": messages}
+    if isinstance(task.thinking, bool):  # templates use either of these two names
+        fields["chat_template_kwargs"] = {"enable_thinking": task.thinking, "thinking": task.thinking}
     if not task.begun:
-        return words
+        return fields
     messages.append({"role": "assistant", "content": task.begun})
-    return words | {"add_generation_prompt": False, "continue_final_message": True}
+    return fields | {"add_generation_prompt": False, "continue_final_message": True}
 
 
-def text_of(choice: ServerChoice, thinks: bool) -> tuple[str, bool]:
-    """What a part adds to the answer, and whether thoughts go on after it."""
-    thought = choice.delta.reasoning_content or choice.delta.reasoning or ""
+def text_of(choice: ServerChoice, is_thinking: bool) -> tuple[str, bool]:
+    """Return the text that a chunk adds, with reasoning tags restored, and whether the model is still reasoning."""
+    reasoning = choice.delta.reasoning_content or choice.delta.reasoning or ""
     text = choice.delta.content or choice.text or ""
-    if thought:
-        thought = thought if thinks else _THOUGHTS[0] + thought
-    if text and (thinks or thought):
-        text = _THOUGHTS[1] + text
-    return thought + text, not text and (thinks or bool(thought))
+    if reasoning:
+        reasoning = reasoning if is_thinking else _THINK_TAGS[0] + reasoning
+    if text and (is_thinking or reasoning):
+        text = _THINK_TAGS[1] + text
+    return reasoning + text, not text and (is_thinking or bool(reasoning))
 
 
-def odds_of(choice: ServerChoice, most: int | None) -> tuple[Odds, ...]:
-    """How likely its tokens were, each with `most` of the likeliest; None: nobody asked."""
+def chunk_logprobs(choice: ServerChoice, top_count: int | None) -> tuple[Odds, ...]:
+    """Return a chunk's log-probabilities with `top_count` alternatives per token, or none if `top_count` is None."""
     tokens = (choice.logprobs and choice.logprobs.content) or []
-    if most is None:
+    if top_count is None:
         return ()
-    return tuple((one.likely(), *(other.likely() for other in one.top_logprobs[:most])) for one in tokens)
+    return tuple((token.as_pair(), *(other.as_pair() for other in token.top_logprobs[:top_count])) for token in tokens)
 
 
 def read_chunk(data: bytes, index: int) -> Chunk:
     chunk = msgspec.json.decode(data, type=Chunk)
     if chunk.error is not None:
         status = chunk.error.get("code") if isinstance(chunk.error, dict) else None
-        # SGLang's answer is 200 by then, whatever was asked
-        raise refusal_of(status if isinstance(status, int) else 500, msgspec.json.encode(chunk.error), index)
+        # SGLang has already sent status 200, even for an invalid request.
+        raise server_error(status if isinstance(status, int) else 500, msgspec.json.encode(chunk.error), index)
     return chunk
 
 
-def refusal_of(status: int, body: bytes, index: int) -> CyxError:
-    """Whose fault it is that a prompt was not answered."""
-    said = shortened(" ".join(body.decode(errors="replace").split()), 200)
-    # llama-server says 500 to a text that is too long for a vector, if it is longer than a batch, too
-    if status in (400, 413, 422) or "too large to process" in said:
+def server_error(status: int, body: bytes, index: int) -> CyxError:
+    """Convert a server's error response to the exception that says whose fault it is."""
+    detail = shortened(" ".join(body.decode(errors="replace").split()), 200)
+    # llama-server returns 500 for an embedding input that is longer than its batch size.
+    if status in (400, 413, 422) or "too large to process" in detail:
         fix = "shorten or change the prompt"
-        return LocalError(f"the model server rejected the request: {said}", field=f"task.prompts[{index}]", fix=fix)
-    if status in BUSY:
-        return TransientError(f"the model server is busy or still loading its model: {said}")
-    return ExecutionFailed(f"the model server failed ({status}): {said}")
+        return LocalError(f"the model server rejected the request: {detail}", field=f"task.prompts[{index}]", fix=fix)
+    if status in BUSY_STATUSES:
+        return TransientError(f"the model server is busy or still loading its model: {detail}")
+    return ExecutionFailed(f"the model server failed ({status}): {detail}")

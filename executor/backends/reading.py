@@ -1,7 +1,7 @@
-"""Judging what another server has written: one that tells its tokens (vLLM) reads the answer once.
+"""Verifies another server's response by scoring it on a server that reports token ids, such as vLLM.
 
-It tells how likely each token was to it, and `surprise.py` says whether the model could have written that. No jury can
-do so: which weights a server has, and in what precision, is its operator's word.
+The server returns the probability of each token, and `likelihood.py` decides whether the model could have generated
+them. Juries cannot use this check, because only its operator knows a server's weights and precision.
 """
 
 from __future__ import annotations
@@ -15,33 +15,39 @@ from ...protocol.inference import Generated, InferenceCheck, InferTask
 from ...protocol.limits.shared import MICRO
 from ..text.model import EXCESS_MAX_PPM, ModelManifest
 from .likelihood import excess
-from .openai_api import Readings, Text, Tokens, words_of
+from .openai_api import ScoredPrompt, Text, Tokens, prompt_fields
 
 T = TypeVar("T")
-_LIKELIEST = 20  # the most that vLLM tells, unless its operator wants otherwise
-_FRAME = 32
-_MARKS_MAX_CHARS = 64
+_TOP_LOGPROBS = 20  # vLLM's default maximum
+_SUFFIX_TOKENS = 32
+_SPECIAL_TOKENS_MAX_CHARS = 64
 
 
 class Server(Protocol):
-    """What reads."""
+    """A model server that answers JSON requests."""
 
-    async def ask(self, path: str, body: dict[str, Any], answer: type[T], index: int = 0) -> T: ...
+    async def post(self, path: str, body: dict[str, Any], response_type: type[T], index: int = 0) -> T: ...
 
 
-async def framing_of(server: Server, model: str) -> tuple[int, ...]:
-    """The end of a dialogue as the model reads it: the last tokens of a long turn, and all that its template puts after
-    that. Some templates write today's date in front. Empty where the server does not tell. Raises TransientError."""
-    messages = [{"role": "user", "content": " ".join(["Hello"] * _FRAME)}]
+async def template_suffix(server: Server, model: str) -> tuple[int, ...]:
+    """Return the last tokens of a rendered test dialogue, which identify the tokenizer and the chat template.
+
+    The start is left out because some templates put today's date there. The result is empty if the server cannot
+    tokenize. Raises TransientError if it is down.
+    """
+    messages = [{"role": "user", "content": " ".join(["Hello"] * _SUFFIX_TOKENS)}]
     try:
-        told = await server.ask("/tokenize", {"model": model, "messages": messages}, Tokens)
+        response = await server.post("/tokenize", {"model": model, "messages": messages}, Tokens)
     except (LocalError, ExecutionFailed):
         return ()
-    return tuple(told.tokens[-_FRAME:])
+    return tuple(response.tokens[-_SUFFIX_TOKENS:])
 
 
 async def check(server: Server, model: ModelManifest, task: InferTask, claim: Generated) -> InferenceCheck:
-    """What the model thinks of an answer. Raises LocalError for a task that changes what the model says."""
+    """Check whether the model could have generated a response.
+
+    Raises LocalError if the task has penalties or an output schema, which change the model's distribution.
+    """
     if task.penalties is not None or task.form:
         field = "task.form" if task.form else "task.penalties"
         raise LocalError(
@@ -49,46 +55,59 @@ async def check(server: Server, model: ModelManifest, task: InferTask, claim: Ge
             field=field,
             fix="verify a response that was generated without it",
         )
-    prompt = (await server.ask("/tokenize", {"model": model.name} | words_of(task, claim.prompt_index), Tokens)).tokens
+    prompt = (
+        await server.post("/tokenize", {"model": model.name} | prompt_fields(task, claim.prompt_index), Tokens)
+    ).tokens
     if claim.prompt_tokens != len(prompt):
-        return _false(f"prompt_tokens: claims {claim.prompt_tokens}, but the prompt has {len(prompt)}")
+        return _invalid(f"prompt_tokens: claims {claim.prompt_tokens}, but the prompt has {len(prompt)}")
     if not 1 <= len(claim.tokens) <= min(task.num_predict, model.context_length - len(prompt)):
-        return _false(f"tokens: {len(claim.tokens)} is not a possible number of output tokens")
-    # one more is to be written, or the server would not answer
-    whole = [*prompt, *claim.tokens][: model.context_length - 1]
-    asked = {"prompt": whole, "max_tokens": 1, "temperature": 0, "prompt_logprobs": _LIKELIEST}
+        return _invalid(f"tokens: {len(claim.tokens)} is not a possible number of output tokens")
+    # Leave space for one output token, without which the server refuses the request.
+    all_tokens = [*prompt, *claim.tokens][: model.context_length - 1]
+    request = {"prompt": all_tokens, "max_tokens": 1, "temperature": 0, "prompt_logprobs": _TOP_LOGPROBS}
     try:
-        said = (await server.ask("/detokenize", {"model": model.name, "tokens": claim.tokens}, Text)).prompt
-        read = (await server.ask("completions", {"model": model.name} | asked, Readings)).choices[0].prompt_logprobs
+        decoded_text = (await server.post("/detokenize", {"model": model.name, "tokens": claim.tokens}, Text)).prompt
+        prompt_logprobs = (
+            (await server.post("completions", {"model": model.name} | request, ScoredPrompt)).choices[0].prompt_logprobs
+        )
     except LocalError as error:
-        return _false(f"tokens: {error}")
-    if not is_said(claim.text, said):
-        return _false("text: does not match the decoded tokens")
-    places = [(told or {}, str(token)) for token, told in zip(whole, read, strict=False)][len(prompt) :]
-    if len(read) != len(whole) or any(token not in told for told, token in places):
+        return _invalid(f"tokens: {error}")
+    if not text_matches(claim.text, decoded_text):
+        return _invalid("text: does not match the decoded tokens")
+    positions = [(logprobs or {}, str(token)) for token, logprobs in zip(all_tokens, prompt_logprobs, strict=False)][
+        len(prompt) :
+    ]
+    if len(prompt_logprobs) != len(all_tokens) or any(token not in logprobs for logprobs, token in positions):
         raise ExecutionFailed("the model server does not return logprobs")
-    if not places:  # one token filled the context
+    if not positions:  # one token filled the context
         return InferenceCheck(True, 0, "", b"")
-    width = min(len(told) for told, _ in places)  # one more is told where the token was none of the likeliest
-    likeliest = np.array([sorted((one.logprob for one in told.values()), reverse=True)[:width] for told, _ in places])
-    chosen = np.array([told[token].logprob for told, token in places])
-    share = excess(likeliest, chosen, task.temperature_micro / MICRO, task.top_k)
+    # A position has one extra entry if its token is not among the likeliest.
+    width = min(len(logprobs) for logprobs, _ in positions)
+    top_logprobs = np.array(
+        [sorted((entry.logprob for entry in logprobs.values()), reverse=True)[:width] for logprobs, _ in positions]
+    )
+    chosen_logprobs = np.array([logprobs[token].logprob for logprobs, token in positions])
+    ratio = excess(top_logprobs, chosen_logprobs, task.temperature_micro / MICRO, task.top_k)
     reason = (
-        f"tokens: are too unlikely under this model ({share:.3g} times the limit of the log-likelihood check)"
-        if share > 1
+        f"tokens: are too unlikely under this model ({ratio:.3g} times the limit of the log-likelihood check)"
+        if ratio > 1
         else ""
     )
-    return InferenceCheck(not reason, 0, reason, b"", min(EXCESS_MAX_PPM, round(share * MICRO)))
+    return InferenceCheck(not reason, 0, reason, b"", min(EXCESS_MAX_PPM, round(ratio * MICRO)))
 
 
-def is_said(claimed: str, text: str) -> bool:
-    """Whether a server would tell `text`, which its tokens spell, as `claimed`: it leaves out marks, and moves spaces
-    around thoughts."""
-    heard = "".join(claimed.replace("<think>", "").replace("</think>", "").split())
-    spelled = "".join(text.split())
-    rest = iter(spelled)
-    return len(spelled) - len(heard) <= _MARKS_MAX_CHARS and all(one in rest for one in heard)
+def text_matches(claimed: str, text: str) -> bool:
+    """Return whether a server could have reported the decoded tokens `text` as `claimed`.
+
+    Servers drop special tokens, and change the white space around reasoning.
+    """
+    claimed_chars = "".join(claimed.replace("<think>", "").replace("</think>", "").split())
+    decoded_chars = "".join(text.split())
+    remaining = iter(decoded_chars)
+    return len(decoded_chars) - len(claimed_chars) <= _SPECIAL_TOKENS_MAX_CHARS and all(
+        char in remaining for char in claimed_chars
+    )
 
 
-def _false(reason: str) -> InferenceCheck:
+def _invalid(reason: str) -> InferenceCheck:
     return InferenceCheck(False, 0, reason, b"", EXCESS_MAX_PPM)

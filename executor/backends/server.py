@@ -1,8 +1,8 @@
-"""A model server that speaks OpenAI's API as a backend: vLLM, SGLang, llama-server, LM Studio and others.
+"""The backend for OpenAI-compatible model servers, such as vLLM, SGLang, llama-server and LM Studio.
 
-The server is the operator's own, and names no digest of its model, so its answers are sold without a jury. One that
-tells its tokens (vLLM) can score what others with the same model have written: see `reading.py`. Errors say whose fault
-they are: see `http_client.py`.
+The server belongs to the operator and reports no digest of its model, so its responses are sold without a jury. A
+server that reports token ids (vLLM) can score other nodes' responses; see `reading.py`. `http_client.py` describes the
+errors.
 """
 
 from __future__ import annotations
@@ -25,108 +25,121 @@ from ..device.class_digest import class_digest
 from ..limits import MODEL_LOOK_PATIENCE_S
 from ..text.model import ModelFiles, check_manifest, check_task
 from .http_client import ModelServerClient, open_client
-from .openai_api import Chunk, ServerEmbeddings, ServerModels, ServerUsage, odds_of, read_chunk, request_of, text_of
+from .openai_api import (
+    Chunk,
+    ServerEmbeddings,
+    ServerModels,
+    ServerUsage,
+    chunk_logprobs,
+    read_chunk,
+    request_of,
+    text_of,
+)
 from .reading import check
-from .repeated_text import Emit, RepeatingSession, refuse_begun_document
+from .repeated_text import Emit, RepeatingSession, refuse_partial_json
 
 T = TypeVar("T")
-_BROKEN = "", "abort", "error"  # ends that the model did not choose
+_ABORTED_REASONS = "", "abort", "error"  # finish reasons that the model did not choose
 
 
-def digest_of(name: str, framing: Sequence[int] = ()) -> bytes:
-    """All that is known of a server's model. `framing`: see `reading.framing_of`."""
-    return sha256(b"cyx/served" + name.encode() + struct.pack(f"<{len(framing)}I", *framing)).digest()
+def digest_of(name: str, suffix_tokens: Sequence[int] = ()) -> bytes:
+    """Return a digest of all that is known about a server's model: its name and its `reading.template_suffix`."""
+    return sha256(b"cyx/served" + name.encode() + struct.pack(f"<{len(suffix_tokens)}I", *suffix_tokens)).digest()
 
 
 class ServerSession(RepeatingSession):
-    """One model of the server with one task. Cancelling closes the connection, at which the server stops."""
+    """Runs one task on a model of the server. Cancelling closes the connection, which stops the generation."""
 
     def __init__(self, server: ServerInference, model: ModelFiles, task: InferTask) -> None:
         super().__init__(model, task)
         self._server = server
-        self._tells_tokens = model.manifest.digest != digest_of(model.manifest.name)
+        self._reports_token_ids = model.manifest.digest != digest_of(model.manifest.name)
 
     async def check(self, generated: Generated) -> InferenceCheck:
-        """Read the answer once. Raises LocalError where nothing can be said of it."""
-        if not self._tells_tokens:
+        """Verify a response by scoring its tokens. Raises LocalError if the server or the task does not allow that."""
+        if not self._reports_token_ids:
             fix = "use a node whose model supports verification"
             raise LocalError("is not supported by this model's server", field="answer.tokens", fix=fix)
         return await check(self._server, self._model, self._task, generated)
 
     async def _answer(self, index: int, emit: Emit | None) -> Generated:
-        return await (self._embedded if self._task.dimensions else self._written)(index, emit)
+        if self._task.dimensions:
+            return await self._embed(index, emit)
+        return await self._complete(index, emit)
 
-    async def _embedded(self, index: int, emit: Emit | None) -> Generated:
+    async def _embed(self, index: int, emit: Emit | None) -> Generated:
         started = trio.current_time()
         text = self._task.prompts[index]
         stop: StopReason = "end"
         while True:
             try:
-                vector, read = await self._server.vector(self._model.name, text, index)
+                vector, prompt_tokens = await self._server.embed(self._model.name, text, index)
                 break
             except LocalError:
                 if not self._task.cut or len(text) < 2:
                     raise
-                # each make has another word for it, or none, and tells no lengths
+                # Servers have no common truncation option and report no lengths, so shorten and retry.
                 text = text[: len(text) * 3 // 4]
                 stop = "context"
         if len(vector) != 4 * self._task.dimensions:
             raise ExecutionFailed(f"the model server now returns embeddings of {len(vector) // 4} dimensions")
         if emit is not None:
-            await emit(TokensGenerated(index, 0, (), "", True, read, stop, vector))
+            await emit(TokensGenerated(index, 0, (), "", True, prompt_tokens, stop, vector))
         elapsed_ms = round(1000 * (trio.current_time() - started))
-        return Generated(index, "", (), read, 0, stop, elapsed_ms, b"", vector)
+        return Generated(index, "", (), prompt_tokens, 0, stop, elapsed_ms, b"", vector)
 
-    async def _written(self, index: int, emit: Emit | None) -> Generated:
+    async def _complete(self, index: int, emit: Emit | None) -> Generated:
         started = trio.current_time()
         pieces = list[str]()
-        thinks = False
+        is_thinking = False
         usage = ServerUsage()
         reason = ""
-        odds = tuple[Odds, ...]()
-        told = self._task.logprobs is None
+        logprobs = tuple[Odds, ...]()
+        logprobs_ok = self._task.logprobs is None
         tokens = list[int]()
-        sent = 0
+        emitted_count = 0
         async with aclosing(self._chunks(index)) as chunks:
             async for chunk in chunks:
                 usage = chunk.usage or usage
                 for choice in chunk.choices[:1]:
                     reason = choice.finish_reason or reason
-                    text, thinks = text_of(choice, thinks)
-                    # those of a token in the middle of a character, or of a mark, may come before their text
-                    odds += odds_of(choice, self._task.logprobs)
-                    tokens += (self._tells_tokens and choice.token_ids) or ()
+                    text, is_thinking = text_of(choice, is_thinking)
+                    # The log-probabilities of a token inside a character or tag may arrive before its text.
+                    logprobs += chunk_logprobs(choice, self._task.logprobs)
+                    tokens += (self._reports_token_ids and choice.token_ids) or ()
                     if not text:
                         continue
-                    told = told or bool(odds)
-                    if not told:
+                    logprobs_ok = logprobs_ok or bool(logprobs)
+                    if not logprobs_ok:
                         fix = "remove it, or use another model"
                         raise LocalError("is not supported by this model's server", field="task.logprobs", fix=fix)
                     if emit is not None:
-                        read = usage.prompt_tokens
-                        new = tuple(tokens[sent:])
-                        place = sent if tokens else len(pieces)
-                        await emit(TokensGenerated(index, place, new, text, False, read, logprobs=odds))
+                        prompt_tokens = usage.prompt_tokens
+                        new_tokens = tuple(tokens[emitted_count:])
+                        position = emitted_count if tokens else len(pieces)
+                        await emit(
+                            TokensGenerated(index, position, new_tokens, text, False, prompt_tokens, logprobs=logprobs)
+                        )
                     pieces.append(text)
-                    odds = ()
-                    sent = len(tokens)
-        if reason in _BROKEN:
+                    logprobs = ()
+                    emitted_count = len(tokens)
+        if reason in _ABORTED_REASONS:
             raise ExecutionFailed("the model server's response was truncated")
-        # one that counts nothing sends each token by itself, as a rule
+        # A server that reports no counts usually sends one token per chunk.
         count = len(tokens) or usage.completion_tokens or len(pieces)
         stop: StopReason = "end"
         if reason == "length":
             stop = "length" if count >= self._task.num_predict else "context"
         if emit is not None:
-            rest = tuple(tokens[sent:])
-            place = sent if tokens else len(pieces)
-            await emit(TokensGenerated(index, place, rest, "", True, usage.prompt_tokens, stop))
+            last_tokens = tuple(tokens[emitted_count:])
+            position = emitted_count if tokens else len(pieces)
+            await emit(TokensGenerated(index, position, last_tokens, "", True, usage.prompt_tokens, stop))
         elapsed_ms = round(1000 * (trio.current_time() - started))
         text = "".join(pieces)
         return Generated(index, text, tuple(tokens), usage.prompt_tokens, count, stop, elapsed_ms, b"")
 
     async def _chunks(self, index: int) -> AsyncGenerator[Chunk, None]:
-        """Parts of the answer to a prompt."""
+        """Yield the chunks of one response, retrying with a lower token limit if the context is too short for it."""
         path, body = request_of(self._task, index, self._model.name)
         try:
             async with aclosing(self._server.stream(path, body, index)) as chunks:
@@ -134,50 +147,51 @@ class ServerSession(RepeatingSession):
                     yield chunk
             return
         except LocalError:
-            # SGLang, and vLLM in part, refuse what might outgrow the context. With one token they tell how much is read
-            read = 0
+            # SGLang, and sometimes vLLM, refuse a request that could outgrow the context. A request for one token
+            # reveals the prompt's length.
+            prompt_tokens = 0
             async with aclosing(self._server.stream(path, body | {"max_tokens": 1}, index)) as chunks:
                 async for chunk in chunks:
-                    read = chunk.usage.prompt_tokens if chunk.usage else read
-            room = self._model.context_length - read - 1  # SGLang never fills the last place
-            if not (read and 0 < room < self._task.num_predict):
+                    prompt_tokens = chunk.usage.prompt_tokens if chunk.usage else prompt_tokens
+            max_tokens = self._model.context_length - prompt_tokens - 1  # SGLang never fills the last position
+            if not (prompt_tokens and 0 < max_tokens < self._task.num_predict):
                 raise
-        async with aclosing(self._server.stream(path, body | {"max_tokens": room}, index)) as chunks:
+        async with aclosing(self._server.stream(path, body | {"max_tokens": max_tokens}, index)) as chunks:
             async for chunk in chunks:
                 yield chunk
 
 
 class ServerInference:
-    """Makes sessions with one server. Get one from `open_server`."""
+    """Opens sessions with one OpenAI-compatible server. Create it with `open_server`."""
 
     def __init__(self, client: ModelServerClient) -> None:
         self._client = client
 
     @property
     def execution_class(self) -> bytes:
-        """One for all servers: they do not say what they are."""
+        """The hardware fingerprint, which is the same for all servers because they do not identify themselves."""
         return class_digest({"server": "openai"})
 
     @property
     def description(self) -> dict[str, str]:
-        """`device` (the server's own), and `sandbox` (none)."""
+        """The kind of server, plus placeholders for `device` and `sandbox`."""
         return {"server": "openai", "device": "server", "sandbox": "none"}
 
     def inference_session(self, model: ModelFiles, task: InferTask) -> AbstractAsyncContextManager[ServerSession]:
-        """A session. Raises LocalError for what no such server can do."""
+        """Open a session. Entering raises LocalError for a task that these servers do not support."""
         return self._inference_session(model, task)
 
     @asynccontextmanager
     async def _inference_session(self, model: ModelFiles, task: InferTask) -> AsyncIterator[ServerSession]:
         check_manifest(model.manifest)
         check_task(task)
-        refuse_begun_document(task)
+        refuse_partial_json(task)
         if task.plain and task.logprobs is not None:
             raise LocalError(
                 "is supported only in chat requests", field="task.logprobs", fix="remove it, or send a chat request"
             )
         if task.plain and task.form:
-            # llama-server leaves it out in silence
+            # llama-server would silently ignore the schema.
             raise LocalError(
                 "is supported only in chat requests", field="task.form", fix="remove it, or send a chat request"
             )
@@ -185,19 +199,22 @@ class ServerInference:
         yield ServerSession(self, model, task)
 
     async def models(self) -> dict[str, int]:
-        """What it serves, with the context of each; 0 where it does not say."""
-        async with self._client.errors_named():
+        """Return the context length of each of the server's models, or 0 where it is not reported."""
+        async with self._client.translate_errors():
             response = await self._client.get("models")
             if not response.is_success:
                 url = self._client.url
                 status = response.status_code
                 fix = "give its base URL, ending in /v1"
                 raise ExecutionFailed(f"{url} is not a model server: GET models returns {status} (fix: {fix})")
-            found = msgspec.json.decode(response.content, type=ServerModels).data
-        return {one.id: one.max_model_len or (one.meta and one.meta.n_ctx) or 0 for one in found}
+            models = msgspec.json.decode(response.content, type=ServerModels).data
+        return {model.id: model.max_model_len or (model.meta and model.meta.n_ctx) or 0 for model in models}
 
     async def dimensions(self, name: str) -> int:
-        """Of the vectors that a model makes of texts; 0 for one that writes, as some that write make vectors, too."""
+        """Return a model's embedding size, or 0 if it generates text.
+
+        Generation is tried first, because some generative models also return embeddings.
+        """
         path, body = request_of(InferTask(prompts=("Hi",), num_predict=1), 0, name)
         try:
             async with aclosing(self.stream(path, body, 0)) as chunks:
@@ -205,27 +222,27 @@ class ServerInference:
                     pass
         except (LocalError, ExecutionFailed):
             try:
-                return len((await self.vector(name, "Hi", 0))[0]) // 4
+                return len((await self.embed(name, "Hi", 0))[0]) // 4
             except (LocalError, ExecutionFailed):
                 pass
         return 0
 
-    async def vector(self, name: str, text: str, index: int) -> tuple[bytes, int]:
-        """What a text becomes, as float32, and how many tokens were read. Raises what the module says."""
-        made = await self.ask(
+    async def embed(self, name: str, text: str, index: int) -> tuple[bytes, int]:
+        """Return the float32 embedding of `text` and the number of input tokens."""
+        response = await self.post(
             "embeddings", {"model": name, "input": text, "encoding_format": "float"}, ServerEmbeddings, index
         )
-        # LM Studio counts nothing here; a word is a token at the least
-        read = made.usage.prompt_tokens or max(1, len(text.split()))
-        return np.array(made.data[0].embedding, "<f4").tobytes(), read
+        # LM Studio reports no count here. Each word is at least one token.
+        prompt_tokens = response.usage.prompt_tokens or max(1, len(text.split()))
+        return np.array(response.data[0].embedding, "<f4").tobytes(), prompt_tokens
 
-    async def ask(self, path: str, body: dict[str, Any], answer: type[T], index: int = 0) -> T:
-        """One document for another. A `path` with / in front begins at the server, not at its API."""
-        return await self._client.post(path, body, answer, index)
+    async def post(self, path: str, body: dict[str, Any], response_type: type[T], index: int = 0) -> T:
+        """Post `body` and decode the response. A `path` that begins with / is relative to the server's root."""
+        return await self._client.post(path, body, response_type, index)
 
     async def stream(self, path: str, body: dict[str, Any], index: int) -> AsyncGenerator[Chunk, None]:
-        """Parts of the answer to a prompt. Raises what the module says."""
-        async with self._client.errors_named(), aclosing(self._client.lines(path, body, index)) as lines:
+        """Post a streaming request and yield its chunks."""
+        async with self._client.translate_errors(), aclosing(self._client.lines(path, body, index)) as lines:
             async for line in lines:
                 if line.startswith(b"data:") and (data := line[5:].strip()) != b"[DONE]":
                     yield read_chunk(data, index)
@@ -233,14 +250,16 @@ class ServerInference:
 
 @asynccontextmanager
 async def open_server(url: str, *, silence_max_s: float = MODEL_SERVER_SILENCE_S) -> AsyncIterator[ServerInference]:
-    """Speak to the server whose API begins at `url`, which ends with /v1 as a rule."""
+    """Open a backend for the server whose API is at `url`, which usually ends in /v1."""
     async with open_client(url, silence_max_s, "start it") as client:
         yield ServerInference(client)
 
 
 async def models_at(url: str) -> dict[str, int]:
-    """What a server that speaks OpenAI's API serves, with the context of each, 0 where it does not say. Raises
-    TransientError when it does not answer."""
+    """Return the context length (0 if unknown) of each model of the OpenAI-compatible server at `url`.
+
+    Raises TransientError if the server does not answer.
+    """
     if not re.fullmatch(r"https?://([\w.-]+|\[[0-9a-fA-F:.]+\])(:\d{1,5})?(/[\w./-]*)?", url, re.ASCII):
         raise LocalError(f"{url[:80]!r} is not a URL", field="from", fix="write it like http://127.0.0.1:8000/v1")
     async with open_server(url, silence_max_s=MODEL_LOOK_PATIENCE_S) as backend:

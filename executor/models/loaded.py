@@ -1,9 +1,9 @@
-"""Loaded models in one budget of memory: who uses them, what is loaded next, and what has to go for it.
+"""Loads and evicts a node's models within one memory budget.
 
-1. One model is loaded at a time. Who wants one waits for it, and for room, but not for ever.
-2. What is in use stays; what is not needed any more, or has changed, goes with its last user (memory.py has the
-   rule for the rest).
-3. What failed to load is withdrawn, with the reason; when to try again is the registry's to say.
+- Models are loaded one at a time. A caller waits for its turn, and for a limited time for free memory.
+- A model in use is never unloaded. One that was removed or has changed is unloaded when its last user leaves.
+  `memory.py` decides about the others.
+- A model that fails to load is withdrawn with the reason. The registry decides when to retry it.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import trio
 from ...protocol.errors import CyxError, ExecutionFailed, TransientError
 from ...protocol.inference import ModelKind
 from ..limits import MODEL_IDLE_MAX_S, MODEL_ROOM_MAX_S
-from .memory import LoadedModel, fits_ever, idle, mebibytes, room_for
+from .memory import LoadedModel, check_fits_budget, choose_evictions, idle, mebibytes
 from .served import ServedModel
 from .sources import ModelHandle, ModelSource
 
@@ -26,108 +26,107 @@ log = structlog.get_logger()
 
 
 class LoadedModels:
-    """The memory that a node's models share."""
+    """The models that are in memory, which may take `budget` bytes together."""
 
     def __init__(self, sources: Mapping[ModelKind, ModelSource], budget: int) -> None:
-        """`budget`: bytes for all of them together."""
         self._sources = sources
         self._budget = budget
         self._loaded: list[ServedModel] = []
-        self._turn = trio.Lock()
+        self._load_lock = trio.Lock()
         self._changed = trio.Event()
 
     def check(self, size: int) -> None:
-        """Raises ExecutionFailed for a model that does not fit even alone."""
-        fits_ever(size, self._budget)
+        """Raise ExecutionFailed if a model of `size` bytes exceeds the whole budget."""
+        check_fits_budget(size, self._budget)
 
-    def is_free_for(self, size: int) -> bool:
-        """Whether a model fits beside those that are loaded."""
-        return room_for(size, self._budget, self._memory()) == ()
+    def has_capacity_for(self, size: int) -> bool:
+        """Return whether a model of `size` bytes fits without evicting another."""
+        return choose_evictions(size, self._budget, self._usage()) == ()
 
     @asynccontextmanager
-    async def held(self, served: ServedModel) -> AsyncIterator[ModelHandle]:
-        """The model, loaded while the context is open. Raises what its source says when it does not load."""
-        served.users += 1
+    async def use(self, entry: ServedModel) -> AsyncIterator[ModelHandle]:
+        """Keep a model loaded while the context is open. Raises its source's error if it fails to load."""
+        entry.users += 1
         try:
-            yield await self._load(served)
+            yield await self._load(entry)
         finally:
-            served.users -= 1
-            served.used_s = trio.current_time()
-            if served.stale:
-                await self._free(served)
-            self._tell_change()
+            entry.users -= 1
+            entry.used_s = trio.current_time()
+            if entry.stale:
+                await self._free(entry)
+            self._notify()
 
-    async def _load(self, served: ServedModel) -> ModelHandle:
-        async with served.loading:
-            if served.loaded is not None:
-                return served.loaded
-            async with self._turn:
-                found = served.found
-                assert found is not None
-                await self._make_room(found.size)
-                source = self._sources[served.registered.record.manifest.kind]
+    async def _load(self, entry: ServedModel) -> ModelHandle:
+        async with entry.loading:
+            if entry.loaded is not None:
+                return entry.loaded
+            async with self._load_lock:
+                availability = entry.availability
+                assert availability is not None
+                await self._evict_for(availability.size)
+                source = self._sources[entry.registered.record.manifest.kind]
                 try:
-                    served.loaded = await source.load(served.registered)
+                    entry.loaded = await source.load(entry.registered)
                 except CyxError as error:
                     if not isinstance(error, TransientError):
-                        served.failed = (found.stamp, trio.current_time(), str(error))
-                    served.withdraw(str(error))
+                        entry.load_failure = (availability.stamp, trio.current_time(), str(error))
+                    entry.withdraw(str(error))
                     raise
-                served.size = found.size
-                served.failed = None
-                served.stale = served.gone
-                served.found = found if found.warm is None else replace(found, warm=True)
-                self._loaded.append(served)
-            log.info("model_loaded", model=served.registered.record.manifest.name, mebibytes=mebibytes(served.size))
-            return served.loaded
+                entry.size = availability.size
+                entry.load_failure = None
+                entry.stale = entry.removed
+                entry.availability = availability if availability.warm is None else replace(availability, warm=True)
+                self._loaded.append(entry)
+            log.info("model_loaded", model=entry.registered.record.manifest.name, mebibytes=mebibytes(entry.size))
+            return entry.loaded
 
-    async def _make_room(self, size: int) -> None:
+    async def _evict_for(self, size: int) -> None:
         self.check(size)
         with trio.move_on_after(MODEL_ROOM_MAX_S):
             while True:
                 changed = self._changed
                 loaded = tuple(self._loaded)
-                leaving = room_for(size, self._budget, self._memory())
-                if leaving == ():
+                evictions = choose_evictions(size, self._budget, self._usage())
+                if evictions == ():
                     return
-                for place in leaving or ():
-                    await self._free(loaded[place])
-                if leaving is None:
+                for index in evictions or ():
+                    await self._free(loaded[index])
+                if evictions is None:
                     await changed.wait()
         raise ExecutionFailed(
             f"cannot reserve {mebibytes(size)} of {mebibytes(self._budget)} MiB of model memory: models in use hold "
             "the rest"
         )
 
-    def _memory(self) -> list[LoadedModel]:
-        return [LoadedModel(place, one.size, one.users, one.used_s) for place, one in enumerate(self._loaded)]
+    def _usage(self) -> list[LoadedModel]:
+        return [LoadedModel(index, entry.size, entry.users, entry.used_s) for index, entry in enumerate(self._loaded)]
 
-    async def _free(self, served: ServedModel) -> None:
-        """Unload it unless somebody uses it, or has begun to meanwhile. Not cancelled, lest memory be lost."""
+    async def _free(self, entry: ServedModel) -> None:
+        """Unload a model unless it is in use. This is shielded from cancellation, which would leak its memory."""
         with trio.CancelScope(shield=True):
-            async with served.loading:
-                if served.users or served.loaded is None:
+            async with entry.loading:
+                if entry.users or entry.loaded is None:
                     return
-                await served.loaded.free()
-                served.loaded = None
-                served.size = 0
-                served.stale = False
-                self._loaded.remove(served)
-        log.info("model_unloaded", model=served.registered.record.manifest.name)
-        self._tell_change()
+                await entry.loaded.free()
+                entry.loaded = None
+                entry.size = 0
+                entry.stale = False
+                self._loaded.remove(entry)
+        log.info("model_unloaded", model=entry.registered.record.manifest.name)
+        self._notify()
 
-    def _tell_change(self) -> None:
+    def _notify(self) -> None:
         self._changed.set()
         self._changed = trio.Event()
 
     async def unload_idle(self) -> None:
-        """Unload what nobody has used for MODEL_IDLE_MAX_S, and what is to go."""
-        due = set(idle(self._memory(), trio.current_time(), MODEL_IDLE_MAX_S))
-        for place, one in enumerate(tuple(self._loaded)):
-            if place in due or one.stale:
-                await self._free(one)
+        """Unload the models that are stale or have been unused for MODEL_IDLE_MAX_S."""
+        idle_indices = set(idle(self._usage(), trio.current_time(), MODEL_IDLE_MAX_S))
+        for index, entry in enumerate(tuple(self._loaded)):
+            if index in idle_indices or entry.stale:
+                await self._free(entry)
 
     async def close(self) -> None:
         """Unload everything."""
-        for one in tuple(self._loaded):
-            await self._free(one)
+        for entry in tuple(self._loaded):
+            await self._free(entry)

@@ -1,6 +1,6 @@
-"""Which loaded models must go so that another one fits. Pure: times are the caller's.
+"""Pure functions that choose which loaded models to evict.
 
-What is in use stays; of the rest the least recently used goes first, and no more of them than is needed.
+Models in use stay. The others are evicted least recently used first, and only as far as necessary.
 """
 
 from __future__ import annotations
@@ -13,42 +13,44 @@ from ...protocol.errors import ExecutionFailed
 
 @dataclass(frozen=True, slots=True)
 class LoadedModel:
-    """A loaded model, by its place among all. `users` are its open sessions; `used_s` is when it last had one, or was
-    loaded."""
+    """The memory use of the loaded model at `index`.
 
-    place: int
+    `users` counts its open sessions, and `used_s` is when it was last used or loaded.
+    """
+
+    index: int
     size: int
     users: int
     used_s: float
 
 
-def fits_ever(size: int, budget: int) -> None:
-    """Raises ExecutionFailed, with both numbers, for a model that does not fit even alone."""
+def check_fits_budget(size: int, budget: int) -> None:
+    """Raise ExecutionFailed if a model of `size` bytes exceeds the whole budget."""
     if size > budget:
         raise ExecutionFailed(
             f"it needs {mebibytes(size)} MiB, but the memory limit for all models is {mebibytes(budget)} MiB"
         )
 
 
-def room_for(size: int, budget: int, held: Iterable[LoadedModel]) -> tuple[int, ...] | None:
-    """What to unload, in this order, before `size` bytes are loaded; None while those in use leave no room."""
-    loaded = tuple(held)
-    excess = size + sum(one.size for one in loaded) - budget
-    leaving = []
-    for one in sorted(loaded, key=lambda one: one.used_s):
+def choose_evictions(size: int, budget: int, models: Iterable[LoadedModel]) -> tuple[int, ...] | None:
+    """Return the indices of the models to evict, in order, to fit `size` bytes, or None if those in use prevent it."""
+    loaded = tuple(models)
+    excess = size + sum(model.size for model in loaded) - budget
+    evictions = []
+    for model in sorted(loaded, key=lambda model: model.used_s):
         if excess <= 0:
             break
-        if not one.users and one.size:
-            leaving.append(one.place)
-            excess -= one.size
-    return tuple(leaving) if excess <= 0 else None
+        if not model.users and model.size:
+            evictions.append(model.index)
+            excess -= model.size
+    return tuple(evictions) if excess <= 0 else None
 
 
-def idle(held: Iterable[LoadedModel], now_s: float, patience_s: float) -> tuple[int, ...]:
-    """Models that nobody has used for `patience_s`."""
-    return tuple(one.place for one in held if not one.users and now_s - one.used_s >= patience_s)
+def idle(models: Iterable[LoadedModel], now_s: float, timeout_s: float) -> tuple[int, ...]:
+    """Return the indices of the models that have been unused for `timeout_s`."""
+    return tuple(model.index for model in models if not model.users and now_s - model.used_s >= timeout_s)
 
 
 def mebibytes(size: int) -> int:
-    """Rounded up, so that nothing is said to take no room."""
+    """Convert bytes to MiB, rounding up so that a small model is not shown as 0."""
     return -(-size // 1024**2)

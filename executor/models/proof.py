@@ -1,4 +1,4 @@
-"""The proof that a model works: it writes a few tokens, and stands by them as verifiers would have it."""
+"""A model's self-test: it generates a few tokens, and verifies them as a juror would."""
 
 from __future__ import annotations
 
@@ -15,16 +15,17 @@ from .sources import ModelHandle
 _TASK = InferTask(prompts=("Hi",), num_predict=MODEL_TRY_TOKENS)
 
 
-async def prove(
-    loaded: ModelHandle, kind: ModelKind, dimensions: int, say: Callable[[str], None] = lambda text: None
+async def run_self_test(
+    loaded: ModelHandle, kind: ModelKind, dimensions: int, on_text: Callable[[str], None] = lambda text: None
 ) -> Generated:
-    """What the model says, piece by piece to `say`, too. One with `dimensions` makes a vector of as many words.
+    """Run the self-test and return the response, streaming its text to `on_text`.
 
-    Raises ExecutionFailed when it does not stand by its own answer, and what sessions raise.
+    A model with `dimensions` embeds a short text instead. Raises ExecutionFailed if the model rejects its own response,
+    or any error of the session.
     """
 
     async def emit(event: TokensGenerated) -> None:
-        say(f"an embedding of {len(event.vector) // 4} dimensions" if event.vector else event.text)
+        on_text(f"an embedding of {len(event.vector) // 4} dimensions" if event.vector else event.text)
         await trio.lowlevel.checkpoint()
 
     task = msgspec.structs.replace(_TASK, dimensions=dimensions)

@@ -1,9 +1,8 @@
-"""What a node keeps of each model that it serves: a folder with one small file a model, its record.
+"""The local model registry on disk: a folder with one small JSON record per model.
 
-`<short id>.json` is the record, where the short id is the first 16 hex digits of the model's id. The program and the
-weights of a torch model lie beside it; a GGUF file stays where it is; of a model server there is the URL. Everything in
-the folder is somebody's until it has been checked: what cannot be served is told apart, with the reason, and hides
-nothing else.
+A record is named `<short id>.json`, after the first 16 hex digits of the model's id. A torch model's graph and weights
+are stored beside it. For a GGUF model it holds the file's path, and for a model server the URL. The folder's content is
+untrusted: an invalid file is reported with its reason and does not affect the other records.
 """
 
 from __future__ import annotations
@@ -35,62 +34,69 @@ NOT_CONVERTED = "is a record of release 0.1.0 (fix: `cyxnode models list` conver
 _RECORD = ".json"
 _PROGRAM = ".program"
 _WEIGHTS = ".safetensors"
-_OF_FIRST_RELEASE = (".graph", ".json.0.1.0")  # what the migration of a model leaves beside it
+_MIGRATION_SUFFIXES = (".graph", ".json.0.1.0")  # what the migration of a model leaves beside it
 
 
 class ModelRecord(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """One model, its price, and where it is."""
+    """A registered model's manifest, price and location."""
 
     version: Literal[1] = 1
     manifest: ModelManifest
-    price: Amount = 0  # Micro-CYX for 1,000 tokens that are written, or read for a vector; 0: see `price_at`
-    path: Annotated[str, Meta(max_length=4_096)] = ""  # gguf: the file; absolute, except on disk
-    server: Annotated[str, Meta(max_length=512, pattern=r"^(https?://[^\s]+)?\Z")] = ""  # ollama, server: URL
-    server_model: Annotated[str, Meta(max_length=MODEL_NAME_MAX_CHARS)] = ""  # ollama, server: what it is called there
+    price: Amount = 0  # micro-CYX per 1,000 output tokens (input tokens for embeddings); 0: see `price_at`
+    path: Annotated[str, Meta(max_length=4_096)] = ""
+    """The file of a GGUF model. It is absolute in memory, and may be relative on disk."""
+    server: Annotated[str, Meta(max_length=512, pattern=r"^(https?://[^\s]+)?\Z")] = ""
+    """The URL of an Ollama or OpenAI-compatible server."""
+    server_model: Annotated[str, Meta(max_length=MODEL_NAME_MAX_CHARS)] = ""
+    """The model's name on that server."""
     dimensions: Annotated[int, Meta(ge=0, le=DIMENSIONS_MAX)] = 0
-    """server: of the vector that it makes of a text; 0: it answers in words."""
-    at_once: Annotated[int, Meta(ge=1, le=TALKS_MAX)] = 1  # ollama, server: conversations that it takes side by side
+    """The embedding size of an OpenAI-compatible server's model, or 0 for a generative one."""
+    at_once: Annotated[int, Meta(ge=1, le=TALKS_MAX)] = 1
+    """The number of conversations that the model's server handles concurrently."""
     tokens_per_s_micro: Annotated[int, Meta(ge=0, le=2**53)] = 0
-    """As it was measured when it was put here; 0: it was not."""
-    former_prompt_price: Amount | None = None  # that release 0.1.0 charged for 1,000 prompt tokens; now only shown
+    """The throughput measured when the model was added, or 0 if it was not measured."""
+    former_prompt_price: Amount | None = None  # release 0.1.0's price per 1,000 prompt tokens; only displayed
 
     def price_at(self, tokens_per_s_micro: int) -> MicroCyx:
-        """For 1,000 tokens at a speed. Unless the operator names a price, all conversations together earn as much as
-        other work does."""
-        pace = (tokens_per_s_micro or TOKENS_PER_S_ASSUMED * MICRO) * self.at_once
-        return MicroCyx(self.price or max(1, REFERENCE_MICRO_PER_S * 1_000 * MICRO // pace))
+        """Return the price per 1,000 tokens at a given throughput.
+
+        Unless the operator set a price, it is chosen so that all concurrent conversations together earn the reference
+        rate.
+        """
+        total_throughput = (tokens_per_s_micro or TOKENS_PER_S_ASSUMED * MICRO) * self.at_once
+        return MicroCyx(self.price or max(1, REFERENCE_MICRO_PER_S * 1_000 * MICRO // total_throughput))
 
 
 @dataclass(frozen=True, slots=True)
 class RegisteredModel:
-    """A checked record and the folder that it lies in."""
+    """A validated record and the folder that contains it."""
 
     record: ModelRecord
     folder: Path
 
     @property
     def id(self) -> bytes:
-        """`model_id` of the manifest."""
+        """The model's id, computed from its manifest."""
         return model_id(self.record.manifest)
 
     @property
     def short_id(self) -> str:
-        """Its beginning, in hex."""
+        """The first hex digits of the model's id."""
         return short_id(self.id)
 
     @property
     def program_path(self) -> Path:
-        """torch: the program."""
+        """The file with a torch model's captured graph."""
         return self.folder / f"{self.short_id}{_PROGRAM}"
 
     @property
     def weights_path(self) -> Path:
-        """torch: safetensors."""
+        """The safetensors file with a torch model's weights."""
         return self.folder / f"{self.short_id}{_WEIGHTS}"
 
     @property
     def files(self) -> tuple[Path, ...]:
-        """What must be readable here for the model to be served."""
+        """The local files that are needed to serve the model."""
         if self.record.manifest.kind == "torch":
             return (self.program_path, self.weights_path)
         return (Path(self.record.path),) if self.record.path else ()
@@ -98,20 +104,20 @@ class RegisteredModel:
 
 @dataclass(frozen=True, slots=True)
 class UnreadableRecord:
-    """A file of the folder that is no record, and why."""
+    """A file in the registry that is not a valid record, and the reason."""
 
     path: Path
     reason: str
 
 
 def short_id(model: bytes) -> str:
-    """How a model's id is shown and its files are named."""
+    """Return the prefix of a model's id that is displayed and that names its files."""
     return model.hex()[:SHORT_ID_CHARS]
 
 
 def read_registry(folders: Iterable[Path]) -> tuple[tuple[RegisteredModel, ...], tuple[UnreadableRecord, ...]]:
-    """All records by name, and what is none. Of two records of one model, that of the earlier folder counts."""
-    found: dict[bytes, RegisteredModel] = {}
+    """Return the valid records sorted by name, and the invalid files. For duplicates, the earlier folder wins."""
+    models: dict[bytes, RegisteredModel] = {}
     faults = []
     for folder in folders:
         try:
@@ -122,21 +128,21 @@ def read_registry(folders: Iterable[Path]) -> tuple[tuple[RegisteredModel, ...],
             faults.append(UnreadableRecord(folder, error.strerror or "cannot be read"))
             continue
         faults += [
-            UnreadableRecord(path, f"the folder has more than {REGISTERED_MODELS_MAX}")
+            UnreadableRecord(path, f"the folder has more than {REGISTERED_MODELS_MAX} records")
             for path in paths[REGISTERED_MODELS_MAX:]
         ]
         for path in paths[:REGISTERED_MODELS_MAX]:
             try:
-                one = RegisteredModel(_read_record(path), folder)
+                model = RegisteredModel(_read_record(path), folder)
             except (LocalError, OSError, ValueError) as error:
                 faults.append(UnreadableRecord(path, cause_of(error)))
             else:
-                found.setdefault(one.id, one)
-    return tuple(sorted(found.values(), key=lambda one: (one.record.manifest.name, one.id))), tuple(faults)
+                models.setdefault(model.id, model)
+    return tuple(sorted(models.values(), key=lambda model: (model.record.manifest.name, model.id))), tuple(faults)
 
 
 def _read_record(path: Path) -> ModelRecord:
-    # a pipe in its place would keep its reader waiting
+    # Reading a named pipe would block.
     if not path.is_file():
         raise ValueError("is not a file")
     with path.open("rb") as file:
@@ -156,8 +162,11 @@ def _read_record(path: Path) -> ModelRecord:
 
 
 def locate_file(stored: str, folder: Path) -> str:
-    """Where the file that a record in `folder` names is now. Earlier releases stored absolute paths also inside the
-    home; if that has moved, the file is found by the end of its path. Its digest is checked when it is loaded."""
+    """Return the current absolute path of the file that a record in `folder` names.
+
+    Earlier releases stored absolute paths even inside the home. If the home has moved, the file is found by the end of
+    its path. Its digest is checked when it is loaded.
+    """
     path = Path(stored)
     if not path.is_absolute():
         return stored and os.path.normpath(folder.resolve() / path)
@@ -168,31 +177,31 @@ def locate_file(stored: str, folder: Path) -> str:
 
 
 def _stored_path(path: str, folder: Path) -> str:
-    """Relative to the record's folder if the file is inside the home, so that both can be moved."""
+    """Return the path to store: relative to `folder` if the file is inside the home, so that the home can be moved."""
     inside = path and any(Path(path).is_relative_to(base) for base in _homes(folder))
     return os.path.relpath(path, folder.resolve()) if inside else path
 
 
 def _homes(folder: Path) -> tuple[Path, ...]:
-    """The folder above that of the models and, if that is an identity's, the home above it."""
-    above = folder.resolve().parent
-    of_identity = os.path.exists(above / "key.json") or os.path.isdir(above.parent / FILES)
-    return (above, above.parent) if of_identity else (above,)
+    """Return the parent of the models' folder and, if that is an identity's folder, the home above it."""
+    parent = folder.resolve().parent
+    is_identity = os.path.exists(parent / "key.json") or os.path.isdir(parent.parent / FILES)
+    return (parent, parent.parent) if is_identity else (parent,)
 
 
 def check_record(record: ModelRecord) -> None:
     """Refuse a record whose parts do not fit its kind. Raises LocalError with field 'model.…'."""
     check_manifest(record.manifest)
     kind = record.manifest.kind
-    served = kind not in LOCAL_KINDS
-    wanted = {"path": not served and kind != "torch", "server": served, "server_model": served}
-    for name, needed in wanted.items():
+    uses_server = kind not in LOCAL_KINDS
+    required_fields = {"path": not uses_server and kind != "torch", "server": uses_server, "server_model": uses_server}
+    for name, needed in required_fields.items():
         if bool(getattr(record, name)) != needed:
-            what = "is missing" if needed else f"does not apply to {kind}"
-            raise LocalError(what, field=f"model.{name}", fix="cyxnode models remove, then add it again")
-    if record.dimensions and (not served or kind == "ollama"):
+            message = "is missing" if needed else f"does not apply to {kind}"
+            raise LocalError(message, field=f"model.{name}", fix="cyxnode models remove, then add it again")
+    if record.dimensions and (not uses_server or kind == "ollama"):
         raise LocalError(f"does not apply to {kind}", field="model.dimensions", fix="remove it")
-    if record.at_once > 1 and not served:
+    if record.at_once > 1 and not uses_server:
         raise LocalError(
             f"must be 1 for {kind}, which serves one request at a time", field="model.at_once", fix="remove it"
         )
@@ -211,29 +220,29 @@ def write_record(folder: Path, record: ModelRecord, *, program: bytes = b"", wei
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         for path, data in ((registered.program_path, program), (registered.weights_path, weights)):
             if data:
-                _replace(path, data)
+                _write_atomically(path, data)
         stored = msgspec.structs.replace(record, path=_stored_path(record.path, folder))
-        _replace(folder / f"{registered.short_id}{_RECORD}", msgspec.json.format(msgspec.json.encode(stored)))
+        _write_atomically(folder / f"{registered.short_id}{_RECORD}", msgspec.json.format(msgspec.json.encode(stored)))
     except OSError as error:
         raise LocalError(f"{folder}: {error.strerror}", field="home", fix="choose a writable --home") from None
     return registered
 
 
-def _replace(path: Path, data: bytes) -> None:
-    draft = path.with_name(f".{path.name}.{os.getpid()}")
+def _write_atomically(path: Path, data: bytes) -> None:
+    temporary = path.with_name(f".{path.name}.{os.getpid()}")
     try:
-        draft.write_bytes(data)
-        draft.replace(path)
+        temporary.write_bytes(data)
+        temporary.replace(path)
     finally:
-        draft.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
 
 
 def remove_record(registered: RegisteredModel) -> None:
     """Remove a model's record and, of a torch model, its blobs. Raises LocalError, field 'home'."""
-    own = registered.files if registered.record.manifest.kind == "torch" else ()
-    own += tuple(registered.folder / f"{registered.short_id}{suffix}" for suffix in _OF_FIRST_RELEASE)
+    model_files = registered.files if registered.record.manifest.kind == "torch" else ()
+    model_files += tuple(registered.folder / f"{registered.short_id}{suffix}" for suffix in _MIGRATION_SUFFIXES)
     try:
-        for path in (registered.folder / f"{registered.short_id}{_RECORD}", *own):
+        for path in (registered.folder / f"{registered.short_id}{_RECORD}", *model_files):
             path.unlink(missing_ok=True)
     except OSError as error:
         raise LocalError(
@@ -242,15 +251,15 @@ def remove_record(registered: RegisteredModel) -> None:
 
 
 def find_registered(registered: Iterable[RegisteredModel], text: str) -> RegisteredModel:
-    """The one model with this name, or whose id begins so, with at least 6 digits. Raises LocalError, field 'model'."""
-    everything = tuple(registered)
-    begins = text.lower() if len(text) >= 6 else "-"
-    matches = [one for one in everything if one.record.manifest.name == text or one.id.hex().startswith(begins)]
+    """Return the model with this name or id prefix (6 digits or more). Raises LocalError unless exactly one matches."""
+    models = tuple(registered)
+    id_prefix = text.lower() if len(text) >= 6 else "-"
+    matches = [model for model in models if model.record.manifest.name == text or model.id.hex().startswith(id_prefix)]
     if len(matches) == 1:
         return matches[0]
-    names = ", ".join(one.record.manifest.name for one in everything)
+    names = ", ".join(model.record.manifest.name for model in models)
     if matches:
-        ids = ", ".join(one.short_id for one in matches)
+        ids = ", ".join(model.short_id for model in matches)
         raise LocalError(f"{text!r} is ambiguous: it matches {ids}", field="model", fix="give the id")
-    there = f"the registered models are {shortened(names)}" if names else "no models are registered: cyxnode models add"
-    raise LocalError(f"{text[:96]!r} is not in the local model registry", field="model", fix=there)
+    fix = f"the registered models are {shortened(names)}" if names else "no models are registered: cyxnode models add"
+    raise LocalError(f"{text[:96]!r} is not in the local model registry", field="model", fix=fix)

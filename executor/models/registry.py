@@ -1,14 +1,15 @@
 """The models that a node serves: those that are registered and can run now, loaded and unloaded on demand.
 
-1. An offer stands while the last look found its model. A file that has gone or a model server that is down withdraws
-   it, in words; it comes back by itself. The folder is read again at each look, so it may change under a running node.
-2. Loaded models share one budget of memory (loaded.py). A model that could not fit alone is never offered.
-3. What failed to load is not tried again before its files change or MODEL_RETRY_S has passed. The same goes for what
-   failed in several sessions in a row, unless it can answer a prompt of our own: theirs may have been made to break it.
-4. A registry that works `ahead` loads each newly offered model while there is memory beside the others: the first
-   answer, too, shall begin soon.
-5. Speeds are measured in sessions, in tokens over the time that generating them took.
-6. A load outlives the session that started it, so a model that takes minutes is there for a later one.
+- A model is offered while the last refresh found it available. A missing file or a server that is down withdraws the
+  offer with a reason, until the problem goes away. Each refresh rereads the folder, so it may change while the node
+  runs.
+- Loaded models share one memory budget (see `loaded.py`). A model that exceeds it on its own is never offered.
+- A model that failed to load is retried once its files change or MODEL_RETRY_S has passed. So is one that failed in
+  several consecutive sessions, unless it passes a self-test: those prompts may have been crafted to break it.
+- With `ahead`, each newly offered model is preloaded if it fits beside the others, so that even its first response
+  starts quickly.
+- Throughput is measured in sessions, as tokens per second of generation.
+- A load outlives the session that started it, so a model that takes minutes to load is ready for a later session.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from ...protocol.ports.compute import InferenceSession
 from ..limits import MODEL_FAILURES_MAX, MODEL_LOOK_S, MODEL_RETRY_S
 from ..text.model import check_task
 from .loaded import LoadedModels
-from .proof import prove
+from .proof import run_self_test
 from .record import UnreadableRecord, read_registry, short_id
 from .served import BackgroundLoad, ServedModel
 from .session import MeasuredSession, Speed
@@ -41,7 +42,7 @@ log = structlog.get_logger()
 
 
 class ModelRegistry:
-    """Serves the models of some folders. Get one from `open_registry`."""
+    """Serves the models registered in `folders` within `budget` bytes of memory. Create it with `open_registry`."""
 
     def __init__(
         self,
@@ -52,18 +53,17 @@ class ModelRegistry:
         budget: int,
         ahead: bool = False,
     ) -> None:
-        """`budget`: bytes for all loaded models."""
         self._ahead = ahead
         self._seen = set[bytes]()
-        self._turn = trio.Lock()
+        self._preload_lock = trio.Lock()
         self._nursery = nursery
         self._folders = tuple(folders)
         self._sources = sources
-        self._room = LoadedModels(sources, budget)
+        self._loaded_models = LoadedModels(sources, budget)
         self._served: dict[bytes, ServedModel] = {}
         self._faults: tuple[UnreadableRecord, ...] = ()
 
-    # what is served -------------------------------------------------------------------------------------------------
+    # Offers
 
     @property
     def served(self) -> tuple[ServedModel, ...]:
@@ -72,191 +72,196 @@ class ModelRegistry:
 
     @property
     def faults(self) -> tuple[UnreadableRecord, ...]:
-        """Files of the registry that are no records."""
+        """The files in the registry that are not valid records."""
         return self._faults
 
     def offers(self) -> tuple[ModelOffer, ...]:
-        """What is served right now, by name."""
-        offers = (one.offer() for one in self._served.values())
+        """Return the current offers, sorted by name."""
+        offers = (entry.offer() for entry in self._served.values())
         return tuple(offer for offer in offers if offer is not None)[:MODELS_OFFERED_MAX]
 
-    def why_not(self, served: ServedModel) -> str:
-        """Why a model has no offer; empty when it has one."""
-        if not served.reason and all(offer.model != served.registered.id for offer in self.offers()):
+    def why_not(self, entry: ServedModel) -> str:
+        """Return why a model is not offered, or '' if it is."""
+        if not entry.reason and all(offer.model != entry.registered.id for offer in self.offers()):
             return f"a node offers {MODELS_OFFERED_MAX} models at most, the first by name"
-        return served.reason
+        return entry.reason
 
     async def look(self) -> None:
-        """See what there is now. Never raises for what it finds."""
-        # some small files: about a millisecond
+        """Reread the registry and check every model. A problem withdraws the model's offer instead of raising."""
+        # The files are small, so this blocks for about a millisecond.
         registered, faults = read_registry(self._folders)
         for fault in set(faults) - set(self._faults):
             log.warning("model_record_unusable", path=str(fault.path), cause=fault.reason)
         self._faults = faults
-        before = self._served
+        previous = self._served
         self._served = {}
-        for one in registered:
-            served = before.pop(one.id) if one.id in before else ServedModel(one, Speed(one.record))
-            served.registered = one
-            self._served[one.id] = served
-        for gone in before.values():
-            gone.gone = gone.stale = True
-            gone.withdraw("it is no longer in the local model registry")
+        for model in registered:
+            entry = previous.pop(model.id) if model.id in previous else ServedModel(model, Speed(model.record))
+            entry.registered = model
+            self._served[model.id] = entry
+        for removed_entry in previous.values():
+            removed_entry.removed = True
+            removed_entry.stale = True
+            removed_entry.withdraw("it is no longer in the local model registry")
         async with trio.open_nursery() as nursery:
-            for served in tuple(self._served.values()):
-                nursery.start_soon(self._look_at, served)
+            for entry in tuple(self._served.values()):
+                nursery.start_soon(self._check_model, entry)
         if self._ahead:
-            self._nursery.start_soon(self._load_ahead)
+            self._nursery.start_soon(self._preload)
 
-    async def _look_at(self, served: ServedModel) -> None:
-        source = self._sources.get(served.registered.record.manifest.kind)
+    async def _check_model(self, entry: ServedModel) -> None:
+        source = self._sources.get(entry.registered.record.manifest.kind)
         try:
             if source is None:
                 raise ExecutionFailed("this node has no backend for it")
-            found = await source.look(served.registered)
-            self._room.check(found.size)
+            availability = await source.look(entry.registered)
+            self._loaded_models.check(availability.size)
         except CyxError as error:
-            served.withdraw(str(error))
+            entry.withdraw(str(error))
             return
-        if served.found is not None and served.found.stamp != found.stamp:
-            served.stale = served.loaded is not None
-        served.found = found
-        if served.failed is not None and not self._retried(served.failed, found):
-            served.withdraw(served.failed[2])
-        elif served.reason:
-            log.info("model_offered", model=served.registered.record.manifest.name, model_id=served.registered.short_id)
-            served.reason = ""
+        if entry.availability is not None and entry.availability.stamp != availability.stamp:
+            entry.stale = entry.loaded is not None
+        entry.availability = availability
+        if entry.load_failure is not None and not self._should_retry(entry.load_failure, availability):
+            entry.withdraw(entry.load_failure[2])
+        elif entry.reason:
+            log.info("model_offered", model=entry.registered.record.manifest.name, model_id=entry.registered.short_id)
+            entry.reason = ""
 
-    async def _load_ahead(self) -> None:
-        """Load what is offered for the first time, one after another, unless another would have to go for it."""
-        async with self._turn:
-            for model, served in tuple(self._served.items()):
-                if model in self._seen or served.reason or served.found is None:
+    async def _preload(self) -> None:
+        """Preload the newly offered models one at a time, skipping any that would evict another."""
+        async with self._preload_lock:
+            for model, entry in tuple(self._served.items()):
+                if model in self._seen or entry.reason or entry.availability is None:
                     continue
                 self._seen.add(model)
-                if served.loaded is None and self._room.is_free_for(served.found.size):
-                    await self._warm_up(served)
+                if entry.loaded is None and self._loaded_models.has_capacity_for(entry.availability.size):
+                    await self._warm_up(entry)
 
-    def _retried(self, failed: tuple[str, float, str], found: AvailableModel) -> bool:
-        stamp, since_s, _ = failed
-        return stamp != found.stamp or trio.current_time() - since_s >= MODEL_RETRY_S
+    def _should_retry(self, failure: tuple[str, float, str], availability: AvailableModel) -> bool:
+        stamp, since_s, _ = failure
+        return stamp != availability.stamp or trio.current_time() - since_s >= MODEL_RETRY_S
 
-    # sessions -------------------------------------------------------------------------------------------------------
+    # Sessions
 
     def prepare(self, model: bytes) -> None:
-        """Load a model in the background, unless it is loaded. Never waits."""
-        served = self._served.get(model)
-        if served is not None and not served.reason and not served.loading.locked():
-            self._nursery.start_soon(self._warm_up, served)
+        """Start loading a model in the background if necessary, without blocking."""
+        entry = self._served.get(model)
+        if entry is not None and not entry.reason and not entry.loading.locked():
+            self._nursery.start_soon(self._warm_up, entry)
 
-    async def _warm_up(self, served: ServedModel) -> None:
+    async def _warm_up(self, entry: ServedModel) -> None:
         try:
-            async with self._room.held(served) as loaded:
+            async with self._loaded_models.use(entry) as loaded:
                 loaded.prepare()
         except CyxError as error:
-            log.warning("model_not_loaded", model=served.registered.record.manifest.name, cause=str(error))
+            log.warning("model_not_loaded", model=entry.registered.record.manifest.name, cause=str(error))
 
     @asynccontextmanager
     async def session(self, model: bytes, task: InferTask) -> AsyncIterator[InferenceSession]:
-        """A session for a task with the model of this id, once it is loaded.
+        """Load the model with this id and open a session for `task`.
 
-        Entering raises ExecutionFailed when it is not served here, or does not load; LocalError when the task cannot be
-        one of this model; TransientError when a model server does not answer, or the model is still loading.
+        Entering raises ExecutionFailed if the model is not served here or fails to load, LocalError if the task does
+        not suit it, and TransientError if its server does not answer or it is still loading.
         """
         check_task(task)
-        served = self._served.get(model)
-        if served is None:
+        entry = self._served.get(model)
+        if entry is None:
             raise ExecutionFailed(f"this node does not serve the model {short_id(model)}")
-        name = served.registered.record.manifest.name
-        if served.reason or served.found is None:
-            raise ExecutionFailed(shortened(f"{name} is currently unavailable: {served.reason}", 400))
-        async with self._held(served) as loaded, AsyncExitStack() as stack:
+        name = entry.registered.record.manifest.name
+        if entry.reason or entry.availability is None:
+            raise ExecutionFailed(shortened(f"{name} is currently unavailable: {entry.reason}", 400))
+        async with self._use(entry) as loaded, AsyncExitStack() as stack:
             try:
                 session = await stack.enter_async_context(loaded.session(task))
             except (ExecutionFailed, TransientError) as error:
-                self._session_failed(served, error)
+                self._session_failed(entry, error)
                 raise
-            before = served.failures
+            failures_before = entry.failures
             try:
-                yield MeasuredSession(session, served.speed, lambda error: self._session_failed(served, error))
+                yield MeasuredSession(session, entry.speed, lambda error: self._session_failed(entry, error))
             finally:
-                served.failures = served.failures if served.failures > before else 0
+                entry.failures = entry.failures if entry.failures > failures_before else 0
 
     @asynccontextmanager
-    async def _held(self, served: ServedModel) -> AsyncIterator[ModelHandle]:
-        """The model, once it is loaded. Ollama unloads models by itself, so it is asked before every session."""
-        served.users += 1  # or another load could evict it before this task runs again
+    async def _use(self, entry: ServedModel) -> AsyncIterator[ModelHandle]:
+        """Load a model and keep it loaded. Ollama unloads models by itself, so it is asked before every session."""
+        entry.users += 1  # or another load could evict it before this task runs again
         try:
-            if served.loaded is None or isinstance(served.loaded, Evictable):
-                await self._await_load(served)
+            if entry.loaded is None or isinstance(entry.loaded, Evictable):
+                await self._await_load(entry)
         finally:
-            served.users -= 1
-        async with self._room.held(served) as loaded:
+            entry.users -= 1
+        async with self._loaded_models.use(entry) as loaded:
             yield loaded
 
-    async def _await_load(self, served: ServedModel) -> None:
-        if (load := served.background_load) is None:
-            load = served.background_load = BackgroundLoad()
-            self._nursery.start_soon(self._load, served, load)
+    async def _await_load(self, entry: ServedModel) -> None:
+        load = entry.background_load
+        if load is None:
+            load = entry.background_load = BackgroundLoad()
+            self._nursery.start_soon(self._load, entry, load)
         with trio.move_on_after(MODEL_LOAD_WAIT_S):
             await load.done.wait()
         if load.error is not None:
             raise load.error
         if not load.done.is_set():
-            name = served.registered.record.manifest.name
+            name = entry.registered.record.manifest.name
             raise TransientError(f"{name} is still loading after {MODEL_LOAD_WAIT_S:.0f} s: retry later")
 
-    async def _load(self, served: ServedModel, load: BackgroundLoad) -> None:
+    async def _load(self, entry: ServedModel, load: BackgroundLoad) -> None:
         try:
-            async with self._room.held(served) as loaded:
+            async with self._loaded_models.use(entry) as loaded:
                 if isinstance(loaded, Evictable) and await loaded.is_evicted():
                     load.reloading = True
                     await loaded.reload()
-                    served.found = served.found and replace(served.found, warm=True)
+                    entry.availability = entry.availability and replace(entry.availability, warm=True)
         except CyxError as error:
             load.error = error
         finally:
-            served.background_load = None
+            entry.background_load = None
             load.done.set()
 
-    def _session_failed(self, served: ServedModel, error: CyxError) -> None:
-        """A server that answers nobody has no offer until the next look; what died is loaded anew, but not again and
-        again."""
+    def _session_failed(self, entry: ServedModel, error: CyxError) -> None:
+        """Handle the failure of a session.
+
+        A model that crashed is reloaded, and self-tested after repeated crashes. If its server is unreachable and no
+        other session is open, the offer is withdrawn until the next refresh.
+        """
         if isinstance(error, ExecutionFailed):
-            served.stale = True
-            served.failures += 1
-            # to ask a server once more costs nothing here
-            if served.failures == MODEL_FAILURES_MAX and served.found is not None and served.found.size:
-                self._nursery.start_soon(self._try, served, served.found)
-        elif served.users == 1:
-            served.withdraw(str(error))
+            entry.stale = True
+            entry.failures += 1
+            # An external server (size 0) needs no self-test, because retrying it costs the node nothing.
+            if entry.failures == MODEL_FAILURES_MAX and entry.availability is not None and entry.availability.size:
+                self._nursery.start_soon(self._self_test, entry, entry.availability)
+        elif entry.users == 1:
+            entry.withdraw(str(error))
 
-    async def _try(self, served: ServedModel, found: AvailableModel) -> None:
-        """See whether a model is broken, or prompts that break it came one after another."""
+    async def _self_test(self, entry: ServedModel, availability: AvailableModel) -> None:
+        """Run a self-test to tell a broken model from a series of prompts that crash it."""
         try:
-            async with self._room.held(served) as loaded:
-                await prove(loaded, served.registered.record.manifest.kind, found.dimensions)
+            async with self._loaded_models.use(entry) as loaded:
+                await run_self_test(loaded, entry.registered.record.manifest.kind, availability.dimensions)
         except CyxError as error:
-            served.failed = (found.stamp, trio.current_time(), str(error))
-            served.withdraw(str(error))
-        served.failures = 0
+            entry.load_failure = (availability.stamp, trio.current_time(), str(error))
+            entry.withdraw(str(error))
+        entry.failures = 0
 
-    # time -----------------------------------------------------------------------------------------------------------
+    # Background maintenance
 
     async def run(self) -> None:
-        """Look again and again, and unload what is idle, until cancelled."""
+        """Periodically refresh the registry and unload idle models, until cancelled."""
         while True:
             await trio.sleep(MODEL_LOOK_S)
             await self.look()
             await self.unload_idle()
 
     async def unload_idle(self) -> None:
-        """Unload what nobody has used for long, and what is not in the registry any more or has changed."""
-        await self._room.unload_idle()
+        """Unload the models that are idle, have changed or are no longer registered."""
+        await self._loaded_models.unload_idle()
 
     async def close(self) -> None:
         """Unload everything."""
-        await self._room.close()
+        await self._loaded_models.close()
 
 
 @asynccontextmanager
@@ -267,7 +272,7 @@ async def open_registry(
     budget: int,
     ahead: bool = False,
 ) -> AsyncIterator[ModelRegistry]:
-    """A registry that has been looked at once, and is from then on while the context is open."""
+    """Open a registry that is refreshed once before it is yielded, and then periodically."""
     registry: ModelRegistry | None = None
     try:
         async with trio.open_nursery() as nursery:
@@ -279,7 +284,7 @@ async def open_registry(
             finally:
                 nursery.cancel_scope.cancel()
     except BaseExceptionGroup as group:
-        # background tasks handle their errors: what is alone in the group was raised in the caller's block
+        # Background tasks handle their own errors, so a single exception comes from the caller's block.
         if len(group.exceptions) == 1:
             raise group.exceptions[0] from None
         raise

@@ -1,4 +1,4 @@
-"""A session that tells how fast its model writes, and what became of it."""
+"""A wrapper for inference sessions that measures throughput and reports failures."""
 
 from __future__ import annotations
 
@@ -13,44 +13,44 @@ from .record import ModelRecord
 
 
 class Speed:
-    """A moving figure of tokens per second: each session counts for one in MODEL_SPEED_SESSIONS."""
+    """An exponential moving average of tokens per second, with a weight of 1 / MODEL_SPEED_SESSIONS per session."""
 
     def __init__(self, record: ModelRecord) -> None:
-        """Begins with what the record says, which was measured when the model was added."""
+        """Start from the throughput that was measured when the model was added."""
         self.tokens_per_s_micro = record.tokens_per_s_micro
 
     def add(self, tokens: int, compute_ms: int) -> None:
-        """One session's tokens and the time that they took."""
+        """Update the average with one session's tokens and compute time."""
         if tokens <= 0 or compute_ms <= 0:
             return
         latest = 1000 * MICRO * tokens // compute_ms
-        before = self.tokens_per_s_micro
-        self.tokens_per_s_micro = before + (latest - before) // MODEL_SPEED_SESSIONS if before else latest
+        average = self.tokens_per_s_micro
+        self.tokens_per_s_micro = average + (latest - average) // MODEL_SPEED_SESSIONS if average else latest
 
 
 class MeasuredSession:
-    """Passes everything on."""
+    """Delegates to `session`, updates `speed`, and calls `on_failure` when this machine or its server fails."""
 
-    def __init__(self, session: InferenceSession, speed: Speed, failed: Callable[[CyxError], None]) -> None:
+    def __init__(self, session: InferenceSession, speed: Speed, on_failure: Callable[[CyxError], None]) -> None:
         self._session = session
         self._speed = speed
-        self._failed = failed
+        self._on_failure = on_failure
 
     async def generate(self, emit: Callable[[TokensGenerated], Awaitable[None]]) -> tuple[Generated, ...]:
-        """Answer every prompt; the speed is that of all of them together."""
+        """Respond to every prompt, and record their combined throughput."""
         try:
             answers = await self._session.generate(emit)
         except (ExecutionFailed, TransientError) as error:
-            self._failed(error)
+            self._on_failure(error)
             raise
-        tokens = sum(one.prompt_tokens if one.vector else one.generated_tokens for one in answers)
-        self._speed.add(tokens, sum(one.compute_ms for one in answers))
+        tokens = sum(answer.prompt_tokens if answer.vector else answer.generated_tokens for answer in answers)
+        self._speed.add(tokens, sum(answer.compute_ms for answer in answers))
         return answers
 
     async def check(self, generated: Generated) -> InferenceCheck:
-        """Judge a claim."""
+        """Verify a claimed response."""
         try:
             return await self._session.check(generated)
         except (ExecutionFailed, TransientError) as error:
-            self._failed(error)
+            self._on_failure(error)
             raise

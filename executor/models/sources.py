@@ -24,22 +24,22 @@ from .record import RegisteredModel
 class AvailableModel:
     """A model that could be served now."""
 
-    backend: bytes  # execution class
-    size: int  # bytes that it takes in this process; 0 when another computes it
-    stamp: str  # other when the model's files, or its server, may be others than before
-    warm: bool | None = None  # what a model server says; None: it is warm while it is loaded here
-    dimensions: int = 0  # of the vector that it makes of a text; 0: it answers in words
+    backend: bytes  # the hardware fingerprint
+    size: int  # bytes of the node's memory budget; 0 if an external server runs it
+    stamp: str  # changes whenever the model's files or its server may have changed
+    warm: bool | None = None  # whether its server has it loaded; None to go by the node's own state
+    dimensions: int = 0  # the embedding size, or 0 for a generative model
 
 
 class ModelHandle(Protocol):
     """A model in memory."""
 
     def prepare(self) -> None:
-        """A session will come soon. Never waits."""
+        """Get ready for an upcoming session, without blocking."""
 
     def session(self, task: InferTask) -> AbstractAsyncContextManager[InferenceSession]: ...
     async def free(self) -> None:
-        """Give the memory back; waits for open sessions, is not cancelled, never raises."""
+        """Release the model's memory after its open sessions end. This cannot be cancelled and never raises."""
 
 
 @runtime_checkable
@@ -51,25 +51,25 @@ class Evictable(Protocol):
 
 
 class ModelSource(Protocol):
-    """Where models of one kind come from."""
+    """Checks and loads the models of one kind."""
 
     async def look(self, registered: RegisteredModel) -> AvailableModel:
-        """Raises LocalError, ExecutionFailed or TransientError when it cannot be served now: the text says why."""
+        """Check that the model can be served now. If not, raise LocalError, ExecutionFailed or TransientError."""
 
     async def load(self, registered: RegisteredModel) -> ModelHandle:
-        """Load it. Raises ExecutionFailed or TransientError."""
+        """Load the model. Raises ExecutionFailed or TransientError."""
 
 
 class TorchRunner(Inference, Protocol):
-    """What a ProcessRunner is to this module."""
+    """The part of `ProcessRunner` that captured models need."""
 
     def prepare(self) -> None: ...
     async def hold(self) -> None: ...
     def release(self) -> None: ...
 
 
-def stat_files(paths: tuple[Path, ...], most: int) -> tuple[list[int], str]:
-    """Their sizes, of at most `most` bytes each, and a text that changes when one of them does."""
+def stat_files(paths: tuple[Path, ...], max_bytes: int) -> tuple[list[int], str]:
+    """Return the files' sizes, each checked against `max_bytes`, and a stamp that changes when any file does."""
     sizes = []
     stamps = []
     for path in paths:
@@ -79,8 +79,8 @@ def stat_files(paths: tuple[Path, ...], most: int) -> tuple[list[int], str]:
             raise ExecutionFailed(f"{path}: {error.strerror}") from None
         if not S_ISREG(status.st_mode):
             raise ExecutionFailed(f"{path} is not a file")
-        if not 0 < status.st_size <= most:
-            raise LocalError(f"has {status.st_size} bytes", field=str(path), fix=f"from 1 to {most}")
+        if not 0 < status.st_size <= max_bytes:
+            raise LocalError(f"has {status.st_size} bytes", field=str(path), fix=f"from 1 to {max_bytes}")
         sizes.append(status.st_size)
         stamps.append(f"{path}:{status.st_size}:{status.st_mtime_ns}")
     return sizes, " ".join(stamps)

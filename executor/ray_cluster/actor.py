@@ -19,8 +19,11 @@ _REASON_BYTES = 2_000
 
 
 class CyxnodeMachine:
-    """Ray's dashboard shows this name. The agent's standard input is a socket on which it receives the streams; when
-    the actor dies, that socket closes and the agent ends its workers."""
+    """The actor on one machine, which Ray's dashboard shows under this name.
+
+    The agent receives its streams over a socket on its standard input. When the actor dies, that socket closes and the
+    agent ends its workers.
+    """
 
     def __init__(self) -> None:
         self._control, self._agents_end = socket.socketpair(type=socket.SOCK_SEQPACKET)
@@ -28,10 +31,10 @@ class CyxnodeMachine:
         self._errors = tempfile.TemporaryFile()  # noqa: SIM115 -- for as long as the actor lives
 
     async def scheduled(self) -> None:
-        """Returns once Ray has granted the resources."""
+        """Do nothing. The call completes once Ray has granted the actor's resources."""
 
     async def start(self, arguments: tuple[str, ...]) -> bool:
-        """Whether the agent has opened its slots."""
+        """Start the agent, and return whether it opened its slots."""
         with self._agents_end:
             agent = subprocess.Popen(  # noqa: ASYNC220 -- it returns at once
                 [sys.executable, *arguments],
@@ -43,16 +46,16 @@ class CyxnodeMachine:
         return bool(await asyncio.to_thread(self._control.recv, 1))
 
     async def last_error(self) -> str:
-        """The last line of the agent's standard error."""
+        """Return the last line of the agent's standard error."""
         size = os.fstat(self._errors.fileno()).st_size
         tail = os.pread(self._errors.fileno(), _REASON_BYTES, max(0, size - _REASON_BYTES))
         return tail.decode(errors="replace").strip().rpartition("\n")[2]
 
     async def open(self, stream: int) -> None:
-        ours, theirs = socket.socketpair()
-        with theirs, suppress(OSError):  # without an agent the stream ends at once
-            socket.send_fds(self._control, [b"s"], [theirs.fileno()])
-        self._streams[stream] = await asyncio.open_unix_connection(sock=ours, limit=TRANSFER_BYTES)
+        actor_end, agent_end = socket.socketpair()
+        with agent_end, suppress(OSError):  # without an agent the stream ends at once
+            socket.send_fds(self._control, [b"s"], [agent_end.fileno()])
+        self._streams[stream] = await asyncio.open_unix_connection(sock=actor_end, limit=TRANSFER_BYTES)
 
     async def send(self, stream: int, data: bytes) -> None:
         with suppress(KeyError, OSError):
@@ -61,7 +64,7 @@ class CyxnodeMachine:
             writer.write(data)
 
     async def receive(self, stream: int) -> bytes:
-        """Waits for data. Empty at the end of the stream."""
+        """Wait for data and return it, or empty bytes at the end of the stream."""
         with suppress(KeyError, OSError):
             return await self._streams[stream][0].read(TRANSFER_BYTES)
         return b""

@@ -1,4 +1,4 @@
-"""The value of `--ray`."""
+"""Validates the address given to `--ray`."""
 
 from __future__ import annotations
 
@@ -8,8 +8,11 @@ from ...protocol.errors import LocalError
 
 
 def checked_ray_address(text: str) -> str:
-    """`auto` or HOST:PORT. Raises LocalError for anything else: given `local`, Ray would start a cluster itself.
-    It does so too when Ray is not installed, so that `up` fails before it registers."""
+    """Return `text` if it is `auto` or HOST:PORT, and otherwise raise LocalError.
+
+    Other values are refused because Ray would start its own cluster for `local`. A missing Ray installation is also
+    reported here, so that `up` fails before it registers the node.
+    """
     if text.startswith(("ray://", "http://", "https://")):
         fix = "give the address that `ray start --head` prints, usually HOST:6379, on a machine of the cluster"
         raise LocalError("Ray Client and dashboard addresses are not supported", field="ray", fix=fix)

@@ -46,7 +46,7 @@ from .messages import (
 
 
 class MachineAgent:
-    """`scratch` is the folder in which `slots` keep their checkpoints."""
+    """Runs the node's requests on `slots`, which keep their checkpoints in the folder `scratch`."""
 
     def __init__(self, slots: SlotSet, scratch: Path, cache: BlobCache) -> None:
         self._slots = slots
@@ -72,7 +72,10 @@ class MachineAgent:
                         nursery.start_soon(self._serve_stream, SlotChannel(socket.socket(fileno=file), self._scratch))
 
     async def _serve_stream(self, channel: SlotChannel) -> None:
-        """Only the node closes a stream, so that it can take any other end for the loss of the machine."""
+        """Serve one request, then wait for the node to close the stream.
+
+        The agent never closes a stream, so the node can treat any other end as the loss of the machine.
+        """
         with channel:
             async with plain_nursery() as nursery:
                 nursery.start_soon(self._serve_request, channel)
@@ -82,7 +85,7 @@ class MachineAgent:
     async def _serve_request(self, channel: SlotChannel) -> None:
         with suppress(SlotLost):
             try:
-                await self._answer(channel, await channel.receive(Request))
+                await self._dispatch(channel, await channel.receive(Request))
             except SlotLost:
                 raise
             except CyxError as error:
@@ -90,7 +93,7 @@ class MachineAgent:
             except OSError as error:
                 await channel.fail(to_failure(DeviceFailed(f"the disk of this machine failed: {error}")))
 
-    async def _answer(self, channel: SlotChannel, request: Request) -> None:
+    async def _dispatch(self, channel: SlotChannel, request: Request) -> None:
         match request:
             case Directives():
                 await self._follow_node(channel, request)
@@ -101,17 +104,17 @@ class MachineAgent:
                     await channel.send(await self._session(session).attempt(perturbed_runs))
             case RunUnits(session, units, repeat):
                 work = self._session(session)
-                done = await (work.repeat(units) if repeat else work.work(channel.send, units))
-                await channel.send(replace(done, result=b""))
-                await channel.send_bytes(done.result)
-            case RunRecheck(session, drawn):
-                await channel.send(Rechecked(await self._session(session).recheck(drawn)))
+                outcome = await (work.repeat(units) if repeat else work.work(channel.send, units))
+                await channel.send(replace(outcome, result=b""))
+                await channel.send_bytes(outcome.result)
+            case RunRecheck(session, sampled_units):
+                await channel.send(Rechecked(await self._session(session).recheck(sampled_units)))
             case RunProbes(session, unit, keys):
                 await channel.send(Probed(await self._session(session).probes(unit, keys)))
             case ShowState(session, leaf, part, slices):
-                shown = await self._session(session).show(leaf, part, slices)
-                await channel.send(without_parts(shown))
-                await channel.send_parts(shown)
+                state = await self._session(session).show(leaf, part, slices)
+                await channel.send(without_parts(state))
+                await channel.send_parts(state)
             case ReadCheckpoints(job, fingerprint, offset, size):
                 with KeptCheckpoints(self._scratch, fingerprint).path(job).open("rb") as file:
                     await channel.send_file(file.fileno(), [(offset, size)])
@@ -121,14 +124,14 @@ class MachineAgent:
                 assert_never(request)
 
     async def _follow_node(self, channel: SlotChannel, directives: Directives) -> None:
-        """The agent ends with this stream, or when the node is silent on it."""
+        """Apply the node's directives and report the status. The agent exits when this stream ends or goes silent."""
         try:
             async with plain_nursery() as nursery:
                 nursery.start_soon(self._report_status, channel)
-                with trio.CancelScope() as patience:
+                with trio.CancelScope() as timeout:
                     while True:
                         self._apply(directives)
-                        patience.deadline = trio.current_time() + ORPHANED_S
+                        timeout.deadline = trio.current_time() + ORPHANED_S
                         directives = await channel.receive(Directives)
                 nursery.cancel_scope.cancel()
         finally:
@@ -165,9 +168,9 @@ class MachineAgent:
         try:
             async with self._receive_order(channel, request.order) as order:
                 if request.restore:
-                    kept = KeptCheckpoints(self._scratch, request.fingerprint)
-                    kept.path(job).unlink(missing_ok=True)
-                    with kept.open(job) as file:
+                    checkpoints = KeptCheckpoints(self._scratch, request.fingerprint)
+                    checkpoints.path(job).unlink(missing_ok=True)
+                    with checkpoints.open(job) as file:
                         await channel.receive_file(file.fileno())
                 async with self._slots.work(order) as session:
                     self._sessions[request.session] = session
@@ -190,7 +193,11 @@ class MachineAgent:
 
     @asynccontextmanager
     async def _receive_order(self, channel: SlotChannel, header: OrderHeader) -> AsyncIterator[Order]:
-        """Whole blobs are cached. A partial one lasts as long as the context, and asks the node for more chunks."""
+        """Receive an order's missing blobs and yield the order.
+
+        Complete blobs are cached. A partial blob lasts as long as the context, and fetches more chunks from the node on
+        demand.
+        """
         with ExitStack() as stack:
             stack.enter_context(self._cache.using(header.sizes))
             blobs: dict[str, Blob] = {cid: BlobFile(self._cache.path(cid), size) for cid, size in header.sizes.items()}
@@ -206,10 +213,10 @@ class MachineAgent:
 
 
 async def _receive_partial(channel: SlotChannel, file: int, path: Path, size: int) -> BlobFile:
-    async def bring(chunks: Collection[int]) -> None:
+    async def fetch_chunks(chunks: Collection[int]) -> None:
         await channel.send(WantedChunks(tuple(chunks)))
         await channel.receive_file(file)
 
     os.ftruncate(file, size)
     await channel.receive_file(file)
-    return BlobFile(path, size, bring)
+    return BlobFile(path, size, fetch_chunks)

@@ -16,7 +16,7 @@ from .limits import CACHE_DISK_SHARE
 
 
 class BlobCache:
-    """The least recently used blobs go first. With `bytes_max`, that bounds all of them."""
+    """A disk cache that evicts the least recently used blobs. `bytes_max`, if given, limits their total size."""
 
     def __init__(self, folder: Path, bytes_max: int | None = None) -> None:
         folder.mkdir(parents=True, exist_ok=True)
@@ -33,7 +33,7 @@ class BlobCache:
 
     @contextmanager
     def using(self, cids: Iterable[str]) -> Iterator[None]:
-        """These are not evicted meanwhile, whether they are here already or not."""
+        """Protect these blobs from eviction while the context is open, even those that are added later."""
         used = Counter(cids)
         self._users += used
         try:
@@ -45,9 +45,9 @@ class BlobCache:
             self._evict(0)
 
     async def add(self, cid: str, size: int, write: Callable[[int], Awaitable[None]]) -> None:
-        """`write` fills a file; the blob counts only once that is done. Raises DeviceFailed without room for it."""
+        """Add a blob once `write` has filled its file. Raises DeviceFailed if there is not enough space."""
         self._evict(size)
-        if size > self._room():
+        if size > self._free_bytes():
             raise DeviceFailed(f"the disk of this machine has no room for a blob of {size // 10**6} MB")
         file, name = tempfile.mkstemp(dir=self.folder)
         try:
@@ -60,13 +60,13 @@ class BlobCache:
             with suppress(FileNotFoundError):
                 os.unlink(name)
 
-    def _room(self) -> int:
+    def _free_bytes(self) -> int:
         free = shutil.disk_usage(self.folder).free
         return free if self._bytes_max is None else min(free, self._bytes_max - sum(self._sizes.values()))
 
     def _evict(self, needed: int) -> None:
         unused = [cid for cid in self._sizes if not self._users[cid]]
-        while unused and (CACHE_DISK_SHARE - 1) * sum(self._sizes[cid] for cid in unused) > self._room() - needed:
+        while unused and (CACHE_DISK_SHARE - 1) * sum(self._sizes[cid] for cid in unused) > self._free_bytes() - needed:
             cid = unused.pop(0)
             del self._sizes[cid]
             self.path(cid).unlink(missing_ok=True)

@@ -27,10 +27,13 @@ Range = tuple[int, int]  # offset and size
 
 
 class SlotChannel:
-    """Every method raises SlotLost when the other side is gone. One task sends at a time, and one receives."""
+    """A stream of messages and blobs, for one sending and one receiving task at a time.
+
+    Every method raises SlotLost when the other side is gone. Data that is too large for memory is received into
+    `scratch`.
+    """
 
     def __init__(self, sock: socket.socket, scratch: Path | None) -> None:
-        """What is too large for memory is received into `scratch`."""
         self._stream = trio.SocketStream(trio.socket.from_stdlib_socket(sock))
         self._scratch = scratch
 
@@ -41,25 +44,26 @@ class SlotChannel:
         self.close()
 
     def close(self) -> None:
-        """Whoever waits on it gets SlotLost."""
+        """Close the stream. Tasks that are waiting on it get SlotLost."""
         self._stream.socket.close()
 
     async def wait_closed(self) -> None:
-        """Until the other side closes. It reads nothing."""
+        """Wait until the other side closes the stream, without reading from it."""
         await wait_for_hangup(self._stream.socket.fileno())
 
     async def send(self, message: object) -> None:
         await self._write(encode_frame(message))
 
     async def fail(self, failure: WorkerFailure) -> None:
-        """Report an error. Then drop what the other side still sends, since it listens only once that is done."""
+        """Report an error, then discard incoming data: the other side only reads once it has finished sending."""
         await self.send(failure)
         while True:
             await self._read(PIECE_BYTES // 128)
 
     async def receive(self, expected: Any) -> Any:
-        """The next message, of a type or union of types. Raises the error that the other side reports instead."""
-        message = decode_frame(await self._read(frame_length(bytes(await self._read(HEADER.size)))), KINDS)
+        """Return the next message, which must be of type `expected`. If the other side reports an error, raise it."""
+        header = bytes(await self._read(HEADER.size))
+        message = decode_frame(await self._read(frame_length(header)), KINDS)
         if isinstance(message, WorkerFailure):
             raise from_failure(message)
         if not isinstance(message, expected):
@@ -67,13 +71,13 @@ class SlotChannel:
         return message
 
     async def send_bytes(self, data: Buffer) -> None:
-        """For `receive_bytes` or `receive_file`."""
+        """Send data in pieces, to be read by `receive_bytes` or `receive_file`."""
         for start in range(0, len(data), PIECE_BYTES):
             await self._send_extent(start, memoryview(data)[start : start + PIECE_BYTES])
         await self.send(Extent(0, 0))
 
     async def send_file(self, file: int, ranges: Iterable[Range]) -> None:
-        """For `receive_file`. What lies beyond the end of the file is left out."""
+        """Send ranges of a file, to be read by `receive_file`. Anything beyond the end of the file is skipped."""
         for offset, size in ranges:
             for start in range(offset, offset + size, PIECE_BYTES):
                 count = min(PIECE_BYTES, offset + size - start)
@@ -82,24 +86,24 @@ class SlotChannel:
         await self.send(Extent(0, 0))
 
     async def receive_file(self, file: int, shift: int = 0) -> None:
-        """Write each piece `shift` bytes behind its offset. Raises DeviceFailed when the disk is full."""
+        """Write each received piece at its offset plus `shift`. Raises DeviceFailed if the disk is full."""
         while (extent := await self.receive(Extent)).size:
             await trio.to_thread.run_sync(_write_at, file, await self._read(extent.size), extent.offset + shift)
 
     async def receive_bytes(self) -> Buffer:
-        """In memory if they are few, else mapped from a temporary file."""
-        first = await self._read((await self.receive(Extent)).size)
-        if len(first) < PIECE_BYTES:
-            if first:
+        """Receive data into memory if it is smaller than one piece, and otherwise into a mapped temporary file."""
+        first_piece = await self._read((await self.receive(Extent)).size)
+        if len(first_piece) < PIECE_BYTES:
+            if first_piece:
                 await self.receive(Extent)
-            return bytes(first)
+            return bytes(first_piece)
         with scratch_file(self._scratch) as file:
-            await trio.to_thread.run_sync(_write_at, file.fileno(), first, 0)
+            await trio.to_thread.run_sync(_write_at, file.fileno(), first_piece, 0)
             await self.receive_file(file.fileno())
             return memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))
 
     async def send_parts(self, state: ShownState) -> None:
-        """The bytes of a state, after a message that holds `without_parts(state)`."""
+        """Send a state's bytes. They must follow a message that contains `without_parts(state)`."""
         for data in state.parts.values():
             await self.send_bytes(data)
 
@@ -120,32 +124,32 @@ class SlotChannel:
         if count > WORKER_FRAME_MAX_BYTES:
             raise SlotLost(f"a message of {count} bytes was sent")
         data = bytearray(count)
-        rest = memoryview(data)
-        while rest:
+        remaining = memoryview(data)
+        while remaining:
             try:
-                received = await self._stream.socket.recv_into(rest)
+                received = await self._stream.socket.recv_into(remaining)
             except (OSError, trio.ClosedResourceError):
                 received = 0
             if not received:
                 raise SlotLost("the connection is lost")
-            rest = rest[received:]
+            remaining = remaining[received:]
         return data
 
 
 async def wait_for_hangup(sock: int) -> None:
-    """Until the other end of a socket is closed, whatever is still to be read."""
+    """Wait until the other end of a socket is closed, even if unread data remains."""
     with select.epoll() as poll:
         poll.register(sock, select.EPOLLRDHUP)
         await trio.lowlevel.wait_readable(poll.fileno())
 
 
 def without_parts(state: ShownState) -> ShownState:
-    """A state that fits into a message."""
+    """Return a state with its parts emptied, so that it fits into a message."""
     return replace(state, parts=dict.fromkeys(state.parts, b""))
 
 
 def data_ranges(file: int, size: int) -> Iterator[Range]:
-    """The first `size` bytes of a file without its holes."""
+    """Yield the ranges of a sparse file's first `size` bytes that hold data."""
     end = 0
     while end < size:
         try:
@@ -159,11 +163,11 @@ def data_ranges(file: int, size: int) -> Iterator[Range]:
 
 
 def _write_at(file: int, data: bytearray, offset: int) -> None:
-    rest = memoryview(data)
+    remaining = memoryview(data)
     try:
-        while rest:
-            written = os.pwrite(file, rest, offset)
-            rest = rest[written:]
-            offset = offset + written
+        while remaining:
+            count = os.pwrite(file, remaining, offset)
+            remaining = remaining[count:]
+            offset = offset + count
     except OSError as error:
         raise DeviceFailed(f"a transfer cannot be written to the disk: {error}") from None

@@ -17,7 +17,7 @@ from .remote_sessions import judge_remotely, open_remote_work
 
 
 class RemoteSlot:
-    """See SlotRunner. `reported` is the slot as its agent has last reported it, under the name that it has there."""
+    """A `SlotRunner` on another machine. `reported` is its agent's latest report, with the slot's name there."""
 
     def __init__(self, link: MachineLink, reported: DeviceSlot, description: dict[str, str], outage: str) -> None:
         self.link = link
@@ -38,9 +38,13 @@ class RemoteSlot:
         self.link.interrupt(self._name)
 
     def work(self, order: Order, others: Sequence[RemoteSlot] = ()) -> AbstractAsyncContextManager[WorkSession]:
-        wanted = order.placement.fingerprint
+        required_fingerprint = order.placement.fingerprint
         placement = replace(order.placement, slots=tuple(slot._name for slot in (self, *others)))
-        fingerprint = wanted if wanted and self.slot.reproduces(wanted) else self.slot.fingerprint
+        fingerprint = (
+            required_fingerprint
+            if required_fingerprint and self.slot.reproduces(required_fingerprint)
+            else self.slot.fingerprint
+        )
         return open_remote_work(self.link, replace(order, placement=placement), fingerprint)
 
     async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
@@ -48,8 +52,11 @@ class RemoteSlot:
 
 
 class ClusterSlots(SlotSet):
-    """`local` is a CPU runner on the node's own machine. It takes no new jobs: it judges while no machine can, and
-    takes over a contract that no machine can reproduce. Its checkpoint folder holds the copies of remote checkpoints.
+    """The slots of all machines in the cluster, with a local fallback.
+
+    `local` is a CPU runner on the node's own machine and takes no new jobs. It verifies claims while no machine can,
+    and takes over a contract that no machine can reproduce. Its checkpoint folder holds the copies of remote
+    checkpoints.
     """
 
     def __init__(self, local: SlotRunner) -> None:
@@ -57,10 +64,10 @@ class ClusterSlots(SlotSet):
         self._local = local
         self._outage = ""
         self._status = dict[MachineLink, MachineStatus]()
-        self._left_out = dict[str, str]()
+        self._excluded = dict[str, str]()
 
     def update(self, link: MachineLink, status: MachineStatus | None) -> None:
-        """A machine has reported its slots, or is lost."""
+        """Update a machine's slots from its status, or remove them if `status` is None."""
         if status is None:
             self._status.pop(link, None)
         else:
@@ -72,30 +79,33 @@ class ClusterSlots(SlotSet):
                 self.add(RemoteSlot(link, reported, status.description, self._outage))
 
     def set_outage(self, reason: str) -> None:
-        """While there is a reason, no slot takes new jobs. Running jobs continue."""
+        """Keep all slots from taking new jobs, or end the outage if `reason` is empty. Running jobs continue."""
         if reason != self._outage:
             self._outage = reason
             for link, status in self._status.items():
                 self.update(link, status)
 
     def leave_out(self, host: str, reason: str) -> None:
-        """List a machine that has no slots, so that the owner sees why. Without a reason it is not listed any more."""
-        self._left_out.pop(host, None)
+        """Record why a machine has no slots, for the owner to see. An empty reason removes the entry."""
+        self._excluded.pop(host, None)
         if reason:
-            self._left_out[host] = reason
+            self._excluded[host] = reason
 
     @property
     def slots(self) -> tuple[DeviceSlot, ...]:
-        """Without any machine, the local runner is listed as out of service. It still judges the claims that the node
-        was drawn for."""
+        """The remote slots, and an entry for each excluded machine.
+
+        If there are no remote slots, the local runner is listed as out of service. It still verifies the claims that
+        the node was selected for.
+        """
         remote = super().slots
-        idle = self._outage or "no machine of the Ray cluster is usable"
-        juror = () if remote else (replace(self._local.slot, name="ray", ram_mb=0, failure=idle),)
-        left_out = (
+        outage = self._outage or "no machine of the Ray cluster is usable"
+        juror = () if remote else (replace(self._local.slot, name="ray", ram_mb=0, failure=outage),)
+        excluded = (
             DeviceSlot("cpu", (), 0, 0, precisions=(), name=host, host=host, failure=reason)
-            for host, reason in self._left_out.items()
+            for host, reason in self._excluded.items()
         )
-        return (*remote, *juror, *left_out)
+        return (*remote, *juror, *excluded)
 
     @property
     def description(self) -> dict[str, str]:
@@ -115,7 +125,7 @@ class ClusterSlots(SlotSet):
 
     @asynccontextmanager
     async def work(self, order: Order) -> AsyncIterator[WorkSession]:
-        """Raises SlotLost when the slots of the placement are gone, unless the local runner can take over."""
+        """Open a session on the order's slots. Raises SlotLost if they are gone and `local` cannot take over."""
         names = order.placement.slots
         fingerprint = order.placement.fingerprint
         opening: AbstractAsyncContextManager[WorkSession]

@@ -8,8 +8,10 @@ from .reservation import ClusterMachine, RayResources
 
 
 class StartAgent(msgspec.Struct, frozen=True, tag=True):
-    """Reserve resources, and run Python with these arguments on a machine. A socket comes with it, which is connected
-    to the agent. Closing that socket ends the agent and frees the resources."""
+    """Asks the driver to reserve resources on a machine and run Python there with these arguments.
+
+    The socket attached to the message is connected to the agent. Closing it ends the agent and frees the resources.
+    """
 
     machine: str
     resources: RayResources
@@ -17,7 +19,7 @@ class StartAgent(msgspec.Struct, frozen=True, tag=True):
 
 
 class OpenAgentStream(msgspec.Struct, frozen=True, tag=True):
-    """Connect one more socket, which comes with it, to a machine's agent."""
+    """Asks the driver to connect the attached socket to a machine's agent."""
 
     machine: str
 
@@ -34,7 +36,7 @@ class AgentFailed(msgspec.Struct, frozen=True, tag=True):
 
 
 class ConnectFailed(msgspec.Struct, frozen=True, tag=True):
-    """The driver's last message."""
+    """The driver's last message, which says why it is exiting."""
 
     reason: str
 

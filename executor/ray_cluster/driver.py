@@ -30,7 +30,7 @@ from .control import AgentFailed, ConnectFailed, DriverCommand, DriverEvent, Mac
 from .limits import CONTROL_MAX_BYTES, HEARTBEAT_S, SCHEDULING_MAX_S
 from .reservation import ClusterMachine, RayResources
 
-CALLS_MAX = 10_000  # that an actor serves concurrently: two for each stream
+CALLS_MAX = 10_000  # concurrent calls per actor; each stream needs two
 
 
 class RayDriver:
@@ -41,7 +41,7 @@ class RayDriver:
         self._stream_ids = itertools.count()
 
     def watch_cluster(self, address: str) -> None:
-        """In a thread, since these calls block while the head does not answer."""
+        """Join the cluster and report its machines forever. Run this in a thread: it blocks if the head is silent."""
         try:
             ray.init(address, log_to_driver=False, logging_level=logging.ERROR)
             ray.cloudpickle.register_pickle_by_value(actor)
@@ -52,13 +52,13 @@ class RayDriver:
             self.exit(error)
 
     def exit(self, error: BaseException) -> None:
-        """At once, since other threads wait for Ray and for the node."""
+        """Report `error` and exit immediately, since other threads are blocked on Ray and on the node."""
         with suppress(OSError):
             self._report(ConnectFailed(cause_of(error, 400)))
         os._exit(1)
 
     async def serve(self) -> None:
-        """Until the node closes the control socket."""
+        """Execute the node's commands until it closes the control socket."""
         async with asyncio.TaskGroup() as tasks:
             while True:
                 raw, files, _, _ = await asyncio.to_thread(socket.recv_fds, self._control, CONTROL_MAX_BYTES, 1)
@@ -79,15 +79,16 @@ class RayDriver:
             writer.close()
 
     async def _run_agent(self, start: StartAgent, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> str:
-        """Returns why it has ended."""
-        handle: Any = ray.remote(actor.CyxnodeMachine).options(
+        """Start an agent, relay its first stream, and return the reason why it ended."""
+        actor_class = ray.remote(actor.CyxnodeMachine).options(
             num_cpus=start.resources.cpus,
             num_gpus=start.resources.gpus,
             memory=start.resources.memory_bytes,
             max_concurrency=CALLS_MAX,
             enable_task_events=False,
             scheduling_strategy=NodeAffinitySchedulingStrategy(start.machine, soft=False),
-        ).remote()  # fmt: skip
+        )
+        handle: Any = actor_class.remote()
         try:
             await asyncio.wait_for(handle.scheduled.remote(), SCHEDULING_MAX_S)
             if await handle.start.remote(start.arguments):
@@ -150,8 +151,8 @@ def _live_machines() -> tuple[ClusterMachine, ...]:
     )
 
 
-def _resources(named: dict[str, float]) -> RayResources:
-    return RayResources(named.get("CPU", 0), named.get("GPU", 0), int(named.get("memory", 0)))
+def _resources(amounts: dict[str, float]) -> RayResources:
+    return RayResources(amounts.get("CPU", 0), amounts.get("GPU", 0), int(amounts.get("memory", 0)))
 
 
 def main(address: str) -> None:

@@ -25,23 +25,26 @@ class DriverProcess:
         self._sending = trio.Lock()
 
     async def connect(self, command: DriverCommand) -> socket.socket:
-        """Our end of the stream that a command asks for. Raises SlotLost when the driver is gone."""
-        ours, theirs = socket.socketpair()
-        rights = socket.SOL_SOCKET, socket.SCM_RIGHTS, theirs.fileno().to_bytes(4, sys.byteorder)
+        """Send a command, and return the node's end of the stream that it opens.
+
+        Raises SlotLost if the driver is gone.
+        """
+        node_end, driver_end = socket.socketpair()
+        rights = socket.SOL_SOCKET, socket.SCM_RIGHTS, driver_end.fileno().to_bytes(4, sys.byteorder)
         try:
             async with self._sending:
                 await self._control.sendmsg([msgspec.msgpack.encode(command)], [rights])
         except BaseException as error:
-            ours.close()
+            node_end.close()
             if isinstance(error, OSError | trio.ClosedResourceError):
                 raise SlotLost("the connection to Ray has ended") from None
             raise
         finally:
-            theirs.close()
-        return ours
+            driver_end.close()
+        return node_end
 
     async def next_event(self) -> MachineList | AgentFailed:
-        """Raises TransientError when the driver has ended."""
+        """Wait for the driver's next event. Raises TransientError if the driver has ended."""
         try:
             raw = await self._control.recv(CONTROL_MAX_BYTES)
         except OSError:
@@ -56,22 +59,25 @@ class DriverProcess:
 
 @asynccontextmanager
 async def open_driver(address: str) -> AsyncIterator[DriverProcess]:
-    """Raises TransientError when nothing listens at the address, which Ray itself would retry for minutes."""
+    """Start a driver process.
+
+    Raises TransientError if nothing listens at `address`, which Ray would retry for minutes.
+    """
     if address != "auto":
         await _probe(address)
-    ours, theirs = trio.socket.socketpair(type=socket.SOCK_SEQPACKET)
-    with ours:
-        with theirs:
+    node_end, driver_end = trio.socket.socketpair(type=socket.SOCK_SEQPACKET)
+    with node_end:
+        with driver_end:
             process = await trio.lowlevel.open_process(
                 [sys.executable, "-P", "-m", "cyxnode.executor.ray_cluster.driver", address],
-                stdin=theirs.fileno(),
+                stdin=driver_end.fileno(),
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
                 env=os.environ | _ENVIRONMENT,
-                start_new_session=True,  # Ctrl-C reaches the node alone, which first claims the work in hand
+                start_new_session=True,  # Ctrl-C reaches only the node, which first claims its current work
             )
         try:
-            yield DriverProcess(ours)
+            yield DriverProcess(node_end)
         finally:
             process.kill()
             with trio.CancelScope(shield=True):

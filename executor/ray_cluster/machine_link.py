@@ -19,8 +19,11 @@ from .messages import NO_DIRECTIVES, Directives, MachineStatus, Request
 
 
 class MachineLink:
-    """`connect` gives a new stream to the agent. `on_status` is told each status, and None once the machine is lost.
-    `scratch` is the node's folder for checkpoints, which take `scratch_bytes` at most."""
+    """The connection to one machine's agent.
+
+    `connect` opens a new stream to the agent. `on_status` is called with each status, and with None once the machine is
+    lost. `scratch` is the node's checkpoint folder, limited to `scratch_bytes`.
+    """
 
     def __init__(
         self,
@@ -43,15 +46,15 @@ class MachineLink:
         """Why the machine is lost; empty until then."""
 
     async def run(self, first_stream: socket.socket) -> None:
-        """Returns when the machine is lost."""
+        """Exchange directives and status reports until the machine is lost."""
         try:
-            with self._registered(first_stream) as channel:
+            with self._open_channel(first_stream) as channel:
                 async with plain_nursery() as nursery:
                     nursery.start_soon(self._send_directives, channel)
-                    with trio.move_on_after(AGENT_START_MAX_S) as patience:
+                    with trio.move_on_after(AGENT_START_MAX_S) as timeout:
                         while True:
                             self._on_status(self, await channel.receive(MachineStatus))
-                            patience.deadline = trio.current_time() + SILENCE_MAX_S
+                            timeout.deadline = trio.current_time() + SILENCE_MAX_S
                     self.lose(f"it has been silent for {SILENCE_MAX_S:g} s")
                     nursery.cancel_scope.cancel()
         except SlotLost as error:
@@ -60,7 +63,7 @@ class MachineLink:
             self.lose("the connection to Ray has ended")
 
     def lose(self, reason: str) -> None:
-        """Its slots go first, so that no job is placed there again. Then all requests raise SlotLost."""
+        """Mark the machine as lost. Its slots are removed before its requests fail, so no job is placed there again."""
         if not self.lost:
             self.lost = reason
             self._on_status(self, None)
@@ -69,9 +72,9 @@ class MachineLink:
 
     @asynccontextmanager
     async def request(self, request: Request) -> AsyncIterator[SlotChannel]:
-        """Leaving the context cancels what the agent still does for it."""
+        """Send a request on a new stream and yield its channel. Leaving the context cancels the request."""
         try:
-            with self._registered(await self._connect()) as channel:
+            with self._open_channel(await self._connect()) as channel:
                 await channel.send(request)
                 yield channel
         except SlotLost as error:
@@ -79,7 +82,7 @@ class MachineLink:
             raise SlotLost(f"machine {self.host} is lost: {self.lost}") from None
 
     @contextmanager
-    def _registered(self, stream: socket.socket) -> Iterator[SlotChannel]:
+    def _open_channel(self, stream: socket.socket) -> Iterator[SlotChannel]:
         with SlotChannel(stream, self.scratch) as channel:
             if self.lost:
                 raise SlotLost(self.lost)
@@ -91,39 +94,41 @@ class MachineLink:
 
     @contextmanager
     def session(self) -> Iterator[int]:
-        """The id of a new session."""
+        """Allocate a session id for the duration of the context."""
         session = next(self._session_ids)
         try:
             yield session
         finally:
-            self._direct(replace(self._directives, stopped=self._directives.stopped - {session}))
+            self._set_directives(replace(self._directives, stopped=self._directives.stopped - {session}))
 
     @property
     def jobs(self) -> frozenset[bytes]:
-        """Those of which the machine has checkpoints."""
+        """The jobs for which the machine keeps checkpoints."""
         return self._directives.jobs
 
     def keep_checkpoints(self, job: bytes) -> None:
-        self._direct(replace(self._directives, jobs=self.jobs | {job}))
+        self._set_directives(replace(self._directives, jobs=self.jobs | {job}))
 
     def discard_checkpoints(self, is_obsolete: Callable[[bytes], bool]) -> None:
-        self._direct(replace(self._directives, jobs=frozenset(job for job in self.jobs if not is_obsolete(job))))
+        self._set_directives(
+            replace(self._directives, jobs=frozenset(job for job in self.jobs if not is_obsolete(job)))
+        )
 
     def stop(self, session: int) -> None:
-        self._direct(replace(self._directives, stopped=self._directives.stopped | {session}))
+        self._set_directives(replace(self._directives, stopped=self._directives.stopped | {session}))
 
     def suspend(self, slot: str, suspended: bool) -> None:
         others = self._directives.suspended - {slot}
-        self._direct(replace(self._directives, suspended=others | {slot} if suspended else others))
+        self._set_directives(replace(self._directives, suspended=others | {slot} if suspended else others))
 
     def interrupt(self, slot: str) -> None:
         counts = self._directives.interrupted
-        self._direct(replace(self._directives, interrupted=counts | {slot: counts.get(slot, 0) + 1}))
+        self._set_directives(replace(self._directives, interrupted=counts | {slot: counts.get(slot, 0) + 1}))
 
     def prepare(self) -> None:
-        self._direct(replace(self._directives, prepared=self._directives.prepared + 1))
+        self._set_directives(replace(self._directives, prepared=self._directives.prepared + 1))
 
-    def _direct(self, directives: Directives) -> None:
+    def _set_directives(self, directives: Directives) -> None:
         if directives != self._directives:
             self._directives = directives
             self._changed.set()

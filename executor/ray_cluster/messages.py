@@ -23,7 +23,7 @@ class MachineStatus:
 
 @dataclass(frozen=True, slots=True)
 class Directives:
-    """All that the node wants of a machine beside requests. It is a state, so a newer one replaces an older one."""
+    """The state that the node wants a machine to be in. Each message replaces the previous one."""
 
     jobs: frozenset[bytes]  # whose checkpoints are still needed
     suspended: frozenset[str]  # slots
@@ -53,12 +53,14 @@ class MissingBlobs:
 
 @dataclass(frozen=True, slots=True)
 class OpenSession:
-    """The session lasts as long as this stream. With `restore`, the node's copy of the job's checkpoint file follows
-    the blobs and replaces the machine's."""
+    """Opens a work session that lasts as long as this stream.
+
+    With `restore`, the node's copy of the job's checkpoint file follows the blobs and replaces the machine's.
+    """
 
     session: int
     order: OrderHeader
-    fingerprint: bytes  # that names the checkpoint file
+    fingerprint: bytes  # selects the checkpoint file
     restore: bool
 
 
@@ -70,22 +72,22 @@ class SessionOpened:
 @dataclass(frozen=True, slots=True)
 class RunTrial:
     session: int
-    within_s: float  # the machines' clocks differ
+    within_s: float  # a duration rather than a deadline, because the machines' clocks differ
     perturbed_runs: int
 
 
 @dataclass(frozen=True, slots=True)
 class RunUnits:
-    """Answered with BatchDone events, WorkDone and the result's bytes."""
+    """Runs a session's units. The agent replies with BatchDone events, WorkDone and the result's bytes."""
 
     session: int
     units: int  # 0: all
-    repeat: bool  # they were claimed before
+    repeat: bool  # whether this replays units that were already claimed
 
 
 @dataclass(frozen=True, slots=True)
 class RunRecheck:
-    """Answered with Rechecked."""
+    """Asks a session to recheck some of its own units. The agent replies with Rechecked."""
 
     session: int
     units: tuple[int, ...]
@@ -93,7 +95,7 @@ class RunRecheck:
 
 @dataclass(frozen=True, slots=True)
 class RunProbes:
-    """Answered with Probed."""
+    """Requests the probes of one unit. The agent replies with Probed."""
 
     session: int
     unit: int
@@ -102,7 +104,7 @@ class RunProbes:
 
 @dataclass(frozen=True, slots=True)
 class ShowState:
-    """Answered with ShownState and the bytes of its part."""
+    """Requests part of a committed state. The agent replies with ShownState and the part's bytes."""
 
     session: int
     leaf: int
@@ -112,7 +114,7 @@ class ShowState:
 
 @dataclass(frozen=True, slots=True)
 class ReadCheckpoints:
-    """Answered with a range of the job's checkpoint file."""
+    """Requests a byte range of a job's checkpoint file."""
 
     job: bytes
     fingerprint: bytes
@@ -122,7 +124,11 @@ class ReadCheckpoints:
 
 @dataclass(frozen=True, slots=True)
 class RunJudge:
-    """The result's bytes follow the blobs. The agent sends Wanted or WantedChunks until it has its Finding."""
+    """Asks the agent to verify a claim.
+
+    The result's bytes follow the order's blobs. The agent sends StateRequest or WantedChunks messages until it has its
+    Finding.
+    """
 
     order: OrderHeader
     task: JudgingTask
@@ -130,7 +136,7 @@ class RunJudge:
 
 @dataclass(frozen=True, slots=True)
 class Extent:
-    """So many raw bytes follow, which belong at this offset. An empty one ends a file."""
+    """Announces `size` raw bytes that belong at `offset`. An empty extent ends a file."""
 
     offset: int
     size: int
@@ -142,9 +148,29 @@ Request = (
 KINDS = {
     kind.__name__: kind
     for kind in (
-        MachineStatus, Directives, MissingBlobs, OpenSession, SessionOpened, RunTrial, RunUnits, ShowState,
-        ReadCheckpoints, RunJudge, Extent, TrialResult, BatchDone, WorkDone, ShownState, ShownParts,
-        StateRequest, WantedChunks,
-        Finding, WorkerFailure, RunRecheck, Rechecked, RunProbes, Probed,
+        MachineStatus,
+        Directives,
+        MissingBlobs,
+        OpenSession,
+        SessionOpened,
+        RunTrial,
+        RunUnits,
+        ShowState,
+        ReadCheckpoints,
+        RunJudge,
+        Extent,
+        TrialResult,
+        BatchDone,
+        WorkDone,
+        ShownState,
+        ShownParts,
+        StateRequest,
+        WantedChunks,
+        Finding,
+        WorkerFailure,
+        RunRecheck,
+        Rechecked,
+        RunProbes,
+        Probed,
     )
-}  # fmt: skip
+}

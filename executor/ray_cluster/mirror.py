@@ -22,36 +22,36 @@ from ..worker.kept_checkpoints import KeptCheckpoints
 from .limits import MIRROR_PAUSE_FACTOR, MIRROR_PAUSE_MIN_S, MIRROR_RETRY_S, MIRRORED_MAX
 
 Fetch = Callable[[int, int, int, int], Awaitable[None]]
-"""Copies `size` bytes at `offset` of the remote file into `file` at `to`: (offset, size, file, to)."""
+"""Called as (offset, size, file, target_offset) to copy a range of the remote file into a local one."""
 log = structlog.get_logger()
 
 
 class CheckpointMirror:
-    """Of one session. `bytes_max` bounds all files in the folder."""
+    """Copies one session's checkpoints in the background. `bytes_max` limits all files in the folder together."""
 
-    def __init__(self, kept: KeptCheckpoints, job: bytes, fetch: Fetch, bytes_max: int | None = None) -> None:
-        self._kept = kept
+    def __init__(self, checkpoints: KeptCheckpoints, job: bytes, fetch: Fetch, bytes_max: int | None = None) -> None:
+        self._checkpoints = checkpoints
         self._job = job
         self._fetch = fetch
         self._bytes_max = bytes_max
         self._latest: SavedCheckpoint | None = None
-        self._news = trio.Event()
+        self._new_checkpoint = trio.Event()
         self._steps: list[int] | None = None  # by position in the file
         self._journal_bytes = 0
         self._running = trio.CancelScope()
 
-    def saw(self, checkpoint: SavedCheckpoint | None) -> None:
-        """The worker has reported its latest checkpoint."""
+    def note_checkpoint(self, checkpoint: SavedCheckpoint | None) -> None:
+        """Note the worker's latest checkpoint, so that it is copied next."""
         if checkpoint is not None and checkpoint != self._latest:
             self._latest = checkpoint
-            self._news.set()
+            self._new_checkpoint.set()
 
     def stop(self) -> None:
-        """The device has failed, so its checkpoints are not trusted."""
+        """Stop copying, because the checkpoints of a failed device cannot be trusted."""
         self._running.cancel()
 
     async def run(self) -> None:
-        """Until cancelled or stopped. The work never waits for a copy, and does not fail with one."""
+        """Copy checkpoints until cancelled or stopped. The job never waits for a copy, and survives a failed one."""
         with self._running:
             await self._copy_latest()
 
@@ -59,8 +59,10 @@ class CheckpointMirror:
         took_s = 0.0
         while True:
             await trio.sleep(max(MIRROR_PAUSE_MIN_S, MIRROR_PAUSE_FACTOR * took_s))
-            await self._news.wait()
-            self._news, began_s, checkpoint = trio.Event(), trio.current_time(), self._latest
+            await self._new_checkpoint.wait()
+            self._new_checkpoint = trio.Event()
+            began_s = trio.current_time()
+            checkpoint = self._latest
             assert checkpoint is not None
             try:
                 await self.copy(checkpoint)
@@ -74,37 +76,54 @@ class CheckpointMirror:
             took_s = trio.current_time() - began_s
 
     async def copy(self, checkpoint: SavedCheckpoint) -> None:
-        """Raises ExecutionFailed. The figures come from a worker that may be hostile, so all are held to the room."""
+        """Copy one checkpoint and the new part of the step journal.
+
+        The sizes come from a worker that may be hostile, so they are checked against the free space. Raises
+        ExecutionFailed if they do not fit.
+        """
         stride = max(1, -(-checkpoint.size // mmap.ALLOCATIONGRANULARITY)) * mmap.ALLOCATIONGRANULARITY
-        with self._kept.open(self._job) as opened:
-            file = opened.fileno()
+        with self._checkpoints.open(self._job) as handle:
+            file = handle.fileno()
             start = checkpoint.states_offset
             size = os.fstat(file).st_size
-            if self._steps is None:  # an earlier session's states: their steps are not known, only that they are spread
+            if self._steps is None:  # the steps of an earlier session's states are unknown; assume even spacing
                 count = min(MIRRORED_MAX, max(0, -(-(size - start) // stride)))
                 self._steps = [checkpoint.step * (index + 1) // (count + 1) for index in range(count)]
-            fitting = min(MIRRORED_MAX, (size + _room(self._kept.folder, self._bytes_max) - start) // stride)
-            position = choose_position(self._steps, checkpoint.step, fitting)
-            if position is None or position >= fitting:
+            capacity = min(
+                MIRRORED_MAX, (size + _available_bytes(self._checkpoints.folder, self._bytes_max) - start) // stride
+            )
+            position = choose_position(self._steps, checkpoint.step, capacity)
+            if position is None or position >= capacity:
                 raise ExecutionFailed(f"the node's disk has no room for {checkpoint.size // 10**6} MB")
-            done = self._journal_bytes
+            copied_bytes = self._journal_bytes
             journal_bytes = min(checkpoint.journal_bytes, start)
-            await self._fetch(done, max(0, journal_bytes - done), file, done)
-            self._journal_bytes = max(done, journal_bytes)
+            await self._fetch(copied_bytes, max(0, journal_bytes - copied_bytes), file, copied_bytes)
+            self._journal_bytes = max(copied_bytes, journal_bytes)
             await self._fetch(checkpoint.offset, checkpoint.size, file, start + position * stride)
             self._steps[position : position + 1] = [checkpoint.step]
 
 
-def choose_position(steps: Sequence[int], new: int, fitting: int) -> int | None:
-    """Where the next checkpoint goes: behind the others while `fitting` allows, else over the one whose loss leaves
-    the smallest gap to replay. The latest one stays if there is another, since the copy may be cut off."""
-    if len(steps) < fitting:
+def choose_position(steps: Sequence[int], new_step: int, capacity: int) -> int | None:
+    """Return the position in the file for the next checkpoint, or None if there is none.
+
+    It is appended while `capacity` allows. After that it replaces the checkpoint whose loss leaves the smallest gap to
+    replay. The latest one is kept if there is another, because the copy may be interrupted.
+    """
+    if len(steps) < capacity:
         return len(steps)
-    ordered = [0, *sorted(steps), new]
-    gaps = {ordered[at]: ordered[at + 1] - ordered[at - 1] for at in range(1, max(2, len(steps)))} if steps else {}
+    ordered = [0, *sorted(steps), new_step]
+    gaps = (
+        {ordered[index]: ordered[index + 1] - ordered[index - 1] for index in range(1, max(2, len(steps)))}
+        if steps
+        else {}
+    )
     return steps.index(min(gaps, key=gaps.__getitem__)) if gaps else None
 
 
-def _room(folder: Path, bytes_max: int | None) -> int:
-    room = shutil.disk_usage(folder).free // 4  # results and other jobs need the disk too
-    return room if bytes_max is None else min(room, bytes_max - sum(file.stat().st_size for file in folder.iterdir()))
+def _available_bytes(folder: Path, bytes_max: int | None) -> int:
+    available = shutil.disk_usage(folder).free // 4  # results and other jobs need the disk too
+    return (
+        available
+        if bytes_max is None
+        else min(available, bytes_max - sum(file.stat().st_size for file in folder.iterdir()))
+    )

@@ -32,29 +32,29 @@ class ClusterSettings:
 
 @dataclass(slots=True)
 class _Member:
-    """A machine for as long as Ray lists it."""
+    """The node's state for one machine, kept for as long as Ray lists it."""
 
     host: str
     machine: ClusterMachine
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     is_working: bool = False
-    reason: str = ""  # why it has no slots, as the owner was last told
-    agent_failure: str = ""  # from the driver, which knows more than a closed stream tells
+    reason: str = ""  # why it has no slots, as last reported to the owner
+    agent_failure: str = ""  # the driver's explanation, which says more than a closed stream
 
 
 class RayCluster:
-    """`say` tells the owner of each change."""
+    """Starts and supervises the agents of a cluster. `on_message` receives a line for the owner at each change."""
 
-    def __init__(self, settings: ClusterSettings, slots: ClusterSlots, say: Callable[[str], None]) -> None:
+    def __init__(self, settings: ClusterSettings, slots: ClusterSlots, on_message: Callable[[str], None]) -> None:
         self._settings = settings
         self._slots = slots
-        self._say = say
+        self._on_message = on_message
         self._members = dict[str, _Member]()
         self._outage = ""
         self._connected = trio.Event()
 
     async def run(self) -> None:
-        """Until cancelled. Raises LocalError when the first connection fails; any later one is retried."""
+        """Stay connected until cancelled. Raises LocalError if the first connection fails; later ones are retried."""
         address = self._settings.address
         while True:
             try:
@@ -69,19 +69,20 @@ class RayCluster:
             await trio.sleep(RECONNECT_S)
 
     async def wait_for_machines(self) -> None:
-        """Until each machine has slots or a reason, but not for long after the first one has slots."""
+        """Wait until each machine has slots or is excluded, but at most STRAGGLERS_S once the first has slots."""
         await self._connected.wait()
-        with trio.CancelScope() as patience:
+        with trio.CancelScope() as timeout:
             while not all(member.is_working or member.reason for member in self._members.values()):
                 if self._slots.runners:
-                    patience.deadline = min(patience.deadline, trio.current_time() + STRAGGLERS_S)
+                    timeout.deadline = min(timeout.deadline, trio.current_time() + STRAGGLERS_S)
                 await trio.sleep(0.1)
 
     async def _follow(self, driver: DriverProcess, nursery: trio.Nursery) -> None:
-        """Raises TransientError when this driver is of no more use."""
-        self._members, deadline = {}, trio.current_time() + CONNECT_MAX_S
+        """Handle the driver's events. Raises TransientError when the driver has to be replaced."""
+        self._members = {}
+        deadline = trio.current_time() + CONNECT_MAX_S
         while trio.current_time() < deadline:
-            with trio.move_on_after(SILENCE_MAX_S) as waiting:
+            with trio.move_on_after(SILENCE_MAX_S) as timeout:
                 match await driver.next_event():
                     case MachineList(machines):
                         deadline = trio.current_time() + ORPHANED_S
@@ -90,16 +91,16 @@ class RayCluster:
                         self._connected.set()
                     case AgentFailed(machine, reason) if machine in self._members:
                         self._members[machine].agent_failure = reason
-            if waiting.cancelled_caught and self._connected.is_set():
+            if timeout.cancelled_caught and self._connected.is_set():
                 self._set_outage("the Ray head does not answer")
         raise TransientError("Ray does not answer, or no raylet of this cluster runs on this machine")
 
     def _set_outage(self, cause: str) -> None:
         address = self._settings.address
         if cause and not self._outage:
-            self._say(f"lost the Ray cluster at {address}: {cause}; no bids until it has reconnected")
+            self._on_message(f"lost the Ray cluster at {address}: {cause}; no bids until it has reconnected")
         elif self._outage and not cause:
-            self._say(f"reconnected to the Ray cluster at {address}")
+            self._on_message(f"reconnected to the Ray cluster at {address}")
         self._outage = cause
         self._slots.set_outage(cause and f"the Ray cluster at {address} is unreachable")
 
@@ -107,20 +108,20 @@ class RayCluster:
         self, machines: tuple[ClusterMachine, ...], driver: DriverProcess, nursery: trio.Nursery
     ) -> None:
         live = {machine.id: machine for machine in machines if offers_compute(machine, self._settings.limits)}
-        for gone in self._members.keys() - live.keys():
-            member = self._members.pop(gone)
+        for machine_id in self._members.keys() - live.keys():
+            member = self._members.pop(machine_id)
             member.scope.cancel()
-            self._say(f"machine {member.host} has left the Ray cluster")
+            self._on_message(f"machine {member.host} has left the Ray cluster")
         hosts = [machine.hostname for machine in live.values()]
         for machine in live.values():
             if machine.id not in self._members:
                 host = machine.hostname + (f"-{machine.id[:6]}" if hosts.count(machine.hostname) > 1 else "")
                 self._members[machine.id] = _Member(host, machine)
-                nursery.start_soon(self._keep_agent, self._members[machine.id], driver)
+                nursery.start_soon(self._supervise_agent, self._members[machine.id], driver)
             self._members[machine.id].machine = machine
 
-    async def _keep_agent(self, member: _Member, driver: DriverProcess) -> None:
-        pause_s = RETRY_S[0]
+    async def _supervise_agent(self, member: _Member, driver: DriverProcess) -> None:
+        backoff_s = RETRY_S[0]
         try:
             with member.scope:
                 while True:
@@ -131,14 +132,14 @@ class RayCluster:
                         continue
                     began_s = trio.current_time()
                     self._leave_out(member, await self._run_agent(member, reservation, driver))
-                    pause_s = RETRY_S[0] if trio.current_time() - began_s > RETRY_S[1] else pause_s
-                    await trio.sleep(pause_s)
-                    pause_s = min(2 * pause_s, RETRY_S[1])
+                    backoff_s = RETRY_S[0] if trio.current_time() - began_s > RETRY_S[1] else backoff_s
+                    await trio.sleep(backoff_s)
+                    backoff_s = min(2 * backoff_s, RETRY_S[1])
         finally:
             self._slots.leave_out(member.host, "")
 
     async def _run_agent(self, member: _Member, reservation: RayReservation, driver: DriverProcess) -> str:
-        """Returns why it has ended, or did not start."""
+        """Run an agent on a machine, and return the reason why it ended or did not start."""
         settings = self._settings
         machine = member.machine.id
 
@@ -146,7 +147,7 @@ class RayCluster:
             self._slots.update(link, status)
             if status is not None and not member.is_working:
                 self._leave_out(member, "")
-                self._say(f"machine {member.host} adds {', '.join(slot.name for slot in status.slots)}")
+                self._on_message(f"machine {member.host} adds {', '.join(slot.name for slot in status.slots)}")
             member.is_working = status is not None
 
         connect = partial(driver.connect, OpenAgentStream(machine))
@@ -162,17 +163,17 @@ class RayCluster:
 
     def _leave_out(self, member: _Member, reason: str) -> None:
         if reason and reason != member.reason:
-            self._say(f"machine {member.host} is left out: {reason}")
+            self._on_message(f"machine {member.host} is left out: {reason}")
         member.reason = reason
         self._slots.leave_out(member.host, reason)
 
 
 @asynccontextmanager
 async def open_ray_cluster(
-    settings: ClusterSettings, slots: ClusterSlots, say: Callable[[str], None]
+    settings: ClusterSettings, slots: ClusterSlots, on_message: Callable[[str], None]
 ) -> AsyncIterator[None]:
     """Fill `slots` while the context is open. Raises LocalError when the cluster cannot be reached."""
-    cluster = RayCluster(settings, slots, say)
+    cluster = RayCluster(settings, slots, on_message)
     async with plain_nursery() as nursery:
         nursery.start_soon(cluster.run)
         await cluster.wait_for_machines()

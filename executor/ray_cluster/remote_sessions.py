@@ -43,7 +43,7 @@ log = structlog.get_logger()
 
 
 class RemoteWork:
-    """See the port WorkSession. Its methods also raise SlotLost."""
+    """A `WorkSession` that runs on another machine. Its methods may also raise SlotLost."""
 
     def __init__(self, link: MachineLink, session: int, job: bytes, mirror: CheckpointMirror) -> None:
         self._link = link
@@ -68,14 +68,15 @@ class RemoteWork:
         return await self._run(units, None)
 
     async def _run(self, units: int, emit: Callable[[BatchDone], Awaitable[None]] | None) -> WorkDone:
-        self._link.keep_checkpoints(self._job)  # not before: a trial may lead to no contract that would discard them
+        # Only keep checkpoints from here on: a trial may not lead to a contract, whose end would discard them.
+        self._link.keep_checkpoints(self._job)
         async with self._link.request(RunUnits(self._session, units, repeat=emit is None)) as channel:
             while isinstance(report := await channel.receive(BatchDone | WorkDone), BatchDone):
-                self._mirror.saw(report.checkpoint)
+                self._mirror.note_checkpoint(report.checkpoint)
                 if emit is not None:
                     await emit(report)
-            done: WorkDone = replace(report, result=await channel.receive_bytes())
-            return done
+            outcome: WorkDone = replace(report, result=await channel.receive_bytes())
+            return outcome
 
     async def recheck(self, units: Sequence[int]) -> str:
         async with self._link.request(RunRecheck(self._session, tuple(units))) as channel:
@@ -100,21 +101,24 @@ class RemoteWork:
 
 @asynccontextmanager
 async def open_remote_work(link: MachineLink, order: Order, fingerprint: bytes) -> AsyncIterator[RemoteWork]:
-    """The order's placement has the machine's own slot names. A machine that has not worked for this job yet gets the
-    checkpoints that the node has of it."""
+    """Open a work session on another machine.
 
-    async def fetch(offset: int, size: int, file: int, to: int) -> None:
+    The order's placement must use that machine's own slot names. A machine that has not worked on this job yet receives
+    the node's copy of its checkpoints.
+    """
+
+    async def fetch(offset: int, size: int, file: int, target_offset: int) -> None:
         async with link.request(ReadCheckpoints(order.job, fingerprint, offset, size)) as channel:
-            await channel.receive_file(file, to - offset)
+            await channel.receive_file(file, target_offset - offset)
 
-    kept = KeptCheckpoints(link.scratch, fingerprint)
-    mirror = CheckpointMirror(kept, order.job, fetch, link.scratch_bytes)
+    checkpoints = KeptCheckpoints(link.scratch, fingerprint)
+    mirror = CheckpointMirror(checkpoints, order.job, fetch, link.scratch_bytes)
     restore = bool(order.job) and order.job not in link.jobs
     with link.session() as session:
         async with link.request(OpenSession(session, _header(order), fingerprint, restore)) as channel:
             await _send_blobs(channel, order)
             if restore:
-                path = kept.path(order.job)
+                path = checkpoints.path(order.job)
                 await _send_blob(channel, BlobFile(path, path.stat().st_size) if path.exists() else b"")
             await channel.receive(SessionOpened)
             log.info("session opened", job=base58(order.job), host=link.host)
@@ -128,7 +132,7 @@ async def open_remote_work(link: MachineLink, order: Order, fingerprint: bytes) 
 async def judge_remotely(
     link: MachineLink, order: Order, task: JudgingTask, result: Buffer, show: RevealState
 ) -> Finding:
-    """See the port Compute. The node fetches what the machine's juror asks for."""
+    """Verify a claim on another machine, fetching the states and data that its juror asks for."""
     async with link.request(RunJudge(_header(order), task)) as channel:
         await _send_blobs(channel, order)
         await channel.send_bytes(result)
@@ -166,7 +170,7 @@ async def _send_blob(channel: SlotChannel, blob: Blob) -> None:
 async def _send_chunks(channel: SlotChannel, order: Order, chunks: tuple[int, ...]) -> None:
     blob = next((blob for blob in order.blobs.values() if isinstance(blob, BlobFile) and blob.bring), None)
     if blob is None or blob.bring is None:
-        raise ExecutionFailed("the worker process wants data that it has")
+        raise ExecutionFailed("the worker process requested chunks of a dataset that it already has in full")
     await blob.bring(chunks)
     starts = [chunk * CHUNK_BYTES for chunk in chunks if 0 <= chunk * CHUNK_BYTES < blob.size]
     with opened([blob]) as (file,):

@@ -1,4 +1,4 @@
-"""Decides what to reserve on a machine of the cluster. Pure."""
+"""Pure functions that decide which resources to reserve on a machine of the cluster."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from .limits import SLOT_RAM_MIN_BYTES
 
 @dataclass(frozen=True, slots=True)
 class RayResources:
-    """In Ray's logical units. Ray lets users hold fractions of a CPU or GPU."""
+    """Resources in Ray's logical units, which may be fractions of a CPU or GPU."""
 
     cpus: float = 0
     gpus: float = 0
@@ -50,14 +50,15 @@ class RayReservation:
 
 
 def offers_compute(machine: ClusterMachine, limits: MachineLimits) -> bool:
-    """False for a raylet without the resources asked for, such as a head that was started with `--num-cpus=0`."""
+    """Return whether a machine has the requested kind of device. A head started with `--num-cpus=0` may have none."""
     return _uses_gpus(machine, limits) or (limits.device != "cuda" and machine.total.cpus >= 1)
 
 
 def reserve(machine: ClusterMachine, limits: MachineLimits) -> RayReservation | str:
-    """A slot for each free GPU, or on a machine without GPUs for each group of free CPUs; else why there is none.
+    """Return the reservation for a machine, or the reason why it can have no slot.
 
-    By default the slots take the same share of the machine's memory as they take of its GPUs or CPUs.
+    Each free GPU gets a slot, or on a machine without GPUs each group of free CPUs. By default the slots take the same
+    share of the machine's memory as of its GPUs or CPUs.
     """
     free = machine.free
     total = machine.total
@@ -67,9 +68,9 @@ def reserve(machine: ClusterMachine, limits: MachineLimits) -> RayReservation | 
         return "other users of the cluster have reserved its GPUs"
     if not count:
         return f"a slot needs {limits.threads} of its {total.cpus:g} CPUs, and Ray has {free.cpus:g} free"
-    most_bytes = min(free.memory_bytes, 2 * (limits.memory_bytes or free.memory_bytes))
+    memory_bytes = min(free.memory_bytes, 2 * (limits.memory_bytes or free.memory_bytes))
     slot_bytes = 2 * min(SLOT_RAM_MIN_BYTES, limits.memory_bytes or SLOT_RAM_MIN_BYTES)
-    count = min(count, limits.slots or count, most_bytes // slot_bytes)
+    count = min(count, limits.slots or count, memory_bytes // slot_bytes)
     if not count:
         needed_mb = slot_bytes // 10**6
         free_mb = free.memory_bytes // 10**6
@@ -77,8 +78,8 @@ def reserve(machine: ClusterMachine, limits: MachineLimits) -> RayReservation | 
     cpus = min(count * limits.threads, int(free.cpus))
     if limits.memory_bytes is None:
         share = count / total.gpus if on_gpus else cpus / total.cpus
-        most_bytes = min(most_bytes, max(int(share * total.memory_bytes), count * slot_bytes))
-    return RayReservation(RayResources(cpus, count if on_gpus else 0, most_bytes), count)
+        memory_bytes = min(memory_bytes, max(int(share * total.memory_bytes), count * slot_bytes))
+    return RayReservation(RayResources(cpus, count if on_gpus else 0, memory_bytes), count)
 
 
 def _uses_gpus(machine: ClusterMachine, limits: MachineLimits) -> bool:

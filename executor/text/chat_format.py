@@ -26,7 +26,7 @@ class ChatFormat(msgspec.Struct, frozen=True, kw_only=True):
     trims: bool = False  # whether white space around a message is removed
 
     def render(self, dialogue: Sequence[Turn]) -> str:
-        """The prompt for the answer that follows a dialogue. Consecutive messages of one role are joined."""
+        """Return the prompt for the response to `dialogue`. Consecutive messages of one role are joined."""
         system: list[str] = []
         turns: list[list[str]] = [[]]  # questions and answers alternate
         for turn in dialogue:
@@ -37,12 +37,12 @@ class ChatFormat(msgspec.Struct, frozen=True, kw_only=True):
             if (turn.role == "user") != bool(len(turns) % 2):
                 turns.append([])
             turns[-1].append(text)
-        said = ["\n\n".join(one) for one in turns] + [""] * (1 - len(turns) % 2)
+        messages = ["\n\n".join(parts) for parts in turns] + [""] * (1 - len(turns) % 2)
         start = self.start
         if system:
             start = self.before_system
-            place = -1 if self.system_is_last else 0
-            said[place] = "\n\n".join(system) + self.after_system + said[place]
-        between = (self.before_answer, self.after_answer)
-        earlier = "".join(text + between[index % 2] for index, text in enumerate(said[:-1]))
-        return start + earlier + said[-1] + self.prompt
+            system_index = -1 if self.system_is_last else 0
+            messages[system_index] = "\n\n".join(system) + self.after_system + messages[system_index]
+        separators = (self.before_answer, self.after_answer)
+        history = "".join(text + separators[index % 2] for index, text in enumerate(messages[:-1]))
+        return start + history + messages[-1] + self.prompt

@@ -1,8 +1,8 @@
-"""The verification rule for generated text: what a claim must look like, and how far its tokens may be from the best.
+"""Verifies generated text, without torch.
 
-No torch. First comes what costs nothing: counts, bounds, text and stop reason must fit one another and the task. Then
-statistics over the gaps of all tokens, measured against one prefill of the verifier's own (docs/inference.md): the
-largest, and their sum, which allows for one such gap in the shortest answer, too.
+The cheap checks come first: counts, limits, text and stop reason must agree with each other and with the task. Then
+each token's gap to the best token is measured in one prefill by the verifier (see docs/inference.md). Both the largest
+gap and the sum are limited, and the sum allows for one maximal gap even in the shortest response.
 """
 
 from __future__ import annotations
@@ -18,18 +18,18 @@ from .model import EXCESS_MAX_PPM
 
 
 def malformed(claim: Generated, engine: Engine, prompts: Sequence[Sequence[int]], task: InferTask) -> str:
-    """Why no honest worker could have sent this, or ''."""
+    """Return why no honest worker could have sent this claim, or '' if it is well-formed."""
     if not 0 <= claim.prompt_index < len(prompts):
         return f"prompt_index: there is no prompt {claim.prompt_index}"
     prompt = prompts[claim.prompt_index]
     tokens = claim.tokens
-    room = min(task.num_predict, engine.context - len(prompt))
+    max_tokens = min(task.num_predict, engine.context - len(prompt))
     if claim.prompt_tokens != len(prompt):
         return f"prompt_tokens: claims {claim.prompt_tokens}, but the prompt has {len(prompt)}"
     if claim.generated_tokens != len(tokens):
         return f"generated_tokens: claims {claim.generated_tokens}, but {len(tokens)} were delivered"
-    if not 1 <= len(tokens) <= room:
-        return f"tokens: has {len(tokens)}, but must have from 1 to {room}"
+    if not 1 <= len(tokens) <= max_tokens:
+        return f"tokens: has {len(tokens)}, but must have from 1 to {max_tokens}"
     if not all(0 <= token < engine.vocabulary for token in tokens):
         return f"tokens: a token id is not below the vocabulary size {engine.vocabulary}"
     if any(map(engine.ends, tokens[:-1])):
@@ -39,7 +39,7 @@ def malformed(claim: Generated, engine: Engine, prompts: Sequence[Sequence[int]]
     if claim.text != text_of(engine, tokens):
         return "text: does not match the decoded tokens"
     if not claim.trace:
-        # sealed: whoever opens it compares it with the verifier's
+        # The trace is sealed. It is compared with the verifier's when it is revealed.
         return ""
     if len(claim.trace) != 4 * len(tokens) or not np.isfinite(np.frombuffer(claim.trace, "<f4")).all():
         return f"trace: is not {len(tokens)} finite numbers"
@@ -47,7 +47,7 @@ def malformed(claim: Generated, engine: Engine, prompts: Sequence[Sequence[int]]
 
 
 def stop_reason(engine: Engine, task: InferTask, prompt_tokens: int, tokens: Sequence[int]) -> StopReason | None:
-    """Why an answer ends with the last of its tokens, if it does."""
+    """Return why a response ends with its last token, or None if it would continue."""
     if engine.ends(tokens[-1]):
         return "end"
     if len(tokens) == task.num_predict:
@@ -56,21 +56,27 @@ def stop_reason(engine: Engine, task: InferTask, prompt_tokens: int, tokens: Seq
 
 
 def judge(claim: Generated, gaps: Sequence[float], trace: bytes, tolerance: Tolerance) -> InferenceCheck:
-    """The verdict on a well-formed claim. `gaps`: one per token, in logits; `trace`: the verifier's own logits."""
+    """Return the verdict on a well-formed claim, given each token's gap in logits and the verifier's own trace."""
     values = np.asarray(gaps, np.float64)
     exact_ppm = MICRO * int((values <= 0).sum()) // len(values)
-    apart = np.abs(np.frombuffer(claim.trace or trace, "<f4").astype(np.float64) - np.frombuffer(trace, "<f4"))
-    # bounds, not equality: machines add in different orders, so an honest token may be second best now and then
+    trace_errors = np.abs(np.frombuffer(claim.trace or trace, "<f4").astype(np.float64) - np.frombuffer(trace, "<f4"))
+    # Machines sum in different orders, so an honest token is sometimes only second best.
     worst = int(values.argmax())
     total = float(values.sum())
     measures = (
-        (values[worst] / tolerance.token, f"tokens[{worst}]: {claim.tokens[worst]} lies {values[worst]:.3g} logits "
-         "below the best token"),
-        (total / (tolerance.token + len(values) * tolerance.mean), f"tokens: {len(values)} lie a total of "
-         f"{total:.3g} logits below the best ones"),
-        (apart.max() / tolerance.trace, f"trace[{int(apart.argmax())}]: is {apart.max():.3g} logits away from this "
-         "model's"),
-    )  # fmt: skip
-    excess = max(share for share, _ in measures)
-    reason = next((words for share, words in measures if share > 1), "")
+        (
+            values[worst] / tolerance.token,
+            f"tokens[{worst}]: {claim.tokens[worst]} lies {values[worst]:.3g} logits below the best token",
+        ),
+        (
+            total / (tolerance.token + len(values) * tolerance.mean),
+            f"tokens: {len(values)} lie a total of {total:.3g} logits below the best ones",
+        ),
+        (
+            trace_errors.max() / tolerance.trace,
+            f"trace[{int(trace_errors.argmax())}]: is {trace_errors.max():.3g} logits away from this model's",
+        ),
+    )
+    excess = max(ratio for ratio, _ in measures)
+    reason = next((message for ratio, message in measures if ratio > 1), "")
     return InferenceCheck(not reason, exact_ppm, reason, trace, min(EXCESS_MAX_PPM, round(float(excess) * MICRO)))

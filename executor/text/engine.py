@@ -1,4 +1,4 @@
-"""What a loaded model of text is to those who write with it and judge it, whatever computes it. No torch."""
+"""The interface through which generation and verification use a loaded language model. It needs no torch."""
 
 from __future__ import annotations
 
@@ -14,24 +14,24 @@ from ...protocol.inference import InferTask
 
 @dataclass(frozen=True, slots=True)
 class Tolerance:
-    """How far an honest answer may lie below the choices of a machine with other arithmetic, in logits."""
+    """How far, in logits, an honest response may deviate when it is checked on a machine with other arithmetic."""
 
-    token: float  # of one token; a token so close to the last of the top k may belong to them
-    mean: float  # of all tokens, beyond one that lies `token` below
-    trace: float  # between the logits of a chosen token
+    token: float  # the gap of any one token; also the margin for counting a token among the top k
+    mean: float  # the mean gap, after allowing for one gap of `token`
+    trace: float  # the difference between the two machines' logits for a chosen token
 
 
 FLOAT32 = Tolerance(token=0.001, mean=0.00001, trace=0.002)  # weights and sums in 32 bits
 QUANTISED = Tolerance(token=2.0, mean=0.02, trace=5.0)
-"""Activations in 8 bits between layers: what rounds to the other side goes on as a much larger difference."""
+"""The tolerance for 8-bit activations, where one different rounding grows into a much larger difference."""
 
 
 class Engine(Protocol):
-    """One model and its words."""
+    """A loaded language model and its tokenizer."""
 
     @property
     def context(self) -> int:
-        """Tokens of prompt and answer together."""
+        """The maximum number of tokens in the prompt and the response together."""
 
     @property
     def vocabulary(self) -> int: ...
@@ -42,25 +42,27 @@ class Engine(Protocol):
         """Whether `advance` and `choices` give the same bits on this machine."""
 
     def encode(self, task: InferTask, index: int) -> tuple[int, ...]:
-        """The tokens of all that the answer to a prompt follows. Raises LocalError when there are none."""
+        """Tokenize the model's whole input for one prompt. Raises LocalError if that yields no tokens."""
 
     def spell(self, token: int) -> bytes:
-        """What a token adds to the text, in UTF-8 that may end inside a character."""
+        """Return a token's UTF-8 bytes, which may end inside a character."""
 
     def ends(self, token: int) -> bool:
-        """Whether a token ends an answer."""
+        """Return whether `token` ends a response."""
 
     def begin(self) -> None:
-        """Forget the text before."""
+        """Start a new sequence."""
 
     def advance(self, tokens: Sequence[int]) -> NDArray[np.float32]:
-        """Read tokens that follow those before; logits, shape (vocabulary,), of what comes next."""
+        """Append tokens, and return the next token's logits, of shape (vocabulary,)."""
 
     def choices(self, prompt: Sequence[int], answer: Sequence[int]) -> Iterator[NDArray[np.float32]]:
-        """One pass over both: the logits that each token of the answer was chosen from, in order, shape (any,
-        vocabulary), in as many parts as memory asks for. Forgets the text before."""
+        """Prefill `prompt` and `answer` as a new sequence, and yield the logits that `answer` was sampled from.
+
+        They come in order, in as many arrays of shape (positions, vocabulary) as memory requires.
+        """
 
 
 def text_of(engine: Engine, tokens: Sequence[int]) -> str:
-    """The text of an answer; what is not UTF-8 becomes U+FFFD."""
+    """Decode tokens to text, replacing invalid UTF-8 with U+FFFD."""
     return b"".join(map(engine.spell, tokens)).decode(errors="replace")

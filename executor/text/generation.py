@@ -1,4 +1,4 @@
-"""A torch model that writes: what a worker process, or the caller's own, makes of program and weights."""
+"""Text generation with a captured torch model, built from its graph and weights."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ __all__ = ["TorchGenerator", "check", "generate"]
 
 
 class TorchGenerator(TextGenerator):
-    """A checked model with a checked task."""
+    """A `TextGenerator` for a validated torch model and task."""
 
     def __init__(self, model: ModelFiles, task: InferTask, device: torch.device) -> None:
-        """Raises LocalError when they are invalid or do not fit, ExecutionFailed when memory does not suffice."""
+        """Load the model. Raises LocalError for an invalid model or task, and ExecutionFailed if memory runs out."""
         document, context = check_model(model)
-        # before the weights are loaded, which takes longer
+        # Check the prompts first, because loading the weights takes longer.
         encode_prompts(task, encode_prompt, context)
         if sha256(model.weights).digest() != model.manifest.digest:
             raise LocalError("does not match the weights", field="model.digest", fix="fetch the weights again")

@@ -1,5 +1,4 @@
-"""One language model of a node, down to the digest of its weights, and what computes it; and the checks of models and
-tasks, before anything is computed, with field and fix. No torch."""
+"""The manifest that identifies a language model, and the validation of manifests and tasks. It needs no torch."""
 
 from __future__ import annotations
 
@@ -20,8 +19,8 @@ from ...protocol.limits.shared import MICRO
 from ...protocol.ports.compute import InferenceSession
 from ...protocol.units import Bytes32, CidText
 
-EXCESS_MAX_PPM = 10**12  # of a claim that no honest worker could have sent
-_TEXT = f"at most {limits.PROMPT_MAX_BYTES} bytes"
+EXCESS_MAX_PPM = 10**12  # reported for a claim that no honest worker could have sent
+_TEXT_LIMIT = f"at most {limits.PROMPT_MAX_BYTES} bytes"
 _FIXES = {
     "name": "letters, digits and . _ : / -, as in 'smollm2:135m'",
     "kind": " or ".join(get_args(ModelKind)),
@@ -31,10 +30,10 @@ _FIXES = {
     "tokenizer": "bytes for torch, model for all others",
     "quantisation": "float32 for torch, else what the file says, as in Q4_1",
     "context_length": f"from 2 to {limits.CONTEXT_MAX}",
-    "prompts": f"1 to {limits.PROMPTS_MAX} texts of {_TEXT}",
-    "system": _TEXT,
-    "turns": f"at most {limits.TURNS_MAX}, each of a role (system, user or assistant) and {_TEXT}",
-    "begun": _TEXT,
+    "prompts": f"1 to {limits.PROMPTS_MAX} texts of {_TEXT_LIMIT}",
+    "system": _TEXT_LIMIT,
+    "turns": f"at most {limits.TURNS_MAX}, each of a role (system, user or assistant) and {_TEXT_LIMIT}",
+    "begun": _TEXT_LIMIT,
     "plain": "true or false",
     "form": f"a JSON schema of at most {limits.FORM_MAX_BYTES} bytes",
     "top_p_ppm": f"from 1 to {MICRO}",
@@ -48,19 +47,21 @@ _FIXES = {
     "cut": "true or false",
     "logprobs": f"from 0 to {limits.LIKELIEST_MAX}, or none",
 }
-_WHERE = re.compile(r"(?s)(.*?)(?: - at `\$\.?(.*)`)?")
+_ERROR_LOCATION = re.compile(r"(?s)(.*?)(?: - at `\$\.?(.*)`)?")
 
 
 class ModelManifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """One model, named so that it cannot be exchanged for another."""
+    """Identifies a model precisely enough that no other can be substituted for it."""
 
     name: ModelName
     kind: ModelKind
     digest: Bytes32
-    """sha256 of the safetensors blob or the GGUF file, or what an Ollama server lists for the model; of other servers
-    its name there is all that is known."""
+    """The SHA-256 of the safetensors or GGUF file, or the digest that Ollama lists.
+
+    For other servers it is derived from the model's name there, since their weights are unknown.
+    """
     program_cid: CidText | None = None  # torch: the document of the program (`executor/program/document.py`)
-    weights_cid: CidText | None = None  # safetensors of the parameters; of gguf, where it may be missing, the file
+    weights_cid: CidText | None = None  # torch: the safetensors; gguf: the file, optionally
     tokenizer: Literal["bytes", "model"]  # 'bytes': 256 bytes and an end token; 'model': the one in the file or server
     quantisation: Annotated[str, Meta(max_length=16, pattern=r"^[A-Za-z0-9_]+\Z")]
     """'float32' for torch; as the file says for the others, for example 'Q4_1'."""
@@ -70,7 +71,7 @@ class ModelManifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
 
 
 def model_id(manifest: ModelManifest) -> bytes:
-    """32 bytes that name all of a model that decides about its answers; what a person calls it is left out."""
+    """Return a 32-byte digest of everything in the manifest that affects responses, which excludes the name."""
     nameless = msgspec.structs.replace(manifest, name="model")
     if manifest.graph_cid is not msgspec.UNSET:  # as release 0.1.0 computed it
         names = ("name", "kind", "digest", "graph_cid", "weights_cid", "tokenizer", "quantisation", "context_length")
@@ -80,7 +81,7 @@ def model_id(manifest: ModelManifest) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class ModelFiles:
-    """A manifest and what it names, as far as the node holds it."""
+    """A manifest together with the model's local data."""
 
     manifest: ModelManifest
     program: bytes = b""  # torch: the blob of `program_cid`
@@ -89,8 +90,11 @@ class ModelFiles:
 
 
 class Inference(Protocol):
-    """A backend: makes sessions. Answers are equal between backends of one `execution_class`, which covers all that
-    decides about them except the model."""
+    """A backend that opens inference sessions.
+
+    Its `execution_class` (hardware fingerprint) covers everything but the model that affects responses, so backends
+    with the same one respond identically.
+    """
 
     @property
     def execution_class(self) -> bytes: ...
@@ -102,50 +106,50 @@ class Inference(Protocol):
 def check_manifest(manifest: ModelManifest) -> None:
     """Refuse a manifest that breaks a bound or does not fit its kind. Raises LocalError with field 'model.…'."""
     _check_bounds(manifest, "model")
-    torch = manifest.kind == "torch"
+    is_torch = manifest.kind == "torch"
     for name in ("program_cid", "weights_cid"):
-        if torch and getattr(manifest, name) is None:
+        if is_torch and getattr(manifest, name) is None:
             raise LocalError("is missing", field=f"model.{name}", fix=f"add {_FIXES[name]}")
-    if not torch and manifest.program_cid is not None:
+    if not is_torch and manifest.program_cid is not None:
         raise LocalError(f"does not apply to {manifest.kind}", field="model.program_cid", fix="remove it")
-    if manifest.tokenizer != ("bytes" if torch else "model"):
+    if manifest.tokenizer != ("bytes" if is_torch else "model"):
         raise LocalError(f"does not fit {manifest.kind}", field="model.tokenizer", fix=_FIXES["tokenizer"])
-    if torch and manifest.quantisation != "float32":
+    if is_torch and manifest.quantisation != "float32":
         raise LocalError("is not a dtype that the torch backend supports", field="model.quantisation", fix="float32")
 
 
 def check_task(task: InferTask) -> None:
-    """Refuse a task that breaks a bound, or whose texts are no UTF-8. Raises LocalError with field 'task.…'."""
+    """Check a task's limits and that its texts are valid Unicode. Raises LocalError with field 'task.…'."""
     _check_bounds(task, "task")
-    around = {"system": task.system, "begun": task.begun}
-    around |= {f"turns[{i}].text": turn.text for i, turn in enumerate(task.turns)}
+    shared_texts = {"system": task.system, "begun": task.begun}
+    shared_texts |= {f"turns[{i}].text": turn.text for i, turn in enumerate(task.turns)}
     prompts = {f"prompts[{i}]": text for i, text in enumerate(task.prompts)}
-    sizes = {field: _size(field, text) for field, text in (around | prompts).items()}
+    sizes = {field: _checked_size(field, text) for field, text in (shared_texts | prompts).items()}
     for field in prompts:
         if not sizes[field]:
             raise LocalError("is empty", field=f"task.{field}", fix="write at least one character")
     if task.dimensions:
-        return _check_texts(task, sum(sizes.values()), any(around.values()))
-    whole = sum(sizes[field] for field in around) + max(sizes[field] for field in prompts)
-    if whole > limits.DIALOGUE_MAX_BYTES:
+        return _check_embedding_task(task, sum(sizes.values()), any(shared_texts.values()))
+    dialogue_bytes = sum(sizes[field] for field in shared_texts) + max(sizes[field] for field in prompts)
+    if dialogue_bytes > limits.DIALOGUE_MAX_BYTES:
         fix = f"at most {limits.DIALOGUE_MAX_BYTES}: remove the oldest turns"
-        raise LocalError(f"has {whole} bytes with its prompt", field="task.turns", fix=fix)
-    if task.plain and any(around.values()):
+        raise LocalError(f"has {dialogue_bytes} bytes with its prompt", field="task.turns", fix=fix)
+    if task.plain and any(shared_texts.values()):
         raise LocalError("cannot be used with a plain text completion", field="task.system", fix="remove it")
 
 
-def _check_texts(task: InferTask, size: int, dialogue: bool) -> None:
-    """Those that are to become vectors: no more than one message carries, and nothing beside them."""
+def _check_embedding_task(task: InferTask, size: int, has_dialogue: bool) -> None:
+    """Check that an embedding task fits into one message and has no generation settings."""
     if size > limits.DIALOGUE_MAX_BYTES:
         raise LocalError(
             f"have {size} bytes", field="task.prompts", fix=f"at most {limits.DIALOGUE_MAX_BYTES} per request"
         )
-    if dialogue or task.plain or task.form or task.logprobs is not None:
+    if has_dialogue or task.plain or task.form or task.logprobs is not None:
         raise LocalError("cannot be used with embeddings", field="task.system", fix="send only the texts")
 
 
-def _size(field: str, text: str) -> int:
-    """In bytes. Raises LocalError when they are too many, or the text has no UTF-8."""
+def _checked_size(field: str, text: str) -> int:
+    """Return a text's size in UTF-8. Raises LocalError if it is too long or cannot be encoded."""
     try:
         size = len(text.encode())
     except UnicodeEncodeError:
@@ -156,13 +160,13 @@ def _size(field: str, text: str) -> int:
 
 
 def _check_bounds(value: msgspec.Struct, prefix: str) -> None:
-    """The types' own bounds, which msgspec applies when it decodes, applied to a value made in Python."""
+    """Apply a struct's declared constraints, which msgspec only checks when decoding, to a value built in Python."""
     fields = {name: getattr(value, name) for name in value.__struct_fields__}
     fields = {name: field for name, field in fields.items() if field is not msgspec.UNSET}
     try:
         msgspec.convert(fields, type(value), builtin_types=(bytes,))
     except (msgspec.ValidationError, UnicodeEncodeError) as error:
-        match = _WHERE.fullmatch(str(error))
+        match = _ERROR_LOCATION.fullmatch(str(error))
         message, where = (match[1], match[2] or "") if match else (str(error), "")
         fix = _FIXES.get(re.split(r"[.\[]", where)[0], "see docs/inference.md")
         raise LocalError(shortened(message, 120), field=f"{prefix}.{where}".rstrip("."), fix=fix) from None

@@ -1,4 +1,4 @@
-"""Texts turned into vectors, and such vectors judged: as generators, like `writing.py`. No torch."""
+"""Computes and verifies embeddings, as generators like those of `writing.py`. It needs no torch."""
 
 from __future__ import annotations
 
@@ -14,84 +14,85 @@ from ...protocol.inference import Generated, InferenceCheck, InferTask, StopReas
 from ...protocol.limits.shared import MICRO
 from .model import EXCESS_MAX_PPM, check_task
 
-APART_MAX = 0.01
-"""By which the cosine between vectors of two honest machines may fall short of 1: weights and sums in 8 bits."""
+DISTANCE_MAX = 0.01
+"""The largest cosine distance between two honest machines' embeddings, allowing for 8-bit weights and sums."""
 
 
 class Embedder(Protocol):
-    """A loaded model that makes vectors."""
+    """A loaded embedding model."""
 
     @property
     def context(self) -> int: ...
     @property
     def dimensions(self) -> int: ...
     def tokens_of(self, text: str) -> tuple[int, ...]:
-        """With those that the model wants around a text."""
+        """Tokenize `text`, including the special tokens that the model expects around it."""
 
     def vector(self, tokens: Sequence[int]) -> NDArray[np.float32]: ...
 
 
 def check_dimensions(task: InferTask, dimensions: int) -> None:
-    """Raises LocalError unless a task asks for what a model of these dimensions makes; 0: it writes."""
+    """Raise LocalError unless the task asks for the model's embedding size, which is 0 for a generative model."""
     if task.dimensions == dimensions:
         return
-    wished = f"{task.dimensions} dimensions" if task.dimensions else "words"
-    made = f"an embedding of {dimensions} dimensions" if dimensions else "words"
-    message = f"requests {wished}, but the model returns {made}"
+    requested = f"{task.dimensions} dimensions" if task.dimensions else "words"
+    model_output = f"an embedding of {dimensions} dimensions" if dimensions else "words"
+    message = f"requests {requested}, but the model returns {model_output}"
     raise LocalError(message, field="task.dimensions", fix="request that, or use another model")
 
 
 class TextEmbedder:
-    """A loaded model with the checked texts of a task."""
+    """An embedding model together with the validated, tokenized texts of a task."""
 
     def __init__(self, engine: Embedder, task: InferTask) -> None:
-        """Raises LocalError when they do not fit."""
+        """Tokenize the task's texts. Raises LocalError if the task does not suit the model."""
         check_task(task)
         check_dimensions(task, engine.dimensions)
         self.engine = engine
-        self.texts = [self._fitting(text, index, task.cut) for index, text in enumerate(task.prompts)]
+        self.texts = [self._tokenize(text, index, task.cut) for index, text in enumerate(task.prompts)]
 
-    def _fitting(self, text: str, index: int, cut: bool) -> tuple[tuple[int, ...], StopReason]:
+    def _tokenize(self, text: str, index: int, truncate: bool) -> tuple[tuple[int, ...], StopReason]:
         tokens = self.engine.tokens_of(text)
-        most = self.engine.context
-        if len(tokens) <= most:
+        max_tokens = self.engine.context
+        if len(tokens) <= max_tokens:
             return tokens, "end"
-        if not cut:
-            message = f"has {len(tokens)} tokens, and the context of the model is {most}"
-            raise LocalError(message, field=f"task.prompts[{index}]", fix=f"at most {most}")
-        return (*tokens[: most - 1], tokens[-1]), "context"  # the last one closes a text
+        if not truncate:
+            message = f"has {len(tokens)} tokens, and the context of the model is {max_tokens}"
+            raise LocalError(message, field=f"task.prompts[{index}]", fix=f"at most {max_tokens}")
+        return (*tokens[: max_tokens - 1], tokens[-1]), "context"  # keep the closing special token
 
 
-def embed(reader: TextEmbedder) -> Generator[TokensGenerated | None, None, tuple[Generated, ...]]:
-    """A vector for each text."""
-    made = []
-    for index, (tokens, stop) in enumerate(reader.texts):
+def embed(embedder: TextEmbedder) -> Generator[TokensGenerated | None, None, tuple[Generated, ...]]:
+    """Embed each text, yielding one event per embedding, and return all results."""
+    results = []
+    for index, (tokens, stop) in enumerate(embedder.texts):
         started = time.monotonic()
-        vector = reader.engine.vector(tokens).astype("<f4").tobytes()
+        vector = embedder.engine.vector(tokens).astype("<f4").tobytes()
         elapsed_ms = round(1000 * (time.monotonic() - started))
-        made.append(Generated(index, "", (), len(tokens), 0, stop, elapsed_ms, b"", vector))
+        results.append(Generated(index, "", (), len(tokens), 0, stop, elapsed_ms, b"", vector))
         yield TokensGenerated(index, 0, (), "", True, len(tokens), stop, vector)
-    return tuple(made)
+    return tuple(results)
 
 
-def check_vector(reader: TextEmbedder, claimed: Generated) -> Generator[None, None, InferenceCheck]:
-    """Judge a claim by a vector of our own. Never raises for what the claim contains."""
+def check_vector(embedder: TextEmbedder, claimed: Generated) -> Generator[None, None, InferenceCheck]:
+    """Verify a claimed embedding by recomputing it. An invalid claim yields a verdict, never an exception."""
     yield
-    if not 0 <= claimed.prompt_index < len(reader.texts):
-        return _false(f"prompt_index: there is no text {claimed.prompt_index}")
-    tokens, _ = reader.texts[claimed.prompt_index]
+    if not 0 <= claimed.prompt_index < len(embedder.texts):
+        return _invalid(f"prompt_index: there is no text {claimed.prompt_index}")
+    tokens, _ = embedder.texts[claimed.prompt_index]
     if claimed.prompt_tokens != len(tokens):
-        return _false(f"prompt_tokens: claims {claimed.prompt_tokens}, but the text has {len(tokens)}")
-    if len(claimed.vector) != 4 * reader.engine.dimensions:
-        return _false(f"vector: has {len(claimed.vector)} bytes, expected {4 * reader.engine.dimensions}")
-    own = reader.engine.vector(tokens).astype(np.float64)
-    theirs = np.frombuffer(claimed.vector, "<f4")
+        return _invalid(f"prompt_tokens: claims {claimed.prompt_tokens}, but the text has {len(tokens)}")
+    if len(claimed.vector) != 4 * embedder.engine.dimensions:
+        return _invalid(f"vector: has {len(claimed.vector)} bytes, expected {4 * embedder.engine.dimensions}")
+    expected = embedder.engine.vector(tokens).astype(np.float64)
+    actual = np.frombuffer(claimed.vector, "<f4")
     with np.errstate(all="ignore"):
-        apart = float(np.linalg.norm(own - theirs) / np.linalg.norm(own)) ** 2 / 2  # 1 - cosine, where both are as long
-    if not apart <= APART_MAX:
-        return _false(f"vector: is at distance {apart:.3g} from this model's embedding")
-    return InferenceCheck(True, 0, "", b"", round(MICRO * apart / APART_MAX))
+        # equals 1 - cosine if the norms are equal
+        distance = float(np.linalg.norm(expected - actual) / np.linalg.norm(expected)) ** 2 / 2
+    if not distance <= DISTANCE_MAX:
+        return _invalid(f"vector: is at distance {distance:.3g} from this model's embedding")
+    return InferenceCheck(True, 0, "", b"", round(MICRO * distance / DISTANCE_MAX))
 
 
-def _false(reason: str) -> InferenceCheck:
+def _invalid(reason: str) -> InferenceCheck:
     return InferenceCheck(False, 0, reason, b"", EXCESS_MAX_PPM)

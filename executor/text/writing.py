@@ -1,7 +1,7 @@
-"""Generating and checking as generators: one code for every engine, a worker process and the caller's.
+"""Text generation and verification for any engine, written as generators and without torch.
 
-They yield events, and None where they merely show that they are alive; they return the outcome. A check is one pass
-over prompt and claimed tokens (a teacher-forced prefill), many times cheaper than generating was. No torch.
+The generators yield events, or None as a heartbeat, and return the outcome. Verification is one pass over the prompt
+and the claimed tokens (a teacher-forced prefill), which is many times cheaper than generation.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ Encode = Callable[[InferTask, int], tuple[int, ...]]
 
 
 def encode_prompts(task: InferTask, encode: Encode, context: int) -> tuple[tuple[int, ...], ...]:
-    """The tokens of each prompt of a task; each leaves room for one more. Raises LocalError."""
+    """Tokenize each prompt of a task. Raises LocalError if the task is invalid or a prompt fills the context."""
     check_task(task)
     if task.dimensions:
         raise LocalError(
@@ -39,7 +39,8 @@ def encode_prompts(task: InferTask, encode: Encode, context: int) -> tuple[tuple
         )
     prompts = list[tuple[int, ...]]()
     for index in range(len(task.prompts)):
-        prompts.append(tokens := encode(task, index))
+        tokens = encode(task, index)
+        prompts.append(tokens)
         if len(tokens) >= context:
             message = f"has {len(tokens)} tokens including earlier messages, and the context of the model is {context}"
             raise LocalError(message, field=f"task.prompts[{index}]", fix=f"at most {context - 1}")
@@ -47,99 +48,105 @@ def encode_prompts(task: InferTask, encode: Encode, context: int) -> tuple[tuple
 
 
 class TextGenerator:
-    """A loaded model with a checked task."""
+    """A loaded model together with a validated, tokenized task."""
 
     def __init__(self, engine: Engine, task: InferTask) -> None:
-        """Raises LocalError when they do not fit."""
+        """Tokenize the task's prompts. Raises LocalError if the task does not suit the model."""
         self.engine = engine
         self.task = task
         self.prompts = encode_prompts(task, engine.encode, engine.context)
-        self._begun = begun(task)
+        self._grammar_start = begun(task)
 
-    def kept(self, sampling: SamplingParameters) -> GrammarCursor | None:
-        """What keeps an answer to the form, if the task has one."""
-        return None if self._begun is None else GrammarCursor(self.engine, *self._begun, sampling)
+    def grammar_cursor(self, sampling: SamplingParameters) -> GrammarCursor | None:
+        """Return a new cursor for constrained decoding, or None if the task has no output schema."""
+        return None if self._grammar_start is None else GrammarCursor(self.engine, *self._grammar_start, sampling)
 
 
-def generate(author: TextGenerator) -> Generator[TokensGenerated | None, None, tuple[Generated, ...]]:
+def generate(generator: TextGenerator) -> Generator[TokensGenerated | None, None, tuple[Generated, ...]]:
     """Answer each prompt. Raises ExecutionFailed when the model computes NaN or infinity."""
     answers = []
     with failures_named():
-        for index in range(len(author.prompts)):
-            answers.append((yield from _answer(author, index)))
+        for index in range(len(generator.prompts)):
+            answers.append((yield from _generate_one(generator, index)))
     return tuple(answers)
 
 
-def _answer(author: TextGenerator, index: int) -> Generator[TokensGenerated | None, None, Generated]:
-    engine = author.engine
-    prompt = author.prompts[index]
-    sampling = SamplingParameters.of(author.task, index)
+def _generate_one(generator: TextGenerator, index: int) -> Generator[TokensGenerated | None, None, Generated]:
+    engine = generator.engine
+    prompt = generator.prompts[index]
+    sampling = SamplingParameters.of(generator.task, index)
     started = time.monotonic()
     tokens = list[int]()
-    chosen = list[float]()
-    outbox = TokenBuffer(index, len(prompt), engine.spell)
-    form = author.kept(sampling)
+    chosen_logits = list[float]()
+    buffer = TokenBuffer(index, len(prompt), engine.spell)
+    grammar = generator.grammar_cursor(sampling)
     engine.begin()
-    fed: tuple[int, ...] = prompt
+    next_input: tuple[int, ...] = prompt
     while True:
-        logits = engine.advance(fed)
-        (weighed,) = penalised(logits[None], author.task.penalties, prompt, tokens)
-        allowed = weighed if form is None else form.allowed(weighed)
+        logits = engine.advance(next_input)
+        (penalised_logits,) = penalised(logits[None], generator.task.penalties, prompt, tokens)
+        allowed = penalised_logits if grammar is None else grammar.allowed(penalised_logits)
         token = int(choose(allowed[None], sampling, len(tokens))[0])
-        if form is not None:
-            form.take(token)
+        if grammar is not None:
+            grammar.take(token)
         tokens.append(token)
-        chosen.append(float(logits[token]))
-        stop = stop_reason(engine, author.task, len(prompt), tokens)
-        yield outbox.push(token, stop, _odds(engine, logits, token, author.task.logprobs))
+        chosen_logits.append(float(logits[token]))
+        stop = stop_reason(engine, generator.task, len(prompt), tokens)
+        yield buffer.push(token, stop, _logprobs(engine, logits, token, generator.task.logprobs))
         if stop is not None:
             break
-        fed = (token,)
-    # without a pass over the answer: the time tells how fast tokens come
+        next_input = (token,)
+    # Measure before the extra pass below, so that the time reflects the generation throughput.
     elapsed_ms = round(1000 * (time.monotonic() - started))
-    trace = struct.pack(f"<{len(chosen)}f", *chosen)
+    trace = struct.pack(f"<{len(chosen_logits)}f", *chosen_logits)
     if not engine.repeats:
-        # decoding adds in another order, so no verifier would have these bits (docs/inference.md)
-        trace = b"".join([_trace(logits, part) for logits, part in _passed(author, prompt, tokens)])
-    return _claim(author, index, tokens, stop, elapsed_ms, trace)
+        # Decoding sums in another order than a verifier's prefill, so redo the trace (docs/inference.md).
+        trace = b"".join([_trace(logits, part) for logits, part in _prefill(generator, prompt, tokens)])
+    return _claim(generator, index, tokens, stop, elapsed_ms, trace)
 
 
 def _claim(
-    author: TextGenerator, index: int, tokens: Sequence[int], stop: StopReason, elapsed_ms: int, trace: bytes
+    generator: TextGenerator, index: int, tokens: Sequence[int], stop: StopReason, elapsed_ms: int, trace: bytes
 ) -> Generated:
-    text = text_of(author.engine, tokens)
-    size = len(author.prompts[index])
+    text = text_of(generator.engine, tokens)
+    size = len(generator.prompts[index])
     return Generated(index, text, tuple(tokens), size, len(tokens), stop, elapsed_ms, trace)
 
 
-def _passed(
-    author: TextGenerator, prompt: Sequence[int], tokens: Sequence[int]
+def _prefill(
+    generator: TextGenerator, prompt: Sequence[int], tokens: Sequence[int]
 ) -> Generator[tuple[NDArray[np.float32], Sequence[int]], None, None]:
-    """The tokens of an answer, part by part, beside the logits that they were chosen from."""
-    done = 0
-    for logits in author.engine.choices(prompt, tokens):
-        yield logits, tokens[done : done + len(logits)]
-        done += len(logits)
+    """Prefill a response, and yield its logits and tokens in matching chunks."""
+    offset = 0
+    for logits in generator.engine.choices(prompt, tokens):
+        yield logits, tokens[offset : offset + len(logits)]
+        offset += len(logits)
 
 
 def _trace(logits: NDArray[np.float32], tokens: Sequence[int]) -> bytes:
     return b"".join(struct.pack("<f", row[token]) for row, token in zip(logits, tokens, strict=True))
 
 
-def _odds(engine: Engine, logits: NDArray[np.float32], token: int, likeliest: int | None) -> Odds | None:
-    """How likely the chosen token was, and the likeliest ones."""
-    if likeliest is None:
+def _logprobs(engine: Engine, logits: NDArray[np.float32], token: int, top_count: int | None) -> Odds | None:
+    """Return the log-probabilities of `token` and the `top_count` likeliest tokens, or None if not requested."""
+    if top_count is None:
         return None
-    apart = logits.astype(np.float64) - logits.max()
-    apart -= np.log(np.exp(apart).sum())
-    best = np.argpartition(-apart, min(likeliest, len(apart) - 1))[:likeliest]
-    told = [token, *best[np.argsort(-apart[best], kind="stable")].tolist()]
-    return tuple((engine.spell(one)[:TOKEN_TEXT_MAX_BYTES], min(0, round(MICRO * apart[one]))) for one in told)
+    logprobs = logits.astype(np.float64) - logits.max()
+    logprobs -= np.log(np.exp(logprobs).sum())
+    top_ids = np.argpartition(-logprobs, min(top_count, len(logprobs) - 1))[:top_count]
+    token_ids = [token, *top_ids[np.argsort(-logprobs[top_ids], kind="stable")].tolist()]
+    return tuple(
+        (engine.spell(token_id)[:TOKEN_TEXT_MAX_BYTES], min(0, round(MICRO * logprobs[token_id])))
+        for token_id in token_ids
+    )
 
 
 class TokenBuffer:
-    """Gathers tokens so that fast models send fewer events. A token that waits goes with the next one after the
-    interval: at an even pace it waits less than TOKENS_DELAY_MAX_MS, and a slower model sends each at once."""
+    """Batches tokens so that fast models send fewer events.
+
+    Buffered tokens are sent with the first token that arrives TOKENS_DELAY_MAX_MS or more after the last event. A
+    slower model therefore sends each token immediately.
+    """
 
     def __init__(
         self,
@@ -154,48 +161,48 @@ class TokenBuffer:
         self._spell = spell
         self._clock = clock
         self._stream = TextStream()
-        self._waiting: list[int] = []
-        self._odds: list[Odds] = []
+        self._pending: list[int] = []
+        self._logprobs: list[Odds] = []
         self._sent_at = float("-inf")
 
-    def push(self, token: int, stop: StopReason | None, odds: Odds | None = None) -> TokensGenerated | None:
-        """The event that is due now, if any."""
+    def push(self, token: int, stop: StopReason | None, logprobs: Odds | None = None) -> TokensGenerated | None:
+        """Add a token, and return an event if one is due."""
         now = self._clock()
         last = stop is not None
-        self._waiting.append(token)
-        self._odds += [] if odds is None else [odds]
+        self._pending.append(token)
+        self._logprobs += [] if logprobs is None else [logprobs]
         if not last and 1000 * (now - self._sent_at) < TOKENS_DELAY_MAX_MS:
             return None
-        tokens = tuple(self._waiting)
-        self._waiting = []
+        tokens = tuple(self._pending)
+        self._pending = []
         self._sent_at = now
         text = self._stream.push(b"".join(map(self._spell, tokens)), last=last)
         event = TokensGenerated(
-            self._index, self._position, tokens, text, last, self._prompt_tokens, stop, logprobs=tuple(self._odds)
+            self._index, self._position, tokens, text, last, self._prompt_tokens, stop, logprobs=tuple(self._logprobs)
         )
-        self._odds.clear()
+        self._logprobs.clear()
         self._position += len(tokens)
         return event
 
 
-def check(author: TextGenerator, claimed: Generated) -> Generator[None, None, InferenceCheck]:
-    """Judge a claim. Never raises for what the claim contains."""
-    reason = malformed(claimed, author.engine, author.prompts, author.task)
+def check(generator: TextGenerator, claimed: Generated) -> Generator[None, None, InferenceCheck]:
+    """Verify a claimed response. An invalid claim yields a verdict, never an exception."""
+    reason = malformed(claimed, generator.engine, generator.prompts, generator.task)
     if reason:
         return InferenceCheck(False, 0, reason, b"", EXCESS_MAX_PPM)
-    prompt = author.prompts[claimed.prompt_index]
-    sampling = SamplingParameters.of(author.task, claimed.prompt_index)
-    border = author.engine.tolerance.token
-    below = list[float]()
+    prompt = generator.prompts[claimed.prompt_index]
+    sampling = SamplingParameters.of(generator.task, claimed.prompt_index)
+    border = generator.engine.tolerance.token
+    token_gaps = list[float]()
     trace = b""
-    form = author.kept(sampling)
+    grammar = generator.grammar_cursor(sampling)
     yield
     with failures_named():
-        for logits, tokens in _passed(author, prompt, claimed.tokens):
-            before = claimed.tokens[: len(below) + len(logits) - 1]
-            weighed = penalised(logits, author.task.penalties, prompt, before)
-            allowed = weighed if form is None else form.judged(weighed, tokens)
-            below += gaps(allowed, sampling, len(below), tokens, border=border)
+        for logits, tokens in _prefill(generator, prompt, claimed.tokens):
+            prefix = claimed.tokens[: len(token_gaps) + len(logits) - 1]
+            penalised_logits = penalised(logits, generator.task.penalties, prompt, prefix)
+            allowed = penalised_logits if grammar is None else grammar.judged(penalised_logits, tokens)
+            token_gaps += gaps(allowed, sampling, len(token_gaps), tokens, border=border)
             trace += _trace(logits, tokens)
             yield
-    return judge(claimed, below, trace, author.engine.tolerance)
+    return judge(claimed, token_gaps, trace, generator.engine.tolerance)

@@ -1,7 +1,7 @@
-"""What keys may spend, in all and in a day, and what the whole gateway may in a day.
+"""Spending limits: a total and a daily budget for each API key, and a daily budget for the whole gateway.
 
-What is being bought counts as much as it may cost, until it is known what it does: so whoever asks for much at once
-gets no more than who waits for each answer. Days are those of UTC.
+A request in progress counts with its maximum cost until its real cost is known, so concurrent requests cannot spend
+more than sequential ones. Days begin at midnight UTC.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _OWED = msgspec.json.Decoder(dict[str, Annotated[int, msgspec.Meta(ge=0)]])
 
 
 class Spent(NamedTuple):
-    """Micro-CYX."""
+    """A key's spending in micro-CYX, in total and on the current day."""
 
     in_all: int
     today: int
@@ -36,115 +36,127 @@ class Spent(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Budgets:
-    """Of all keys. `per_day` is what they may spend together, and who needs none; 0 for whatever the wallet holds."""
+    """Tracks and limits the spending of all API keys.
+
+    `per_day` limits all requests together, including those without a key. If it is 0, only the wallet limits them.
+    """
 
     keys: Keys
     per_day: MicroCyx = MicroCyx(0)  # noqa: RUF009 - an int
-    _held: Counter[str] = field(default_factory=Counter, compare=False)  # what answers on their way may cost, by key
+    # The maximum cost of the requests in progress, by key digest.
+    _reserved: Counter[str] = field(default_factory=Counter, compare=False)
     _waiting: trio.lowlevel.ParkingLot = field(default_factory=trio.lowlevel.ParkingLot, compare=False)
 
     @property
     def whole(self) -> Key:
-        """The gateway, as if it had a key of its own: all that is bought counts for it as well."""
+        """A pseudo-key for the gateway itself, to which every purchase is also charged."""
         return Key(name="this gateway", digest="all", per_day_micro_cyx=self.per_day)
 
-    def _counting(self, key: Key) -> tuple[Key, ...]:
-        """For whom it counts what a key buys."""
+    def _accounts_for(self, key: Key) -> tuple[Key, ...]:
+        """Return the accounts that a purchase with `key` is charged to."""
         return (key, self.whole) if self.keys.has(key) else (self.whole,)
 
     def spent(self, key: Key) -> Spent:
-        """By all that it has asked. This is on disk: a restart renews no budget."""
+        """Return what `key` has spent. The amounts are stored on disk, so a restart does not renew a budget."""
         in_all, day, amount = self._read(f"{key.digest}.spent", _parse_spent, (0, 0, 0))
         return Spent(in_all, amount if day == _today() else 0)
 
-    def left(self, key: Key) -> float:
-        """Micro-CYX, if all its jobs cost as much as they may; infinite without a budget."""
-        return min(map(self._left, self._counting(key)))
+    def remaining(self, key: Key) -> float:
+        """Return the budget in micro-CYX that remains if each open job costs its maximum; infinity without a budget."""
+        return min(map(self._account_remaining, self._accounts_for(key)))
 
-    def _left(self, one: Key) -> float:
-        budgets = one.budget_micro_cyx, one.per_day_micro_cyx
+    def _account_remaining(self, account: Key) -> float:
+        budgets = account.budget_micro_cyx, account.per_day_micro_cyx
         if not any(budgets):
             return math.inf
-        owed = sum(self.owed(one).values())
-        return min(most - spent - owed for most, spent in zip(budgets, self.spent(one), strict=True) if most)
+        owed = sum(self.owed(account).values())
+        return min(limit - spent - owed for limit, spent in zip(budgets, self.spent(account), strict=True) if limit)
 
     @asynccontextmanager
-    async def buying(self, key: Key, most: int) -> AsyncIterator[None]:
-        """While something is bought for a key, for `most` micro-CYX at most. Waits for what else is bought where both
-        could be too much. Raises Refused when nothing is left; what begins within the budget is finished."""
+    async def reserve(self, key: Key, max_cost: int) -> AsyncIterator[None]:
+        """Reserve `max_cost` micro-CYX of the key's budget while the context is open.
+
+        If this purchase and those in progress could together exceed the budget, wait for them. Raises Refused when the
+        budget is used up. A purchase that starts within the budget is allowed to finish.
+        """
         if key.digest and not self.keys.has(key):
             raise Refused(401, f"{key.name} was removed", field="api_key", fix="use another key")
-        counting = self._counting(key)
-        while (short := next((one for one in counting if not self._covers(one, most)), None)) is not None:
-            if not self._held[short.digest]:
-                raise self._refused(short)
+        accounts = self._accounts_for(key)
+        while (
+            exhausted := next((account for account in accounts if not self._covers(account, max_cost)), None)
+        ) is not None:
+            if not self._reserved[exhausted.digest]:
+                raise self._exhausted_error(exhausted)
             await self._waiting.park()
-        self._held.update({one.digest: most for one in counting})
+        self._reserved.update({account.digest: max_cost for account in accounts})
         try:
             yield
         finally:
-            self._held.subtract({one.digest: most for one in counting})
+            self._reserved.subtract({account.digest: max_cost for account in accounts})
             self._waiting.unpark_all()
 
-    def _covers(self, one: Key, most: int) -> bool:
-        held = self._held[one.digest]
-        left = self._left(one)
-        return left >= held + most or (left > 0 and not held)
+    def _covers(self, account: Key, max_cost: int) -> bool:
+        reserved = self._reserved[account.digest]
+        remaining = self._account_remaining(account)
+        return remaining >= reserved + max_cost or (remaining > 0 and not reserved)
 
-    def _refused(self, one: Key) -> Refused:
-        owed = sum(self.owed(one).values())
-        if one.budget_micro_cyx and one.budget_micro_cyx <= self.spent(one).in_all + owed:
-            budget = f"{format_cyx(MicroCyx(one.budget_micro_cyx))} CYX"
+    def _exhausted_error(self, account: Key) -> Refused:
+        owed = sum(self.owed(account).values())
+        if account.budget_micro_cyx and account.budget_micro_cyx <= self.spent(account).in_all + owed:
+            budget = f"{format_cyx(MicroCyx(account.budget_micro_cyx))} CYX"
             fix = "use another key"
         else:
-            budget = f"{format_cyx(MicroCyx(one.per_day_micro_cyx))} CYX a day"
+            budget = f"{format_cyx(MicroCyx(account.per_day_micro_cyx))} CYX a day"
             fix = "try again after midnight UTC"
-            fix += ", or start it with a higher --daily-budget" if one == self.whole else ""
+            fix += ", or start it with a higher --daily-budget" if account == self.whole else ""
         fix = f"wait for its jobs, or {fix}" if owed else fix
-        return Refused(402, f"{one.name} has nothing left of its {budget}", field="api_key", fix=fix)
+        return Refused(402, f"{account.name} has nothing left of its {budget}", field="api_key", fix=fix)
 
     def owed(self, key: Key) -> dict[str, int]:
-        """What jobs may cost whose end is not known yet, by their ids."""
+        """Return the maximum cost of each of the key's unsettled jobs, by job id."""
         return self._read(f"{key.digest}.owed", _OWED.decode, {})
 
-    def _read(self, name: str, parse: Callable[[bytes], T], absent: T) -> T:
-        """Only a missing file means zero: an unreadable one would otherwise renew a budget."""
+    def _read(self, name: str, parse: Callable[[bytes], T], default: T) -> T:
+        """Parse a spending record.
+
+        Only a missing file yields `default`, because a damaged one must not renew a budget.
+        """
         path = self.keys.folder / name
         try:
             return parse(path.read_bytes())
         except FileNotFoundError:
-            return absent
+            return default
         except (OSError, ValueError) as error:
             fix = "restore it from a backup, or delete it to count from zero"
             raise DamagedRecord(f"the spending record {path}", error, fix=fix) from None
 
-    def owe(self, key: Key, job: str, most: int) -> None:
-        """A job is ordered. It counts as `most`, also after a restart, until it is settled."""
-        for one in self._counting(key):
-            self.keys.write(f"{one.digest}.owed", msgspec.json.encode(self.owed(one) | {job: most}))
+    def owe(self, key: Key, job: str, max_cost: int) -> None:
+        """Count a new job with its maximum cost until it is settled, even across a restart."""
+        for account in self._accounts_for(key):
+            self.keys.write(f"{account.digest}.owed", msgspec.json.encode(self.owed(account) | {job: max_cost}))
 
     def settle(self, key: Key, job: str, cost: MicroCyx) -> None:
-        """A job has ended. It is charged once, however often this is called."""
-        for one in self._counting(key):
-            owed = self.owed(one)
+        """Charge a finished job its real cost. Repeated calls charge it only once."""
+        for account in self._accounts_for(key):
+            owed = self.owed(account)
             if owed.pop(job, None) is not None:
-                self._charge(one, cost)
-                self.keys.write(f"{one.digest}.owed", msgspec.json.encode(owed))
+                self._charge(account, cost)
+                self.keys.write(f"{account.digest}.owed", msgspec.json.encode(owed))
 
     def spend(self, key: Key, amount: MicroCyx) -> None:
-        """Count one more answer."""
-        for one in self._counting(key):
-            self._charge(one, amount)
+        """Charge the cost of a response to `key` and to the gateway."""
+        for account in self._accounts_for(key):
+            self._charge(account, amount)
 
-    def _charge(self, one: Key, amount: MicroCyx) -> None:
+    def _charge(self, account: Key, amount: MicroCyx) -> None:
         if amount:
-            in_all, today = self.spent(one)
-            self.keys.write(f"{one.digest}.spent", f"{in_all + amount} {_today()} {today + amount}".encode())
+            in_all, today = self.spent(account)
+            self.keys.write(f"{account.digest}.spent", f"{in_all + amount} {_today()} {today + amount}".encode())
 
 
 def _parse_spent(data: bytes) -> tuple[int, int, int]:
     words = data.split()
-    if len(words) != 3 or not all(word.isdigit() for word in words):
+    if len(words) != 3 or not all(stop_sequence.isdigit() for stop_sequence in words):
         raise ValueError("expected three whole numbers: total, day, and the amount of that day")
     return int(words[0]), int(words[1]), int(words[2])
 

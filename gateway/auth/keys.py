@@ -1,7 +1,8 @@
-"""API keys. Each has a name, and may have budgets and a rate; the key itself is shown once and kept nowhere.
+"""API keys, each with a name and optional budgets and rate limit.
 
-A key has 256 random bits, so its plain sha256 tells nobody anything. That is the name of its file: a request costs one
-look at one file, and a key that is removed opens nothing from then on, also where a gateway is running.
+A key's secret is shown once and never stored. It has 256 random bits, so its unsalted SHA-256 reveals nothing. That
+digest names the key's file: authentication costs one file lookup, and removing a key takes effect immediately, even in
+a running gateway.
 """
 
 from __future__ import annotations
@@ -28,14 +29,14 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 
 
 class Key(msgspec.Struct, frozen=True, kw_only=True):
-    """As its file has it. 0 stands for no bound."""
+    """The stored record of an API key. A limit of 0 means unlimited."""
 
     name: str
     digest: str  # sha256, in hex
     budget_micro_cyx: int = 0
     per_day_micro_cyx: int = 0
     per_minute: int = 0
-    sees_all: bool = False  # whatever the identity has ordered, and not what this key has alone
+    sees_all: bool = False  # an owner key, which sees all of the identity's jobs and not only its own
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,16 +57,16 @@ class Keys:
         per_minute: int = 0,
         sees_all: bool = False,
     ) -> str:
-        """A new key. Raises LocalError for a name that is none, or is taken."""
+        """Create a key and return its secret. Raises LocalError if the name is invalid or taken."""
         if not _NAME.fullmatch(name):
             raise LocalError(f"{name[:64]!r} is not a valid key name", field="name", fix="letters, digits and . _ -")
-        known = self.all()
-        if any(key.name == name for key in known):
+        existing_keys = self.all()
+        if any(key.name == name for key in existing_keys):
             raise LocalError(f"{name} already exists", field="name", fix=f"cyxnode gateway keys remove {name}")
-        if len(known) >= KEYS_MAX:
+        if len(existing_keys) >= KEYS_MAX:
             raise LocalError(f"the limit of {KEYS_MAX} keys is reached", field="name", fix="remove an unused key")
         key = PREFIX + secrets.token_urlsafe(32)
-        made = Key(
+        record = Key(
             name=name,
             digest=digest_of(key),
             budget_micro_cyx=budget,
@@ -73,51 +74,51 @@ class Keys:
             per_minute=per_minute,
             sees_all=sees_all,
         )
-        self.write(f"{made.digest}.json", msgspec.json.encode(made))
+        self.write(f"{record.digest}.json", msgspec.json.encode(record))
         GATEWAY_FORMAT.mark(self.folder)
         return key
 
     def remove(self, name: str) -> None:
-        """It opens nothing any more. Raises LocalError when there is none of this name."""
-        found = next((key for key in self.all() if key.name == name), None)
-        if found is None:
+        """Revoke a key and delete its records and files. Raises LocalError if no key has this name."""
+        record = next((key for key in self.all() if key.name == name), None)
+        if record is None:
             names = ", ".join(key.name for key in self.all()) or "none"
             raise LocalError(f"there is no key {name[:64]!r}", field="name", fix=f"existing keys: {names}")
         for kind in ("json", "spent", "jobs", "owed"):
-            (self.folder / f"{found.digest}.{kind}").unlink(missing_ok=True)
-        shutil.rmtree(self.folder / found.digest, ignore_errors=True)
+            (self.folder / f"{record.digest}.{kind}").unlink(missing_ok=True)
+        shutil.rmtree(self.folder / record.digest, ignore_errors=True)
 
     def all(self) -> tuple[Key, ...]:
-        """By name."""
-        found = [self._read(path) for path in self.folder.glob("*.json")]
-        return tuple(sorted((key for key in found if key is not None), key=lambda key: key.name))
+        """Return all keys, sorted by name."""
+        keys = [self._read(path) for path in self.folder.glob("*.json")]
+        return tuple(sorted((key for key in keys if key is not None), key=lambda key: key.name))
 
-    def opened(self, key: str) -> Key | None:
-        """What a caller's key is, if it is one."""
-        return self._read(self.folder / f"{digest_of(key)}.json")
+    def authenticate(self, secret: str) -> Key | None:
+        """Return the key that `secret` belongs to, or None."""
+        return self._read(self.folder / f"{digest_of(secret)}.json")
 
     def owners(self) -> tuple[Key, ...]:
-        """Each whose files there may be, once."""
+        """Return one key for each folder that may hold files. All owner keys share one folder."""
         return (Key(name="", digest="", sees_all=True), *(key for key in self.all() if not key.sees_all))
 
     def folder_of(self, key: Key) -> Path:
-        """For files and batches. What the identity's owner has stays when the gateway ends."""
+        """Return the folder for a key's files and batches. The folder of the owner keys outlives them."""
         return self.folder / ("own" if key.sees_all else key.digest)
 
-    def give(self, key: Key, job: str) -> None:
-        """A job that this key has ordered."""
+    def record_job(self, key: Key, job: str) -> None:
+        """Record that `key` submitted a job, which lets the key see it."""
         if not key.sees_all:
             self.write(f"{key.digest}.jobs", "\n".join([*self.jobs(key), job][-KEY_JOBS_MAX:]).encode())
 
     def jobs(self, key: Key) -> list[str]:
-        """What a key has ordered, the oldest first."""
+        """Return the ids of the jobs that `key` submitted, oldest first."""
         try:
             return (self.folder / f"{key.digest}.jobs").read_text().split()
         except OSError:
             return []
 
     def has(self, key: Key) -> bool:
-        """Whether it was not removed."""
+        """Return whether `key` still exists."""
         return (self.folder / f"{key.digest}.json").exists()
 
     def _read(self, path: Path) -> Key | None:
@@ -127,17 +128,17 @@ class Keys:
             return None
 
     def write(self, name: str, data: bytes) -> None:
-        """A file beside the keys, whole or not at all."""
+        """Atomically write a file in the keys' folder, readable only by its owner."""
         try:
             self.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-            begun = self.folder / f"{name}.begun"
-            with os.fdopen(os.open(begun, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+            temporary = self.folder / f"{name}.begun"
+            with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
                 file.write(data)
-            replace_file(begun, self.folder / name)
+            replace_file(temporary, self.folder / name)
         except OSError as error:
             raise LocalError(f"{self.folder}: {error.strerror}", field="home", fix="choose a writable --home") from None
 
 
-def digest_of(key: str) -> str:
-    """All that is kept of a key."""
-    return sha256(key.encode(errors="replace")).hexdigest()
+def digest_of(secret: str) -> str:
+    """Return the SHA-256 of a key's secret, which is stored in place of the secret."""
+    return sha256(secret.encode(errors="replace")).hexdigest()

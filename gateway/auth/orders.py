@@ -1,5 +1,8 @@
-"""Jobs that keys order. A budget has to cover the most that a job may cost, which its key owes until the job has ended;
-a gateway that begins anew still charges what the last one has ordered."""
+"""Submits jobs on behalf of API keys and charges their budgets.
+
+A key's budget must cover a job's maximum cost, which stays reserved until the job ends. A restarted gateway still
+charges for the jobs submitted before the restart.
+"""
 
 from __future__ import annotations
 
@@ -18,54 +21,60 @@ from ..refusals import Refused
 from .budgets import Budgets
 from .keys import Key
 
-FAILOVER_SHARE = 4  # a job takes room for replacing workers from this part of what its key has left, at most
+FAILOVER_SHARE = 4
+"""A job's allowance for replacing workers is limited to the key's remaining budget divided by this number."""
 
 
 @dataclass(frozen=True, slots=True)
 class Orders:
-    """Of all keys."""
+    """Submits the jobs of all keys, and charges each job when it ends."""
 
     session: JobSession
     budgets: Budgets
 
     async def place(self, key: Key, request: JobRequest) -> str:
-        """Order a job; returns its id once it is about to be announced. Raises Refused when it may cost too much."""
+        """Submit a job, and return its id just before it is announced. Raises Refused if it could exceed the budget."""
         quote = await self.session.service.priced(request)
         max_cost = request.terms.max_cost
-        most = quote.cost_limit
-        left = self.budgets.left(key)
-        if left < math.inf:  # the key's budget becomes the job's max_cost, so that no later contract exceeds it
-            roomy = max_cost or max(most, min(DEFAULT_BUDGET_PRICES * most, int(left) // FAILOVER_SHARE))
-            max_cost = max(most, min(roomy, int(left)))
-        most = max_cost or most
-        async with self.budgets.buying(key, most):
-            if most > (left := self.budgets.left(key)):
-                costs = format_cyx(MicroCyx(most))
-                has = format_cyx(MicroCyx(int(left)))
-                text = f"may cost {costs} CYX with fees, and {key.name} has {has} left"
-                raise Refused(402, text, field="budget", fix="give it a lower budget or max_cost, or use another key")
-            name = await self.session.submit(quote.with_terms(max_cost=max_cost))
-            self.budgets.owe(key, name, most)
-        self.budgets.keys.give(key, name)
-        self._follow(key, name)
-        return name
+        reserved = quote.cost_limit
+        remaining = self.budgets.remaining(key)
+        if remaining < math.inf:  # the key's budget becomes the job's max_cost, so that no later contract exceeds it
+            preferred_limit = max_cost or max(
+                reserved, min(DEFAULT_BUDGET_PRICES * reserved, int(remaining) // FAILOVER_SHARE)
+            )
+            max_cost = max(reserved, min(preferred_limit, int(remaining)))
+        reserved = max_cost or reserved
+        async with self.budgets.reserve(key, reserved):
+            remaining = self.budgets.remaining(key)
+            if reserved > remaining:
+                cost_text = format_cyx(MicroCyx(reserved))
+                remaining_text = format_cyx(MicroCyx(int(remaining)))
+                message = f"may cost {cost_text} CYX with fees, and {key.name} has {remaining_text} left"
+                raise Refused(
+                    402, message, field="budget", fix="give it a lower budget or max_cost, or use another key"
+                )
+            job_id = await self.session.submit(quote.with_terms(max_cost=max_cost))
+            self.budgets.owe(key, job_id, reserved)
+        self.budgets.keys.record_job(key, job_id)
+        self._follow(key, job_id)
+        return job_id
 
     def resume(self) -> None:
-        """Follow all that have not ended."""
-        owing = dict[str, Key]()
-        for key in self.budgets.whole, *self.budgets.keys.all():  # some jobs count for the whole gateway alone
-            owing |= dict.fromkeys(self.budgets.owed(key), key)
-        for name, key in owing.items():
-            self._follow(key, name)
+        """Resume watching the jobs that have not been charged yet."""
+        keys_by_job = dict[str, Key]()
+        for key in self.budgets.whole, *self.budgets.keys.all():  # jobs without a key are charged only to the gateway
+            keys_by_job |= dict.fromkeys(self.budgets.owed(key), key)
+        for job_id, key in keys_by_job.items():
+            self._follow(key, job_id)
 
-    def _follow(self, key: Key, name: str) -> None:
-        self.session.nursery.start_soon(supervised, JobId(parse_id(name, field="job_id")), self._charge, key, name)
+    def _follow(self, key: Key, job_id: str) -> None:
+        self.session.nursery.start_soon(supervised, JobId(parse_id(job_id, field="job_id")), self._charge, key, job_id)
 
-    async def _charge(self, key: Key, name: str) -> None:
-        """Once all of its contracts have ended. A cost that cannot be known counts as the most that it can be."""
-        await self.session.ended(name)
-        while (money := self.session.book.find(name).account.money).locked_micro_cyx:  # noqa: ASYNC110
+    async def _charge(self, key: Key, job_id: str) -> None:
+        """Charge a job once all its contracts have ended. If the exact cost is unknown, charge its upper bound."""
+        await self.session.ended(job_id)
+        while (money := self.session.book.find(job_id).account.money).locked_micro_cyx:  # noqa: ASYNC110
             await trio.sleep(ACCOUNTS_AGAIN_S)
         if money.at_most_micro_cyx is None:
-            raise DamagedRecord(f"the cost of job {name}", "it is not known", fix="restore the journal from a backup")
-        self.budgets.settle(key, name, MicroCyx(money.at_most_micro_cyx))
+            raise DamagedRecord(f"the cost of job {job_id}", "it is not known", fix="restore the journal from a backup")
+        self.budgets.settle(key, job_id, MicroCyx(money.at_most_micro_cyx))

@@ -1,4 +1,4 @@
-"""What a batch is, and which files of requests make one."""
+"""The batch record, and the validation of a batch's input file."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ Status = Literal["in_progress", "completed", "cancelling", "cancelled", "expired
 
 
 class Counts(msgspec.Struct, frozen=True, kw_only=True):
-    """Of its requests."""
+    """How many requests a batch has, and how many have completed or failed."""
 
     total: int
     completed: int = 0
@@ -29,7 +29,7 @@ class Counts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Batch(msgspec.Struct, frozen=True, kw_only=True):
-    """As OpenAI's clients know it. Times are in Unix seconds."""
+    """OpenAI's batch object. Times are in Unix seconds."""
 
     id: str
     endpoint: Endpoint
@@ -53,7 +53,7 @@ class Batch(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Line(msgspec.Struct, kw_only=True):
-    """One request. `custom_id` finds its answer."""
+    """One request in a batch's input file. Its response carries the same `custom_id`."""
 
     custom_id: Annotated[str, Meta(max_length=512)]
     url: str
@@ -66,26 +66,26 @@ class _Body(msgspec.Struct):
 
 
 def new_batch(files: Files, file: File, endpoint: Endpoint, metadata: dict[str, str] | None) -> Batch:
-    """Of a file whose lines are all in order. Raises LocalError that names the line."""
+    """Validate every line of `file` and return a batch for it. Raises a LocalError that names the invalid line."""
     if file.purpose != "batch":
         raise LocalError(
             f"was uploaded with purpose {file.purpose}", field="input_file_id", fix="upload it with purpose=batch"
         )
-    files.check_room(file.bytes)  # its results will take about as much
-    names = set[str]()
+    files.check_quota(file.bytes)  # the results will need about as much space as the input
+    custom_ids = set[str]()
     for number, line in _numbered_lines(files, file):
         where = f"input_file_id: line {number}"
         if line.url != endpoint:
-            raise LocalError(f"is for {line.url[:64]}", field=where, fix=f"use {endpoint} in every line")
-        if line.custom_id in names:
+            raise LocalError(f"has the url {line.url[:64]}", field=where, fix=f"use {endpoint} in every line")
+        if line.custom_id in custom_ids:
             raise LocalError(
                 f"repeats the custom_id {line.custom_id[:64]!r}",
                 field=where,
                 fix="give each request a unique custom_id",
             )
-        names.add(line.custom_id)
-    if not 1 <= len(names) <= BATCH_LINES_MAX:
-        raise LocalError(f"has {len(names)} requests", field="input_file_id", fix=f"from 1 to {BATCH_LINES_MAX}")
+        custom_ids.add(line.custom_id)
+    if not 1 <= len(custom_ids) <= BATCH_LINES_MAX:
+        raise LocalError(f"has {len(custom_ids)} requests", field="input_file_id", fix=f"from 1 to {BATCH_LINES_MAX}")
     now = int(time.time())
     return Batch(
         id=f"batch_{secrets.token_hex(12)}",
@@ -94,13 +94,13 @@ def new_batch(files: Files, file: File, endpoint: Endpoint, metadata: dict[str, 
         created_at=now,
         in_progress_at=now,
         expires_at=now + BATCH_WINDOW_S,
-        request_counts=Counts(total=len(names)),
+        request_counts=Counts(total=len(custom_ids)),
         metadata=metadata,
     )
 
 
 def lines_of(files: Files, file: File) -> Iterator[Line]:
-    """The requests, one by one. Raises LocalError that names the line."""
+    """Iterate over the requests in an input file. Raises a LocalError that names an invalid line."""
     return (line for _, line in _numbered_lines(files, file))
 
 

@@ -1,4 +1,4 @@
-"""A request from inside of the gateway: it was authenticated with the one that brought it."""
+"""In-process requests to the gateway's application, for the lines of an already authenticated batch."""
 
 from __future__ import annotations
 
@@ -10,14 +10,17 @@ from starlette.types import ASGIApp
 from ..auth.keys import Key
 
 
-async def ask(app: ASGIApp, key: Key, path: str, body: bytes) -> tuple[int, bytes, str]:
-    """Status, body and the ids of its receipts, for an answer that is not streamed."""
-    waiting, status, parts, headers = [body], 500, list[bytes](), dict[bytes, bytes]()
+async def post_internally(app: ASGIApp, key: Key, path: str, body: bytes) -> tuple[int, bytes, str]:
+    """Post a non-streaming request to `app`, and return the response's status, body and receipt ids."""
+    unsent = [body]
+    status = 500
+    parts = list[bytes]()
+    headers = dict[bytes, bytes]()
 
     async def receive() -> dict[str, Any]:
-        if not waiting:
+        if not unsent:
             await trio.sleep_forever()
-        return {"type": "http.request", "body": waiting.pop(), "more_body": False}
+        return {"type": "http.request", "body": unsent.pop(), "more_body": False}
 
     async def send(message: Any) -> None:
         nonlocal status
@@ -26,8 +29,17 @@ async def ask(app: ASGIApp, key: Key, path: str, body: bytes) -> tuple[int, byte
         parts.append(message.get("body", b""))
 
     scope: dict[str, Any] = {
-        "type": "http", "http_version": "1.1", "method": "POST", "scheme": "http", "path": path, "root_path": "",
-        "query_string": b"", "headers": [], "client": None, "server": None, "key": key,
-    }  # fmt: skip
+        "type": "http",
+        "http_version": "1.1",
+        "method": "POST",
+        "scheme": "http",
+        "path": path,
+        "root_path": "",
+        "query_string": b"",
+        "headers": [],
+        "client": None,
+        "server": None,
+        "key": key,
+    }
     await app(scope, receive, send)
     return status, b"".join(parts), headers.get(b"x-cyxnode-receipt", b"").decode()

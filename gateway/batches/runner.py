@@ -1,5 +1,7 @@
-"""Works through batches, some requests side by side. Each answer is on the disk before the next request is sent, so a
-gateway that begins anew goes on where the last one ended."""
+"""Runs batches, with several requests in flight at a time.
+
+Each response is written to disk before the next request is sent, so a restarted gateway resumes where it stopped.
+"""
 
 from __future__ import annotations
 
@@ -21,22 +23,22 @@ from ...scheduler.wire.supervision import plain_nursery, supervised
 from ..auth.keys import Key, Keys
 from ..files.files import Files, Purpose
 from ..files.record_store import RecordStore
-from ..limits import BATCH_AGAIN_S, BATCH_SIDE_BY_SIDE
+from ..limits import BATCH_CONCURRENCY, BATCH_RETRY_DELAYS_S
 from .batch import Batch, Line, lines_of
-from .internal_request import ask
+from .internal_request import post_internally
 
-AGAIN = (429, 503)  # what another time may bring
+RETRYABLE_STATUSES = (429, 503)
 
 
-class _Answered(msgspec.Struct):
-    """What is read of a line that is done."""
+class _ResultLine(msgspec.Struct):
+    """The field of a result line that identifies its request."""
 
     custom_id: str
 
 
 @dataclass(slots=True)
 class BatchRunner:
-    """`app` answers requests that are already authenticated."""
+    """Runs batches in the background by posting their requests to `app`, which does no authentication."""
 
     app: ASGIApp
     keys: Keys
@@ -44,29 +46,29 @@ class BatchRunner:
     _scopes: dict[str, trio.CancelScope] = field(default_factory=dict)
 
     def files(self, key: Key) -> Files:
-        """Of one key."""
+        """Return the key's files."""
         return Files(self.keys.folder_of(key))
 
     def batches(self, key: Key) -> RecordStore[Batch]:
-        """Of one key."""
+        """Return the key's batch records."""
         return RecordStore(self.keys.folder_of(key) / "batches", Batch, "batch_id")
 
     def resume(self) -> None:
-        """Go on with all that has not ended."""
+        """Restart all unfinished batches."""
         for key in self.keys.owners():
             for batch in self.batches(key).all():
                 if batch.status in ("in_progress", "cancelling"):
                     self.begin(key, batch)
 
     def begin(self, key: Key, batch: Batch) -> None:
-        """Work through it in the background."""
+        """Start running a batch in the background."""
         self._scopes[batch.id] = trio.CancelScope()
-        work = _Work(self, key, batch)
-        give_up = partial(work.fail, ExecutionFailed("internal error in the gateway; see its log"))
-        self.nursery.start_soon(partial(supervised, JobId(b""), self._lead, work, on_defect=give_up))
+        batch_run = _BatchRun(self, key, batch)
+        give_up = partial(batch_run.fail, ExecutionFailed("internal error in the gateway; see its log"))
+        self.nursery.start_soon(partial(supervised, JobId(b""), self._run, batch_run, on_defect=give_up))
 
     def cancel(self, key: Key, batch: Batch) -> Batch:
-        """Send no further request of it. What is answered stays."""
+        """Stop sending a batch's requests. Completed responses are kept."""
         if batch.status != "in_progress":
             return batch
         batch = replace(batch, status="cancelling", cancelling_at=int(time.time()))
@@ -75,103 +77,104 @@ class BatchRunner:
             self._scopes[batch.id].cancel()
         return batch
 
-    async def _lead(self, work: _Work) -> None:
-        batch = work.batch
+    async def _run(self, batch_run: _BatchRun) -> None:
+        batch = batch_run.batch
         try:
             with self._scopes[batch.id] as scope:
                 scope.deadline = trio.current_time() + max(0.0, batch.expires_at - time.time())
                 if batch.status == "cancelling":
                     scope.cancel()
-                await work.answer_all()
-            work.finish()
+                await batch_run.answer_all()
+            batch_run.finish()
         except CyxError as error:
-            work.fail(error)
+            batch_run.fail(error)
         finally:
             self._scopes.pop(batch.id, None)
 
 
 @dataclass(slots=True)
-class _Work:
-    """One batch."""
+class _BatchRun:
+    """The execution of one batch."""
 
-    clerk: BatchRunner
+    runner: BatchRunner
     key: Key
     batch: Batch
 
     async def answer_all(self) -> None:
-        """All requests that have no answer yet."""
-        files = self.clerk.files(self.key)
-        done = set(self._done("answers")), set(self._done("errors"))
-        self._count(len(done[0]), len(done[1]))
-        places = trio.Semaphore(BATCH_SIDE_BY_SIDE)
+        """Send every request that has no response yet."""
+        files = self.runner.files(self.key)
+        completed_ids = set(self._finished_ids("answers"))
+        failed_ids = set(self._finished_ids("errors"))
+        self._update_counts(len(completed_ids), len(failed_ids))
+        semaphore = trio.Semaphore(BATCH_CONCURRENCY)
         async with plain_nursery() as nursery:
             for line in lines_of(files, files.records.get(self.batch.input_file_id)):
-                if line.custom_id not in done[0] and line.custom_id not in done[1]:
-                    await places.acquire()
-                    nursery.start_soon(self._answer, line, places)
+                if line.custom_id not in completed_ids and line.custom_id not in failed_ids:
+                    await semaphore.acquire()
+                    nursery.start_soon(self._answer, line, semaphore)
 
-    async def _answer(self, line: Line, places: trio.Semaphore) -> None:
-        for delay_s in (*BATCH_AGAIN_S, None):
-            status, body, receipt = await ask(self.clerk.app, self.key, line.url, bytes(line.body))
-            if status not in AGAIN or delay_s is None:
+    async def _answer(self, line: Line, semaphore: trio.Semaphore) -> None:
+        for delay_s in (*BATCH_RETRY_DELAYS_S, None):
+            status, body, receipt = await post_internally(self.runner.app, self.key, line.url, bytes(line.body))
+            if status not in RETRYABLE_STATUSES or delay_s is None:
                 break
             await trio.sleep(delay_s)
         name = f"batch_req_{secrets.token_hex(12)}"
         response = {"status_code": status, "request_id": receipt or name, "body": msgspec.Raw(body)}
         answer = {"id": name, "custom_id": line.custom_id, "response": response, "error": None}
-        well = status == 200
-        with self._path("answers" if well else "errors").open("ab") as file:
+        succeeded = status == 200
+        with self._path("answers" if succeeded else "errors").open("ab") as file:
             file.write(msgspec.json.encode(answer) + b"\n")
         counts = self.batch.request_counts
-        self._count(counts.completed + well, counts.failed + (not well))
-        places.release()
+        self._update_counts(counts.completed + succeeded, counts.failed + (not succeeded))
+        semaphore.release()
 
     def finish(self) -> None:
-        """Make files of what came."""
+        """Store the responses and errors as output files, and set the batch's final status."""
         counts = self.batch.request_counts
         now = int(time.time())
-        answers = self._filed("answers", "batch_output")
-        errors = self._filed("errors", "batch_output")
+        answers = self._store_output("answers", "batch_output")
+        errors = self._store_output("errors", "batch_output")
         batch = replace(self.batch, output_file_id=answers, error_file_id=errors)
         if counts.completed + counts.failed == counts.total:
             batch = replace(batch, status="completed", completed_at=now)
-        elif self.clerk.batches(self.key).get(batch.id).status == "cancelling":
+        elif self.runner.batches(self.key).get(batch.id).status == "cancelling":
             batch = replace(batch, status="cancelled", cancelled_at=now)
         else:
             batch = replace(batch, status="expired", expired_at=now)
-        self.clerk.batches(self.key).put(batch)
+        self.runner.batches(self.key).put(batch)
 
     def fail(self, error: CyxError) -> None:
-        """It cannot go on."""
+        """Mark the batch as failed with `error`."""
         field = error.field if isinstance(error, LocalError) else None
-        told = {"object": "list", "data": [{"code": "failed", "message": str(error), "param": field, "line": None}]}
-        batch = replace(self.batch, status="failed", failed_at=int(time.time()), errors=told)
-        self.clerk.batches(self.key).put(batch)
+        errors = {"object": "list", "data": [{"code": "failed", "message": str(error), "param": field, "line": None}]}
+        batch = replace(self.batch, status="failed", failed_at=int(time.time()), errors=errors)
+        self.runner.batches(self.key).put(batch)
 
-    def _count(self, completed: int, failed: int) -> None:
-        now = self.clerk.batches(self.key).get(self.batch.id)
-        self.batch = replace(now, request_counts=replace(now.request_counts, completed=completed, failed=failed))
-        self.clerk.batches(self.key).put(self.batch)
+    def _update_counts(self, completed: int, failed: int) -> None:
+        stored = self.runner.batches(self.key).get(self.batch.id)
+        self.batch = replace(stored, request_counts=replace(stored.request_counts, completed=completed, failed=failed))
+        self.runner.batches(self.key).put(self.batch)
 
-    def _done(self, kind: str) -> Iterator[str]:
-        """Names of the requests that are answered. A last line that was not written whole is none."""
+    def _finished_ids(self, kind: str) -> Iterator[str]:
+        """Yield the custom ids in a result file, after removing an incompletely written last line."""
         path = self._path(kind)
         if not path.exists():
             return
-        whole = path.read_bytes()
-        if not whole.endswith(b"\n"):
-            whole = whole[: whole.rfind(b"\n") + 1]
-            path.write_bytes(whole)
-        yield from (msgspec.json.decode(line, type=_Answered).custom_id for line in whole.splitlines())
+        content = path.read_bytes()
+        if not content.endswith(b"\n"):
+            content = content[: content.rfind(b"\n") + 1]
+            path.write_bytes(content)
+        yield from (msgspec.json.decode(line, type=_ResultLine).custom_id for line in content.splitlines())
 
-    def _filed(self, kind: str, purpose: Purpose) -> str | None:
+    def _store_output(self, kind: str, purpose: Purpose) -> str | None:
         path = self._path(kind)
         if not path.exists():
             return None
         with path.open("rb") as content:
-            file = self.clerk.files(self.key).add(f"{self.batch.id}_{kind}.jsonl", purpose, content)
+            file = self.runner.files(self.key).add(f"{self.batch.id}_{kind}.jsonl", purpose, content)
         path.unlink()
         return file.id
 
     def _path(self, kind: str) -> Path:
-        return self.clerk.batches(self.key).folder / f"{self.batch.id}.{kind}"
+        return self.runner.batches(self.key).folder / f"{self.batch.id}.{kind}"

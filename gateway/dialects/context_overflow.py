@@ -1,4 +1,4 @@
-"""Reports a prompt that does not fit in the words that clients look for.
+"""Reports a context overflow with the phrases that clients look for.
 
 Clients shorten a dialogue or fall back to a larger model only when they recognise the error. LangChain and Anthropic's
 clients match "prompt is too long", and LiteLLM matches "is longer than the model's context length".
@@ -22,14 +22,17 @@ _COUNTS = re.compile(r"has (\d+) tokens.*context of the model is (\d+)")
 
 
 def is_context_overflow(error: CyxError) -> bool:
-    """A worker's refusal arrives as text, and each model server has its own words for this one."""
+    """Return whether `error` says that the prompt is too long.
+
+    A worker's refusal arrives as text, and each model server words it differently.
+    """
     return isinstance(error, LocalError) and bool(
         _PROMPT_FIELD.fullmatch(error.field) and _OVERFLOW.search(error.message)
     )
 
 
 def client_message(error: CyxError) -> str:
-    """The message of any error, as a client gets it."""
+    """Return the error's message for a client, with the well-known phrases added for a context overflow."""
     if not is_context_overflow(error):
         return str(error)
     counts = ""

@@ -1,7 +1,7 @@
-"""The fields of a request, each of them either carried through, harmless, or refused.
+"""Parses request bodies.
 
-Nothing that would change an answer is left out in silence: such a field is taken only with a value that asks for what
-happens anyway.
+Every field is either supported, safe to ignore, or refused. A field that would change the response is never dropped
+silently. If it is unsupported, it is accepted only with a neutral value, which asks for what the gateway does anyway.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from starlette.requests import ClientDisconnect, Request
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError, TransientError
 from ...protocol.json_text import as_utf8, replace_lone_surrogates
-from ..limits import GATEWAY_BODY_MAX_BYTES, GATEWAY_BODY_WITHIN_S
+from ..limits import BODY_TIMEOUT_S, GATEWAY_BODY_MAX_BYTES
 from ..refusals import Refused
 
 T = TypeVar("T")
@@ -30,49 +30,54 @@ Neutral = Mapping[str, Collection[Any]]  # by field, the values that change noth
 
 @dataclass(frozen=True, slots=True)
 class Body(Generic[T]):
-    """All that a request may say: what `kind` carries through, what asks for nothing else than happens anyway, and what
-    is harmless with any value. `GET /openapi.json` tells the same."""
+    """The parser for one kind of request body, and the source of its schema in `GET /openapi.json`.
+
+    `kind` declares the supported fields. `neutral` maps unsupported fields to the values accepted for them. The fields
+    in `ignored` may have any value.
+    """
 
     kind: type[T]
     neutral: Neutral = field(default_factory=dict)
-    harmless: Collection[str] = ()
+    ignored: Collection[str] = ()
 
     async def read(self, request: Request) -> T:
-        """Raises LocalError that names the field."""
-        return self.of(await read_object(request))
+        """Read and parse the request's body. Raises a LocalError that names the invalid field."""
+        return self.parse(await read_object(request))
 
-    def of(self, fields: dict[str, Any], within: str = "") -> T:
-        """The same where it is a field of another object."""
-        known = {field.encode_name for field in msgspec.structs.fields(self.kind)}  # type: ignore[arg-type]
-        read: dict[str, Any] = {}
+    def parse(self, fields: dict[str, Any], parent: str = "") -> T:
+        """Parse a decoded JSON object. If it is nested, `parent` is its field name for error messages."""
+        supported = {field.encode_name for field in msgspec.structs.fields(self.kind)}  # type: ignore[arg-type]
+        values: dict[str, Any] = {}
         for name, value in fields.items():
-            if value is None or name in self.harmless:
+            if value is None or name in self.ignored:
                 continue
-            if name in known:
-                read[name] = value
+            if name in supported:
+                values[name] = value
             elif name not in self.neutral:
-                raise LocalError("is not a known field", field=_named(within, name[:64]), fix="leave it out")
-            elif not any(_same(value, one) for one in self.neutral[name]):
-                raise LocalError("is not supported on this network", field=_named(within, name), fix="leave it out")
-        return converted(read, self.kind, within)
+                raise LocalError("is not a known field", field=_field_path(parent, name[:64]), fix="leave it out")
+            elif not any(_json_equal(value, neutral_value) for neutral_value in self.neutral[name]):
+                raise LocalError(
+                    "is not supported on this network", field=_field_path(parent, name), fix="leave it out"
+                )
+        return _convert(values, self.kind, parent)
 
 
-def _named(within: str, name: str) -> str:
-    return ".".join(filter(None, [within, name]))
+def _field_path(parent: str, name: str) -> str:
+    return ".".join(filter(None, [parent, name]))
 
 
-def _same(one: object, other: object) -> bool:
-    """As JSON has it: 0 is not false."""
-    return one == other and isinstance(one, bool) is isinstance(other, bool)
+def _json_equal(value: object, other: object) -> bool:
+    """Compare two values as JSON does, where 0 is not equal to false."""
+    return value == other and isinstance(value, bool) is isinstance(other, bool)
 
 
-def converted(fields: dict[str, Any], kind: type[T], within: str = "") -> T:
-    """With their types and bounds. Raises LocalError that names the field, which may lie `within` another."""
+def _convert(fields: dict[str, Any], kind: type[T], parent: str = "") -> T:
+    """Convert `fields` to `kind`, checking types and ranges. Raises a LocalError that names the invalid field."""
     try:
         return msgspec.convert(_without_nulls(fields, _type_info(cast(Any, kind))), kind)
     except msgspec.ValidationError as error:
         message, _, where = str(error).partition(" - at `$.")
-        field = _named(within, where.rstrip("`")[:64]) or "body"
+        field = _field_path(parent, where.rstrip("`")[:64]) or "body"
         raise LocalError(shortened(message, 200), field=field, fix="see docs/gateway.md") from None
 
 
@@ -82,7 +87,10 @@ def _type_info(kind: Any) -> inspect.Type:
 
 
 def _without_nulls(value: Any, kind: inspect.Type) -> Any:
-    """In an object of a known type, null means "not given". In a JSON schema or a call's arguments it is a value."""
+    """Drop optional struct fields that are null, which means "not given".
+
+    Nulls in untyped objects, such as a JSON schema or a tool call's arguments, are values and stay.
+    """
     match kind:
         case inspect.Metadata():
             return _without_nulls(value, kind.type)
@@ -92,44 +100,46 @@ def _without_nulls(value: Any, kind: inspect.Type) -> Any:
         case inspect.ListType() if isinstance(value, list):
             return [_without_nulls(item, kind.item_type) for item in value]
         case inspect.StructType() if isinstance(value, dict):
-            known = {one.encode_name: one for one in kind.fields}
+            declared = {info.encode_name: info for info in kind.fields}
             return {
-                name: _without_nulls(item, known[name].type) if name in known else item
+                name: _without_nulls(item, declared[name].type) if name in declared else item
                 for name, item in value.items()
-                if item is not None or (name in known and known[name].required)
+                if item is not None or (name in declared and declared[name].required)
             }
     return value
 
 
-def _number(text: str) -> float:
-    """1.0 is a whole number in JSON, and programs whose language has one kind of number send it."""
+def _parse_float(text: str) -> float:
+    """Parse a JSON float, turning 1.0 into 1 because languages with a single number type send integers that way."""
     number = float(text)
     if not isfinite(number):
         raise ValueError("a number is out of range")
     return int(number) if number.is_integer() else number
 
 
-_JSON = msgspec.json.Decoder(float_hook=_number)
+_JSON = msgspec.json.Decoder(float_hook=_parse_float)
 
 
 async def read_object(request: Request) -> dict[str, Any]:
-    """A JSON object of at most GATEWAY_BODY_MAX_BYTES."""
+    """Read the request's body as a JSON object of at most GATEWAY_BODY_MAX_BYTES."""
     parts = list[bytes]()
     size = 0
-    most = GATEWAY_BODY_MAX_BYTES
+    max_bytes = GATEWAY_BODY_MAX_BYTES
     try:
-        with trio.fail_after(GATEWAY_BODY_WITHIN_S):
+        with trio.fail_after(BODY_TIMEOUT_S):
             async with aclosing(request.stream()) as stream:
                 async for part in stream:
                     size += len(part)
-                    if size > most:
-                        raise Refused(413, f"has more than {most} bytes", field="body", fix="send a smaller request")
+                    if size > max_bytes:
+                        raise Refused(
+                            413, f"has more than {max_bytes} bytes", field="body", fix="send a smaller request"
+                        )
                     parts.append(part)
     except ClientDisconnect:
         raise TransientError("the request was interrupted") from None
     except trio.TooSlowError:
-        late = f"was not received within {GATEWAY_BODY_WITHIN_S:.0f} s"
-        raise Refused(408, late, field="body", fix="send it again") from None
+        message = f"was not received within {BODY_TIMEOUT_S:.0f} s"
+        raise Refused(408, message, field="body", fix="send it again") from None
     try:
         fields = _JSON.decode(replace_lone_surrogates(as_utf8(b"".join(parts))) or b"{}")
     except (ValueError, RecursionError) as error:

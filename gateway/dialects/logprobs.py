@@ -1,4 +1,4 @@
-"""How likely each token of an answer was, as OpenAI and Ollama write it, beside the text that the tokens make."""
+"""Token log-probabilities in the format of OpenAI and Ollama, aligned with the response's text."""
 
 from __future__ import annotations
 
@@ -12,45 +12,55 @@ from ...protocol.limits.shared import MICRO
 from ..routing.response_stream import CompletedResponse
 
 
-def wanted(told: bool, likeliest: int | None) -> int | None:
-    """`logprobs` of a task, by what most dialects call `logprobs` and `top_logprobs`. Raises LocalError."""
-    if not 0 <= (likeliest or 0) <= LIKELIEST_MAX:
-        raise LocalError(f"is {likeliest}", field="top_logprobs", fix=f"from 0 to {LIKELIEST_MAX}")
-    if likeliest and not told:
+def parse_logprobs(enabled: bool, top_count: int | None) -> int | None:
+    """Convert a request's `logprobs` and `top_logprobs` to the task's `logprobs`.
+
+    The result is the number of alternatives per token, or None if log-probabilities are off. Raises LocalError.
+    """
+    if not 0 <= (top_count or 0) <= LIKELIEST_MAX:
+        raise LocalError(f"is {top_count}", field="top_logprobs", fix=f"from 0 to {LIKELIEST_MAX}")
+    if top_count and not enabled:
         raise LocalError("requires logprobs", field="top_logprobs", fix="send logprobs: true with it")
-    return likeliest or 0 if told else None
+    return top_count or 0 if enabled else None
 
 
-class Margin:
-    """Gives out the odds of an answer beside its text. Tokens that add no text, as the last one, are left out."""
+class LogprobAligner:
+    """Pairs streamed text with its tokens' log-probabilities, skipping tokens without text such as the end token."""
 
     def __init__(self, logprobs: Sequence[Odds]) -> None:
-        """`logprobs` may grow, as long as it is ahead of the text."""
+        """Read from `logprobs`, which may keep growing as long as it stays ahead of the text."""
         self._logprobs = logprobs
         self._next = 0
-        self._ahead = 0
+        self._unmatched_bytes = 0
 
-    def beside(self, text: str) -> list[Odds]:
-        """Of the tokens that end in this text, which goes on from the last one."""
-        self._ahead += len(text.encode(errors="replace"))
-        found = list[Odds]()
-        while self._next < len(self._logprobs) and (size := len(self._logprobs[self._next][0][0])) <= self._ahead:
+    def advance(self, text: str) -> list[Odds]:
+        """Consume the next piece of text, and return the log-probabilities of the tokens that end in it."""
+        self._unmatched_bytes += len(text.encode(errors="replace"))
+        aligned = list[Odds]()
+        while self._next < len(self._logprobs):
+            size = len(self._logprobs[self._next][0][0])
+            if size > self._unmatched_bytes:
+                break
             if size:
-                found.append(self._logprobs[self._next])
-            self._next, self._ahead = self._next + 1, self._ahead - size
-        return found
+                aligned.append(self._logprobs[self._next])
+            self._next += 1
+            self._unmatched_bytes -= size
+        return aligned
 
 
-def beside(said: CompletedResponse) -> list[Odds]:
-    """Of a whole answer."""
-    return Margin(said.logprobs).beside(said.text)
+def response_logprobs(response: CompletedResponse) -> list[Odds]:
+    """Return the log-probabilities of the tokens in a complete response's text."""
+    return LogprobAligner(response.logprobs).advance(response.text)
 
 
-def entries(logprobs: Sequence[Odds]) -> list[dict[str, Any]]:
-    """One for each token, with the likeliest at its place."""
-    return [{**_entry(chosen), "top_logprobs": [_entry(one) for one in likeliest]} for chosen, *likeliest in logprobs]
+def logprob_entries(logprobs: Sequence[Odds]) -> list[dict[str, Any]]:
+    """Return one JSON entry for each token, with the most likely alternatives at its position."""
+    return [
+        {**_entry(chosen), "top_logprobs": [_entry(alternative) for alternative in alternatives]}
+        for chosen, *alternatives in logprobs
+    ]
 
 
-def _entry(likely: tuple[bytes, int]) -> dict[str, Any]:
-    text, micro = likely
-    return {"token": text.decode(errors="replace"), "logprob": micro / MICRO, "bytes": list(text)}
+def _entry(token: tuple[bytes, int]) -> dict[str, Any]:
+    text, logprob_micro = token
+    return {"token": text.decode(errors="replace"), "logprob": logprob_micro / MICRO, "bytes": list(text)}

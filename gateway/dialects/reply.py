@@ -1,7 +1,7 @@
-"""An answer on its way to a client, in whichever dialect.
+"""Sends generated text to an HTTP client, streamed or complete, in the format of any supported API.
 
-Nothing is sent before the first word is there: what fails until then has an HTTP status of its own. Later it is said
-inside the stream. A client that leaves ends the answer, and what came until then is paid for.
+Nothing is sent before the first token arrives, so an earlier failure gets its own HTTP status. A later failure is
+reported inside the stream. If the client disconnects, generation stops and the tokens so far are paid for.
 """
 
 from __future__ import annotations
@@ -22,202 +22,216 @@ from ...protocol.limits.shared import MICRO
 from ...protocol.units import MicroCyx, base58, format_cyx
 from ...scheduler.wire.supervision import plain_nursery
 from ..routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream, receipt_id
-from .logprobs import Margin
+from .logprobs import LogprobAligner
 from .tools import Tools
 
-Answer = Callable[
-    [InferenceRequest, ResponseStream], Awaitable[CompletedResponse]
-]  # has a prompt answered; see `Switchboard.answer`
+Answer = Callable[[InferenceRequest, ResponseStream], Awaitable[CompletedResponse]]
+"""A function that runs an inference request, like `Router.answer`."""
 
 
-class Script(Protocol):
-    """How a dialect writes an answer down, whole or as a stream of events."""
+class ResponseFormatter(Protocol):
+    """Encodes a response in the format of one API, as a single object or as a stream of events."""
 
     @property
     def media_type(self) -> str:
-        """Of the stream."""
+        """The content type of the stream."""
 
-    def whole(self, said: CompletedResponse) -> object:
-        """All at once, as JSON."""
+    def format_response(self, response: CompletedResponse) -> object:
+        """Return the JSON body of a non-streaming response."""
 
-    def begin(self) -> bytes:
-        """Before the first word."""
+    def format_start(self) -> bytes:
+        """Encode the events that precede the first text."""
 
-    def piece(self, text: str, logprobs: Sequence[Odds] = ()) -> bytes:
-        """More text, with the odds of tokens that end in it, if they were asked."""
+    def format_delta(self, text: str, logprobs: Sequence[Odds] = ()) -> bytes:
+        """Encode the next piece of text, with the log-probabilities of the tokens that end in it if requested."""
 
-    def end(self, said: CompletedResponse) -> bytes:
-        """After the last word."""
+    def format_end(self, response: CompletedResponse) -> bytes:
+        """Encode the events that follow the last text."""
 
-    def broken(self, error: CyxError) -> bytes:
-        """Instead of the end."""
+    def format_error(self, error: CyxError) -> bytes:
+        """Encode an error that ends the stream early."""
 
 
 @dataclass(slots=True)
-class _Page:
-    """Text between a worker and a client that may read more slowly. It never holds more than one answer. `silent`: only
-    its end is wanted. `enough` tells the worker that there is."""
+class _ResponseBuffer:
+    """Buffers the text of one response between the worker and a client that may read more slowly.
+
+    With `final_only`, readers wait for the complete response. Setting `stop_requested` makes the worker stop
+    generating.
+    """
 
     tools: Tools
-    silent: bool
-    enough: trio.Event = field(default_factory=trio.Event)
+    final_only: bool
+    stop_requested: trio.Event = field(default_factory=trio.Event)
     receipt: str = field(default_factory=receipt_id)
-    said: CompletedResponse | None = None
+    response: CompletedResponse | None = None
     error: CyxError | None = None
     logprobs: list[Odds] = field(default_factory=list)
-    _whole: str = ""
-    _shown: int = 0
+    _full_text: str = ""
+    _released_chars: int = 0
     _first_text_ns: int = 0
-    _text: str = ""
+    _unread: str = ""
     _changed: trio.Event = field(default_factory=trio.Event)
 
     def write(self, text: str) -> None:
-        """More of the answer. What may be a call is not shown."""
-        self._whole += text
+        """Append generated text, withholding anything that may be part of a tool call."""
+        self._full_text += text
         self._first_text_ns = self._first_text_ns or time.monotonic_ns()
-        self._show(self.tools.visible(self._whole))
-        if self.tools.over(self._whole):
-            self.enough.set()
+        self._release(self.tools.visible_text(self._full_text))
+        if self.tools.calls_are_complete(self._full_text):
+            self.stop_requested.set()
 
-    def finish(self, said: CompletedResponse) -> None:
-        """All of it."""
-        self.said = self.tools.read(replace(said, first_text_ns=self._first_text_ns))
-        self._show(self.said.text)
+    def finish(self, response: CompletedResponse) -> None:
+        """Store the complete response, extract its tool calls and release the remaining text."""
+        self.response = self.tools.extract_calls(replace(response, first_text_ns=self._first_text_ns))
+        self._release(self.response.text)
 
     def fail(self, error: CyxError) -> None:
-        """There is no more."""
+        """End the response with an error."""
         self.error = error
         self._changed.set()
 
-    def _show(self, text: str) -> None:
-        if not self.silent:
-            self._text, self._shown = self._text + text[self._shown :], max(self._shown, len(text))
-        if self._text or self.said is not None:
+    def _release(self, text: str) -> None:
+        if not self.final_only:
+            self._unread += text[self._released_chars :]
+            self._released_chars = max(self._released_chars, len(text))
+        if self._unread or self.response is not None:
             self._changed.set()
 
     async def read(self) -> str:
-        """What is new; '' at the end. Raises why there is no more."""
-        while not self._text and self.said is None and self.error is None:
+        """Wait for new text and return it, or '' at the end. If the response failed, raise its error after the text."""
+        while not self._unread and self.response is None and self.error is None:
             self._changed = trio.Event()
             await self._changed.wait()
-        if self.error is not None and not self._text:
+        if self.error is not None and not self._unread:
             raise self.error
-        text = self._text
-        self._text = ""
+        text = self._unread
+        self._unread = ""
         return text
 
 
 @dataclass(frozen=True, slots=True)
-class Voice:
-    """One answer that is wanted, and how it is written down."""
+class Generation:
+    """One inference request and the formatter for its response."""
 
-    asked: InferenceRequest
-    script: Script
+    request: InferenceRequest
+    formatter: ResponseFormatter
 
 
-def _first(whole: Sequence[Any]) -> object:
-    return whole[0]
+def _first(bodies: Sequence[Any]) -> object:
+    return bodies[0]
 
 
 @dataclass(slots=True)
 class ReplyApp:
-    """An ASGI application that answers one request. Several voices speak side by side; `join` makes one object of
-    theirs."""
+    """An ASGI application that responds to one request.
+
+    The generations run concurrently. Without streaming, `join` merges their JSON objects into one.
+    """
 
     answer: Answer
-    voices: Sequence[Voice]
+    generations: Sequence[Generation]
     streamed: bool
     tools: Tools = Tools()  # noqa: RUF009 - frozen
     join: Callable[[Sequence[Any]], object] = _first
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Raises CyxError while nothing is sent."""
-        pages = [_Page(self.tools, silent=not self.streamed) for _ in self.voices]
+        """Send the response. Raises CyxError if generation fails before anything has been sent."""
+        buffers = [_ResponseBuffer(self.tools, final_only=not self.streamed) for _ in self.generations]
         async with plain_nursery() as nursery:
-            nursery.start_soon(notice_leaving, receive, [page.enough for page in pages])
-            for voice, page in zip(self.voices, pages, strict=True):
-                nursery.start_soon(self._write, voice.asked, page)
+            nursery.start_soon(watch_disconnect, receive, [buffer.stop_requested for buffer in buffers])
+            for generation, buffer in zip(self.generations, buffers, strict=True):
+                nursery.start_soon(self._generate, generation.request, buffer)
             if self.streamed:
-                await self._stream(pages, send)
+                await self._stream(buffers, send)
             else:
-                await (await self._whole(pages))(scope, receive, send)
+                http_response = await self._collect(buffers)
+                await http_response(scope, receive, send)
             nursery.cancel_scope.cancel()
 
-    async def _write(self, asked: InferenceRequest, page: _Page) -> None:
-        spoken = ResponseStream(asked.stop, page.write, page.enough, page.receipt, logprobs=page.logprobs)
+    async def _generate(self, request: InferenceRequest, buffer: _ResponseBuffer) -> None:
+        stream = ResponseStream(
+            request.stop, buffer.write, buffer.stop_requested, buffer.receipt, logprobs=buffer.logprobs
+        )
         try:
-            page.finish(await self.answer(asked, spoken))
+            buffer.finish(await self.answer(request, stream))
         except CyxError as error:
-            page.fail(error)
+            buffer.fail(error)
 
-    async def _whole(self, pages: Sequence[_Page]) -> Response:
-        written_down = list[Any]()
-        all_said = list[CompletedResponse]()
-        for voice, page in zip(self.voices, pages, strict=True):
-            await page.read()
-            assert page.said is not None
-            all_said.append(page.said)
-            written_down.append(voice.script.whole(page.said))
-        headers = {f"x-cyxnode-{name}": value for name, value in origin(*all_said).items()}
-        return written(self.join(written_down), headers=headers)
+    async def _collect(self, buffers: Sequence[_ResponseBuffer]) -> Response:
+        bodies = list[Any]()
+        responses = list[CompletedResponse]()
+        for generation, buffer in zip(self.generations, buffers, strict=True):
+            await buffer.read()
+            assert buffer.response is not None
+            responses.append(buffer.response)
+            bodies.append(generation.formatter.format_response(buffer.response))
+        headers = {f"x-cyxnode-{name}": value for name, value in billing_metadata(*responses).items()}
+        return json_response(self.join(bodies), headers=headers)
 
-    async def _stream(self, pages: Sequence[_Page], send: Send) -> None:
-        text = await pages[0].read()
-        headers = [(b"content-type", self.voices[0].script.media_type.encode()), (b"cache-control", b"no-store")]
-        headers.append((b"x-cyxnode-receipt", ", ".join(page.receipt for page in pages).encode()))
+    async def _stream(self, buffers: Sequence[_ResponseBuffer], send: Send) -> None:
+        text = await buffers[0].read()
+        headers = [
+            (b"content-type", self.generations[0].formatter.media_type.encode()),
+            (b"cache-control", b"no-store"),
+        ]
+        headers.append((b"x-cyxnode-receipt", ", ".join(buffer.receipt for buffer in buffers).encode()))
         await send({"type": "http.response.start", "status": 200, "headers": headers})
         async with plain_nursery() as nursery:
-            for voice, page in zip(self.voices, pages, strict=True):
-                nursery.start_soon(_speak, voice.script, page, text if page is pages[0] else None, send)
+            for generation, buffer in zip(self.generations, buffers, strict=True):
+                nursery.start_soon(
+                    _stream_response, generation.formatter, buffer, text if buffer is buffers[0] else None, send
+                )
         await send({"type": "http.response.body", "body": b"", "more_body": False})
 
 
-async def _speak(script: Script, page: _Page, text: str | None, send: Send) -> None:
-    """One answer from its first word, which may be here already, to its end."""
-    data = script.begin()
-    margin = Margin(page.logprobs)
+async def _stream_response(formatter: ResponseFormatter, buffer: _ResponseBuffer, text: str | None, send: Send) -> None:
+    """Stream one response to its end. `text` is its first piece, if that has already been read."""
+    data = formatter.format_start()
+    aligner = LogprobAligner(buffer.logprobs)
     try:
-        text = await page.read() if text is None else text
+        text = await buffer.read() if text is None else text
         while text:
-            await _send(send, data + script.piece(text, margin.beside(text)))
-            data, text = b"", await page.read()
+            await _send(send, data + formatter.format_delta(text, aligner.advance(text)))
+            text = await buffer.read()
+            data = b""
     except CyxError as error:
-        return await _send(send, data + script.broken(error))
-    assert page.said is not None
-    await _send(send, data + script.end(page.said))
+        return await _send(send, data + formatter.format_error(error))
+    assert buffer.response is not None
+    await _send(send, data + formatter.format_end(buffer.response))
 
 
 async def _send(send: Send, data: bytes) -> None:
     await send({"type": "http.response.body", "body": data, "more_body": True})
 
 
-async def notice_leaving(receive: Receive, enough: Sequence[trio.Event]) -> None:
-    """Set them all once the client is gone."""
+async def watch_disconnect(receive: Receive, stop_events: Sequence[trio.Event]) -> None:
+    """Wait until the client disconnects, then set all `stop_events`."""
     while (await receive())["type"] != "http.disconnect":
         pass
-    for event in enough:
-        event.set()
+    for stop_event in stop_events:
+        stop_event.set()
 
 
-def written(content: object, *, status: int = 200, headers: dict[str, str] | None = None) -> Response:
-    """A JSON response."""
+def json_response(content: object, *, status: int = 200, headers: dict[str, str] | None = None) -> Response:
+    """Return `content` as a JSON response."""
     return Response(msgspec.json.encode(content), status, headers, "application/json")
 
 
-def origin(*answers: CompletedResponse) -> dict[str, str]:
-    """What no dialect has a word for: who has answered, under which contract, for how much, and what proves it."""
-    cost = sum(said.cost for said in answers)
-    usd = {"usd": f"{cost * answers[0].usd_per_cyx / MICRO:.9f}"} if answers[0].usd_per_cyx else {}
+def billing_metadata(*responses: CompletedResponse) -> dict[str, str]:
+    """Return the metadata that no API has fields for: the responses' contracts, workers, cost and receipts."""
+    cost = sum(response.cost for response in responses)
+    usd = {"usd": f"{cost * responses[0].usd_per_cyx / MICRO:.9f}"} if responses[0].usd_per_cyx else {}
     return {
-        "job": ", ".join(dict.fromkeys(base58(said.job) for said in answers)),
-        "worker": ", ".join(dict.fromkeys(base58(said.worker) for said in answers)),
+        "job": ", ".join(dict.fromkeys(base58(response.job) for response in responses)),
+        "worker": ", ".join(dict.fromkeys(base58(response.worker) for response in responses)),
         "cost": format_cyx(MicroCyx(cost)),
-        "receipt": ", ".join(said.receipt for said in answers),
+        "receipt": ", ".join(response.receipt for response in responses),
         **usd,
     }
 
 
-def event(data: object, name: str = "") -> bytes:
-    """One server-sent event."""
+def encode_event(data: object, name: str = "") -> bytes:
+    """Encode a server-sent event."""
     head = f"event: {name}\n".encode() if name else b""
     return head + b"data: " + msgspec.json.encode(data) + b"\n\n"

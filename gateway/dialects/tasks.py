@@ -1,4 +1,4 @@
-"""From a client's messages and options to a task: the same for every dialect."""
+"""Converts a client's messages and options to an inference task, in the same way for every API."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ from ...executor.text.model import check_task
 from ...protocol.errors import LocalError
 from ...protocol.inference import InferTask, Turn
 from ...protocol.limits.compute import PREDICT_MAX
-from ..limits import ANSWER_TOKENS, STOP_WORD_MAX_CHARS, STOP_WORDS_MAX
+from ..limits import DEFAULT_MAX_TOKENS, STOP_WORD_MAX_CHARS, STOP_WORDS_MAX
 from .sampling import SamplingOptions
 from .tools import Tools, call_text, result_text
 
-_TEXT_ALONE = "models on this network accept only text"
-_CALLED = {
+_TEXT_ONLY = "models on this network accept only text"
+_REQUEST_FIELDS = {
     "begun": "messages",
     "form": "tools",
     "num_predict": "max_tokens",
     "turns": "messages",
 }
-"""What askers call the fields of a task."""
+"""Maps a task's field names to those of a request, for error messages."""
 Text = Annotated[str, Meta(extra_json_schema={"minLength": 1})]
-"""`task_of` and `checked` say better than a type what is wrong with an empty one; `/openapi.json` has it from here."""
+"""A non-empty string. The limit only appears in `/openapi.json`; `validate_task` enforces it with a clearer error."""
 Content = str | list[dict[str, Any]] | None
 
 
@@ -39,7 +39,7 @@ class DialogueMessage(msgspec.Struct, kw_only=True):
     tool_calls: list[ToolCall] | None = None
     function_call: Function | None = None  # OpenAI's older form of one call
     audio: dict[str, Any] | None = None
-    refusal: str | None = None  # what the assistant said instead of a content
+    refusal: str | None = None  # sent in place of `content` when the assistant refused
 
 
 Messages = Annotated[list[DialogueMessage], Meta(extra_json_schema={"minItems": 1})]
@@ -65,8 +65,8 @@ class ToolCall(msgspec.Struct):
     function: Function | None = None
     custom: CustomCall | None = None
 
-    def called(self, where: str) -> Function:
-        """Raises LocalError if it names no tool."""
+    def as_function(self, where: str) -> Function:
+        """Return the called function and its arguments. Raises LocalError if the call names no tool."""
         if self.custom is not None:
             return Function(self.custom.name, {"input": self.custom.input})
         if self.function is None:
@@ -75,30 +75,30 @@ class ToolCall(msgspec.Struct):
 
 
 def turn_of(message: DialogueMessage, where: str) -> Turn:
-    """Its text, for what it is."""
+    """Convert a message to a turn, rendering tool calls and results as text. Raises LocalError for images or audio."""
     text = text_of(message.content, f"{where}.content") or message.refusal or ""
     if message.images:
-        raise LocalError("are not text", field=f"{where}.images", fix=_TEXT_ALONE)
+        raise LocalError("are not text", field=f"{where}.images", fix=_TEXT_ONLY)
     if message.audio:
-        raise LocalError("is not text", field=f"{where}.audio", fix=_TEXT_ALONE)
+        raise LocalError("is not text", field=f"{where}.audio", fix=_TEXT_ONLY)
     if message.role == "tool" or message.role == "function":
         return Turn("user", result_text(text))
-    functions = [call.called(where) for call in message.tool_calls or ()] or filter(None, [message.function_call])
+    functions = [call.as_function(where) for call in message.tool_calls or ()] or filter(None, [message.function_call])
     calls = [call_text(function.name, function.arguments) for function in functions]
     role = "system" if message.role == "developer" else message.role
     return Turn(role, "\n".join(filter(None, [text, *calls])))
 
 
 def text_of(content: object, where: str) -> str:
-    """The text of a content, which may come in parts. LocalError for a picture or a sound."""
+    """Return the text of a message's content, which may be a list of parts. Raises LocalError for a non-text part."""
     if isinstance(content, str) or content is None:
         return content or ""
     texts = []
-    for index, given in enumerate(content if isinstance(content, list) else [content]):
-        part = given if isinstance(given, dict) else {}
+    for index, item in enumerate(content if isinstance(content, list) else [content]):
+        part = item if isinstance(item, dict) else {}
         text = part.get("refusal" if part.get("type") == "refusal" else "text")
         if part.get("type") not in ("text", "input_text", "output_text", "refusal") or not isinstance(text, str):
-            raise LocalError(f"{str(part.get('type'))[:64]!r} is not text", field=f"{where}[{index}]", fix=_TEXT_ALONE)
+            raise LocalError(f"{str(part.get('type'))[:64]!r} is not text", field=f"{where}[{index}]", fix=_TEXT_ONLY)
         texts.append(text)
     return "".join(texts)
 
@@ -112,23 +112,25 @@ def task_of(
     logprobs: int | None = None,
     thinking: bool | UnsetType = UNSET,
 ) -> InferTask:
-    """A dialogue whose last turn is to be answered. One of the assistant is how the answer begins; one of the system
-    counts as asked by the user. Raises LocalError.
+    """Build the task that responds to a dialogue.
+
+    A final assistant turn prefills the response, and a final system turn is treated as the user's. Raises LocalError
+    for an invalid dialogue.
     """
-    said = _joined(turns)
-    begun = said.pop().text if said and said[-1].role == "assistant" else ""
-    if not said or said[-1].role == "assistant":
+    dialogue = _merge_turns(turns)
+    prefill = dialogue.pop().text if dialogue and dialogue[-1].role == "assistant" else ""
+    if not dialogue or dialogue[-1].role == "assistant":
         raise LocalError("contain no user prompt", field="messages", fix="end with a user message")
-    said = tools.told([*said[:-1], Turn("user", said[-1].text)])
-    first = next(index for index, turn in enumerate(said) if turn.role != "system")
-    return checked(
+    dialogue = tools.add_to_prompt([*dialogue[:-1], Turn("user", dialogue[-1].text)])
+    system_turns = next(index for index, turn in enumerate(dialogue) if turn.role != "system")
+    return validate_task(
         InferTask(
-            prompts=(said[-1].text,),
-            system="\n\n".join(turn.text for turn in said[:first]),
-            turns=tuple(said[first:-1]),
-            begun=begun,
-            num_predict=tokens_of(tokens),
-            form=tools.form,
+            prompts=(dialogue[-1].text,),
+            system="\n\n".join(turn.text for turn in dialogue[:system_turns]),
+            turns=tuple(dialogue[system_turns:-1]),
+            begun=prefill,
+            num_predict=output_token_limit(tokens),
+            form=tools.schema,
             logprobs=logprobs,
             thinking=thinking,
             **sampling,
@@ -136,62 +138,75 @@ def task_of(
     )
 
 
-def _joined(turns: Sequence[Turn]) -> list[Turn]:
-    """What one speaker said in a row is one turn, and the system speaks first and never again: the templates of many
-    models know no other dialogues."""
-    said = list[Turn]()
+def _merge_turns(turns: Sequence[Turn]) -> list[Turn]:
+    """Merge consecutive turns of one role, and turn system turns after the start into user turns.
+
+    The chat templates of many models accept no other dialogues.
+    """
+    dialogue = list[Turn]()
     for turn in turns:
-        role = "user" if turn.role == "system" and said and said[-1].role != "system" else turn.role
-        if said and said[-1].role == role:
-            said[-1] = Turn(role, f"{said[-1].text}\n\n{turn.text}")
+        role = "user" if turn.role == "system" and dialogue and dialogue[-1].role != "system" else turn.role
+        if dialogue and dialogue[-1].role == role:
+            dialogue[-1] = Turn(role, f"{dialogue[-1].text}\n\n{turn.text}")
         else:
-            said.append(Turn(role, turn.text))
-    return said
+            dialogue.append(Turn(role, turn.text))
+    return dialogue
 
 
-def checked(task: InferTask, prompts: str = "messages") -> InferTask:
-    """The same, within its bounds. Raises LocalError that names a field of the request; `prompts` is that of its
-    prompts."""
+def validate_task(task: InferTask, prompt_field: str = "messages") -> InferTask:
+    """Check the task's limits and return it.
+
+    Raises a LocalError that names the field of the HTTP request. `prompt_field` is the request's name for the prompts.
+    """
     try:
         check_task(task)
     except LocalError as error:
         name = error.field.removeprefix("task.").partition("[")[0]
-        raise LocalError(error.message, field=(_CALLED | {"prompts": prompts}).get(name, name), fix=error.fix) from None
+        raise LocalError(
+            error.message, field=(_REQUEST_FIELDS | {"prompts": prompt_field}).get(name, name), fix=error.fix
+        ) from None
     return task
 
 
-def tokens_of(wished: int | None) -> int:
-    """How long an answer may be. Who asks for more than PREDICT_MAX hears that the answer was cut; -1 is
-    many servers' word for as many as there is room for."""
-    return ANSWER_TOKENS if wished is None else PREDICT_MAX if wished == -1 else min(wished, PREDICT_MAX)
+def output_token_limit(max_tokens: int | None) -> int:
+    """Return the maximum number of output tokens for a request.
+
+    Values above PREDICT_MAX are capped, and a response that reaches the cap is reported as truncated. As on many
+    servers, -1 asks for the maximum.
+    """
+    if max_tokens is None:
+        return DEFAULT_MAX_TOKENS
+    return PREDICT_MAX if max_tokens == -1 else min(max_tokens, PREDICT_MAX)
 
 
-def stop_words(given: str | list[str] | None, field: str = "stop") -> tuple[str, ...]:
-    """Texts before which an answer ends."""
-    words = tuple(filter(None, [given] if isinstance(given, str) else given or ()))
-    if len(words) > STOP_WORDS_MAX or any(len(word) > STOP_WORD_MAX_CHARS for word in words):
+def parse_stop_sequences(value: str | list[str] | None, field: str = "stop") -> tuple[str, ...]:
+    """Return a request's non-empty stop sequences. Raises LocalError if they exceed the limits."""
+    sequences = tuple(filter(None, [value] if isinstance(value, str) else value or ()))
+    if len(sequences) > STOP_WORDS_MAX or any(len(sequence) > STOP_WORD_MAX_CHARS for sequence in sequences):
         fix = f"at most {STOP_WORDS_MAX}, of {STOP_WORD_MAX_CHARS} characters at most"
         raise LocalError("has too many stop sequences, or one that is too long", field=field, fix=fix)
-    return words
+    return sequences
 
 
-def form_of(wished: object, field: str) -> str:
-    """What OpenAI, Anthropic and Ollama write for an answer in JSON, as a schema; '' for a free text. Raises LocalError
-    for what nobody could keep to."""
-    form = _schema(wished, field)
+def parse_output_schema(output_format: object, field: str) -> str:
+    """Convert any API's structured output option to a JSON schema, or to '' for free text.
+
+    Raises LocalError if constrained decoding does not support the schema.
+    """
+    schema = _schema(output_format, field)
     try:
-        if form:
-            json_form(form)
+        if schema:
+            json_form(schema)
     except LocalError as error:
         where = error.field.removeprefix("task.form")
         raise LocalError(error.message, field=f"{field}{where}", fix=error.fix) from None
-    return form
+    return schema
 
 
-def _schema(wished: object, field: str) -> str:
-    if not wished:
+def _schema(output_format: object, field: str) -> str:
+    if not output_format:
         return ""
-    match wished if isinstance(wished, dict) else {"type": wished}:
+    match output_format if isinstance(output_format, dict) else {"type": output_format}:
         case {"type": "text"}:
             return ""
         case {"type": "json" | "json_object"}:

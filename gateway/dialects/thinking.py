@@ -1,6 +1,6 @@
-"""Whether a reasoning model is to think before it answers, in the many spellings of clients.
+"""Parses the many ways in which clients turn a reasoning model's thinking on or off.
 
-The switch is carried through. How long the model thinks is a hint that no backend takes.
+Only the on/off switch reaches the model. No backend supports a thinking budget, so it is ignored as a hint.
 """
 
 from __future__ import annotations
@@ -17,12 +17,15 @@ _TEMPLATE_HINTS = ("thinking_budget", "clear_thinking", "preserve_thinking")
 
 
 def thinking_of(*switches: object, template_arguments: dict[str, Any] | None = None) -> bool | UnsetType:
-    """The first switch that is set; UNSET leaves it to the model. Raises LocalError for other template arguments."""
+    """Return the value of the first switch that is set, or UNSET for the model's default.
+
+    Raises LocalError for chat template arguments that are not about thinking.
+    """
     arguments = {name: value for name, value in (template_arguments or {}).items() if value is not None}
     for name in arguments:
         if name not in _TEMPLATE_SWITCHES + _TEMPLATE_HINTS:
             fix = "leave it out: only the thinking switch reaches the template"
-            raise LocalError("is not passed on", field=f"chat_template_kwargs.{name[:64]}", fix=fix)
+            raise LocalError("is not a supported template argument", field=f"chat_template_kwargs.{name[:64]}", fix=fix)
     for switch in (*map(arguments.get, _TEMPLATE_SWITCHES), *switches):
         match switch:
             case False | "none" | {"type": "disabled"} | {"enabled": False} | {"effort": "none"}:

@@ -1,8 +1,8 @@
-"""Tools: functions of the client that a model may ask for.
+"""Tool calling: functions of the client that a model may ask to run.
 
-The network knows dialogues alone, so tools are told and called in text, in the way that most open models have learnt: a
-list in the system text, and each call as JSON between two tags. An answer ends after its calls. Whoever demands one
-gets it, since the answer is kept to the form of a call then; whoever leaves it to the model gets what that can.
+The network only carries dialogues, so tools are described and called in text, in the format that most open models were
+trained on: a list in the system prompt, and each call as JSON between two tags. A response ends after its calls. If the
+client requires a call, constrained decoding guarantees one. Otherwise it depends on the model.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from ..routing.response_stream import CompletedResponse, ResponseToolCall
 
 _OPEN = "<tool_call>"
 _CLOSE = "</tool_call>"
-_TOLD = """\
+_TOOLS_PROMPT = """\
 You may call one or more functions to assist with the user query.
 
 You are provided with function signatures within <tools></tools> XML tags:
@@ -33,14 +33,14 @@ For each function call, return a json object with function name and arguments wi
 <tool_call>
 {{"name": <function-name>, "arguments": <args-json-object>}}
 </tool_call>"""
-_DEMANDED = """\
+_CALL_REQUIRED_PROMPT = """\
 Call a function now: answer with a json object of its name and arguments, and with nothing else."""
-_EITHER = """\
+_CALL_OR_JSON_PROMPT = """\
 Answer with json and nothing else: either the name and arguments of a function to call, or what the user asked for."""
 
 
 class Tool(msgspec.Struct, frozen=True, kw_only=True):
-    """One function. `parameters` is the JSON schema of its arguments."""
+    """A function that the model may call. `parameters` is the JSON schema of its arguments."""
 
     name: str
     description: str = ""
@@ -49,88 +49,101 @@ class Tool(msgspec.Struct, frozen=True, kw_only=True):
 
 @dataclass(frozen=True, slots=True)
 class Tools:
-    """`demanded`: a call has to come, and may be of any tool. `single`: no second one may. `answer`: the JSON schema of
-    an answer without a call, if it has one. No tools: nothing is told."""
+    """The tools of a request and the rules for calling them.
+
+    With `required`, the model must call a tool. With `single`, it may make at most one call. `output_schema` is the
+    JSON schema of a response without a call, or '' for free text.
+    """
 
     tools: tuple[Tool, ...] = ()
-    demanded: bool = False
+    required: bool = False
     single: bool = False
-    answer: str = ""
+    output_schema: str = ""
 
-    def told(self, turns: Sequence[Turn]) -> list[Turn]:
-        """The dialogue with the tools in its system text."""
+    def add_to_prompt(self, turns: Sequence[Turn]) -> list[Turn]:
+        """Return the dialogue with the tool descriptions, if there are any, added to its system prompt."""
         if not self.tools:
             return list(turns)
-        listed = (msgspec.json.encode({"type": "function", "function": tool}).decode() for tool in self.tools)
-        text = _TOLD.format(tools="\n".join(listed))
-        text += f"\n\n{_DEMANDED}" if self.demanded else f"\n\n{_EITHER}" if self.answer else ""
+        descriptions = (msgspec.json.encode({"type": "function", "function": tool}).decode() for tool in self.tools)
+        text = _TOOLS_PROMPT.format(tools="\n".join(descriptions))
+        if self.required:
+            text += f"\n\n{_CALL_REQUIRED_PROMPT}"
+        elif self.output_schema:
+            text += f"\n\n{_CALL_OR_JSON_PROMPT}"
         if turns and turns[0].role == "system":
             return [Turn("system", f"{turns[0].text}\n\n{text}"), *turns[1:]]
         return [Turn("system", text), *turns]
 
     @property
-    def _kept(self) -> bool:
-        """Whether all of an answer is JSON: a call, or what else is wished."""
-        return bool(self.tools) and (self.demanded or bool(self.answer))
+    def _is_constrained(self) -> bool:
+        """Whether there are tools and the whole response is constrained to JSON: a call, or structured output."""
+        return bool(self.tools) and (self.required or bool(self.output_schema))
 
     @property
-    def form(self) -> str:
-        """That an answer is kept to, if to any. Arguments of a call are free where their schema says more than a form
-        can."""
-        if not self._kept:
-            return self.answer
-        answer = None if self.demanded else msgspec.json.decode(self.answer)
-        form = _form([(tool.name, tool.parameters or {"type": "object"}) for tool in self.tools], answer)
+    def schema(self) -> str:
+        """The JSON schema that constrains the response, or '' for none.
+
+        If constrained decoding does not support the tools' parameter schemas, the arguments may be any object.
+        """
+        if not self._is_constrained:
+            return self.output_schema
+        output_schema = None if self.required else msgspec.json.decode(self.output_schema)
+        schema = _call_schema(
+            [(tool.name, tool.parameters or {"type": "object"}) for tool in self.tools], output_schema
+        )
         try:
-            json_form(form)
+            json_form(schema)
         except LocalError:
-            return _form([(tool.name, {"type": "object"}) for tool in self.tools], answer)
-        return form
+            return _call_schema([(tool.name, {"type": "object"}) for tool in self.tools], output_schema)
+        return schema
 
-    def over(self, text: str) -> bool:
-        """Whether an answer that grows has all its calls: only another one may follow the last."""
-        if self._kept or not self.tools:
+    def calls_are_complete(self, text: str) -> bool:
+        """Return whether a partial response has made all its calls. Only another call may follow a call."""
+        if self._is_constrained or not self.tools:
             return False
-        _, called, after = text.rpartition(_CLOSE)
-        begun = after.lstrip()[: len(_OPEN)]
-        return bool(called) and (self.single or not _OPEN.startswith(begun))
+        _, close_tag, after = text.rpartition(_CLOSE)
+        next_text = after.lstrip()[: len(_OPEN)]
+        return bool(close_tag) and (self.single or not _OPEN.startswith(next_text))
 
-    def visible(self, text: str) -> str:
-        """What of an answer that grows is text, and surely no call."""
-        if self._kept or not self.tools:
-            return "" if self._kept else text
-        before, found, _ = text.partition(_OPEN)
-        if found:
+    def visible_text(self, text: str) -> str:
+        """Return the part of a partial response that is certainly not a tool call."""
+        if self._is_constrained or not self.tools:
+            return "" if self._is_constrained else text
+        before, open_tag, _ = text.partition(_OPEN)
+        if open_tag:
             return before.rstrip()
-        begun = next((size for size in range(len(_OPEN) - 1, 0, -1) if text.endswith(_OPEN[:size])), 0)
-        return text[: len(text) - begun].rstrip()
+        partial_tag_chars = next((size for size in range(len(_OPEN) - 1, 0, -1) if text.endswith(_OPEN[:size])), 0)
+        return text[: len(text) - partial_tag_chars].rstrip()
 
-    def read(self, said: CompletedResponse) -> CompletedResponse:
-        """An answer with the calls in which it ends. What is no call of these tools is text."""
+    def extract_calls(self, response: CompletedResponse) -> CompletedResponse:
+        """Move the tool calls from a response's text to its `calls`. A response without a valid call keeps its text."""
         if not self.tools:
-            return said
-        said = replace(said, ended="end") if self.over(said.text) else said
-        before, *written = ("", said.text) if self._kept else said.text.split(_OPEN)
+            return response
+        response = replace(response, ended="end") if self.calls_are_complete(response.text) else response
+        before, *call_texts = ("", response.text) if self._is_constrained else response.text.split(_OPEN)
         calls = list[ResponseToolCall]()
-        for text in written[:1] if self.single else written:
+        for text in call_texts[:1] if self.single else call_texts:
             try:
-                call = msgspec.json.decode(text.partition(_CLOSE)[0], type=_Written)
+                call = msgspec.json.decode(text.partition(_CLOSE)[0], type=_GeneratedCall)
             except (msgspec.MsgspecError, RecursionError):
                 break
             if call.name not in {tool.name for tool in self.tools}:
                 break
             calls.append(ResponseToolCall(call.name, call.arguments))
-        return replace(said, text=before.rstrip(), calls=tuple(calls)) if calls else said
+        return replace(response, text=before.rstrip(), calls=tuple(calls)) if calls else response
 
 
-class _Written(msgspec.Struct):
+class _GeneratedCall(msgspec.Struct):
     name: str
     arguments: dict[str, Any]
 
 
-def _form(functions: list[tuple[str, dict[str, Any]]], answer: dict[str, Any] | None) -> str:
-    """Of a call, or of `answer`, whose definitions stay where it refers to them."""
-    forms: list[dict[str, Any]] = [
+def _call_schema(functions: list[tuple[str, dict[str, Any]]], output_schema: dict[str, Any] | None) -> str:
+    """Return a schema that matches a call of any of `functions`, or `output_schema`.
+
+    The definitions of `output_schema` are copied to the root, where its references point.
+    """
+    call_schemas: list[dict[str, Any]] = [
         {
             "type": "object",
             "properties": {"name": {"const": name}, "arguments": arguments},
@@ -138,50 +151,59 @@ def _form(functions: list[tuple[str, dict[str, Any]]], answer: dict[str, Any] | 
         }
         for name, arguments in functions
     ]
-    if answer is None:
-        return msgspec.json.encode({"anyOf": forms}).decode()
-    shared = {name: answer[name] for name in ("$defs", "definitions") if name in answer}
-    return msgspec.json.encode({**shared, "anyOf": [*forms, answer]}).decode()
+    if output_schema is None:
+        return msgspec.json.encode({"anyOf": call_schemas}).decode()
+    definitions = {name: output_schema[name] for name in ("$defs", "definitions") if name in output_schema}
+    return msgspec.json.encode({**definitions, "anyOf": [*call_schemas, output_schema]}).decode()
 
 
-def tools_of(tools: Sequence[Tool], choice: str, only: str = "", *, single: bool = False, answer: str = "") -> Tools:
-    """`choice`: none, auto, or required, which some call any; `only` names the one that is. Raises LocalError for
-    another word, or a tool that is not there."""
+def tools_of(
+    tools: Sequence[Tool], choice: str, forced_name: str = "", *, single: bool = False, output_schema: str = ""
+) -> Tools:
+    """Build a request's tool configuration.
+
+    `choice` is none, auto, required or its alias any. `forced_name` restricts the model to one tool. Raises LocalError
+    for any other choice or an unknown tool.
+    """
     if choice not in ("none", "auto", "any", "required"):
         raise LocalError(f"is {choice[:64]!r}", field="tool_choice", fix="none, auto, required, or a tool")
     if len(tools) > TOOLS_MAX:
-        raise LocalError(f"are {len(tools)}", field="tools", fix=f"at most {TOOLS_MAX}")
-    chosen = tuple(tool for tool in tools if only in ("", tool.name))
+        raise LocalError(f"has {len(tools)} entries", field="tools", fix=f"at most {TOOLS_MAX}")
+    chosen = tuple(tool for tool in tools if forced_name in ("", tool.name))
     if choice in ("any", "required") and not tools:
         raise LocalError(
             "requires a tool call, but no function is defined", field="tool_choice", fix="add one to tools"
         )
     if choice == "none" or not tools:
-        return Tools(answer=answer)
+        return Tools(output_schema=output_schema)
     if not chosen:
-        raise LocalError(f"is not a tool of this request: {only[:64]}", field="tool_choice", fix="name one of tools")
-    return Tools(chosen, choice in ("any", "required"), single, answer)
+        raise LocalError(
+            f"is not a tool of this request: {forced_name[:64]}",
+            field="tool_choice",
+            fix="name a function that is listed in tools",
+        )
+    return Tools(chosen, choice in ("any", "required"), single, output_schema)
 
 
 def unsupported_tool(kind: str, where: str) -> LocalError:
-    """The refusal of a type of tool that the client would run."""
+    """Return the error for an unsupported type of client-side tool."""
     return LocalError(f"{kind[:64]!r} is not a supported type of tool", field=where, fix="describe it as a function")
 
 
 def allowed_tools(tools: Sequence[Tool], names: Sequence[object]) -> list[Tool]:
-    """Those that OpenAI's `allowed_tools` leaves to the model."""
+    """Return the tools that OpenAI's `allowed_tools` option names."""
     return [tool for tool in tools if tool.name in names]
 
 
 def call_text(name: str, arguments: str | dict[str, Any]) -> str:
-    """An earlier call, as the model wrote it. Arguments that are no JSON are kept."""
+    """Render an earlier tool call as the model would have written it. Arguments that are not JSON stay verbatim."""
     try:
-        read = msgspec.json.decode(arguments or "{}") if isinstance(arguments, str) else arguments
+        parsed = msgspec.json.decode(arguments or "{}") if isinstance(arguments, str) else arguments
     except (msgspec.MsgspecError, RecursionError):
-        read = msgspec.Raw(str(arguments))
-    return f"{_OPEN}\n{msgspec.json.encode({'name': name, 'arguments': read}).decode()}\n{_CLOSE}"
+        parsed = msgspec.Raw(str(arguments))
+    return f"{_OPEN}\n{msgspec.json.encode({'name': name, 'arguments': parsed}).decode()}\n{_CLOSE}"
 
 
 def result_text(text: str) -> str:
-    """What a call has brought, for the model to read."""
+    """Render a tool's result for the model."""
     return f"<tool_response>\n{text}\n</tool_response>"

@@ -1,4 +1,4 @@
-"""Texts that clients want as vectors: shared out among workers, and put together again."""
+"""Splits the texts of an embedding request among workers, and reassembles the embeddings in order."""
 
 from __future__ import annotations
 
@@ -17,40 +17,42 @@ from ...protocol.errors import LocalError, TransientError
 from ...protocol.inference import InferTask
 from ...protocol.limits.compute import PROMPTS_MAX
 from ...scheduler.wire.supervision import plain_nursery
-from ..limits import TEXTS_AT_ONCE_BYTES, TEXTS_MAX
+from ..limits import EMBEDDING_BATCH_BYTES, TEXTS_MAX
 from ..routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream
-from .reply import Answer, notice_leaving, origin, written
+from .reply import Answer, billing_metadata, json_response, watch_disconnect
 
-_PLACE = re.compile(r"(?s)task\.prompts\[(\d+)\]: (.*)")
+_PROMPT_ERROR = re.compile(r"(?s)task\.prompts\[(\d+)\]: (.*)")
 
 
-OneOrMore = str | Annotated[list[Any], Meta(extra_json_schema={"items": {"type": "string"}, "minItems": 1})]
-"""What requests have texts in. `texts_of` refuses what else clients send, and says what to do about it."""
+EmbeddingInput = str | Annotated[list[Any], Meta(extra_json_schema={"items": {"type": "string"}, "minItems": 1})]
+"""The input of an embedding request. `texts_of` refuses items that are not strings, with a helpful error."""
 
 
 @dataclass(frozen=True, slots=True)
 class Texts:
-    """What is to become vectors. `field` is the request's name for it; `cut`: of one that is too long only the
-    beginning is read, and a header of the response says so."""
+    """The texts to embed, and the name of the request field that they came from.
+
+    With `truncate`, a text that is too long is truncated and a response header reports it.
+    """
 
     texts: tuple[str, ...]
     field: str
-    cut: bool = False
+    truncate: bool = False
 
 
-def texts_of(given: str | list[Any], field: str, *, cut: bool = False) -> Texts:
-    """One text or several. Raises LocalError for what is none."""
-    texts = [given] if isinstance(given, str) else given
+def texts_of(value: str | list[Any], field: str, *, truncate: bool = False) -> Texts:
+    """Validate an input of one or more texts. Raises LocalError for a wrong count or for token ids."""
+    texts = [value] if isinstance(value, str) else value
     if not 1 <= len(texts) <= TEXTS_MAX:
         raise LocalError(f"has {len(texts)} texts", field=field, fix=f"from 1 to {TEXTS_MAX}")
     if not all(isinstance(text, str) for text in texts):
         fix = "send strings; with LangChain's OpenAIEmbeddings, set check_embedding_ctx_length=False"
         raise LocalError("contains token ids, which differ between models", field=field, fix=fix)
-    return Texts(tuple(texts), field, cut)
+    return Texts(tuple(texts), field, truncate)
 
 
-def fits(model: ModelProviders, dimensions: int | None) -> None:
-    """Raises LocalError when a vector is to have other dimensions than the model gives it."""
+def check_dimensions(model: ModelProviders, dimensions: int | None) -> None:
+    """Raise LocalError if the requested embedding size differs from the model's."""
     if dimensions not in (None, model.dimensions):
         message = f"are {dimensions}, but embeddings of {model.name} have {model.dimensions}"
         raise LocalError(message, field="dimensions", fix="leave it out")
@@ -58,67 +60,69 @@ def fits(model: ModelProviders, dimensions: int | None) -> None:
 
 @dataclass(frozen=True, slots=True)
 class EmbeddingsApp:
-    """An ASGI application that answers one request. `write` makes JSON of all vectors, in the order of their texts, and
-    of the number of tokens that were read."""
+    """An ASGI application that responds to one embedding request.
+
+    `format_body` builds the JSON body from the embeddings, in input order, and the number of input tokens.
+    """
 
     answer: Answer
-    name: str  # of the model, as the client calls it
+    name: str  # the model's name in the request
     model: ModelProviders
-    wanted: Texts
-    write: Callable[[Sequence[bytes], int], object]
+    inputs: Texts
+    format_body: Callable[[Sequence[bytes], int], object]
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Raises CyxError while nothing is sent."""
-        parts = list(_shared(self.wanted.texts))
-        enough = trio.Event()
-        answers = dict[int, CompletedResponse]()
+        """Send the response. Raises CyxError, before anything is sent, if a text cannot be embedded."""
+        batches = list(_split_batches(self.inputs.texts))
+        stop_requested = trio.Event()
+        by_start = dict[int, CompletedResponse]()
         async with plain_nursery() as nursery:
-            nursery.start_soon(notice_leaving, receive, [enough])
-            async with plain_nursery() as working:
-                for first, texts in parts:
-                    working.start_soon(self._embed, first, texts, enough, answers)
-            if enough.is_set():
+            nursery.start_soon(watch_disconnect, receive, [stop_requested])
+            async with plain_nursery() as batch_nursery:
+                for start, texts in batches:
+                    batch_nursery.start_soon(self._embed, start, texts, stop_requested, by_start)
+            if stop_requested.is_set():
                 raise TransientError("the client cancelled the embedding request")
-            said = [answers[first] for first, _ in parts]
-            headers = {f"x-cyxnode-{name}": value for name, value in origin(*said).items()}
-            if any(one.ended == "length" for one in said):
+            responses = [by_start[start] for start, _ in batches]
+            headers = {f"x-cyxnode-{name}": value for name, value in billing_metadata(*responses).items()}
+            if any(response.ended == "length" for response in responses):
                 headers["x-cyxnode-truncated"] = "true"
-            vectors = [vector for one in said for vector in one.vectors]
-            whole = self.write(vectors, sum(one.prompt_tokens for one in said))
-            await written(whole, headers=headers)(scope, receive, send)
+            vectors = [vector for response in responses for vector in response.vectors]
+            body = self.format_body(vectors, sum(response.prompt_tokens for response in responses))
+            await json_response(body, headers=headers)(scope, receive, send)
             nursery.cancel_scope.cancel()
 
     async def _embed(
-        self, first: int, texts: tuple[str, ...], enough: trio.Event, answers: dict[int, CompletedResponse]
+        self, start: int, texts: tuple[str, ...], stop_requested: trio.Event, by_start: dict[int, CompletedResponse]
     ) -> None:
-        task = InferTask(prompts=texts, dimensions=self.model.dimensions, cut=self.wanted.cut)
+        task = InferTask(prompts=texts, dimensions=self.model.dimensions, cut=self.inputs.truncate)
         try:
             check_task(task)
-            answers[first] = await self.answer(
-                InferenceRequest(self.name, task), ResponseStream((), lambda _: None, enough)
+            by_start[start] = await self.answer(
+                InferenceRequest(self.name, task), ResponseStream((), lambda _: None, stop_requested)
             )
         except LocalError as error:
-            raise self._named(error, first) from None
+            raise self._locate_error(error, start) from None
 
-    def _named(self, error: LocalError, first: int) -> LocalError:
-        """In the words of the request, also where a worker has refused a text."""
-        refused = error.field == "prompt"
-        match = _PLACE.fullmatch(error.message if refused else f"{error.field}: {error.message}")
+    def _locate_error(self, error: LocalError, start: int) -> LocalError:
+        """Rewrite an error about a task's prompt, even a worker's, so that it names the text's index in the request."""
+        from_worker = error.field == "prompt"
+        match = _PROMPT_ERROR.fullmatch(error.message if from_worker else f"{error.field}: {error.message}")
         if match is None:
             return error
         return LocalError(
-            match[2], field=f"{self.wanted.field}[{first + int(match[1])}]", fix="" if refused else error.fix
+            match[2], field=f"{self.inputs.field}[{start + int(match[1])}]", fix="" if from_worker else error.fix
         )
 
 
-def _shared(texts: tuple[str, ...]) -> Iterator[tuple[int, tuple[str, ...]]]:
-    """As many texts at a time as one worker gets, each time with the number of the first."""
-    first = size = 0
-    for place, text in enumerate(texts):
-        more = len(text.encode(errors="replace"))
-        if place - first == PROMPTS_MAX or (place > first and size + more > TEXTS_AT_ONCE_BYTES):
-            yield first, texts[first:place]
-            first = place
+def _split_batches(texts: tuple[str, ...]) -> Iterator[tuple[int, tuple[str, ...]]]:
+    """Split `texts` into batches for one worker each, and yield each batch after the index of its first text."""
+    start = size = 0
+    for index, text in enumerate(texts):
+        text_bytes = len(text.encode(errors="replace"))
+        if index - start == PROMPTS_MAX or (index > start and size + text_bytes > EMBEDDING_BATCH_BYTES):
+            yield start, texts[start:index]
+            start = index
             size = 0
-        size += more
-    yield first, texts[first:]
+        size += text_bytes
+    yield start, texts[start:]

@@ -1,4 +1,4 @@
-"""Files of one key: what it has uploaded, and results that were made for it."""
+"""Storage for the uploads and result files of one API key."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from ...protocol.errors import LocalError
 from ..limits import FILES_MAX_BYTES
 from .record_store import RecordStore
 
-_ADDING = Lock()  # each file is counted before the next one comes, whichever thread brings it
+_ADD_LOCK = Lock()  # keeps concurrent uploads from passing the quota check together
 Purpose = Literal["batch", "fine-tune", "training", "batch_output", "fine-tune-results"]
-UPLOADED = get_args(Purpose)[:3]
+UPLOAD_PURPOSES = get_args(Purpose)[:3]
 
 
 class File(msgspec.Struct, frozen=True, kw_only=True):
-    """As OpenAI's clients know it."""
+    """OpenAI's file object."""
 
     id: str
     filename: str
@@ -37,37 +37,39 @@ class File(msgspec.Struct, frozen=True, kw_only=True):
 
 @dataclass(frozen=True, slots=True)
 class Files:
-    """`folder` belongs to one key."""
+    """The files of one API key, stored under `folder`."""
 
     folder: Path
 
     @property
     def records(self) -> RecordStore[File]:
-        """What they are; see `path` for what they hold."""
+        """The files' metadata."""
         return RecordStore(self.folder / "files", File, "file_id")
 
     def path(self, file: File) -> Path:
-        """Where its content is."""
+        """Return the path of a file's content."""
         return self.folder / "files" / f"{file.id}.data"
 
     def add(self, name: str, purpose: Purpose, content: IO[bytes]) -> File:
-        """Copy `content` to the disk. Raises LocalError for an upload when the key has too much there; results are paid
-        for, and kept in any case."""
-        with _ADDING:
+        """Store `content` as a new file.
+
+        Raises LocalError if an upload exceeds the key's quota. Results have been paid for, so they are always stored.
+        """
+        with _ADD_LOCK:
             return self._add(name, purpose, content)
 
-    def check_room(self, size: int) -> None:
-        """Raises LocalError when the key has no room for so many bytes more."""
-        held = sum(file.bytes for file in self.records.all())
-        if held + size > FILES_MAX_BYTES:
-            message = f"has {size} bytes, and {held} are already stored"
+    def check_quota(self, size: int) -> None:
+        """Raise LocalError if `size` more bytes would exceed the key's quota."""
+        used_bytes = sum(file.bytes for file in self.records.all())
+        if used_bytes + size > FILES_MAX_BYTES:
+            message = f"has {size} bytes, and {used_bytes} are already stored"
             raise LocalError(message, field="file", fix=f"at most {FILES_MAX_BYTES} bytes in total: delete some files")
 
     def _add(self, name: str, purpose: Purpose, content: IO[bytes]) -> File:
         size = content.seek(0, 2)
         content.seek(0)
-        if purpose in UPLOADED:
-            self.check_room(size)
+        if purpose in UPLOAD_PURPOSES:
+            self.check_quota(size)
         file = File(
             id=f"file-{secrets.token_hex(12)}",
             filename=name[:255] or "file",
@@ -79,7 +81,7 @@ class Files:
             self.path(file).parent.mkdir(parents=True, exist_ok=True, mode=0o700)
             with self.path(file).open("wb") as target:
                 shutil.copyfileobj(content, target)
-            if purpose in UPLOADED:
+            if purpose in UPLOAD_PURPOSES:
                 return self.records.add(file)
             self.records.put(file)
             return file
@@ -91,18 +93,21 @@ class Files:
             raise
 
     def lines(self, file: File) -> Iterator[tuple[int, bytes]]:
-        """Those of a text that are not empty, with their numbers, as UTF-8. Raises LocalError."""
+        """Yield the number and UTF-8 content of each non-empty line.
+
+        Raises LocalError if the file cannot be decoded.
+        """
         with self.path(file).open("rb") as source:
             encoding = json.detect_encoding(source.read(4))
         with self.path(file).open(encoding=encoding, errors="surrogateescape") as lines:
             try:
                 for number, line in enumerate(lines, 1):
-                    if text := line.removeprefix("\ufeff").strip():  # each of several joined files may have one
+                    if text := line.removeprefix("\ufeff").strip():  # concatenated files may each start with a BOM
                         yield number, text.encode(errors="surrogateescape")
             except UnicodeError:
-                raise LocalError(f"is damaged {encoding}", field=file.id, fix="save it as UTF-8") from None
+                raise LocalError(f"is not valid {encoding} text", field=file.id, fix="save it as UTF-8") from None
 
     def remove(self, file: File) -> None:
-        """Record and content."""
+        """Delete a file's metadata and content."""
         (self.folder / "files" / f"{file.id}.json").unlink(missing_ok=True)
         self.path(file).unlink(missing_ok=True)

@@ -1,4 +1,4 @@
-"""Records of one kind that a key has, as JSON files: written whole or not at all, and listed page by page."""
+"""Stores an API key's records as atomically written JSON files, and lists them in pages."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ from starlette.responses import Response
 from ...common.files import replace_file
 from ...protocol.bounded_dict import BoundedDict
 from ...protocol.errors import LocalError
-from ..dialects.reply import written
+from ..dialects.reply import json_response
 from ..limits import PAGE_MAX, RECORDS_MAX
 from ..refusals import Refused
 
 _ID = re.compile(r"[a-z]+[-_][0-9a-f]{24}")
 _CURSORS = BoundedDict[str, int](4_096)
-"""When the last record of each recent page was created. A client may delete it before it asks for the next page."""
+"""The creation time of the last record of each recent page, in case a client deletes it before the next page."""
 
 
 class StoredRecord(Protocol):
-    """`id` is the name of its file."""
+    """A record with a creation time and an id, which names its file."""
 
     @property
     def id(self) -> str: ...
@@ -38,40 +38,44 @@ T = TypeVar("T", bound=StoredRecord)
 
 @dataclass(frozen=True, slots=True)
 class RecordStore(Generic[T]):
-    """`noun` is what a caller calls one of `kind`."""
+    """A folder of records of type `kind`. Errors name `id_field`, the API's parameter for a record's id."""
 
     folder: Path
     kind: type[T]
-    noun: str
+    id_field: str
 
     def add(self, record: T) -> T:
-        """One more. Raises LocalError when there are too many."""
+        """Store a new record. Raises LocalError if the store is full."""
         if sum(1 for _ in self.folder.glob("*.json")) >= RECORDS_MAX:
-            raise LocalError(f"the limit of {RECORDS_MAX} is reached", field=self.noun, fix="delete unused ones")
+            raise LocalError(f"the limit of {RECORDS_MAX} is reached", field=self.id_field, fix="delete unused ones")
         self.put(record)
         return record
 
     def put(self, record: T) -> None:
-        """In the place of its last state."""
+        """Store a record, replacing its previous version."""
         try:
             self.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-            begun = self.folder / f"{record.id}.begun"
-            begun.write_bytes(msgspec.json.encode(record))
-            replace_file(begun, self.folder / f"{record.id}.json")
+            temporary = self.folder / f"{record.id}.begun"
+            temporary.write_bytes(msgspec.json.encode(record))
+            replace_file(temporary, self.folder / f"{record.id}.json")
         except OSError as error:
             raise LocalError(f"{self.folder}: {error.strerror}", field="home", fix="free some disk space") from None
 
-    def get(self, name: str) -> T:
-        """Refused with 404 when there is none of this id."""
-        found = self._read(self.folder / f"{name}.json") if _ID.fullmatch(name) else None
-        if found is None:
-            raise Refused(404, f"{name[:64]!r} does not exist", field=self.noun, fix="list them to see the valid ids")
-        return found
+    def get(self, record_id: str) -> T:
+        """Return the record with this id. Raises Refused with status 404 if there is none."""
+        record = self._read(self.folder / f"{record_id}.json") if _ID.fullmatch(record_id) else None
+        if record is None:
+            raise Refused(
+                404, f"{record_id[:64]!r} does not exist", field=self.id_field, fix="list them to see the valid ids"
+            )
+        return record
 
     def all(self) -> list[T]:
-        """The newest first."""
-        found: Iterator[T | None] = map(self._read, self.folder.glob("*.json"))
-        return sorted((one for one in found if one is not None), key=lambda one: (-one.created_at, one.id))
+        """Return all records, newest first."""
+        records: Iterator[T | None] = map(self._read, self.folder.glob("*.json"))
+        return sorted(
+            (record for record in records if record is not None), key=lambda record: (-record.created_at, record.id)
+        )
 
     def _read(self, path: Path) -> T | None:
         try:
@@ -80,22 +84,31 @@ class RecordStore(Generic[T]):
             return None
 
 
-def paged(records: Sequence[StoredRecord], request: Request, *, shown: int = 20) -> Response:
-    """Up to `limit` records after `after`, in the order of `RecordStore.all` unless `order` reverses it."""
+def paginate(records: Sequence[StoredRecord], request: Request, *, default_limit: int = 20) -> Response:
+    """Respond with one page of `records`, selected by the query parameters `limit`, `after` and `order`.
+
+    `records` must be sorted like the result of `RecordStore.all`.
+    """
     after = request.query_params.get("after", "")
-    limit = request.query_params.get("limit", str(shown))
+    limit = request.query_params.get("limit", str(default_limit))
     if not limit.isdecimal() or not 1 <= int(limit[:9]) <= PAGE_MAX:
         raise LocalError(f"is {limit[:32]!r}", field="limit", fix=f"from 1 to {PAGE_MAX}")
-    if (order := request.query_params.get("order", "desc")) not in ("asc", "desc"):
+    order = request.query_params.get("order", "desc")
+    if order not in ("asc", "desc"):
         raise LocalError(f"is {order[:32]!r}", field="order", fix="asc or desc")
-    rest = records if order == "desc" else records[::-1]
-    if after in (names := [one.id for one in rest]):
-        rest = rest[names.index(after) + 1 :]
+    remaining = records if order == "desc" else records[::-1]
+    ids = [record.id for record in remaining]
+    if after in ids:
+        remaining = remaining[ids.index(after) + 1 :]
     elif after in _CURSORS:
-        rest = [one for one in rest if ((-one.created_at, one.id) > (-_CURSORS[after], after)) == (order == "desc")]
+        remaining = [
+            record
+            for record in remaining
+            if ((-record.created_at, record.id) > (-_CURSORS[after], after)) == (order == "desc")
+        ]
     elif after:
         raise LocalError(f"{after[:64]!r} does not exist", field="after", fix="use the last id of the previous page")
-    if page := rest[: int(limit)]:
+    if page := remaining[: int(limit)]:
         _CURSORS[page[-1].id] = page[-1].created_at
-    ends = {"first_id": page[0].id, "last_id": page[-1].id} if page else {"first_id": None, "last_id": None}
-    return written({"object": "list", "data": page, "has_more": len(rest) > len(page), **ends})
+    cursors = {"first_id": page[0].id, "last_id": page[-1].id} if page else {"first_id": None, "last_id": None}
+    return json_response({"object": "list", "data": page, "has_more": len(remaining) > len(page), **cursors})

@@ -1,4 +1,4 @@
-"""`/v1/files` and below, as OpenAI's clients use it."""
+"""The endpoints of OpenAI's files API, under `/v1/files`."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from starlette.responses import FileResponse, Response
 
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError, TransientError
-from ..dialects.reply import written
-from ..limits import FILE_MAX_BYTES, FILE_WITHIN_S
+from ..dialects.reply import json_response
+from ..limits import FILE_MAX_BYTES, UPLOAD_TIMEOUT_S
 from ..refusals import Refused
-from .files import UPLOADED, Files
-from .record_store import paged
+from .files import UPLOAD_PURPOSES, Files
+from .record_store import paginate
 
 _FIELDS_MAX = 8
 
@@ -26,8 +26,8 @@ _FIELDS_MAX = 8
 async def upload(files: Files, request: Request) -> Response:
     """Upload a file, as a multipart form with `file` and `purpose`."""
     try:
-        with trio.fail_after(FILE_WITHIN_S):
-            async with aclosing(_bounded(request)) as parts:
+        with trio.fail_after(UPLOAD_TIMEOUT_S):
+            async with aclosing(_read_limited(request)) as parts:
                 form = await MultiPartParser(request.headers, parts, max_files=1, max_fields=_FIELDS_MAX).parse()
     except (MultiPartException, KeyError) as error:
         raise LocalError(
@@ -37,21 +37,22 @@ async def upload(files: Files, request: Request) -> Response:
         raise TransientError("the request was interrupted") from None
     except trio.TooSlowError:
         raise Refused(
-            408, f"was not received within {FILE_WITHIN_S:.0f} s", field="file", fix="send a smaller file"
+            408, f"was not received within {UPLOAD_TIMEOUT_S:.0f} s", field="file", fix="send a smaller file"
         ) from None
     try:
-        file, purpose = form.get("file"), form.get("purpose")
+        file = form.get("file")
+        purpose = form.get("purpose")
         if not isinstance(file, UploadFile):
             raise LocalError("is missing", field="file", fix="add it to the form")
-        if purpose not in UPLOADED:
-            raise LocalError("is not supported", field="purpose", fix=" or ".join(UPLOADED))
+        if purpose not in UPLOAD_PURPOSES:
+            raise LocalError("is not supported", field="purpose", fix=" or ".join(UPLOAD_PURPOSES))
         add = partial(files.add, file.filename or "", purpose, file.file)  # type: ignore[arg-type]
-        return written(await trio.to_thread.run_sync(add))
+        return json_response(await trio.to_thread.run_sync(add))
     finally:
         await form.close()
 
 
-async def _bounded(request: Request) -> AsyncGenerator[bytes, None]:
+async def _read_limited(request: Request) -> AsyncGenerator[bytes, None]:
     size = 0
     async with aclosing(request.stream()) as stream:
         async for part in stream:
@@ -66,12 +67,14 @@ async def _bounded(request: Request) -> AsyncGenerator[bytes, None]:
 async def list_files(files: Files, request: Request) -> Response:
     """List files, optionally filtered by purpose."""
     purpose = request.query_params.get("purpose")
-    return paged([one for one in files.records.all() if purpose in (None, one.purpose)], request, shown=1_000)
+    return paginate(
+        [file for file in files.records.all() if purpose in (None, file.purpose)], request, default_limit=1_000
+    )
 
 
 async def show_file(files: Files, request: Request) -> Response:
     """Get the metadata of a file."""
-    return written(files.records.get(request.path_params["name"]))
+    return json_response(files.records.get(request.path_params["name"]))
 
 
 async def read_file(files: Files, request: Request) -> Response:
@@ -85,4 +88,4 @@ async def remove_file(files: Files, request: Request) -> Response:
     """Delete a file."""
     file = files.records.get(request.path_params["name"])
     files.remove(file)
-    return written({"id": file.id, "object": "file", "deleted": True})
+    return json_response({"id": file.id, "object": "file", "deleted": True})

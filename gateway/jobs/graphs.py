@@ -1,4 +1,4 @@
-"""A training that is ordered as a model graph and a `dataset_uri`.
+"""Training jobs that are submitted as a model graph and a `dataset_uri`.
 
 The URI names one of the key's own uploads, a CID for the operator's IPFS server, or the built-in digits. It never
 names a path or a host.
@@ -23,17 +23,17 @@ from ...scheduler.buyer.request import JobRequest
 from ..capture import capture
 from ..files.files import Files
 
-GRAPH_JOB_WITHIN_S = 300.0  # in which the dataset has to be fetched, and the job packed
+GRAPH_JOB_TIMEOUT_S = 300.0  # for fetching the dataset and packing the job
 
 
 @dataclass(frozen=True, slots=True)
 class GraphPacker:
     """Packs one request at a time, since each may take gigabytes."""
 
-    _turn: trio.Lock = field(default_factory=trio.Lock)
+    _lock: trio.Lock = field(default_factory=trio.Lock)
 
     async def pack(self, request: GraphJobRequest, files: Files) -> tuple[JobRequest, list[str]]:
-        """The order, and what was changed in its data. Raises LocalError."""
+        """Capture a graph job, and return its request with notes on how its data was adjusted. Raises LocalError."""
         from ...executor.data import scratch  # loads numpy, which an idle gateway does without
 
         parse_graph(request.model_definition)
@@ -41,16 +41,16 @@ class GraphPacker:
             prefix="cyxnode-graph-", dir=scratch.folder(), ignore_cleanup_errors=True
         ) as name:
             folder = Path(name)
-            source = _source(request.dataset_uri, files, folder)
-            cause = f"it took more than {GRAPH_JOB_WITHIN_S:.0f} s"
+            source = _resolve_dataset(request.dataset_uri, files, folder)
+            cause = f"it took more than {GRAPH_JOB_TIMEOUT_S:.0f} s"
             try:
-                async with self._turn:
-                    with trio.move_on_after(GRAPH_JOB_WITHIN_S):
+                async with self._lock:
+                    with trio.move_on_after(GRAPH_JOB_TIMEOUT_S):
                         job, notes = await capture(msgspec.structs.replace(request, dataset_uri=source), folder)
                         return job, [note.replace(source, request.dataset_uri) for note in notes]
             except LocalError as error:
-                said = (error.message, error.field, error.fix)
-                message, where, fix = (text.replace(source, request.dataset_uri) for text in said)
+                error_parts = (error.message, error.field, error.fix)
+                message, where, fix = (text.replace(source, request.dataset_uri) for text in error_parts)
                 raise LocalError(
                     message, field="dataset_uri" if where == request.dataset_uri else where, fix=fix
                 ) from None
@@ -60,7 +60,7 @@ class GraphPacker:
         raise LocalError(f"could not be prepared: {cause}", field="model_definition", fix=fix)
 
 
-def _source(uri: str, files: Files, folder: Path) -> str:
+def _resolve_dataset(uri: str, files: Files, folder: Path) -> str:
     if is_ipfs(uri):
         try:
             parse_uri(uri)

@@ -1,4 +1,4 @@
-"""`POST /v1/jobs`: prompts for one model, a packed training, or a model graph. Jurors verify its result."""
+"""`POST /v1/jobs`: submits prompts, a packed training job or a model graph as a job that jurors verify."""
 
 from __future__ import annotations
 
@@ -21,15 +21,15 @@ from ...scheduler.buyer.request import JobRequest
 from ...scheduler.buyer.terms import terms_of
 from ..auth.orders import Orders
 from ..dialects.fields import Body, read_object
-from ..dialects.reply import written
+from ..dialects.reply import json_response
 from ..dialects.sampling import SamplingFields, Temperature
-from ..dialects.tasks import Text, checked, form_of, tokens_of
+from ..dialects.tasks import Text, output_token_limit, parse_output_schema, validate_task
 from ..files.files import Files
 from ..routing.market import Market
 from ..terms import terms_given, with_terms
 from .graphs import GraphPacker
 
-HARMLESS = frozenset(["client_key", "metadata", "timestamp"])
+IGNORED_FIELDS = frozenset(["client_key", "metadata", "timestamp"])
 
 
 class JobFields(SamplingFields, kw_only=True):
@@ -46,17 +46,21 @@ class JobFields(SamplingFields, kw_only=True):
 
 
 class TrainingFields(msgspec.Struct, kw_only=True):
-    """A training job. `file` is the id of an upload from `cyxnode submit train --pack`. Limits, in CYX, override its
-    own."""
+    """A packed training job.
+
+    `file` is the id of an uploaded file from `cyxnode submit train --pack`. Limits given here, in CYX, override those
+    in the file.
+    """
 
     type: Literal["training"]
     file: str
 
 
-_OF_THE_CAPTURE = ("memory_mb", "patience")  # they are checked against the captured job, and packed with it
-JOB = Body(with_terms(JobFields, (*_OF_THE_CAPTURE, "instalment", "required_device")), harmless=HARMLESS)
-TRAINING = Body(with_terms(TrainingFields, _OF_THE_CAPTURE), harmless=HARMLESS)
-GRAPH = Body(with_terms(GraphJobRequest, (*_OF_THE_CAPTURE, "max_cost")), harmless=HARMLESS)  # it has payment_amount
+_CAPTURE_TERMS = ("memory_mb", "patience")  # they are checked against the captured job, and packed with it
+JOB = Body(with_terms(JobFields, (*_CAPTURE_TERMS, "instalment", "required_device")), ignored=IGNORED_FIELDS)
+TRAINING = Body(with_terms(TrainingFields, _CAPTURE_TERMS), ignored=IGNORED_FIELDS)
+# A graph job has `payment_amount` in place of `max_cost`.
+GRAPH = Body(with_terms(GraphJobRequest, (*_CAPTURE_TERMS, "max_cost")), ignored=IGNORED_FIELDS)
 
 
 async def submit(market: Market, orders: Orders, packer: GraphPacker, request: Request) -> Response:
@@ -64,49 +68,49 @@ async def submit(market: Market, orders: Orders, packer: GraphPacker, request: R
     key = request.scope["key"]
     fields = await read_object(request)
     files = Files(orders.budgets.keys.folder_of(key))
-    more = dict[str, list[str]]()
+    extra_fields = dict[str, list[str]]()
     if fields.keys() & {"model_definition", "dataset_uri"}:
         if "type" in fields and "job_type" not in fields:
             fields["job_type"] = fields.pop("type")
-        job, more["notes"] = await _graph(market, packer, files, GRAPH.of(fields))
+        job, extra_fields["notes"] = await _graph_request(market, packer, files, GRAPH.parse(fields))
     elif fields.get("type") == "training":
-        job = await _training(market, files, TRAINING.of(fields))
+        job = await _training_request(market, files, TRAINING.parse(fields))
     else:
-        job = await _answers(market, JOB.of(fields))
-    name = await orders.place(key, job)
+        job = await _prompts_request(market, JOB.parse(fields))
+    job_id = await orders.place(key, job)
     now = datetime.now(UTC)
-    starts = now + timedelta(seconds=market.service.starts_in_s(job) or 0)
-    told = {"submitted_at": now.isoformat(), "estimated_start": starts.isoformat()}
-    return written({"job_id": name, "status": "pending", **told, **more}, status=202)
+    starts_at = now + timedelta(seconds=market.service.starts_in_s(job) or 0)
+    times = {"submitted_at": now.isoformat(), "estimated_start": starts_at.isoformat()}
+    return json_response({"job_id": job_id, "status": "pending", **times, **extra_fields}, status=202)
 
 
-async def _graph(
-    market: Market, packer: GraphPacker, files: Files, asked: GraphJobRequest
+async def _graph_request(
+    market: Market, packer: GraphPacker, files: Files, body: GraphJobRequest
 ) -> tuple[JobRequest, list[str]]:
-    given = msgspec.structs.asdict(asked)
-    own = GraphJobRequest(**{name: given.pop(name) for name in GraphJobRequest.__struct_fields__})
-    terms_of(given)  # before the data is fetched
-    job, notes = await packer.pack(own, files)
-    return replace(job, terms=replace(job.terms.updated(given), sellers=Sellers(only=market.only))), notes
+    values = msgspec.structs.asdict(body)
+    graph_request = GraphJobRequest(**{name: values.pop(name) for name in GraphJobRequest.__struct_fields__})
+    terms_of(values)  # before the data is fetched
+    job, notes = await packer.pack(graph_request, files)
+    return replace(job, terms=replace(job.terms.updated(values), sellers=Sellers(only=market.only))), notes
 
 
-async def _training(market: Market, files: Files, asked: TrainingFields) -> JobRequest:
-    job = await trio.to_thread.run_sync(read_packed, files.path(files.records.get(asked.file)))
-    terms = job.terms.updated(terms_given(asked))
+async def _training_request(market: Market, files: Files, body: TrainingFields) -> JobRequest:
+    job = await trio.to_thread.run_sync(read_packed, files.path(files.records.get(body.file)))
+    terms = job.terms.updated(terms_given(body))
     return replace(
         job, terms=replace(terms, budget=terms.budget or job.terms.budget, sellers=Sellers(only=market.only))
     )
 
 
-async def _answers(market: Market, asked: JobFields) -> JobRequest:
-    if asked.type not in ("inference", "infer"):
+async def _prompts_request(market: Market, body: JobFields) -> JobRequest:
+    if body.type not in ("inference", "infer"):
         raise LocalError("is not a supported job type", field="type", fix="inference or training")
     task = InferTask(
-        prompts=(asked.prompt,) if isinstance(asked.prompt, str) else tuple(asked.prompt),
-        system=asked.system,
-        form=form_of(asked.response_format, "response_format"),
-        num_predict=tokens_of(asked.max_tokens),
-        **asked.sampling,
+        prompts=(body.prompt,) if isinstance(body.prompt, str) else tuple(body.prompt),
+        system=body.system,
+        form=parse_output_schema(body.response_format, "response_format"),
+        num_predict=output_token_limit(body.max_tokens),
+        **body.sampling,
     )
-    served = await market.find(asked.model, vectors=False, judged=True)
-    return inference_request(served, checked(task, "prompt"), terms_of(terms_given(asked)))
+    providers = await market.find(body.model, vectors=False, judged=True)
+    return inference_request(providers, validate_task(task, "prompt"), terms_of(terms_given(body)))

@@ -1,4 +1,4 @@
-"""`GET /v1/answers`: where the last prompts went, and what their answers cost. Not what was said: nobody keeps that."""
+"""`GET /v1/answers`: the workers, costs and timings of recent responses. Their text is never stored."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from starlette.responses import Response
 
 from ...protocol.units import base58
 from ..auth.keys import Key
-from ..dialects.reply import written
+from ..dialects.reply import json_response
 from ..limits import ANSWERS_LISTED_MAX
 from ..routing.response_stream import CompletedResponse
 
 
 class ResponseRecord(msgspec.Struct, frozen=True, kw_only=True):
-    """One answer. `ms` is from the request to its last word, `first_ms` to its first."""
+    """The metadata of one response. `first_ms` is the time to its first token, and `ms` the time to its last."""
 
     at_ms: int
     key: str
@@ -34,36 +34,36 @@ class ResponseRecord(msgspec.Struct, frozen=True, kw_only=True):
 
 
 @dataclass(slots=True)
-class Answers:
-    """The last ones of this life of the gateway, and what all have come to."""
+class ResponseHistory:
+    """The most recent responses, and totals since the gateway started."""
 
     count: int = 0
     tokens: int = 0
     cost_micro_cyx: int = 0
-    _kept: deque[ResponseRecord] = field(default_factory=lambda: deque(maxlen=ANSWERS_LISTED_MAX))
+    _recent: deque[ResponseRecord] = field(default_factory=lambda: deque(maxlen=ANSWERS_LISTED_MAX))
 
-    def add(self, key: Key, model: str, said: CompletedResponse, *, first_s: float, took_s: float) -> None:
-        """One more."""
+    def add(self, key: Key, model: str, response: CompletedResponse, *, first_s: float, took_s: float) -> None:
+        """Record a completed response."""
         self.count += 1
-        self.tokens += said.generated_tokens
-        self.cost_micro_cyx += said.cost
-        self._kept.appendleft(
+        self.tokens += response.generated_tokens
+        self.cost_micro_cyx += response.cost
+        self._recent.appendleft(
             ResponseRecord(
                 at_ms=time.time_ns() // 1_000_000,
                 key=key.name,
                 model=model,
-                worker=base58(said.worker),
-                job_id=base58(said.job),
-                receipt_id=said.receipt,
-                prompt_tokens=said.prompt_tokens,
-                generated_tokens=said.generated_tokens,
-                cost_micro_cyx=said.cost,
+                worker=base58(response.worker),
+                job_id=base58(response.job),
+                receipt_id=response.receipt,
+                prompt_tokens=response.prompt_tokens,
+                generated_tokens=response.generated_tokens,
+                cost_micro_cyx=response.cost,
                 first_ms=round(first_s * 1_000),
                 ms=round(took_s * 1_000),
             )
         )
 
     async def show(self, request: Request) -> Response:
-        """The newest first."""
+        """List the recent responses that the request's API key may see, newest first."""
         key: Key = request.scope["key"]
-        return written({"data": [one for one in self._kept if key.sees_all or one.key == key.name]})
+        return json_response({"data": [record for record in self._recent if key.sees_all or record.key == key.name]})

@@ -1,4 +1,4 @@
-"""`GET /metrics`: what the gateway has done since its start, as Prometheus reads it."""
+"""`GET /metrics`: the gateway's counters since it started, in the Prometheus text format."""
 
 from __future__ import annotations
 
@@ -11,21 +11,22 @@ from starlette.responses import PlainTextResponse, Response
 from ...client.cache import Cache
 from ..auth.keys import Key
 from ..refusals import Refused
-from .answers import Answers
+from .answers import ResponseHistory
 
 
-async def metrics(answers: Answers, caches: Mapping[str, Cache[Any, Any]], request: Request) -> Response:
-    """For who sees all."""
+async def metrics(answers: ResponseHistory, caches: Mapping[str, Cache[Any, Any]], request: Request) -> Response:
+    """Return the counters. They cover all API keys, so only an owner key may read them."""
     key: Key = request.scope["key"]
     if not key.sees_all:
-        raise Refused(403, "tells what all keys have asked", field="api_key", fix="use that which the gateway printed")
-    figures = {
+        message = "may not read the metrics, because they cover the requests of all keys"
+        raise Refused(403, message, field="api_key", fix="use the API key that the gateway printed when it started")
+    counters = {
         "answers_total": answers.count,
         "generated_tokens_total": answers.tokens,
         "spent_micro_cyx_total": answers.cost_micro_cyx,
     }
     for name, cache in caches.items():
-        figures |= {f"{name}_cache_hits_total": cache.hits, f"{name}_cache_misses_total": cache.misses}
-    told = {f"cyxnode_gateway_{name}": value for name, value in figures.items()}
-    lines = (f"# TYPE {name} counter\n{name} {value}\n" for name, value in told.items())
+        counters |= {f"{name}_cache_hits_total": cache.hits, f"{name}_cache_misses_total": cache.misses}
+    samples = {f"cyxnode_gateway_{name}": value for name, value in counters.items()}
+    lines = (f"# TYPE {name} counter\n{name} {value}\n" for name, value in samples.items())
     return PlainTextResponse("".join(lines), media_type="text/plain; version=0.0.4")

@@ -15,24 +15,26 @@ from ...dashboard.earnings import blocking
 from ...dashboard.record import EarningsRecord, net_of_shares
 from ...protocol.errors import LocalError
 from ...protocol.units import NodeId, base58
-from ..limits import OWN_NODES_MAX, OWN_NODES_S
+from ..limits import OWN_NODES_MAX, OWN_NODES_TTL_S
 
 
 @dataclass(slots=True)
 class OwnNodes:
-    """Identities beside the gateway's own that have a stake."""
+    """Reports on the staked identities in the gateway's home."""
 
     session: JobSession
-    kept: Cache[None, list[dict[str, object]]] = field(default_factory=lambda: Cache(1, OWN_NODES_S))
+    cache: Cache[None, list[dict[str, object]]] = field(default_factory=lambda: Cache(1, OWN_NODES_TTL_S))
 
-    async def told(self) -> list[dict[str, object]]:
-        """By name."""
-        if (found := self.kept.get(None)) is None:
-            self.kept.put(None, found := await self._read())
-        return found
+    async def report(self) -> list[dict[str, object]]:
+        """Return each node's earnings, balance and stake, sorted by name."""
+        rows = self.cache.get(None)
+        if rows is None:
+            rows = await self._read()
+            self.cache.put(None, rows)
+        return rows
 
     async def _read(self) -> list[dict[str, object]]:
-        found = []
+        rows = []
         ledger = self.session.service.party.ledger
         for path in sorted(self.session.folder.parent.glob("*/key.json"))[:OWN_NODES_MAX]:
             try:
@@ -46,12 +48,12 @@ class OwnNodes:
                 continue  # the dashboard's status says what is wrong with that identity
             money = {"earned": earned, "balance": purse.balance, "stake": purse.stake}
             figures = {f"{name}_micro_cyx": amount for name, amount in money.items()}
-            found.append({"id": base58(node), "name": path.parent.name, **figures})
-        return found
+            rows.append({"id": base58(node), "name": path.parent.name, **figures})
+        return rows
 
 
 def _earned(folder: Path, network: tuple[bytes, bytes], work_paid: int) -> int:
-    """Without a record, all that is known is the program's counter of paid work."""
+    """Return a node's lifetime earnings from its record, or else from the Solana program's counter of paid work."""
     record = EarningsRecord(folder)
     account = record.latest(network)
     return net_of_shares(work_paid) if account is None else record.earnings(account.id).lifetime.earned_micro_cyx

@@ -1,4 +1,4 @@
-"""The dashboard on the gateway's port. A key that does not see all gets only its own jobs."""
+"""The dashboard on the gateway's port. Any key but an owner key sees only its own jobs."""
 
 from __future__ import annotations
 
@@ -11,23 +11,24 @@ from ...dashboard.earnings import now_ms
 from ...dashboard.home import HomeReader
 from ...dashboard.status import Status
 from ...dashboard.web import index, jobs_limit, json_response
-from ..jobs.looking import Counter
+from ..jobs.looking import VisibleJobs
 
 
 async def greet(request: Request) -> Response:
-    """The page for a browser, and otherwise what Ollama's clients look for."""
+    """Serve the dashboard to a browser, and to other clients the health check text that Ollama's clients expect."""
     if "text/html" not in request.headers.get("accept", ""):
         return PlainTextResponse("Ollama is running")
     return await index(request)
 
 
-async def status(reader: HomeReader, counter: Counter, request: Request) -> Response:
-    name = counter.session.folder.name
+async def status(reader: HomeReader, visible_jobs: VisibleJobs, request: Request) -> Response:
+    """Return the dashboard's status report, restricted to what the request's API key may see."""
+    name = visible_jobs.session.folder.name
     limit = jobs_limit(request)
-    if counter.key.sees_all:
+    if visible_jobs.key.sees_all:
         return json_response(replace(await reader.status(limit), gateway=name))
-    own = await counter.summaries()
-    jobs = tuple(bought_row(one, name) for one in own[:limit])
-    found = Status(at_ms=now_ms(), jobs=jobs, more_jobs=len(own) > limit, gateway=name)
-    # the network's problems may name the owner's endpoints
-    return json_response(replace(reader.with_network(found, []), network=None))
+    summaries = await visible_jobs.summaries()
+    jobs = tuple(bought_row(summary, name) for summary in summaries[:limit])
+    report = Status(at_ms=now_ms(), jobs=jobs, more_jobs=len(summaries) > limit, gateway=name)
+    # Omit the network's problems, because they may name the owner's endpoints.
+    return json_response(replace(reader.with_network(report, []), network=None))

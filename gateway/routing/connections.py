@@ -1,7 +1,7 @@
-"""Open contracts for one model. Each is a connection to one worker, and carries one prompt at a time.
+"""A pool of open inference contracts. Each is a connection to one worker and carries one request at a time.
 
-One is bought when a prompt finds none free, and is kept for the next ones until it has been idle for
-CONNECTION_IDLE_S, its units are used up, or its worker fails.
+A contract is bought when a request finds none free. It is reused until it has been idle for CONNECTION_IDLE_S, its
+units are used up, or its worker fails.
 """
 
 from __future__ import annotations
@@ -26,66 +26,70 @@ from ..limits import CONNECTION_IDLE_S, CONNECTIONS_MAX, SOLD_OUT_S
 
 @dataclass(slots=True, eq=False)
 class WorkerConnection:
-    """One contract. Who holds it sleeps in `scope`, which ends when the connection is to be closed."""
+    """One open contract. The task that holds it open sleeps in `scope`, so cancelling `scope` closes it."""
 
-    talk: Conversation
-    pool: ConnectionPool  # to which it belongs
+    conversation: Conversation
+    pool: ConnectionPool
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     free: bool = False
-    held: bool = True  # its worker has kept a place for us, until the last prompt at least
-    read: tuple[Turn, ...] = ()  # what its worker has read last
-    charge: Callable[[MicroCyx], None] = lambda cost: None  # told what is signed for, by whoever has it
-    _charged: int = 0  # Units
+    was_reserved: bool = True  # whether the worker still reserved capacity for us when the last request began
+    last_dialogue: tuple[Turn, ...] = ()  # probably still in the worker's prefix cache
+    charge: Callable[[MicroCyx], None] = lambda cost: None  # charges the current user for signed usage
+    _billed_units: int = 0
 
     @property
     def worker(self) -> NodeId:
-        return self.talk.contract.worker
+        return self.conversation.contract.worker
 
     def take(self, dialogue: tuple[Turn, ...]) -> None:
-        """A prompt has it now."""
-        self.read = dialogue
-        self.held = self.scope.deadline - trio.current_time() > CONNECTION_IDLE_S - PLACE_HELD_S
+        """Mark the connection as busy with `dialogue`, and suspend its idle timeout."""
+        self.last_dialogue = dialogue
+        self.was_reserved = self.scope.deadline - trio.current_time() > CONNECTION_IDLE_S - PLACE_HELD_S
         self.free = False
         self.scope.deadline = math.inf
 
     def bill(self) -> None:
-        """Charge whoever had it last. An answer that was broken off is signed for when the connection is closed."""
-        cost = self.price(self.talk.usage.units) - self.price(self._charged)
-        self._charged = self.talk.usage.units
+        """Charge the last user for unbilled usage.
+
+        An interrupted response is only signed for when the connection closes.
+        """
+        cost = self.price(self.conversation.usage.units) - self.price(self._billed_units)
+        self._billed_units = self.conversation.usage.units
         self.charge(MicroCyx(cost))
 
     def price(self, units: int) -> int:
-        """Micro-CYX for weighed tokens."""
-        return earned(self.talk.contract.terms, units)
+        """Return the price of `units` billable tokens in micro-CYX."""
+        return earned(self.conversation.contract.terms, units)
 
-    def put_back(self) -> None:
-        """The next prompt may come."""
-        self.free, self.scope.deadline = True, trio.current_time() + CONNECTION_IDLE_S
+    def release(self) -> None:
+        """Make the connection available again, and restart its idle timeout."""
+        self.free = True
+        self.scope.deadline = trio.current_time() + CONNECTION_IDLE_S
 
-    def hang_up(self) -> None:
-        """Take no further prompt; what came is paid for."""
+    def close(self) -> None:
+        """Close the connection. The tokens received so far are paid for."""
         self.free = False
         self.scope.cancel()
 
 
 @dataclass(slots=True)
 class ConnectionPool:
-    """Of one model, for one choice of who answers. `failure` says why the last one could not be bought."""
+    """The connections for one model and one worker preference. `failure` is the error of the last purchase."""
 
-    waiting: int = 0  # prompts that have none
-    buying: int = 0  # that are on their way
+    waiting: int = 0  # requests waiting for a connection
+    buying: int = 0  # purchases in progress
     failure: CyxError | None = None
-    alone: bool = False  # nobody sells us one but those who have sold us some
-    ended_at: float = -math.inf  # when the last one ended
+    no_other_workers: bool = False  # only the workers already in the pool will sell a contract
+    ended_at: float = -math.inf  # when a connection last closed
     changed: trio.Event = field(default_factory=trio.Event)
     _open: list[WorkerConnection] = field(default_factory=list)
-    _sold: int = 0  # as many as there were when nobody sold us another one
+    _sold_out_size: int = 0  # the pool's size when a purchase last failed
     _sold_out_until: float = -math.inf
 
     @property
-    def most(self) -> int:
-        """As many as the network sells us now."""
-        return self._sold if trio.current_time() < self._sold_out_until else CONNECTIONS_MAX
+    def capacity(self) -> int:
+        """The pool's size limit, which is lowered for SOLD_OUT_S after a failed purchase."""
+        return self._sold_out_size if trio.current_time() < self._sold_out_until else CONNECTIONS_MAX
 
     def __len__(self) -> int:
         return len(self._open)
@@ -96,37 +100,46 @@ class ConnectionPool:
 
     @property
     def ready(self) -> bool:
-        """Whether one is free."""
+        """Whether any connection is free."""
         return any(connection.free for connection in self._open)
 
     def take(self, task: InferTask, sellers: Sellers = ANYBODY) -> WorkerConnection | None:
-        """A free connection whose contract covers the longest answer: best to a worker that has read the start of the
-        dialogue just now, and need not do so again; else to whose turn it is, or the cheapest. Those that do not
-        cover it are closed."""
+        """Take a free connection whose contract covers the task's longest possible response, or return None.
+
+        A worker that has just processed the start of the dialogue is preferred for its prefix cache. Ties go to the
+        order in `sellers`, then to the lowest price. Candidates with too few units left are closed.
+        """
         dialogue = task.dialogue(0)
-        known = dict[NodeId, int]()
+        cached_turns = dict[NodeId, int]()
         for connection in self._open:
             worker = connection.worker
-            known[worker] = max(known.get(worker, 0), _common(connection.read, dialogue))
-        free = [one for one in self._open if one.free and sellers.admit(one.worker)]
+            cached_turns[worker] = max(
+                cached_turns.get(worker, 0), _common_prefix_length(connection.last_dialogue, dialogue)
+            )
+        free = [candidate for candidate in self._open if candidate.free and sellers.admit(candidate.worker)]
         for connection in sorted(
-            free, key=lambda one: (-known[one.worker], sellers.turn(one.worker), one.price(1_000))
+            free,
+            key=lambda candidate: (
+                -cached_turns[candidate.worker],
+                sellers.turn(candidate.worker),
+                candidate.price(1_000),
+            ),
         ):
-            if connection.talk.usage.covers(task):
+            if connection.conversation.usage.covers(task):
                 connection.take(dialogue)
                 return connection
-            connection.hang_up()
+            connection.close()
         return None
 
     @contextmanager
-    def joined(self, talk: Conversation) -> Iterator[WorkerConnection]:
-        """One more connection, while the context is open."""
-        connection = WorkerConnection(talk, self)
+    def add(self, conversation: Conversation) -> Iterator[WorkerConnection]:
+        """Add a newly bought contract to the pool while the context is open."""
+        connection = WorkerConnection(conversation, self)
         self._open.append(connection)
-        connection.put_back()
-        self.buying = self.buying - 1
+        connection.release()
+        self.buying -= 1
         self.failure = None
-        self.tell()
+        self.notify()
         try:
             yield connection
         finally:
@@ -134,35 +147,43 @@ class ConnectionPool:
 
     def _end(self, connection: WorkerConnection) -> None:
         self._open.remove(connection)
-        self.alone, self.failure, self.ended_at = False, None, trio.current_time()
+        self.no_other_workers = False
+        self.failure = None
+        self.ended_at = trio.current_time()
         self._sold_out_until = -math.inf
-        self.tell()
+        self.notify()
 
-    def lend(self, connection: WorkerConnection, other: ConnectionPool) -> None:
-        """It belongs to `other` from now on."""
+    def transfer(self, connection: WorkerConnection, other: ConnectionPool) -> None:
+        """Move a connection to the pool `other`."""
         self._open.remove(connection)
         other._open.append(connection)
         connection.pool = other
 
-    def leave(self, worker: NodeId) -> None:
-        """Close all connections to a worker, answers that are coming included."""
-        for connection in [one for one in self._open if one.worker == worker]:
-            connection.hang_up()
+    def drop_worker(self, worker: NodeId) -> None:
+        """Close all connections to `worker`, including those with a response in progress."""
+        for connection in [candidate for candidate in self._open if candidate.worker == worker]:
+            connection.close()
 
-    def failed(self, error: CyxError, but: frozenset[NodeId] = frozenset()) -> None:
-        """No further connection can be bought for now; or none to anybody `but` those who have sold us some."""
-        self.buying, self.alone = self.buying - 1, self.alone or bool(but)
-        if not but:
-            self.failure, self._sold = error, max(1, len(self._open))
+    def record_failure(self, error: CyxError, excluded: frozenset[NodeId] = frozenset()) -> None:
+        """Record a failed purchase.
+
+        If the purchase excluded some workers, it only shows that there is no other worker. Otherwise the model counts
+        as sold out.
+        """
+        self.buying -= 1
+        self.no_other_workers = self.no_other_workers or bool(excluded)
+        if not excluded:
+            self.failure = error
+            self._sold_out_size = max(1, len(self._open))
             self._sold_out_until = trio.current_time() + SOLD_OUT_S
-        self.tell()
+        self.notify()
 
-    def tell(self) -> None:
-        """Wake all who wait for a connection."""
+    def notify(self) -> None:
+        """Wake all tasks that wait for a connection."""
         self.changed.set()
         self.changed = trio.Event()
 
 
-def _common(one: tuple[Turn, ...], other: tuple[Turn, ...]) -> int:
-    """Turns with which both begin."""
-    return sum(1 for _ in takewhile(lambda pair: pair[0] == pair[1], zip(one, other, strict=False)))
+def _common_prefix_length(first: tuple[Turn, ...], second: tuple[Turn, ...]) -> int:
+    """Return the number of leading turns that two dialogues share."""
+    return sum(1 for _ in takewhile(lambda pair: pair[0] == pair[1], zip(first, second, strict=False)))

@@ -1,4 +1,4 @@
-"""How quickly nodes have answered here. What they say of themselves is believed until it is known."""
+"""The latency of nodes as this gateway measures it. A node's advertised throughput is used until it is measured."""
 
 from __future__ import annotations
 
@@ -12,55 +12,55 @@ import trio
 from ...client.asking import ModelProviders, tokens_per_s
 from ...protocol.bounded_dict import BoundedDict
 from ...protocol.units import NodeId
-from ..limits import PACE_ANSWERS, PACE_KEPT_S, PACE_TOKENS_MIN, PACES_MAX
+from ..limits import LATENCY_ENTRIES_MAX, LATENCY_SAMPLES, LATENCY_TTL_S, THROUGHPUT_TOKENS_MIN
 
 
 class Latency(NamedTuple):
-    """Of one answer, or of several in the middle. None: not known."""
+    """The latency of one response, or the median of several. None means unknown."""
 
-    first_s: float | None  # until its first token
-    tokens_per_s: float | None  # from then on
+    first_s: float | None  # time to the first token
+    tokens_per_s: float | None  # throughput after the first token
 
 
 @dataclass(slots=True)
 class LatencyHistory:
-    """Of the last answers of each node with each model, and when they came."""
+    """The timestamped latencies of recent responses, by model and node."""
 
-    _heard: BoundedDict[tuple[bytes, NodeId], deque[tuple[float, Latency]]] = field(
-        default_factory=lambda: BoundedDict(PACES_MAX)
+    _samples: BoundedDict[tuple[bytes, NodeId], deque[tuple[float, Latency]]] = field(
+        default_factory=lambda: BoundedDict(LATENCY_ENTRIES_MAX)
     )
 
-    def learn(self, served: ModelProviders, node: NodeId, pace: Latency) -> bool:
-        """One more answer. Whether the node turns out to be less than half as fast as it was thought to be."""
-        before = self._believed(served, node)
-        key = (served.model, node)
-        kept = self._heard.get(key) or deque(maxlen=PACE_ANSWERS)
-        kept.append((trio.current_time(), pace))
-        self._heard[key] = kept  # the last one to be forgotten
-        return 2 * self._believed(served, node) < before
+    def record(self, providers: ModelProviders, node: NodeId, latency: Latency) -> bool:
+        """Record a response's latency, and return whether the node's estimated throughput fell by more than half."""
+        previous_throughput = self._estimate_throughput(providers, node)
+        key = (providers.model, node)
+        samples = self._samples.get(key) or deque(maxlen=LATENCY_SAMPLES)
+        samples.append((trio.current_time(), latency))
+        self._samples[key] = samples  # marks the entry as the most recently used
+        return 2 * self._estimate_throughput(providers, node) < previous_throughput
 
     def of(self, model: bytes, node: NodeId) -> Latency:
-        """Of its last answers, the one in the middle."""
-        since = trio.current_time() - PACE_KEPT_S
-        paces = [pace for at, pace in self._heard.get((model, node), ()) if at >= since]
-        firsts = [pace.first_s for pace in paces if pace.first_s is not None]
-        speeds = [pace.tokens_per_s for pace in paces if pace.tokens_per_s is not None]
-        return Latency(median(firsts) if firsts else None, median(speeds) if speeds else None)
+        """Return the median latency of a node's recent responses with `model`."""
+        since = trio.current_time() - LATENCY_TTL_S
+        latencies = [latency for measured_at, latency in self._samples.get((model, node), ()) if measured_at >= since]
+        first_token_times = [latency.first_s for latency in latencies if latency.first_s is not None]
+        speeds = [latency.tokens_per_s for latency in latencies if latency.tokens_per_s is not None]
+        return Latency(median(first_token_times) if first_token_times else None, median(speeds) if speeds else None)
 
-    def fastest(self, served: ModelProviders) -> tuple[NodeId, ...]:
-        """All nodes that serve a model, the fastest first."""
-        return tuple(sorted(served.nodes, key=lambda node: -self._believed(served, node)))
+    def fastest(self, providers: ModelProviders) -> tuple[NodeId, ...]:
+        """Return all nodes that serve a model, fastest first."""
+        return tuple(sorted(providers.nodes, key=lambda node: -self._estimate_throughput(providers, node)))
 
-    def _believed(self, served: ModelProviders, node: NodeId) -> float:
-        measured = self.of(served.model, node).tokens_per_s
+    def _estimate_throughput(self, providers: ModelProviders, node: NodeId) -> float:
+        measured = self.of(providers.model, node).tokens_per_s
         if measured is not None:
             return measured
-        return tokens_per_s(served.nodes[node]) if node in served.nodes else 0.0
+        return tokens_per_s(providers.nodes[node]) if node in providers.nodes else 0.0
 
 
-def pace_of(begun: float, first: float | None, ended: float, tokens: int) -> Latency:
-    """Of an answer, by the times when it was asked, began and ended."""
-    if first is None:
+def measure_latency(started_at: float, first_token_at: float | None, ended_at: float, tokens: int) -> Latency:
+    """Compute a response's latency from the times of its request, its first token and its end."""
+    if first_token_at is None:
         return Latency(None, None)
-    whole = tokens >= PACE_TOKENS_MIN and ended > first
-    return Latency(first - begun, (tokens - 1) / (ended - first) if whole else None)
+    is_measurable = tokens >= THROUGHPUT_TOKENS_MIN and ended_at > first_token_at
+    return Latency(first_token_at - started_at, (tokens - 1) / (ended_at - first_token_at) if is_measurable else None)

@@ -1,6 +1,6 @@
-"""Which models live nodes serve, and who of them is to answer.
+"""Finds the models that live nodes serve, and decides which nodes may answer a request.
 
-Who sells nothing hears no gossip, so nodes are asked when somebody wants to know.
+A buyer receives no gossip, so the nodes are surveyed on demand.
 """
 
 from __future__ import annotations
@@ -25,110 +25,128 @@ from ...protocol.messages.presence import ModelOffer
 from ...protocol.units import NodeId, parse_id
 from ...scheduler.buyer.auction.sellers import Sellers
 from ...scheduler.buyer.service import BuyerService
-from ..limits import FASTEST_ASKED, SOUGHT_AGAIN_S
+from ..limits import FASTEST_RANKED_MAX, SOUGHT_AGAIN_S
 from ..refusals import Refused
 from .latency import LatencyHistory
 from .token_estimator import TokenEstimator
 
-MEANT = b"gateway/model/"  # the model that a name meant when it was asked first
+PINNED_MODEL = b"gateway/model/"  # journal prefix for the model id that a name first resolved to
 
 
 @dataclass(frozen=True, slots=True)
 class Market:
-    """As one buyer sees it. `only` are those from whom it buys, if there are any. Who of them answers is the cheapest,
-    or the `fastest`, unless the name of a model says otherwise: after a colon it may have `cheapest`, `fastest`, or the
-    id of a node. `usd_per_cyx` is what the buyer says that a CYX is worth; 0: nothing is said in dollars."""
+    """One buyer's view of the models on offer.
+
+    If `only` is not empty, only those nodes are used. The cheapest node is preferred, or with `fastest` the fastest. A
+    model name can override this with the suffix `:cheapest`, `:fastest` or `:NODE_ID`. `usd_per_cyx` is the exchange
+    rate that the buyer configured; 0 hides all dollar amounts.
+    """
 
     service: BuyerService
     only: frozenset[NodeId] = frozenset()
     fastest: bool = False
     usd_per_cyx: float = 0.0
     token_estimator: TokenEstimator = field(default_factory=TokenEstimator)
-    paces: LatencyHistory = field(default_factory=LatencyHistory)
-    _seeking: trio.Lock = field(default_factory=trio.Lock)
-    _sought: Cache[None, bool] = field(default_factory=lambda: Cache(1, SOUGHT_AGAIN_S))
+    latencies: LatencyHistory = field(default_factory=LatencyHistory)
+    _survey_lock: trio.Lock = field(default_factory=trio.Lock)
+    _recent_survey: Cache[None, bool] = field(default_factory=lambda: Cache(1, SOUGHT_AGAIN_S))
 
     async def look(self) -> None:
-        """Ask who is there, unless that was a moment ago."""
+        """Survey the live nodes, unless the last survey is still fresh."""
         if not self.service.presence.exchange.is_fresh(b""):
             await self.service.presence.exchange.survey()
 
     async def models(self) -> tuple[ModelProviders, ...]:
-        """All that can be asked, by name."""
+        """Return all available models, sorted by name."""
         await self.look()
-        return served(self._offers())
+        return group_by_model(self._offers())
 
     async def find(self, name: str, *, vectors: bool | None = None, judged: bool = False) -> ModelProviders:
-        """The model of this name or id, and who is to answer. Refused with the names that there are; LocalError for a
-        name of several, and for a model that answers in words where `vectors` are wanted, or the other way round, or
-        cannot be `judged`."""
-        found = self._wanted(name)
-        if found is None:  # it may be new
-            await self._seek()
-            found = self._wanted(name)
-        if found is None:
+        """Return the model with this name or id, and the nodes that may serve it.
+
+        Raises Refused, listing the available names, if no node serves it. Raises LocalError if the name is ambiguous,
+        if `vectors` disagrees with whether it is an embedding model, or if `judged` is set and jurors cannot verify it.
+        """
+        providers = self._resolve(name)
+        if providers is None:  # the model may be newer than the last survey
+            await self._force_survey()
+            providers = self._resolve(name)
+        if providers is None:
             raise Refused(
                 404,
                 f"no node serves {name[:96]!r}",
                 field="model",
                 fix=alternative_models(self._offers(), vectors=bool(vectors)),
             )
-        return found if vectors is None else check_model_kind(found, self._offers(), vectors=vectors, judged=judged)
+        return (
+            providers
+            if vectors is None
+            else check_model_kind(providers, self._offers(), vectors=vectors, judged=judged)
+        )
 
-    async def _seek(self) -> None:
-        """Ask who is there, once for all who want to know just now: nodes slow down whoever asks without a pause."""
-        async with self._seeking:
-            if not self._sought.get(None):
+    async def _force_survey(self) -> None:
+        """Run one survey for all concurrent callers, because nodes rate-limit a peer that keeps asking."""
+        async with self._survey_lock:
+            if not self._recent_survey.get(None):
                 await self.service.presence.exchange.survey()
-                self._sought.put(None, True)
+                self._recent_survey.put(None, True)
 
-    def _wanted(self, name: str) -> ModelProviders | None:
+    def _resolve(self, name: str) -> ModelProviders | None:
         offers = self._offers()
-        if (found := self._named(name, offers)) is not None:
-            return self._sold(found, fastest=self.fastest)
-        name, _, way = name.removesuffix(":latest").rpartition(":")
-        if way in ("cheapest", "fastest"):
-            found = self._named(name, offers)
-            return None if found is None else self._sold(found, fastest=way == "fastest")
-        node = _node(way)
-        found = model_named(name, {node: offers[node]}) if node in offers else None
-        return None if found is None else replace(found, sellers=Sellers(only=frozenset(found.nodes)))
+        if (providers := self._resolve_pinned(name, offers)) is not None:
+            return self._with_sellers(providers, fastest=self.fastest)
+        name, _, suffix = name.removesuffix(":latest").rpartition(":")
+        if suffix in ("cheapest", "fastest"):
+            providers = self._resolve_pinned(name, offers)
+            return None if providers is None else self._with_sellers(providers, fastest=suffix == "fastest")
+        node = _parse_node_id(suffix)
+        providers = model_named(name, {node: offers[node]}) if node in offers else None
+        return None if providers is None else replace(providers, sellers=Sellers(only=frozenset(providers.nodes)))
 
-    def _named(self, name: str, offers: Offers) -> ModelProviders | None:
-        """As at the first time, also after a restart: who serves something else by the same name takes nobody in, and
-        keeps nobody from the model."""
+    def _resolve_pinned(self, name: str, offers: Offers) -> ModelProviders | None:
+        """Resolve a name to the same model as on its first use, even after a restart.
+
+        A node that serves another model under that name can thus neither deceive users nor make the name ambiguous.
+        """
         journal = self.service.party.journal
-        key = MEANT + name.encode(errors="replace")
-        meant = journal.get(key)
+        key = PINNED_MODEL + name.encode(errors="replace")
+        pinned_id = journal.get(key)
         alias = latest_alias(name)
-        exact = any(one.name == name for offer in offers.values() for one in offer.models)
-        inherited = None if exact else journal.get(MEANT + alias.encode(errors="replace"))
-        found = model_named(name, offers, meant or inherited or b"")
-        if found is not None and meant is None and any(one.name in (name, alias) for one in found.nodes.values()):
-            journal.put(key, found.model)
-        return found
+        exact = any(model_offer.name == name for offer in offers.values() for model_offer in offer.models)
+        inherited = None if exact else journal.get(PINNED_MODEL + alias.encode(errors="replace"))
+        providers = model_named(name, offers, pinned_id or inherited or b"")
+        if (
+            providers is not None
+            and pinned_id is None
+            and any(model_offer.name in (name, alias) for model_offer in providers.nodes.values())
+        ):
+            journal.put(key, providers.model)
+        return providers
 
-    def _sold(self, found: ModelProviders, *, fastest: bool) -> ModelProviders:
-        first = self.paces.fastest(found)[:FASTEST_ASKED] if fastest else ()
-        return replace(found, sellers=Sellers(only=self.only, first=first))
+    def _with_sellers(self, providers: ModelProviders, *, fastest: bool) -> ModelProviders:
+        ranking = self.latencies.fastest(providers)[:FASTEST_RANKED_MAX] if fastest else ()
+        return replace(providers, sellers=Sellers(only=self.only, first=ranking))
 
     def _offers(self) -> Offers:
         return restrict_to(self.service.presence.alive(), self.only)
 
 
-def served(offers: Offers) -> tuple[ModelProviders, ...]:
-    """Models with their nodes, by name."""
-    found = dict[bytes, dict[NodeId, ModelOffer]]()
+def group_by_model(offers: Offers) -> tuple[ModelProviders, ...]:
+    """Group the offers by model, sorted by name."""
+    by_model = dict[bytes, dict[NodeId, ModelOffer]]()
     for node, offer in offers.items():
-        for one in offer.models:
-            found.setdefault(one.model, {})[node] = one
-    # by what most call it
-    models = [ModelProviders(mode(one.name for one in nodes.values()), model, nodes) for model, nodes in found.items()]
+        for model_offer in offer.models:
+            by_model.setdefault(model_offer.model, {})[node] = model_offer
+    # Each model gets the name that most of its nodes use.
+    models = [
+        ModelProviders(mode(model_offer.name for model_offer in nodes.values()), model, nodes)
+        for model, nodes in by_model.items()
+    ]
     return tuple(sorted(models, key=lambda model: (model.name, model.model)))
 
 
-def _node(name: str) -> NodeId:
-    """Of that id, or nobody."""
+def _parse_node_id(name: str) -> NodeId:
+    """Parse a node id. An invalid one yields the empty id, which matches no node."""
     try:
         return NodeId(parse_id(name, field="model"))
     except LocalError:

@@ -1,4 +1,4 @@
-"""All connections for one model. Those for different choices of worker are kept apart, and lent where harmless."""
+"""The connections for one model, in one pool per worker preference. Pools share connections where that is harmless."""
 
 from __future__ import annotations
 
@@ -13,33 +13,36 @@ from .connections import ConnectionPool, WorkerConnection
 
 @dataclass(slots=True)
 class ModelConnections:
-    """By who may answer, and whether that is to be the fastest."""
+    """One model's pools, keyed by the allowed workers and by whether the fastest is preferred."""
 
     _by_choice: dict[tuple[frozenset[NodeId], bool], ConnectionPool] = field(default_factory=dict)
 
     def of(self, sellers: Sellers) -> ConnectionPool:
-        """For this choice."""
+        """Return the pool for a worker preference, creating it if necessary."""
         return self._by_choice.setdefault((sellers.only, bool(sellers.first)), ConnectionPool())
 
-    def take(self, task: InferTask, served: ModelProviders) -> WorkerConnection | None:
-        """A free connection to the chosen worker. One of another choice will do if it leads to the same worker,
-        or if every node that serves the model has a connection: who keeps a place for us may have no other to sell."""
-        pool = self.of(served.sellers)
-        sellers = served.sellers
+    def take(self, task: InferTask, providers: ModelProviders) -> WorkerConnection | None:
+        """Take a free connection to the preferred worker, or return None.
+
+        Another pool's connection is used if it leads to that worker, or if every node that serves the model is already
+        connected: a worker that reserves capacity for us may have no more to sell.
+        """
+        pool = self.of(providers.sellers)
+        sellers = providers.sellers
         if (connection := pool.take(task, sellers)) is not None:
             return connection
-        others = [one for one in self._by_choice.values() if one is not pool]
-        if not served.nodes.keys() <= pool.workers.union(*(one.workers for one in others)):
+        others = [candidate for candidate in self._by_choice.values() if candidate is not pool]
+        if not providers.nodes.keys() <= pool.workers.union(*(candidate.workers for candidate in others)):
             if not sellers.only and not sellers.first:
                 return None
             sellers = replace(sellers, only=frozenset(sellers.first[:1]) or sellers.only)
         for other in others:
             if (connection := other.take(task, sellers)) is not None:
-                other.lend(connection, pool)
+                other.transfer(connection, pool)
                 return connection
         return None
 
-    def tell(self) -> None:
-        """Wake all who wait for a connection."""
+    def notify(self) -> None:
+        """Wake all tasks that wait for a connection."""
         for pool in self._by_choice.values():
-            pool.tell()
+            pool.notify()

@@ -1,4 +1,4 @@
-"""An answer on its way to whoever asked. It ends before the first of the stop words, whichever pieces that comes in."""
+"""Inference requests and responses, and a text stream that ends before the first stop sequence."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from ...protocol.units import JobId, MicroCyx, NodeId
 
 @dataclass(frozen=True, slots=True)
 class InferenceRequest:
-    """One prompt for one model, as its asker calls it. The answer ends before the first of the words in `stop`."""
+    """A task for a model, named as the client named it. The response ends before the first sequence in `stop`."""
 
     model: str
     task: InferTask
@@ -25,7 +25,7 @@ class InferenceRequest:
 
 @dataclass(frozen=True, slots=True)
 class ResponseToolCall:
-    """What a model asks its asker to do: a function of theirs, and its arguments."""
+    """A model's call of one of the client's functions."""
 
     name: str
     arguments: dict[str, Any]
@@ -34,80 +34,91 @@ class ResponseToolCall:
 
 @dataclass(frozen=True, slots=True)
 class CompletedResponse:
-    """A whole answer. Tokens are those that were paid for."""
+    """A finished response. The token counts are the billed ones."""
 
     text: str
     prompt_tokens: int
     generated_tokens: int
-    ended: Literal["end", "length", "stop"]  # by itself, since there was no room left, or at `word`
-    word: str
+    ended: Literal["end", "length", "stop"]  # at the end token, the token limit or `stop_sequence`
+    stop_sequence: str
     cost: MicroCyx
     job: JobId  # the contract under which it ended
     worker: NodeId
-    calls: tuple[ResponseToolCall, ...] = ()  # with which it ends
+    calls: tuple[ResponseToolCall, ...] = ()  # the tool calls that follow the text
     vectors: tuple[bytes, ...] = ()
-    """Of several texts: float32, little-endian. `ended` is 'length' when one of those was cut."""
-    usd_per_cyx: float = 0.0  # as `Market` has it
-    logprobs: tuple[Odds, ...] = ()  # of all tokens, also of those that are not in the text any more
-    receipt: str = ""  # as `ResponseStream` has it
+    """One little-endian float32 embedding per input text. `ended` is 'length' if a text was truncated."""
+    usd_per_cyx: float = 0.0  # the configured exchange rate, or 0
+    logprobs: tuple[Odds, ...] = ()  # includes tokens that were removed from the text
+    receipt: str = ""  # the receipt's id
     signed: bytes = b""  # the worker's Answered, in its envelope
-    first_text_ns: int = 0  # by time.monotonic_ns, if a `Reply` has seen any
+    first_text_ns: int = 0  # time.monotonic_ns() when the first text reached a `ReplyApp`, or 0
 
 
 def receipt_id() -> str:
-    """A new one."""
+    """Return a new random receipt id."""
     return f"ans_{secrets.token_hex(12)}"
 
 
 @dataclass(slots=True)
 class ResponseStream:
-    """`hear` is told each piece of text once. `enough` may be set by anybody: then what came is the answer."""
+    """A response in progress, which passes each piece of text to `on_text` once.
+
+    Text is held back while it could be the start of a stop sequence. Any task may set `stop_requested` to end the
+    response with the text received so far.
+    """
 
     stop: tuple[str, ...]
-    hear: Callable[[str], None]
-    enough: trio.Event = field(default_factory=trio.Event)
-    receipt: str = field(default_factory=receipt_id)  # known beforehand: a stream names it before it has ended
-    told: str = ""
-    word: str = ""  # the stop word that came
-    _held: str = ""
-    tokens: int = 0  # that came, or pieces from who tells no tokens
-    logprobs: list[Odds] = field(default_factory=list)  # of the tokens that came; each is here before its text is told
-    buying: Callable[[int], AbstractAsyncContextManager[None]] = lambda most: nullcontext()
-    """Entered before anything is bought for it that may cost so many micro-CYX. May wait, or raise Refused."""
-    charge: Callable[[MicroCyx], None] = lambda cost: None  # told what it cost, for each worker that had a part in it
+    on_text: Callable[[str], None]
+    stop_requested: trio.Event = field(default_factory=trio.Event)
+    receipt: str = field(default_factory=receipt_id)  # chosen early, because a stream's headers include it
+    emitted_text: str = ""
+    stop_sequence: str = ""  # the one that ended the response, if any
+    _pending: str = ""
+    tokens: int = 0  # tokens received, or pieces of text if the worker reports no tokens
+    logprobs: list[Odds] = field(default_factory=list)  # a token's entry is added before its text is emitted
+    reserve: Callable[[int], AbstractAsyncContextManager[None]] = lambda most: nullcontext()
+    """Reserves a maximum cost in micro-CYX before anything is bought. Entering it may wait or raise Refused."""
+    charge: Callable[[MicroCyx], None] = lambda cost: None  # called with the cost of each contributing worker
 
     @property
-    def whole(self) -> str:
-        """With what may yet turn out to be a stop word."""
-        return self.told + self._held
+    def received_text(self) -> str:
+        """The text so far, including what is held back."""
+        return self.emitted_text + self._pending
 
     def take(self, text: str) -> None:
-        """The next piece, as the model wrote it."""
-        if self.word:
+        """Add the next piece of generated text, and emit what cannot belong to a stop sequence."""
+        if self.stop_sequence:
             return
-        self._held += text
-        found = [(place + len(word), place, word) for word in self.stop if (place := self._held.find(word)) >= 0]
-        if found:
-            _, place, self.word = min(found)  # the one that is whole first, whichever pieces it comes in
-            self._tell(place)
-            self._held = ""
-            self.enough.set()
+        self._pending += text
+        matches = [
+            (start + len(sequence), start, sequence)
+            for sequence in self.stop
+            if (start := self._pending.find(sequence)) >= 0
+        ]
+        if matches:
+            _, start, self.stop_sequence = min(matches)  # the earliest to end, however the text was split
+            self._emit(start)
+            self._pending = ""
+            self.stop_requested.set()
         else:
-            self._tell(len(self._held) - max((_begun(self._held, word) for word in self.stop), default=0))
+            self._emit(
+                len(self._pending)
+                - max((_partial_match_length(self._pending, sequence) for sequence in self.stop), default=0)
+            )
 
     def finish(self) -> None:
-        """Nothing more comes: what was held back was no stop word."""
-        self._tell(len(self._held))
+        """Emit the text that was held back, since no stop sequence can complete it now."""
+        self._emit(len(self._pending))
 
-    def _tell(self, count: int) -> None:
-        told = self._held[:count]
-        self._held = self._held[count:]
-        if told:
-            self.told += told
-            self.hear(told)
+    def _emit(self, count: int) -> None:
+        text = self._pending[:count]
+        self._pending = self._pending[count:]
+        if text:
+            self.emitted_text += text
+            self.on_text(text)
 
 
-def _begun(text: str, word: str) -> int:
-    """How many characters at the end of a text may be the beginning of `word`."""
-    most = min(len(text), len(word) - 1)
-    return next((count for count in range(most, 0, -1) if text.endswith(word[:count])), 0)
+def _partial_match_length(text: str, sequence: str) -> int:
+    """Return the length of the longest suffix of `text` that is a proper prefix of `sequence`."""
+    max_length = min(len(text), len(sequence) - 1)
+    return next((count for count in range(max_length, 0, -1) if text.endswith(sequence[:count])), 0)

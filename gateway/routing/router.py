@@ -1,7 +1,7 @@
-"""Puts prompts through: to a connection that is free, or to one that is bought for it.
+"""Routes inference requests to a free connection, buying a new contract when there is none.
 
-A worker that fails, or stands still in mid-answer, is replaced: the next one reads what came and goes on from there, so
-whoever reads the answer sees a pause at most.
+A worker that fails or stalls is replaced. The next worker continues from the text received so far, so the client sees
+at most a pause.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from typing import Literal
 
 import msgspec
 import structlog
@@ -26,20 +27,20 @@ from ...scheduler.buyer.service import BuyerService
 from ...scheduler.contract.usage import MeteredResponse
 from ...scheduler.wire.supervision import plain_nursery, supervised
 from ..limits import (
-    BUY_AGAIN_S,
+    BUY_RETRY_INTERVAL_S,
+    CONCURRENT_PURCHASES_MAX,
     CONNECTION_WAIT_S,
-    CONNECTIONS_BOUGHT_AT_ONCE,
-    FAILED_S,
-    FIRST_WORD_S,
-    NEXT_WORD_S,
-    SCORED_SHARE,
-    SETTLED_WITHIN_S,
-    STOP_AGAIN_S,
+    FAILED_WORKER_COOLDOWN_S,
+    FIRST_TOKEN_TIMEOUT_S,
+    NEXT_TOKEN_TIMEOUT_S,
+    SETTLEMENT_GRACE_S,
+    SPOT_CHECK_ONE_IN,
+    STOP_RETRY_INTERVAL_S,
     WORKERS_TRIED_MAX,
 )
 from ..refusals import Refused
 from .connections import ConnectionPool, WorkerConnection
-from .latency import Latency, pace_of
+from .latency import Latency, measure_latency
 from .market import Market
 from .pools import ModelConnections
 from .response_stream import CompletedResponse, InferenceRequest, ResponseStream
@@ -49,248 +50,284 @@ log = structlog.get_logger()
 
 @dataclass(slots=True)
 class Router:
-    """Connections live in `nursery`. `budget` is what one contract may cost at most; 0 for ten minutes of answers."""
+    """Assigns requests to workers, and holds the connections open in `nursery`.
+
+    `budget` is the maximum price of one contract. If it is 0, a contract covers ten minutes of generation.
+    """
 
     service: BuyerService
     market: Market
     nursery: trio.Nursery
     budget: MicroCyx = MicroCyx(0)  # noqa: RUF009 - an int
-    charge: Callable[[MicroCyx], None] = lambda cost: None  # told what scoring costs
+    charge: Callable[[MicroCyx], None] = lambda cost: None  # called with the cost of each spot check
     _pools: dict[bytes, ModelConnections] = field(default_factory=dict)  # by model
 
-    async def answer(self, asked: InferenceRequest, spoken: ResponseStream) -> CompletedResponse:
-        """The whole answer, which `spoken` has told piece by piece.
+    async def answer(self, request: InferenceRequest, stream: ResponseStream) -> CompletedResponse:
+        """Generate a response, passing its text to `stream` as it arrives, and return it.
 
-        Raises LocalError for what no worker could answer, TransientError when WORKERS_TRIED_MAX have failed.
+        Raises LocalError for a request that no worker could serve, and TransientError after WORKERS_TRIED_MAX workers
+        have failed.
         """
-        served = await self.market.find(asked.model, vectors=bool(asked.task.dimensions))
-        whole = msgspec.structs.replace(asked.task, num_predict=min(asked.task.num_predict, served.context))
-        # who has to wait for money keeps nobody else waiting for a connection
-        async with spoken.buying(served.cost(max_billable_tokens(whole))):
-            return await self._answer(served, whole, spoken)
+        providers = await self.market.find(request.model, vectors=bool(request.task.dimensions))
+        full_task = msgspec.structs.replace(request.task, num_predict=min(request.task.num_predict, providers.context))
+        # Reserve the budget first, so that a request does not hold a connection while it waits for funds.
+        async with stream.reserve(providers.cost(max_billable_tokens(full_task))):
+            return await self._answer_with_failover(providers, full_task, stream)
 
-    async def _answer(self, served: ModelProviders, whole: InferTask, spoken: ResponseStream) -> CompletedResponse:
-        """By one worker after the other, until there is nothing left to say."""
-        tried = 0
+    async def _answer_with_failover(
+        self, providers: ModelProviders, full_task: InferTask, stream: ResponseStream
+    ) -> CompletedResponse:
+        """Try one worker after another until the response is complete."""
+        attempts = 0
         cause = CyxError()
-        while tried < WORKERS_TRIED_MAX:
-            task = _rest(whole, spoken)
-            connection = await self._free_connection(served, task)
-            if spoken.enough.is_set():
-                self._put_back(served, connection)
+        while attempts < WORKERS_TRIED_MAX:
+            task = _remaining_task(full_task, stream)
+            connection = await self._acquire(providers, task)
+            if stream.stop_requested.is_set():
+                self._release(providers, connection)
                 raise TransientError("the client cancelled the request")
-            fresh = connection.held and not connection.talk.usage.number
-            before = spoken.tokens
-            connection.charge = spoken.charge
+            fresh = connection.was_reserved and not connection.conversation.usage.number
+            tokens_before = stream.tokens
+            connection.charge = stream.charge
             try:
-                answer, pace = await _ask(connection, task, spoken)
+                answer, latency = await _run_on_worker(connection, task, stream)
                 connection.bill()
             except LocalError:
-                self._put_back(served, connection)
+                self._release(providers, connection)
                 raise
             except (TransientError, RemoteError, ExecutionFailed) as error:
-                log.warning("worker replaced", job=base58(connection.talk.contract.job), cause=str(error))
+                log.warning("worker replaced", job=base58(connection.conversation.contract.job), cause=str(error))
                 cause = error
-                connection.hang_up()
-                blamed = fresh or spoken.tokens > before  # an old connection may have ended without anybody's fault
-                tried += blamed or not isinstance(error, ConversationEnded)
+                connection.close()
+                # a reused connection may have ended through no fault of the worker
+                blamed = fresh or stream.tokens > tokens_before
+                attempts += blamed or not isinstance(error, ConversationEnded)
                 if blamed:
                     at_fault = isinstance(error, RemoteError)
-                    self.service.avoid(connection.worker, IGNORED_S if at_fault else FAILED_S)
+                    self.service.avoid(connection.worker, IGNORED_S if at_fault else FAILED_WORKER_COOLDOWN_S)
             except BaseException:
-                connection.hang_up()
+                connection.close()
                 raise
             else:
-                slow = self.market.paces.learn(served, connection.worker, pace)
-                if slow and served.sellers.first:  # others may be faster
-                    connection.hang_up()
+                slow = self.market.latencies.record(providers, connection.worker, latency)
+                if slow and providers.sellers.first:  # others may be faster
+                    connection.close()
                 else:
-                    self._put_back(served, connection)
-                spoken.finish()
-                if not served.dimensions:
-                    self.market.token_estimator.learn(served.model, task, answer.prompt_tokens)
-                if self.service.party.randomness.bytes(1)[0] % SCORED_SHARE == 0:
+                    self._release(providers, connection)
+                stream.finish()
+                if not providers.dimensions:
+                    self.market.token_estimator.record(providers.model, task, answer.prompt_tokens)
+                if self.service.party.randomness.bytes(1)[0] % SPOT_CHECK_ONE_IN == 0:
                     worker = connection.worker
                     self.nursery.start_soon(
-                        supervised, connection.talk.contract.job, self._score, served, worker, task, answer
+                        supervised,
+                        connection.conversation.contract.job,
+                        self._spot_check,
+                        providers,
+                        worker,
+                        task,
+                        answer,
                     )
-                return _said(connection, answer, spoken, self.market.usd_per_cyx)
+                return _build_response(connection, answer, stream, self.market.usd_per_cyx)
         raise TransientError(f"{WORKERS_TRIED_MAX} workers have failed; the last error: {cause}")
 
-    async def _score(self, served: ModelProviders, worker: NodeId, task: InferTask, answer: MeteredResponse) -> None:
-        """Ask another worker whether an answer is what the model says. If it denies that, ask a third one, and leave
-        whoever of the two is alone. The gateway's owner pays: to read costs much less than to write."""
+    async def _spot_check(
+        self, providers: ModelProviders, worker: NodeId, task: InferTask, answer: MeteredResponse
+    ) -> None:
+        """Have a second worker verify that the model produced a response.
+
+        If it disagrees, a third worker decides, and the outvoted worker is dropped. The gateway's owner pays for this;
+        verifying costs much less than generating.
+        """
         try:
             reply = answer.reply()
-        except LocalError:  # it was stopped, or came in text alone
+        except LocalError:  # the response was stopped early, or has no token ids
             return
-        pool = self._pool_of(served)
-        said = dict[NodeId, str]()
+        pool = self._pool_of(providers)
+        verdicts = dict[NodeId, str]()
         with trio.move_on_after(CONNECTION_WAIT_S):
-            while len(said) < 2:
-                connection = pool.take(task, replace(served.sellers, but=frozenset({worker, *said})))
-                if connection is None and not said:
-                    return  # only a suspicion is worth a contract
+            while len(verdicts) < 2:
+                connection = pool.take(task, replace(providers.sellers, but=frozenset({worker, *verdicts})))
+                if connection is None and not verdicts:
+                    return  # only a disputed response justifies buying a contract
                 if connection is None:
-                    self._buy(pool, conversation_with(served, self.budget, task))
+                    self._buy(pool, conversation_with(providers, self.budget, task))
                     await pool.changed.wait()
                     continue
                 connection.charge = self.charge
                 try:
-                    said[connection.worker] = false = await connection.talk.judge(task, reply)
+                    objection = await connection.conversation.judge(task, reply)
+                    verdicts[connection.worker] = objection
                     connection.bill()
                 except CyxError as error:
-                    log.info("not scored", job=base58(connection.talk.contract.job), cause=str(error))
-                    # who cannot judge such an answer can write others
-                    return self._put_back(served, connection) if isinstance(error, LocalError) else connection.hang_up()
+                    log.info("not scored", job=base58(connection.conversation.contract.job), cause=str(error))
+                    # A worker that cannot verify this response can still generate others.
+                    return self._release(providers, connection) if isinstance(error, LocalError) else connection.close()
                 except BaseException:
-                    connection.hang_up()
+                    connection.close()
                     raise
-                self._put_back(served, connection)
-                if not false and len(said) == 1:
+                self._release(providers, connection)
+                if not objection and len(verdicts) == 1:
                     return
-            first, second = said
-            alone = worker if said[second] else first
-            log.warning("worker left: it serves another model", worker=base58(alone), cause=said[first])
-            self.service.avoid(alone)
-            pool.leave(alone)
+            first, second = verdicts
+            outvoted = worker if verdicts[second] else first
+            log.warning("worker left: it serves another model", worker=base58(outvoted), cause=verdicts[first])
+            self.service.avoid(outvoted)
+            pool.drop_worker(outvoted)
 
-    def _put_back(self, served: ModelProviders, connection: WorkerConnection) -> None:
-        connection.put_back()
-        self._pools[served.model].tell()
+    def _release(self, providers: ModelProviders, connection: WorkerConnection) -> None:
+        connection.release()
+        self._pools[providers.model].notify()
 
-    def _pool_of(self, served: ModelProviders) -> ConnectionPool:
-        return self._pools.setdefault(served.model, ModelConnections()).of(served.sellers)
+    def _pool_of(self, providers: ModelProviders) -> ConnectionPool:
+        return self._pools.setdefault(providers.model, ModelConnections()).of(providers.sellers)
 
-    async def _free_connection(self, served: ModelProviders, task: InferTask) -> WorkerConnection:
-        """Take a connection. A spare one is kept ready while there is a node for it, the first to another node:
-        whoever has to replace a worker finds one that has loaded the model."""
-        pool = self._pool_of(served)
-        request = conversation_with(served, self.budget, task)
+    async def _acquire(self, providers: ModelProviders, task: InferTask) -> WorkerConnection:
+        """Wait for a free connection and take it.
+
+        A spare is bought while nodes have capacity. The first spare goes to a different node, so that a failover finds
+        the model already loaded.
+        """
+        pool = self._pool_of(providers)
+        request = conversation_with(providers, self.budget, task)
         if request.size.weighed_tokens < max_billable_tokens(task):
             fix = "request fewer tokens, or start the gateway with a higher --budget"
             raise LocalError("could cost more than the budget of one contract", field="max_tokens", fix=fix)
         with trio.move_on_after(CONNECTION_WAIT_S):
             pool.waiting += 1
             try:
-                while (connection := self._pools[served.model].take(task, served)) is None:
+                while (connection := self._pools[providers.model].take(task, providers)) is None:
                     if not len(pool) + pool.buying:
-                        await self._see_who_is_free(request)
+                        await self._check_availability(request)
                     self._buy(pool, request)
                     await pool.changed.wait()
                     if pool.failure is not None and not len(pool) + pool.buying:
-                        if trio.current_time() > pool.ended_at + SETTLED_WITHIN_S:
-                            raise _unsold(pool.failure)
-                        await trio.sleep(BUY_AGAIN_S)  # those who have answered until now are about to be free again
+                        if trio.current_time() > pool.ended_at + SETTLEMENT_GRACE_S:
+                            raise _purchase_error(pool.failure)
+                        await trio.sleep(BUY_RETRY_INTERVAL_S)  # the previous workers are about to become free
             finally:
                 pool.waiting -= 1
-            if len(pool.workers) == 1 < len(served.nodes) and not pool.alone:
+            if len(pool.workers) == 1 < len(providers.nodes) and not pool.no_other_workers:
                 self._buy(pool, request, pool.workers)
-            elif not pool.ready and len(pool) < served.talks:
+            elif not pool.ready and len(pool) < providers.talks:
                 self._buy(pool, request)
             return connection
         raise TransientError(f"all {len(pool)} workers have been busy for {CONNECTION_WAIT_S:.0f} s")
 
-    async def _see_who_is_free(self, request: JobRequest) -> None:
-        """Raises TransientError when all nodes say that they are busy for longer than a prompt waits."""
+    async def _check_availability(self, request: JobRequest) -> None:
+        """Raise TransientError if all nodes report being busy for longer than a request waits."""
         await self.market.look()
         wait_s = self.service.starts_in_s(request)
         if wait_s is not None and wait_s > CONNECTION_WAIT_S:
             raise TransientError(f"all nodes that serve {request.model} are busy for about {-(-wait_s // 60)} minutes")
 
-    def _buy(self, pool: ConnectionPool, request: JobRequest, but: frozenset[NodeId] = frozenset()) -> None:
-        """One more connection, in the background, unless there are enough, or one under way for each waiting prompt."""
-        if pool.buying >= max(1, min(pool.waiting, CONNECTIONS_BOUGHT_AT_ONCE)) or len(pool) + pool.buying >= pool.most:
+    def _buy(self, pool: ConnectionPool, request: JobRequest, excluded: frozenset[NodeId] = frozenset()) -> None:
+        """Start buying a connection, unless the pool is full or enough purchases are already in progress."""
+        if (
+            pool.buying >= max(1, min(pool.waiting, CONCURRENT_PURCHASES_MAX))
+            or len(pool) + pool.buying >= pool.capacity
+        ):
             return
-        pool.buying = pool.buying + 1
+        pool.buying += 1
         pool.failure = None
-        request = request.with_terms(sellers=replace(request.terms.sellers, but=but))
+        request = request.with_terms(sellers=replace(request.terms.sellers, but=excluded))
         self.nursery.start_soon(supervised, JobId(b""), self._hold, pool, request)
 
     async def _hold(self, pool: ConnectionPool, request: JobRequest) -> None:
-        """Buy a contract, and keep it while it is used."""
+        """Buy a contract, and hold it open until its connection is closed."""
         connection = None
         failure = CyxError("no contract could be opened")
         try:
-            async with self.service.converse(request) as talk:
-                with pool.joined(talk) as connection, connection.scope:
+            async with self.service.converse(request) as conversation:
+                with pool.add(conversation) as connection, connection.scope:
                     await trio.sleep_forever()
         except CyxError as error:
             log.warning("no inference session", model=request.model, cause=str(error))
             failure = error
         finally:
             if connection is None:
-                pool.failed(failure, request.terms.sellers.but)
+                pool.record_failure(failure, request.terms.sellers.but)
             else:
                 connection.bill()
 
 
-def _unsold(failure: CyxError) -> CyxError:
-    """Why there is no connection. Money that is missing does not come by asking again."""
+def _purchase_error(failure: CyxError) -> CyxError:
+    """Return the client's error for a failed purchase. A lack of funds is not reported as retryable."""
     if isinstance(failure, LocalError) and failure.field == "budget":
         return Refused(402, failure.message, field=failure.field, fix=failure.fix)
     return TransientError(f"no worker is available: {failure}")
 
 
-async def _ask(
-    connection: WorkerConnection, task: InferTask, spoken: ResponseStream
+async def _run_on_worker(
+    connection: WorkerConnection, task: InferTask, stream: ResponseStream
 ) -> tuple[MeteredResponse, Latency]:
-    """The answer of one worker, and how quickly it came. Raises RemoteError when it stands still."""
-    before = spoken.tokens
-    begun = trio.current_time()
-    first = list[float]()
-    with trio.CancelScope(deadline=trio.current_time() + FIRST_WORD_S) as patience:
+    """Run a task on one worker, and return its response and latency. Raises RemoteError if the worker stalls."""
+    tokens_before = stream.tokens
+    started_at = trio.current_time()
+    first_token_at = list[float]()
+    with trio.CancelScope(deadline=trio.current_time() + FIRST_TOKEN_TIMEOUT_S) as timeout:
 
-        def hear(text: str) -> None:
+        def on_text(text: str) -> None:
             now = trio.current_time()
-            patience.deadline = now + NEXT_WORD_S
-            if not first:
-                first.append(now)
-            spoken.tokens = before + connection.talk.tokens if connection.talk.tokens else spoken.tokens + 1
-            spoken.take(text)
+            timeout.deadline = now + NEXT_TOKEN_TIMEOUT_S
+            if not first_token_at:
+                first_token_at.append(now)
+            stream.tokens = (
+                tokens_before + connection.conversation.tokens if connection.conversation.tokens else stream.tokens + 1
+            )
+            stream.take(text)
 
         async with plain_nursery() as nursery:
-            nursery.start_soon(_stop, connection, spoken.enough)
-            answer = await connection.talk.ask(task, hear, spoken.logprobs.extend)
+            nursery.start_soon(_forward_stop, connection, stream.stop_requested)
+            answer = await connection.conversation.ask(task, on_text, stream.logprobs.extend)
             nursery.cancel_scope.cancel()
-        return answer, pace_of(begun, next(iter(first), None), trio.current_time(), answer.generated_tokens)
-    raise RemoteError(f"it sent no token for {NEXT_WORD_S if first else FIRST_WORD_S:.0f} s", peer=connection.worker)
+        return answer, measure_latency(
+            started_at, next(iter(first_token_at), None), trio.current_time(), answer.generated_tokens
+        )
+    raise RemoteError(
+        f"the worker sent no token for {NEXT_TOKEN_TIMEOUT_S if first_token_at else FIRST_TOKEN_TIMEOUT_S:.0f} s",
+        peer=connection.worker,
+    )
 
 
-async def _stop(connection: WorkerConnection, enough: trio.Event) -> None:
-    """Have the worker end its answer once there is enough of it. It hears nothing before it has the prompt."""
-    await enough.wait()
+async def _forward_stop(connection: WorkerConnection, stop_requested: trio.Event) -> None:
+    """Tell the worker to stop once `stop_requested` is set.
+
+    The message is repeated, because the worker ignores it until the prompt has arrived.
+    """
+    await stop_requested.wait()
     while True:
-        with suppress(CyxError):  # who cannot be told is gone, which `ask` notices
-            await connection.talk.stop()
-        await trio.sleep(STOP_AGAIN_S)
+        with suppress(CyxError):  # the pending request notices an unreachable worker
+            await connection.conversation.stop()
+        await trio.sleep(STOP_RETRY_INTERVAL_S)
 
 
-def _rest(task: InferTask, spoken: ResponseStream) -> InferTask:
-    """What is left to be written."""
-    if not spoken.whole:
+def _remaining_task(task: InferTask, stream: ResponseStream) -> InferTask:
+    """Return the task that continues from the text received so far."""
+    if not stream.received_text:
         return task
-    left = max(1, task.num_predict - spoken.tokens)
-    return msgspec.structs.replace(task, begun=task.begun + spoken.whole, num_predict=left)
+    remaining_tokens = max(1, task.num_predict - stream.tokens)
+    return msgspec.structs.replace(task, begun=task.begun + stream.received_text, num_predict=remaining_tokens)
 
 
-def _said(
-    connection: WorkerConnection, answer: MeteredResponse, spoken: ResponseStream, usd_per_cyx: float
+def _build_response(
+    connection: WorkerConnection, answer: MeteredResponse, stream: ResponseStream, usd_per_cyx: float
 ) -> CompletedResponse:
-    contract = connection.talk.contract
-    units = connection.talk.usage.units
+    contract = connection.conversation.contract
+    units = connection.conversation.usage.units
+    ended: Literal["end", "length"] = "end" if answer.outcome == "end" else "length"
     return CompletedResponse(
-        text=spoken.told,
+        text=stream.emitted_text,
         prompt_tokens=answer.prompt_tokens,
         generated_tokens=answer.generated_tokens,
-        ended="stop" if spoken.word else "end" if answer.outcome == "end" else "length",
-        word=spoken.word,
+        ended="stop" if stream.stop_sequence else ended,
+        stop_sequence=stream.stop_sequence,
         cost=MicroCyx(earned(contract.terms, units) - earned(contract.terms, units - answer.units)),
         job=contract.job,
         worker=contract.worker,
         vectors=answer.vectors,
         usd_per_cyx=usd_per_cyx,
-        logprobs=tuple(spoken.logprobs),
-        receipt=spoken.receipt,
+        logprobs=tuple(stream.logprobs),
+        receipt=stream.receipt,
         signed=answer.signed,
     )

@@ -1,4 +1,4 @@
-"""How many tokens a dialogue has, before anybody reads it: by what nodes have counted in earlier ones."""
+"""Estimates a dialogue's token count without a tokenizer, from the counts that nodes reported earlier."""
 
 from __future__ import annotations
 
@@ -6,26 +6,26 @@ from dataclasses import dataclass, field
 
 from ...protocol.inference import InferTask
 
-ASSUMED = (4, 1)  # bytes and tokens, of a model that nobody has asked yet
+DEFAULT_RATIO = (4, 1)  # (bytes, tokens) for a model without earlier requests
 
 
 @dataclass(slots=True)
 class TokenEstimator:
-    """Bytes and tokens by model."""
+    """Tracks each model's ratio of prompt bytes to tokens."""
 
-    _counted: dict[bytes, tuple[int, int]] = field(default_factory=dict)
+    _totals: dict[bytes, tuple[int, int]] = field(default_factory=dict)
 
-    def learn(self, model: bytes, task: InferTask, tokens: int) -> None:
-        """A node has counted `tokens` in what it read."""
-        size, before = self._counted.get(model, (0, 0))
-        self._counted[model] = size + _size(task), before + tokens
+    def record(self, model: bytes, task: InferTask, tokens: int) -> None:
+        """Record that a node counted `tokens` in the task's prompt."""
+        size, total_tokens = self._totals.get(model, (0, 0))
+        self._totals[model] = size + _prompt_bytes(task), total_tokens + tokens
 
-    def measure(self, model: bytes, task: InferTask) -> int:
-        """As many as there probably are."""
-        size, tokens = self._counted.get(model, ASSUMED)
-        return max(1, round(_size(task) * tokens / size))
+    def estimate(self, model: bytes, task: InferTask) -> int:
+        """Return the estimated number of tokens in the task's prompt."""
+        size, tokens = self._totals.get(model, DEFAULT_RATIO)
+        return max(1, round(_prompt_bytes(task) * tokens / size))
 
 
-def _size(task: InferTask) -> int:
+def _prompt_bytes(task: InferTask) -> int:
     texts = (turn.text for turn in task.dialogue(0))
     return sum(len(text.encode()) for text in (*texts, task.begun))

@@ -1,4 +1,4 @@
-"""The adapters that a fine-tuning leaves: their `ft:` names, and their ZIP files among a key's files."""
+"""The adapters that fine-tuning jobs produce: their `ft:` model names, and their ZIP files in a key's storage."""
 
 from __future__ import annotations
 
@@ -23,27 +23,27 @@ PREFIX = "ft:"
 
 
 def model_name(job: Tuning) -> str:
-    """`ft:BASE:SUFFIX:ID`, where a job that continues another keeps its BASE."""
+    """Return the name `ft:BASE:SUFFIX:ID` of a job's model. A job that continues another one keeps its BASE."""
     base = job.model.split(":")[1] if job.model.startswith(PREFIX) else name_of(job.model)[:40]
     return f"{PREFIX}{base}:{name_of(job.suffix or 'cyxnode')[:20]}:{job.id[-8:]}"
 
 
 def job_named(model: str, jobs: Iterable[Tuning]) -> Tuning | None:
-    """The one that has made this model or checkpoint."""
+    """Return the job that produced the model or checkpoint with this name, or None."""
     return next((job for job in jobs if model.split(":")[:4] == model_name(job).split(":")), None)
 
 
 def store_adapter(folder: Path, name: str, files: Files) -> str:
     """Add a PEFT folder to a key's files; returns the file's id."""
     with tempfile.TemporaryFile(dir=folder) as content:
-        with zipfile.ZipFile(content, "w") as packed:
+        with zipfile.ZipFile(content, "w") as archive:
             for part in (CONFIG, WEIGHTS):
-                packed.write(folder / part, part)
+                archive.write(folder / part, part)
         return files.add(f"{name}.zip", "fine-tune-results", content).id
 
 
 def stored_adapter(file: str, files: Files) -> Path:
-    """The ZIP file of the model that a job continues from. Raises LocalError."""
+    """Return the path of a stored adapter's ZIP file. Raises LocalError if it was deleted."""
     try:
         return files.path(files.records.get(file))
     except Refused:
@@ -51,10 +51,10 @@ def stored_adapter(file: str, files: Files) -> Path:
 
 
 def unpack_adapter(file: str, files: Files, folder: Path) -> None:
-    """The inverse of `store_adapter`. Raises LocalError."""
+    """Extract a stored adapter into `folder`. Raises LocalError if it is missing or damaged."""
     try:
-        with zipfile.ZipFile(stored_adapter(file, files)) as packed:
-            packed.extractall(folder, (CONFIG, WEIGHTS))
+        with zipfile.ZipFile(stored_adapter(file, files)) as archive:
+            archive.extractall(folder, (CONFIG, WEIGHTS))
     except (OSError, KeyError, zipfile.BadZipFile) as error:
         raise LocalError(f"its adapter {file} cannot be unpacked: {error}", field="model", fix="restore it") from None
 
@@ -65,28 +65,31 @@ def store_checkpoint(job: Tuning, step: int, folder: Path, files: Files) -> Tuni
 
 
 def final_checkpoints(
-    job: Tuning, result: Result, known: Iterable[TuningCheckpoint], files: Files
+    job: Tuning, result: Result, existing: Iterable[TuningCheckpoint], files: Files
 ) -> list[TuningCheckpoint]:
-    """Those that are `known`, and the other saved steps. A job that saves none has its result as its only one."""
-    found = list(known)
+    """Store the saved steps that `existing` lacks, and return all checkpoints of a finished job.
+
+    If the job saved no steps, its result is its only checkpoint.
+    """
+    checkpoints = list(existing)
     folder = Path(result.files["adapter"])
-    new = result.checkpoints.keys() - {one.step_number for one in found}
-    found += [store_checkpoint(job, step, folder, files) for step in sorted(new)]
-    if not found and result.receipt is not None:
+    new_steps = result.checkpoints.keys() - {checkpoint.step_number for checkpoint in checkpoints}
+    checkpoints += [store_checkpoint(job, step, folder, files) for step in sorted(new_steps)]
+    if not checkpoints and result.receipt is not None:
         return [_checkpoint(job, result.receipt["total"]["units"]["paid"], job.result_files[0])]
-    return found
+    return checkpoints
 
 
 def with_metrics(
     checkpoints: Iterable[TuningCheckpoint], events: Sequence[Event], validation_loss: Mapping[int, float]
 ) -> Iterator[TuningCheckpoint]:
-    """The last step first. `events` are the newest first."""
-    reported = {event.data["step"]: event.data for event in reversed(events) if event.data}
-    for one in sorted(checkpoints, key=lambda one: -one.step_number):
-        metrics = {"step": one.step_number, **reported.get(one.step_number, {})}
-        if (loss := validation_loss.get(one.step_number, metrics.get("valid_loss"))) is not None:
+    """Yield the checkpoints with their metrics, last step first. `events` must be sorted newest first."""
+    metrics_by_step = {event.data["step"]: event.data for event in reversed(events) if event.data}
+    for checkpoint in sorted(checkpoints, key=lambda checkpoint: -checkpoint.step_number):
+        metrics = {"step": checkpoint.step_number, **metrics_by_step.get(checkpoint.step_number, {})}
+        if (loss := validation_loss.get(checkpoint.step_number, metrics.get("valid_loss"))) is not None:
             metrics |= {"valid_loss": loss, "full_valid_loss": loss}
-        yield replace(one, metrics=metrics)
+        yield replace(checkpoint, metrics=metrics)
 
 
 def _checkpoint(job: Tuning, step: int, file: str) -> TuningCheckpoint:

@@ -1,4 +1,4 @@
-"""What a fine-tuning is, and what is told of it."""
+"""The records of the fine-tuning API: jobs, hyperparameters, checkpoints and events."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ Interval = Annotated[float, msgspec.Meta(gt=0)] | Literal["epoch"]  # steps; bel
 
 
 class Hyperparameters(msgspec.Struct, frozen=True, kw_only=True):
-    """'auto' stands for EPOCHS, packed batches and a factor of 1."""
+    """Training hyperparameters. 'auto' means the default number of epochs, packed batches and a multiplier of 1."""
 
     n_epochs: int | Auto = "auto"
     batch_size: int | Auto = "auto"
-    learning_rate_multiplier: float | Auto = "auto"  # of the method's default
+    learning_rate_multiplier: float | Auto = "auto"  # scales the method's default learning rate
 
 
 class DpoHyperparameters(Hyperparameters, frozen=True, kw_only=True):
-    """Those of DPO."""
+    """The hyperparameters of direct preference optimization."""
 
     beta: float | Auto = "auto"
 
@@ -50,13 +50,13 @@ class Method(msgspec.Struct, frozen=True):
 
     @property
     def beta(self) -> float | None:
-        """If one is given."""
+        """DPO's beta, or None for the default."""
         beta = self.dpo.hyperparameters.beta if self.dpo else "auto"
         return None if beta == "auto" else beta
 
 
 class Tuning(msgspec.Struct, frozen=True, kw_only=True):
-    """As OpenAI's clients know it. `contract` is the job on the market, once there is one."""
+    """OpenAI's fine-tuning job object. `contract` is the id of the training job, once that has been submitted."""
 
     id: str
     model: str
@@ -73,7 +73,7 @@ class Tuning(msgspec.Struct, frozen=True, kw_only=True):
     save_steps: Interval | None = None
     best: bool = False
     best_step: int | None = None
-    starting_file: str | None = None  # the adapter of a `model` that is fine-tuned
+    starting_file: str | None = None  # the adapter's file id, if `model` is itself fine-tuned
     status: Status = "validating_files"
     object: Literal["fine_tuning.job"] = "fine_tuning.job"
     organization_id: str = "cyxnode"
@@ -89,7 +89,7 @@ class Tuning(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TuningCheckpoint(msgspec.Struct, frozen=True, kw_only=True):
-    """The adapter after one step, as OpenAI's clients know it. `result_file` is the id of its ZIP file."""
+    """OpenAI's checkpoint object for the adapter at one step. `result_file` is the id of its ZIP file."""
 
     id: str
     created_at: int
@@ -102,7 +102,7 @@ class TuningCheckpoint(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Event(msgspec.Struct, frozen=True, kw_only=True):
-    """Something that happened with one."""
+    """OpenAI's fine-tuning event object: a log message or a step's metrics."""
 
     created_at: int
     message: str

@@ -54,11 +54,11 @@ def test_a_job_whose_payment_is_unreadable_does_not_cost_zero():
 )
 def test_an_unreadable_spending_record_renews_no_budget(suffix, content, tmp_path):
     keys = Keys(tmp_path)
-    key = keys.opened(keys.add("laptop", budget=100))
-    assert Budgets(keys).left(key) == 100
+    key = keys.authenticate(keys.add("laptop", budget=100))
+    assert Budgets(keys).remaining(key) == 100
     (tmp_path / f"{key.digest}.{suffix}").write_text(content)
     with pytest.raises(DamagedRecord, match=f"{key.digest}.{suffix} cannot be read") as refused:
-        Budgets(keys).left(key)
+        Budgets(keys).remaining(key)
     assert status_of(refused.value) == 500
 
 

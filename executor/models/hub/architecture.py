@@ -1,4 +1,4 @@
-"""What `config.json` says of a Llama-like model, as far as llama.cpp needs it. `families.py` has what differs."""
+"""The settings of a Llama-like model's `config.json` that llama.cpp needs. `families.py` has the variants."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class Rope(msgspec.Struct, frozen=True):
 
     @property
     def kind(self) -> str:
-        """Its name in transformers."""
+        """The RoPE type, as transformers names it."""
         return self.rope_type or self.type or "default"
 
 
@@ -50,7 +50,7 @@ class Architecture(Shape, frozen=True):
 
     NAME: ClassVar[str] = "llama"  # in llama.cpp
     ROPES: ClassVar[tuple[str, ...]] = ("default", "linear", "llama3")
-    DEFAULTS: ClassVar[dict[str, object]] = {}  # of transformers, for what config.json may leave out
+    DEFAULTS: ClassVar[dict[str, object]] = {}  # transformers' defaults for keys that config.json may omit
 
     rms_norm_eps: float
     max_position_embeddings: Count = 2_048
@@ -66,23 +66,23 @@ class Architecture(Shape, frozen=True):
     rope_parameters: Rope | None = None
 
     @property
-    def head(self) -> int:
-        """Size of one head."""
+    def head_size(self) -> int:
+        """The size of one attention head."""
         return self.head_dim or self.hidden_size // self.num_attention_heads
 
     @property
-    def rotated(self) -> int:
-        """How many numbers of a head the rotary embedding turns."""
-        return self.head
+    def rotary_size(self) -> int:
+        """The number of a head's dimensions to which the rotary embedding applies."""
+        return self.head_size
 
     @property
     def kv_heads(self) -> int:
-        """Heads of keys and values."""
+        """The number of key-value heads."""
         return self.num_key_value_heads or self.num_attention_heads
 
     @property
     def rope(self) -> Rope:
-        """That of full attention, wherever the file has it."""
+        """The RoPE settings of the full-attention layers, from whichever key holds them."""
         rope = self.rope_parameters or self.rope_scaling or Rope()
         return rope.full_attention or rope
 
@@ -93,64 +93,68 @@ class Architecture(Shape, frozen=True):
 
     @property
     def context(self) -> int:
-        """llama.cpp has no sliding window for these models, so the context ends where the window would matter."""
+        """The usable context length. It ends at the sliding window, which llama.cpp lacks for these models."""
         window = self.sliding_window if self.use_sliding_window else None
         return min(self.max_position_embeddings, window or self.max_position_embeddings)
 
     def check(self) -> None:
-        """Raises LocalError, field 'from', for a setting that llama.cpp would compute differently."""
+        """Raise LocalError for a setting that llama.cpp would compute differently."""
         if self.rope.kind not in self.ROPES:
             raise unsupported(f"RoPE type {self.rope.kind[:40]!r}")
 
     def required_shapes(self) -> dict[str, tuple[int, ...]]:
-        """Tensors that prove the sizes in config.json, by llama.cpp's names."""
+        """Return the shapes, by GGUF name, of the tensors that confirm the sizes in `config.json`."""
         return {
-            f"blk.{block}.attn_{kind}.weight": (heads * self.head, self.hidden_size)
+            f"blk.{block}.attn_{kind}.weight": (heads * self.head_size, self.hidden_size)
             for block in range(self.num_hidden_layers)
             for kind, heads in (("q", self.num_attention_heads), ("k", self.kv_heads))
         }
 
-    def describe(self, writer: GGUFWriter) -> None:
-        """Write it down as llama.cpp reads it."""
+    def write_metadata(self, writer: GGUFWriter) -> None:
+        """Write the model's settings to the GGUF metadata."""
         writer.add_vocab_size(self.vocab_size)
         writer.add_context_length(self.context)
         writer.add_embedding_length(self.hidden_size)
         writer.add_block_count(self.num_hidden_layers)
-        self.describe_layers(writer)
+        self.write_layer_metadata(writer)
         writer.add_rope_freq_base(self.theta)
         writer.add_layer_norm_rms_eps(self.rms_norm_eps)
         if self.rope.kind == "linear":
             writer.add_rope_scaling_type(RopeScalingType.LINEAR)
             writer.add_rope_scaling_factor(self.rope.factor or 1.0)
 
-    def describe_layers(self, writer: GGUFWriter) -> None:
-        """The sizes within a layer."""
+    def write_layer_metadata(self, writer: GGUFWriter) -> None:
+        """Write the attention and feed-forward sizes to the GGUF metadata."""
         writer.add_feed_forward_length(self.intermediate_size)
         writer.add_head_count(self.num_attention_heads)
         writer.add_head_count_kv(self.kv_heads)
-        writer.add_key_length(self.head)
-        writer.add_value_length(self.head)
-        writer.add_rope_dimension_count(self.rotated)
+        writer.add_key_length(self.head_size)
+        writer.add_value_length(self.head_size)
+        writer.add_rope_dimension_count(self.rotary_size)
 
     def derived_tensors(self) -> dict[str, Array]:
-        """Those that follow from the configuration. Llama 3 slows its low frequencies down, and not the high ones."""
+        """Return the tensors computed from the configuration: Llama 3's factors that scale low RoPE frequencies."""
         if self.rope.kind != "llama3":
             return {}
-        waves = 2 * pi * self.theta ** (np.arange(0, self.head, 2) / self.head)
+        wavelengths = 2 * pi * self.theta ** (np.arange(0, self.head_size, 2) / self.head_size)
         low = self.rope.low_freq_factor
         high = self.rope.high_freq_factor
-        share = np.clip(((self.rope.original_max_position_embeddings or 8_192) / waves - low) / (high - low), 0, 1)
-        return {ROPE_FREQUENCIES: (1 / ((1 - share) / (self.rope.factor or 1.0) + share)).astype(np.float32)}
+        blend = np.clip(
+            ((self.rope.original_max_position_embeddings or 8_192) / wavelengths - low) / (high - low), 0, 1
+        )
+        return {ROPE_FREQUENCIES: (1 / ((1 - blend) / (self.rope.factor or 1.0) + blend)).astype(np.float32)}
 
-    def converted(self, name: str, array: Array) -> Array:
-        """A tensor as llama.cpp wants it. transformers rotates the two halves of a head against each other, and
-        llama.cpp's Llama rotates neighbours."""
+    def convert_tensor(self, name: str, array: Array) -> Array:
+        """Return a tensor in llama.cpp's layout.
+
+        For RoPE, transformers pairs the two halves of a head, whereas llama.cpp's Llama pairs adjacent dimensions.
+        """
         heads = {"attn_q": self.num_attention_heads, "attn_k": self.kv_heads}.get(name.split(".")[-2])
         if heads is None:
             return array
         return array.reshape(heads, 2, -1, *array.shape[1:]).swapaxes(1, 2).reshape(array.shape)
 
 
-def unsupported(what: str) -> LocalError:
-    """The refusal of something that the converter does not know."""
-    return LocalError(f"its {what} is not supported", field="from", fix="use a GGUF file")
+def unsupported(feature: str) -> LocalError:
+    """Return the error for a model feature that the converter does not support."""
+    return LocalError(f"its {feature} is not supported", field="from", fix="use a GGUF file")

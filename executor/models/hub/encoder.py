@@ -1,6 +1,4 @@
-"""What a folder of sentence-transformers says of a model that makes vectors of texts: a BERT or one of its kin, and
-what becomes of its outputs.
-"""
+"""Reads the configuration of a sentence-transformers embedding model: a BERT-like encoder and its pooling."""
 
 from __future__ import annotations
 
@@ -14,17 +12,17 @@ from msgspec import Meta
 from ....protocol.causes import shortened
 from ....protocol.errors import LocalError
 from ...limits import UNIT_VECTORS_KEY
-from .folder import Count, Shape, read_text
+from .folder import Count, Shape, read_json
 
 POOLING = {"pooling_mode_cls_token": PoolingType.CLS, "pooling_mode_mean_tokens": PoolingType.MEAN}
-"""How one vector is made of those of all tokens, and llama.cpp's name of that."""
-PLACE = "1_Pooling"  # where a folder says that
+"""The supported pooling modes of sentence-transformers, and their equivalents in llama.cpp."""
+POOLING_FOLDER = "1_Pooling"
 POSITIONS = "position_embd.weight"
 TYPES = "token_types.weight"
 
 
 class EncoderShape(Shape, frozen=True):
-    """A model's shape."""
+    """The `config.json` of a BERT or XLM-RoBERTa encoder."""
 
     NAME: ClassVar[str] = "bert"  # in llama.cpp
 
@@ -37,23 +35,23 @@ class EncoderShape(Shape, frozen=True):
 
     @property
     def unused_positions(self) -> int:
-        """The first ones, which RoBERTa's kin never give to a token of a text."""
+        """The number of leading position embeddings that RoBERTa-style models never assign to a token."""
         return self.pad_token_id + 1 if self.model_type == "xlm-roberta" else 0
 
     @property
     def context(self) -> int:
-        """Tokens of the longest text."""
+        """The maximum number of tokens in a text."""
         return self.max_position_embeddings - self.unused_positions
 
     def required_shapes(self) -> dict[str, tuple[int, ...]]:
-        """Tensors that prove the sizes in config.json, by llama.cpp's names."""
+        """Return the shapes, by GGUF name, of the tensors that confirm the sizes in `config.json`."""
         width = self.hidden_size
-        square = [f"blk.{block}.attn_{kind}.weight" for block in range(self.num_hidden_layers) for kind in "qk"]
+        square_names = [f"blk.{block}.attn_{kind}.weight" for block in range(self.num_hidden_layers) for kind in "qk"]
         embeddings: dict[str, tuple[int, ...]] = {POSITIONS: (self.context, width)}
-        return embeddings | {TYPES: (self.type_vocab_size, width)} | dict.fromkeys(square, (width, width))
+        return embeddings | {TYPES: (self.type_vocab_size, width)} | dict.fromkeys(square_names, (width, width))
 
-    def describe(self, writer: GGUFWriter) -> None:
-        """Write it down as llama.cpp reads it."""
+    def write_metadata(self, writer: GGUFWriter) -> None:
+        """Write the model's settings to the GGUF metadata."""
         writer.add_vocab_size(self.vocab_size)
         writer.add_context_length(self.context)
         writer.add_embedding_length(self.hidden_size)
@@ -65,34 +63,34 @@ class EncoderShape(Shape, frozen=True):
         writer.add_token_type_count(self.type_vocab_size)
 
 
-class Sentences(msgspec.Struct, frozen=True):
-    """How long a text may be."""
+class SentenceConfig(msgspec.Struct, frozen=True):
+    """The `sentence_bert_config.json` file, which limits the length of a text."""
 
     max_seq_length: Count | None = None
 
 
 class Module(msgspec.Struct, frozen=True):
-    """One of those that a text goes through."""
+    """An entry of `modules.json`: one stage of the embedding pipeline."""
 
     type: str
 
 
 def read_encoder(folder: Path) -> EncoderShape:
-    """Of the model in a folder, with no more positions than it was made for. Raises LocalError, field 'from'."""
-    found = read_text(folder, "config.json", EncoderShape)
+    """Read an encoder's configuration, capping its context at `max_seq_length`. Raises LocalError if unsupported."""
+    shape = read_json(folder, "config.json", EncoderShape)
     if not (folder / "modules.json").exists():
         fix = "use a sentence-transformers model, as written by its save()"
         raise LocalError("it has no pooling configuration for embeddings", field="from", fix=fix)
     if (folder / "sentence_bert_config.json").exists():
-        most = read_text(folder, "sentence_bert_config.json", Sentences).max_seq_length
-        if most is not None and most < found.context:
-            return msgspec.structs.replace(found, max_position_embeddings=most + found.unused_positions)
-    return found
+        max_length = read_json(folder, "sentence_bert_config.json", SentenceConfig).max_seq_length
+        if max_length is not None and max_length < shape.context:
+            return msgspec.structs.replace(shape, max_position_embeddings=max_length + shape.unused_positions)
+    return shape
 
 
-def describe_vectors(folder: Path, writer: GGUFWriter) -> None:
-    """Write down how a vector is made of a model's outputs. Raises LocalError, field 'from'."""
-    modules = read_text(folder, "modules.json", list[Module])
+def write_pooling(folder: Path, writer: GGUFWriter) -> None:
+    """Write the pooling and normalization settings to the GGUF metadata. Raises LocalError if unsupported."""
+    modules = read_json(folder, "modules.json", list[Module])
     names = [module.type.rpartition(".")[2] for module in modules]
     if names not in (["Transformer", "Pooling"], ["Transformer", "Pooling", "Normalize"]):
         raise LocalError(
@@ -100,11 +98,11 @@ def describe_vectors(folder: Path, writer: GGUFWriter) -> None:
             field="from",
             fix="use a GGUF file",
         )
-    said = read_text(folder, f"{PLACE}/config.json", dict[str, Any])
-    chosen = [name for name, value in said.items() if name.startswith("pooling_mode_") and value is True]
-    if len(chosen) != 1 or chosen[0] not in POOLING:
+    pooling_config = read_json(folder, f"{POOLING_FOLDER}/config.json", dict[str, Any])
+    modes = [name for name, value in pooling_config.items() if name.startswith("pooling_mode_") and value is True]
+    if len(modes) != 1 or modes[0] not in POOLING:
         raise LocalError(
-            f"its pooling is {shortened(', '.join(chosen), 80) or 'unknown'}", field="from", fix="use a GGUF file"
+            f"its pooling is {shortened(', '.join(modes), 80) or 'unknown'}", field="from", fix="use a GGUF file"
         )
-    writer.add_pooling_type(POOLING[chosen[0]])
+    writer.add_pooling_type(POOLING[modes[0]])
     writer.add_bool(UNIT_VECTORS_KEY, len(modules) == 3)

@@ -16,7 +16,7 @@ from gguf import GGUFWriter, RopeScalingType
 from ....protocol.errors import LocalError
 from .architecture import ROPE_FREQUENCIES, Architecture, Array, Rope, unsupported
 from .encoder import EncoderShape, read_encoder
-from .folder import Count, read_text
+from .folder import Count, read_json
 
 _SLIDING = "sliding_attention"
 _FULL = "full_attention"
@@ -24,7 +24,7 @@ _LINEAR = "linear_attention"
 
 
 class Ministral3(Architecture, frozen=True):
-    """Llama with YaRN, and queries that grow with their position."""
+    """Llama with YaRN, and with queries that are scaled by their position."""
 
     NAME = "mistral3"
     ROPES = ("yarn",)
@@ -37,8 +37,8 @@ class Ministral3(Architecture, frozen=True):
         if (rope.mscale, rope.mscale_all_dim) != (1.0, 1.0):
             raise unsupported("YaRN mscale")
 
-    def describe(self, writer: GGUFWriter) -> None:
-        super().describe(writer)
+    def write_metadata(self, writer: GGUFWriter) -> None:
+        super().write_metadata(writer)
         writer.add_rope_scaling_type(RopeScalingType.YARN)
         writer.add_rope_scaling_factor(self.rope.factor)
         writer.add_rope_scaling_orig_ctx_len(self.rope.original_max_position_embeddings)
@@ -52,11 +52,11 @@ class Ministral3(Architecture, frozen=True):
 
 
 class _RotatesHalves(Architecture, frozen=True):
-    """llama.cpp rotates the heads of these models as transformers does."""
+    """Base class of the models whose RoPE layout is the same in llama.cpp and transformers."""
 
     ROPES: ClassVar[tuple[str, ...]] = ("default", "linear")
 
-    def converted(self, name: str, array: Array) -> Array:
+    def convert_tensor(self, name: str, array: Array) -> Array:
         return array
 
 
@@ -93,8 +93,8 @@ class Qwen3Moe(_RotatesHalves, frozen=True):
         if self.mlp_only_layers or self.decoder_sparse_step != 1:
             raise unsupported("mix of layers with and without experts")
 
-    def describe(self, writer: GGUFWriter) -> None:
-        super().describe(writer)
+    def write_metadata(self, writer: GGUFWriter) -> None:
+        super().write_metadata(writer)
         writer.add_expert_count(self.num_local_experts or self.num_experts)
         writer.add_expert_used_count(self.num_experts_per_tok)
         writer.add_expert_feed_forward_length(self.moe_intermediate_size)
@@ -115,8 +115,8 @@ class Qwen35(_RotatesHalves, frozen=True):
     full_attention_interval: Count = 4
 
     @property
-    def rotated(self) -> int:
-        return int(self.head * (self.rope.partial_rotary_factor or self.partial_rotary_factor or 1))
+    def rotary_size(self) -> int:
+        return int(self.head_size * (self.rope.partial_rotary_factor or self.partial_rotary_factor or 1))
 
     @property
     def _interval(self) -> int:
@@ -125,7 +125,7 @@ class Qwen35(_RotatesHalves, frozen=True):
 
     def check(self) -> None:
         super().check()
-        if self.layer_types not in (None, _every(self._interval, _LINEAR, self.num_hidden_layers)):
+        if self.layer_types not in (None, _layer_pattern(self._interval, _LINEAR, self.num_hidden_layers)):
             raise unsupported("order of layer_types")
         if self.linear_key_head_dim != self.linear_value_head_dim:
             raise unsupported("linear_value_head_dim")
@@ -133,11 +133,13 @@ class Qwen35(_RotatesHalves, frozen=True):
     def required_shapes(self) -> dict[str, tuple[int, ...]]:
         return {"blk.0.ssm_a": (self.linear_num_value_heads,)}
 
-    def describe(self, writer: GGUFWriter) -> None:
-        super().describe(writer)
+    def write_metadata(self, writer: GGUFWriter) -> None:
+        super().write_metadata(writer)
         # Text has the same position on all three axes, so any split gives the same rotation.
-        third = self.rotated // 6
-        writer.add_rope_dimension_sections([(self.rotated // 2 + 2) // 3, (self.rotated // 2 + 1) // 3, third, 0])
+        third = self.rotary_size // 6
+        writer.add_rope_dimension_sections(
+            [(self.rotary_size // 2 + 2) // 3, (self.rotary_size // 2 + 1) // 3, third, 0]
+        )
         writer.add_full_attention_interval(self._interval)
         writer.add_ssm_conv_kernel(self.linear_conv_kernel_dim)
         writer.add_ssm_state_size(self.linear_key_head_dim)
@@ -145,7 +147,7 @@ class Qwen35(_RotatesHalves, frozen=True):
         writer.add_ssm_time_step_rank(self.linear_num_value_heads)
         writer.add_ssm_inner_size(self.linear_value_head_dim * self.linear_num_value_heads)
 
-    def converted(self, name: str, array: Array) -> Array:
+    def convert_tensor(self, name: str, array: Array) -> Array:
         kind = name.removesuffix(".weight").removesuffix(".bias").rpartition(".")[2]
         if kind.endswith("norm"):
             return array if kind == "ssm_norm" else array + 1
@@ -171,37 +173,41 @@ class Phi3(_RotatesHalves, frozen=True):
     original_max_position_embeddings: Count | None = None
 
     @property
-    def rotated(self) -> int:
-        return int(self.head * (self.rope.partial_rotary_factor or self.partial_rotary_factor or 1))
+    def rotary_size(self) -> int:
+        return int(self.head_size * (self.rope.partial_rotary_factor or self.partial_rotary_factor or 1))
 
     def check(self) -> None:
         super().check()
         lengths = {len(self.rope.short_factor), len(self.rope.long_factor)}
-        if self.rope.kind == "longrope" and lengths != {self.rotated // 2}:
+        if self.rope.kind == "longrope" and lengths != {self.rotary_size // 2}:
             raise unsupported("number of LongRoPE factors")
 
     def required_shapes(self) -> dict[str, tuple[int, ...]]:
-        shape = (self.num_attention_heads + 2 * self.kv_heads) * self.head, self.hidden_size
+        shape = (self.num_attention_heads + 2 * self.kv_heads) * self.head_size, self.hidden_size
         return {f"blk.{block}.attn_qkv.weight": shape for block in range(self.num_hidden_layers)}
 
-    def describe(self, writer: GGUFWriter) -> None:
-        super().describe(writer)
+    def write_metadata(self, writer: GGUFWriter) -> None:
+        super().write_metadata(writer)
         writer.add_sliding_window(0)
         if self.rope.kind == "longrope":
-            short = self.original_max_position_embeddings or self.rope.original_max_position_embeddings or 4_096
-            factor = max(1.0, self.rope.factor or self.max_position_embeddings / short)
-            writer.add_rope_scaling_orig_ctx_len(short)
-            writer.add_rope_scaling_attn_factors(self.rope.attention_factor or sqrt(1 + log(factor) / log(short)))
+            original_length = (
+                self.original_max_position_embeddings or self.rope.original_max_position_embeddings or 4_096
+            )
+            factor = max(1.0, self.rope.factor or self.max_position_embeddings / original_length)
+            writer.add_rope_scaling_orig_ctx_len(original_length)
+            writer.add_rope_scaling_attn_factors(
+                self.rope.attention_factor or sqrt(1 + log(factor) / log(original_length))
+            )
 
     def derived_tensors(self) -> dict[str, Array]:
         if self.rope.kind != "longrope":
             return {}
         factors = {"long": self.rope.long_factor, "short": self.rope.short_factor}
-        return {f"rope_factors_{kind}.weight": np.array(one, np.float32) for kind, one in factors.items()}
+        return {f"rope_factors_{kind}.weight": np.array(values, np.float32) for kind, values in factors.items()}
 
 
 class _Gemma(_RotatesHalves, frozen=True):
-    """Most layers have a sliding window, and a rotary embedding of their own."""
+    """Base class of the Gemma models, in which most layers have a sliding window and their own RoPE settings."""
 
     hidden_activation: Literal["gelu_pytorch_tanh"] = "gelu_pytorch_tanh"
     final_logit_softcapping: float | None = None
@@ -214,7 +220,7 @@ class _Gemma(_RotatesHalves, frozen=True):
 
     @property
     def local_rope(self) -> Rope:
-        """That of the layers with a sliding window."""
+        """The RoPE settings of the sliding-window layers."""
         return (self.rope_parameters or Rope()).sliding_attention or Rope(rope_theta=self.rope_local_base_freq)
 
     def check(self) -> None:
@@ -224,8 +230,8 @@ class _Gemma(_RotatesHalves, frozen=True):
         if (self.local_rope.kind, self.local_rope.rope_theta) != ("default", 10_000.0):
             raise unsupported("RoPE of sliding-window layers")
 
-    def describe(self, writer: GGUFWriter) -> None:
-        super().describe(writer)
+    def write_metadata(self, writer: GGUFWriter) -> None:
+        super().write_metadata(writer)
         writer.add_sliding_window(self.sliding_window)
         if self.final_logit_softcapping:
             writer.add_final_logit_softcapping(self.final_logit_softcapping)
@@ -246,18 +252,20 @@ class Gemma3(_Gemma, frozen=True):
     def check(self) -> None:
         super().check()
         layers = self.num_hidden_layers
-        if (self.layer_types or _every(self.sliding_window_pattern, _SLIDING, layers)) != _every(6, _SLIDING, layers):
+        if (self.layer_types or _layer_pattern(self.sliding_window_pattern, _SLIDING, layers)) != _layer_pattern(
+            6, _SLIDING, layers
+        ):
             raise unsupported("order of layer_types")
         is_27b = layers == 62
-        if self.query_pre_attn_scalar != (self.hidden_size // self.num_attention_heads if is_27b else self.head):
+        if self.query_pre_attn_scalar != (self.hidden_size // self.num_attention_heads if is_27b else self.head_size):
             raise unsupported("query_pre_attn_scalar")
 
-    def converted(self, name: str, array: Array) -> Array:
+    def convert_tensor(self, name: str, array: Array) -> Array:
         return array + 1 if name.endswith("norm.weight") else array  # transformers adds it at run time
 
 
 class _Layer(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What a layer of Gemma 4 has different from the model."""
+    """The settings that a Gemma 4 layer overrides."""
 
     head_dim: Count | None = None
     num_key_value_heads: Count | None = None
@@ -283,12 +291,12 @@ class Gemma4(_Gemma, frozen=True):
         return [kind == _SLIDING for kind in self.layer_types or ()]
 
     @property
-    def _full(self) -> tuple[int, int]:
+    def _full_attention_sizes(self) -> tuple[int, int]:
         """Head size and key-value heads of the layers with full attention."""
         layer = _Layer(self.global_head_dim, self.num_global_key_value_heads if self.attention_k_eq_v else None)
         if self.per_layer_config is not None:
             layer = next(iter(self.per_layer_config.values()), _Layer())
-        return layer.head_dim or self.head, layer.num_key_value_heads or self.kv_heads
+        return layer.head_dim or self.head_size, layer.num_key_value_heads or self.kv_heads
 
     def check(self) -> None:
         super().check()
@@ -298,41 +306,46 @@ class Gemma4(_Gemma, frozen=True):
             raise unsupported("order of layer_types")
         full = [str(block) for block, sliding in enumerate(self._sliding) if not sliding]
         layers = self.per_layer_config or {}
-        if layers and (len(set(layers.values())) > 1 or {one.lstrip("0") or "0" for one in layers} != set(full)):
+        if layers and (
+            len(set(layers.values())) > 1 or {layer_key.lstrip("0") or "0" for layer_key in layers} != set(full)
+        ):
             raise unsupported("per_layer_config")
 
     def required_shapes(self) -> dict[str, tuple[int, ...]]:
-        sizes = [self.num_attention_heads * (self.head if sliding else self._full[0]) for sliding in self._sliding]
+        sizes = [
+            self.num_attention_heads * (self.head_size if sliding else self._full_attention_sizes[0])
+            for sliding in self._sliding
+        ]
         return {f"blk.{block}.attn_q.weight": (size, self.hidden_size) for block, size in enumerate(sizes)}
 
-    def describe_layers(self, writer: GGUFWriter) -> None:
-        (head, kv_heads) = self._full
-        own = self.num_hidden_layers - self.num_kv_shared_layers
-        wide = [self.use_double_wide_mlp and block >= own for block in range(self.num_hidden_layers)]
-        writer.add_feed_forward_length([self.intermediate_size * (1 + one) for one in wide])
+    def write_layer_metadata(self, writer: GGUFWriter) -> None:
+        head, kv_heads = self._full_attention_sizes
+        first_shared = self.num_hidden_layers - self.num_kv_shared_layers
+        wide = [self.use_double_wide_mlp and block >= first_shared for block in range(self.num_hidden_layers)]
+        writer.add_feed_forward_length([self.intermediate_size * (1 + is_wide) for is_wide in wide])
         writer.add_head_count(self.num_attention_heads)
         writer.add_head_count_kv([self.kv_heads if sliding else kv_heads for sliding in self._sliding])
         writer.add_key_length(head)
         writer.add_value_length(head)
         writer.add_rope_dimension_count(head)
-        writer.add_key_length_swa(self.head)
-        writer.add_value_length_swa(self.head)
-        writer.add_rope_dimension_count_swa(self.head)
+        writer.add_key_length_swa(self.head_size)
+        writer.add_value_length_swa(self.head_size)
+        writer.add_rope_dimension_count_swa(self.head_size)
         writer.add_rope_freq_base_swa(self.local_rope.rope_theta)
         writer.add_sliding_window_pattern(self._sliding)
         writer.add_shared_kv_layers(self.num_kv_shared_layers)
         writer.add_embedding_length_per_layer_input(self.hidden_size_per_layer_input or 0)
 
     def derived_tensors(self) -> dict[str, Array]:
-        """llama.cpp divides each frequency by its factor, so a huge one leaves that pair unrotated."""
-        pairs = self._full[0] // 2
+        """Return the RoPE factors. llama.cpp divides each frequency by its factor, so a huge one disables rotation."""
+        pairs = self._full_attention_sizes[0] // 2
         is_rotated = np.arange(pairs) < int(pairs * (self.rope.partial_rotary_factor or 1))
         return {ROPE_FREQUENCIES: np.where(is_rotated, self.rope.factor or 1, 1e30).astype(np.float32)}
 
 
-def _every(period: int, between: str, layers: int) -> list[str]:
-    """`layer_types` with full attention at the end of each period."""
-    return [between if (layer + 1) % max(1, period) else _FULL for layer in range(layers)]
+def _layer_pattern(period: int, other_type: str, layers: int) -> list[str]:
+    """Return `layer_types` with full attention at the end of each period, and `other_type` elsewhere."""
+    return [other_type if (layer + 1) % max(1, period) else _FULL for layer in range(layers)]
 
 
 FAMILIES: dict[str, type[Architecture]] = {
@@ -347,16 +360,16 @@ FAMILIES: dict[str, type[Architecture]] = {
     "gemma3_text": Gemma3,
     "gemma4_text": Gemma4,
 }
-"""By `model_type` of transformers."""
+"""The supported families, by transformers' `model_type`."""
 _MULTIMODAL = {"gemma3": "gemma3_text", "gemma4": "gemma4_text", "mistral3": "mistral", "qwen3_5": "qwen3_5_text"}
-"""Only their text model is converted, which has this type unless its configuration names another."""
+"""The default text model type of each multimodal type. Only the text model is converted."""
 _ENCODERS = ("bert", "xlm-roberta")
 
 
 def read_architecture(folder: Path) -> Architecture | EncoderShape:
-    """Of the model in a folder. Raises LocalError, field 'from', for what cannot be converted."""
-    name = read_text(folder, "config.json", _Named).model_type
-    config = read_text(folder, "config.json", dict[str, Any])
+    """Read the configuration of the model in `folder`. Raises LocalError if it cannot be converted."""
+    name = read_json(folder, "config.json", _ModelType).model_type
+    config = read_json(folder, "config.json", dict[str, Any])
     if name in _ENCODERS:
         return read_encoder(folder)
     if config.get("quantization_config") is not None:
@@ -368,13 +381,13 @@ def read_architecture(folder: Path) -> Architecture | EncoderShape:
         fix = f"use one of the families {', '.join([*FAMILIES, *_ENCODERS])}, or a GGUF file"
         raise LocalError(f"its architecture {name[:40]!r} is not supported", field="from", fix=fix)
     try:
-        found = msgspec.convert(FAMILIES[name].DEFAULTS | config, FAMILIES[name])
+        architecture = msgspec.convert(FAMILIES[name].DEFAULTS | config, FAMILIES[name])
     except (msgspec.ValidationError, RecursionError) as error:
         problem = f"config.json does not belong to a language model: {error}"
         raise LocalError(problem, field="from", fix="use another model") from None
-    found.check()
-    return found
+    architecture.check()
+    return architecture
 
 
-class _Named(msgspec.Struct, frozen=True):
+class _ModelType(msgspec.Struct, frozen=True):
     model_type: str = ""

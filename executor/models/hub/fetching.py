@@ -1,4 +1,4 @@
-"""Files of a repository of Hugging Face, in the cache that all its tools share: nothing comes twice."""
+"""Downloads files from Hugging Face into its shared cache, so that nothing is downloaded twice."""
 
 from __future__ import annotations
 
@@ -24,19 +24,24 @@ from ....protocol.errors import LocalError, TransientError
 from ...limits import MODEL_FILE_MAX_BYTES
 
 MIB = 1024**2
-logging.getLogger("huggingface_hub").setLevel(logging.ERROR)  # what matters of its warnings is raised here
+logging.getLogger("huggingface_hub").setLevel(logging.ERROR)  # the warnings that matter are raised as errors here
 
 
-def fetched(repository: str, patterns: list[str], say: Callable[[str], None]) -> Path:
-    """The folder with those files that match. `say` hears what will be downloaded, and how large it is. Without a
-    network what came before will do. Raises LocalError, field 'from', or TransientError."""
+def fetch_repository(repository: str, patterns: list[str], on_progress: Callable[[str], None]) -> Path:
+    """Download a repository's files that match `patterns`, and return their folder.
+
+    `on_progress` receives a message with the download's size. Without a network, cached files are used. Raises
+    LocalError, or TransientError if the files are neither cached nor reachable.
+    """
     route_hugging_face()
     try:
-        missing = _missing(repository, patterns)
-        if missing > MODEL_FILE_MAX_BYTES:
-            raise LocalError(f"{repository} has {missing} bytes", field="from", fix="use a smaller model")
-        if missing > MIB:
-            say(f"downloading {repository} from huggingface.co: {missing // MIB} MiB, cached for later use")
+        download_bytes = _download_size(repository, patterns)
+        if download_bytes > MODEL_FILE_MAX_BYTES:
+            raise LocalError(f"{repository} has {download_bytes} bytes", field="from", fix="use a smaller model")
+        if download_bytes > MIB:
+            on_progress(
+                f"downloading {repository} from huggingface.co: {download_bytes // MIB} MiB, cached for later use"
+            )
         with nullcontext() if sys.stderr.isatty() else disable_progress_bars():
             return Path(snapshot_download(repository, allow_patterns=patterns))
     except GatedRepoError:
@@ -55,11 +60,11 @@ def fetched(repository: str, patterns: list[str], say: Callable[[str], None]) ->
         raise LocalError(f"{repository}: {error.strerror or error}", field="from", fix=fix) from None
 
 
-def _missing(repository: str, patterns: list[str]) -> int:
-    """Bytes that are to be downloaded; 0 without a network."""
+def _download_size(repository: str, patterns: list[str]) -> int:
+    """Return the number of bytes that still have to be downloaded, or 0 without a network."""
     try:
         with disable_progress_bars():
             files = snapshot_download(repository, allow_patterns=patterns, dry_run=True)
     except DryRunError:
         return 0
-    return sum(one.file_size or 0 for one in files if one.will_download)
+    return sum(file.file_size or 0 for file in files if file.will_download)

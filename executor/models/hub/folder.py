@@ -1,4 +1,4 @@
-"""The texts of a model's folder. They are a stranger's: read into typed fields with bounds."""
+"""Reads the JSON files of a model's folder. They are untrusted, so they are decoded into typed, bounded fields."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 
 class Shape(msgspec.Struct, frozen=True):
-    """What the files of every model say of its size."""
+    """The size settings that every model's `config.json` has."""
 
     model_type: str
     vocab_size: Count
@@ -26,8 +26,8 @@ class Shape(msgspec.Struct, frozen=True):
     num_attention_heads: Count
 
 
-def read_text(folder: Path, name: str, kind: type[T]) -> T:
-    """One of the folder's JSON files. Raises LocalError, field 'from'."""
+def read_json(folder: Path, name: str, kind: type[T]) -> T:
+    """Decode one of the folder's JSON files as `kind`. Raises LocalError if it is missing, too large or invalid."""
     path = folder / name
     try:
         if path.stat().st_size > MODEL_TEXTS_MAX_BYTES:

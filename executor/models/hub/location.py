@@ -1,4 +1,4 @@
-"""What an operator names as the place of a model, and the GGUF file that comes of it."""
+"""Resolves the model source that an operator names to a local GGUF file."""
 
 from __future__ import annotations
 
@@ -10,48 +10,51 @@ from ....common.hints import extra_command
 from ....protocol.errors import LocalError
 
 QUANTISATIONS = ("Q8_0", "Q5_1", "Q5_0", "Q4_1", "Q4_0", "BF16", "F16", "F32")
-"""How weights may be written: the first unless another is wanted. The smaller, the faster and the less exact."""
+"""The supported weight formats. The first is the default; smaller ones are faster and less accurate."""
 FILES = "gguf"  # folder of --home for converted models, which all nodes of the home share
 _REPOSITORY = re.compile(r"([\w-][\w.-]*/[\w-][\w.-]*)(?:/([\w./-]+\.gguf))?", re.ASCII)
-_PART = re.compile(r"-\d{5}-of-\d{5}\.gguf$")
+_SHARD_SUFFIX = re.compile(r"-\d{5}-of-\d{5}\.gguf$")
 
 
-def is_server(place: str) -> bool:
-    """Whether it is the URL of a model server."""
-    return place.startswith(("http://", "https://"))
+def is_server(source: str) -> bool:
+    """Return whether `source` is the URL of a model server."""
+    return source.startswith(("http://", "https://"))
 
 
-def gguf_file(place: str, kept: Path, say: Callable[[str], None], quantisation: str = QUANTISATIONS[0]) -> Path:
-    """The GGUF file of `place`: a file or a folder of `transformers` here, else OWNER/NAME or OWNER/NAME/FILE.gguf at
-    Hugging Face. What has to be written comes into the folder `kept`. `say` hears of what takes a while.
+def gguf_file(
+    source: str, cache_folder: Path, on_progress: Callable[[str], None], quantisation: str = QUANTISATIONS[0]
+) -> Path:
+    """Return the GGUF file for `source`, downloading and converting it if necessary.
 
-    Raises LocalError, field 'from', and TransientError when huggingface.co does not answer.
+    `source` is a local file, a local `transformers` folder, or OWNER/NAME or OWNER/NAME/FILE.gguf on Hugging Face.
+    Converted files go to `cache_folder`, and slow steps are announced to `on_progress`. Raises LocalError, or
+    TransientError if huggingface.co does not answer.
     """
-    here = Path(place).expanduser()
-    if here.is_file():
-        return here
-    named = _REPOSITORY.fullmatch(place)
-    if not here.is_dir() and named is None:
+    local_path = Path(source).expanduser()
+    if local_path.is_file():
+        return local_path
+    match = _REPOSITORY.fullmatch(source)
+    if not local_path.is_dir() and match is None:
         fix = "give a GGUF file, a folder, or a Hugging Face repository as OWNER/NAME"
-        raise LocalError(f"{place[:200]} does not exist", field="from", fix=fix)
+        raise LocalError(f"{source[:200]} does not exist", field="from", fix=fix)
     try:
-        from .fetching import fetched
+        from .fetching import fetch_repository
         from .weights import WEIGHTS
-        from .writing import TEXTS, check_convertible, written_gguf
+        from .writing import CONFIG_FILES, check_convertible, convert_cached
     except ImportError as error:
         raise LocalError(f"needs {error.name}", field="from", fix=extra_command("llama")) from None
-    if here.is_dir():
-        return written_gguf(here, here.resolve().name, kept, quantisation)
-    assert named is not None
-    repository, file = named.groups()
+    if local_path.is_dir():
+        return convert_cached(local_path, local_path.resolve().name, cache_folder, quantisation)
+    assert match is not None
+    repository, file = match.groups()
     if file is None:
         # a model that cannot be served is refused before its weights are downloaded
-        check_convertible(fetched(repository, TEXTS, say))
-        folder = fetched(repository, [*TEXTS, WEIGHTS], say)
-        return written_gguf(folder, repository.partition("/")[2], kept, quantisation)
-    if _PART.search(file):
+        check_convertible(fetch_repository(repository, CONFIG_FILES, on_progress))
+        folder = fetch_repository(repository, [*CONFIG_FILES, WEIGHTS], on_progress)
+        return convert_cached(folder, repository.partition("/")[2], cache_folder, quantisation)
+    if _SHARD_SUFFIX.search(file):
         raise LocalError(f"{file} is one shard of a split model", field="from", fix="use a single-file GGUF")
-    found = fetched(repository, [file], say) / file
-    if not found.is_file():
+    path = fetch_repository(repository, [file], on_progress) / file
+    if not path.is_file():
         raise LocalError(f"{repository} has no {file}", field="from", fix="check its list of files")
-    return found
+    return path

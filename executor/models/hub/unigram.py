@@ -1,21 +1,27 @@
-"""The vocabulary of a model of many languages, from its `tokenizer.json`: each piece has a probability, and a text is
-cut where the product is largest (SentencePiece's `unigram`).
+"""Converts the SentencePiece unigram vocabulary of a multilingual model from its `tokenizer.json`.
+
+Each piece has a probability, and a text is split so that their product is largest.
 """
 
 from __future__ import annotations
 
 from base64 import b64decode
-from binascii import Error as NotBase64
+from binascii import Error as Base64Error
 from pathlib import Path
 
 import msgspec
 from gguf import GGUFWriter, TokenType
 
 from ....protocol.errors import LocalError
-from .folder import read_text
+from .folder import read_json
 
-BEGIN, END, UNKNOWN, PADDING, MASK = SPECIAL = ("<s>", "</s>", "<unk>", "<pad>", "<mask>")
-NEVER = -1e4  # score of a place that has no piece
+BEGIN = "<s>"
+END = "</s>"
+UNKNOWN = "<unk>"
+PADDING = "<pad>"
+MASK = "<mask>"
+SPECIAL = (BEGIN, END, UNKNOWN, PADDING, MASK)
+UNUSED_SCORE = -1e4  # for token ids without a piece
 
 
 class _UnigramModel(msgspec.Struct, frozen=True):
@@ -28,7 +34,7 @@ class _UnigramAdded(msgspec.Struct, frozen=True):
 
 
 class _UnigramNormalizer(msgspec.Struct, frozen=True):
-    """A table of SentencePiece's that replaces characters; a `Sequence` has it among others."""
+    """A normalizer with SentencePiece's character map, or a `Sequence` of normalizers that includes one."""
 
     precompiled_charsmap: str = ""
     normalizers: list[_UnigramNormalizer] = []
@@ -40,51 +46,56 @@ class _UnigramTokenizer(msgspec.Struct, frozen=True):
     added_tokens: list[_UnigramAdded] = []
 
 
-def describe_unigram(folder: Path, size: int, writer: GGUFWriter) -> None:
-    """Write down a vocabulary of `size` places, some of which may be free. Raises LocalError, field 'from'."""
-    tokenizer = read_text(folder, "tokenizer.json", _UnigramTokenizer)
-    pieces = dict(enumerate(tokenizer.model.vocab)) | {one.id: (one.content, 0.0) for one in tokenizer.added_tokens}
-    places = {text: place for place, (text, _) in pieces.items()}
-    if not places.keys() >= set(SPECIAL) or not 0 <= min(pieces) <= max(pieces) < size:
+def write_unigram(folder: Path, size: int, writer: GGUFWriter) -> None:
+    """Write a vocabulary of `size` token ids, some possibly unused. Raises LocalError if the tokenizer does not fit."""
+    tokenizer = read_json(folder, "tokenizer.json", _UnigramTokenizer)
+    pieces = dict(enumerate(tokenizer.model.vocab)) | {
+        token.id: (token.content, 0.0) for token in tokenizer.added_tokens
+    }
+    token_ids = {text: token_id for token_id, (text, _) in pieces.items()}
+    if not token_ids.keys() >= set(SPECIAL) or not 0 <= min(pieces) <= max(pieces) < size:
         fix = "save the tokenizer that the model was trained with"
         raise LocalError(
             f"its tokenizer does not fit a vocabulary of {size} tokens, with {', '.join(SPECIAL)}",
             field="from",
             fix=fix,
         )
-    whole = [pieces.get(place, (f"[PAD{place}]", NEVER)) for place in range(size)]
-    writer.add_tokenizer_model("t5")  # llama.cpp calls the kind after the first model that it met with it
+    vocabulary = [pieces.get(token_id, (f"[PAD{token_id}]", UNUSED_SCORE)) for token_id in range(size)]
+    writer.add_tokenizer_model("t5")  # llama.cpp's name for all unigram tokenizers
     writer.add_tokenizer_pre("default")
-    writer.add_token_list([text for text, _ in whole])
-    writer.add_token_scores([score for _, score in whole])
-    writer.add_token_types([int(_type(text, place in pieces)) for place, (text, _) in enumerate(whole)])
+    writer.add_token_list([text for text, _ in vocabulary])
+    writer.add_token_scores([score for _, score in vocabulary])
+    writer.add_token_types(
+        [int(_token_type(text, token_id in pieces)) for token_id, (text, _) in enumerate(vocabulary)]
+    )
     writer.add_add_space_prefix(True)
     writer.add_remove_extra_whitespaces(True)
-    writer.add_precompiled_charsmap(_characters(tokenizer.normalizer))
-    writer.add_bos_token_id(places[BEGIN])
-    writer.add_eos_token_id(places[END])
-    writer.add_sep_token_id(places[END])
-    writer.add_unk_token_id(places[UNKNOWN])
-    writer.add_pad_token_id(places[PADDING])
-    writer.add_mask_token_id(places[MASK])
+    writer.add_precompiled_charsmap(_character_map(tokenizer.normalizer))
+    writer.add_bos_token_id(token_ids[BEGIN])
+    writer.add_eos_token_id(token_ids[END])
+    writer.add_sep_token_id(token_ids[END])
+    writer.add_unk_token_id(token_ids[UNKNOWN])
+    writer.add_pad_token_id(token_ids[PADDING])
+    writer.add_mask_token_id(token_ids[MASK])
     writer.add_add_bos_token(True)
     writer.add_add_eos_token(True)
 
 
-def _characters(normalizer: _UnigramNormalizer | None) -> bytes:
-    """What the texts' characters are replaced by, in SentencePiece's own form. Without it llama.cpp would take a new
-    line for an unknown letter."""
+def _character_map(normalizer: _UnigramNormalizer | None) -> bytes:
+    """Return SentencePiece's precompiled character map. Without it, llama.cpp treats a newline as an unknown token."""
     stages = [] if normalizer is None else [normalizer, *normalizer.normalizers]
     try:
-        tables = [b64decode(one.precompiled_charsmap) for one in stages if one.precompiled_charsmap]
-    except NotBase64:
+        tables = [b64decode(stage.precompiled_charsmap) for stage in stages if stage.precompiled_charsmap]
+    except Base64Error:
         tables = []
     if len(tables) != 1:
         raise LocalError("its tokenizer has no precompiled character map", field="from", fix="use a GGUF file")
     return tables[0]
 
 
-def _type(piece: str, taken: bool) -> TokenType:
-    if not taken:
+def _token_type(piece: str, is_used: bool) -> TokenType:
+    if not is_used:
         return TokenType.UNUSED
-    return TokenType.UNKNOWN if piece == UNKNOWN else TokenType.CONTROL if piece in SPECIAL else TokenType.NORMAL
+    if piece == UNKNOWN:
+        return TokenType.UNKNOWN
+    return TokenType.CONTROL if piece in SPECIAL else TokenType.NORMAL

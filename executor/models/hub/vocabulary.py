@@ -1,8 +1,9 @@
-"""Tokens, merges, special tokens and chat template of a folder, from its `tokenizer.json`.
+"""Converts a generative model's tokens, merges, special tokens and chat template from its `tokenizer.json`. llama.cpp
+has two kinds of BPE vocabulary.
 
-llama.cpp knows two kinds of vocabulary for models that write. In the one (GPT-2, Llama 3, SmolLM2, Qwen2) a text is
-split into words by a pattern that has a name there, and merges are listed. In the other (Llama 2, Mistral) the highest
-score is merged first. A text must become the same tokens there as here, so a pattern without a name is refused.
+Byte-level ones (GPT-2, Llama 3, SmolLM2, Qwen2) list their merges and name a built-in pre-tokenizer. SentencePiece ones
+(Llama 2, Mistral) merge the highest score first. A text must get the same tokens in llama.cpp as in transformers, so a
+pre-tokenizer that llama.cpp lacks is refused.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from ....protocol.causes import shortened
 from ....protocol.errors import LocalError
 from ...limits import CHAT_FORMAT_KEY
 from .architecture import unsupported
-from .folder import read_text
+from .folder import read_json
 
 _REST = r"| ?[^\s\p{L}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+"
 _WORDS = r"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?\p{L}+"
@@ -28,7 +29,7 @@ _LOWER = r"[\p{Ll}\p{Lm}\p{Lo}\p{M}]"
 _CASED = f"{_UPPER}*{_LOWER}+", f"{_UPPER}+{_LOWER}*"
 _REST_WITH_SLASHES = _REST.replace(r"+[\r\n]*", r"+[\r\n/]*")
 _REST_WITH_MARKS = _REST.replace(r"\p{L}", r"\p{L}\p{M}")
-SPLITS = {
+PRE_TOKENIZERS = {
     ("ByteLevel",): "gpt-2",
     ("Digits", "ByteLevel"): "smollm",
     (_WORDS + r"|\p{N}{1,3}" + _REST,): "llama-bpe",
@@ -37,7 +38,7 @@ SPLITS = {
     ("|".join(f"{word}{_ENDINGS}?" for word in _CASED) + r"|\p{N}{1,3}" + _REST_WITH_SLASHES,): "gpt-4o",
     ("|".join(_CASED) + r"|\p{N}" + _REST_WITH_SLASHES,): "tekken",
 }
-"""How a text is split before anything is merged, and llama.cpp's name of that."""
+"""llama.cpp's name for each supported pre-tokenizer, keyed by its patterns or the types of its stages."""
 _NORMALIZERS = {"Sequence", "NFC", "Prepend", "Replace"}  # llama.cpp skips NFC, which typed text has already
 _IMAGE_TOKEN = "<image_soft_token>"  # in the tokenizer of text-only Gemma 3 models, beyond their embeddings
 _PHI3_TOKENS = {"<unk>", "<s>", "</s>", "<|endoftext|>"}
@@ -50,25 +51,25 @@ class ChatTokens:
     adds_bos: bool
     space_prefix: bool  # whether text after a special token gets a leading space
     end_of_turn: int | None
-    used: frozenset[int]  # by the template
+    used: frozenset[int]  # the token ids that the template emits
     chat_format: str  # a ChatFormat as JSON; empty if the template has none
 
 
-class _Added(msgspec.Struct, frozen=True):
+class _AddedToken(msgspec.Struct, frozen=True):
     id: int
     content: str
     special: bool = False
     rstrip: bool = False
 
 
-class _Merging(msgspec.Struct, frozen=True):
+class _BpeModel(msgspec.Struct, frozen=True):
     vocab: dict[str, int]
     merges: list[str | tuple[str, str]]
     byte_fallback: bool = False
 
 
 class _Stage(msgspec.Struct, frozen=True):
-    """What is done to a text before anything is merged; a `Sequence` is made of several."""
+    """A normalizer or pre-tokenizer. One of type `Sequence` contains several others."""
 
     type: str
     pretokenizers: list[_Stage] = []
@@ -78,66 +79,70 @@ class _Stage(msgspec.Struct, frozen=True):
     add_prefix_space: bool | None = None
 
 
-class _Kind(msgspec.Struct, frozen=True):
+class _ModelType(msgspec.Struct, frozen=True):
     type: str = "BPE"
 
 
-class _Typed(msgspec.Struct, frozen=True):
-    model: _Kind
+class _TokenizerHeader(msgspec.Struct, frozen=True):
+    model: _ModelType
 
 
 class _Tokenizer(msgspec.Struct, frozen=True):
-    model: _Merging
-    added_tokens: list[_Added] = []
+    model: _BpeModel
+    added_tokens: list[_AddedToken] = []
     pre_tokenizer: _Stage | None = None
     normalizer: _Stage | None = None
 
 
 def check_vocabulary(folder: Path, size: int, chat: ChatTokens | None) -> None:
-    """Raises what `describe_vocabulary` would for the tokenizer itself."""
-    _read(folder, size, chat)
+    """Raise LocalError if the folder's tokenizer cannot be converted."""
+    _read_tokenizer(folder, size, chat)
 
 
-def _read(folder: Path, size: int, chat: ChatTokens | None) -> tuple[_Tokenizer, dict[int, str]]:
-    """The tokenizer, and the text of each token."""
-    if (kind := read_text(folder, "tokenizer.json", _Typed).model.type) != "BPE":
+def _read_tokenizer(folder: Path, size: int, chat: ChatTokens | None) -> tuple[_Tokenizer, dict[int, str]]:
+    """Read and validate the tokenizer, and return it with the text of each token id."""
+    kind = read_json(folder, "tokenizer.json", _TokenizerHeader).model.type
+    if kind != "BPE":
         raise unsupported(f"tokenizer type {kind[:40]!r}")
-    tokenizer = read_text(folder, "tokenizer.json", _Tokenizer)
-    if (normalizer := tokenizer.normalizer) is not None:
+    tokenizer = read_json(folder, "tokenizer.json", _Tokenizer)
+    normalizer = tokenizer.normalizer
+    if normalizer is not None:
         for stage in [normalizer, *normalizer.normalizers]:
             if stage.type not in _NORMALIZERS or stage.pattern not in ({}, {"String": " "}):
                 raise unsupported(f"tokenizer's normalizer {stage.type[:40]!r}")
     if not tokenizer.model.byte_fallback:
-        _split(tokenizer)
-    names = {place: text for text, place in tokenizer.model.vocab.items()}
-    for one in tokenizer.added_tokens:
-        is_unused = one.content == _IMAGE_TOKEN or (chat is not None and one.special and one.id not in chat.used)
-        if one.id < size or not is_unused:
-            names[one.id] = one.content
-    if names and not 0 <= min(names) <= max(names) < size:
+        _pre_tokenizer_name(tokenizer)
+    token_texts = {token_id: text for text, token_id in tokenizer.model.vocab.items()}
+    for token in tokenizer.added_tokens:
+        is_unused = token.content == _IMAGE_TOKEN or (chat is not None and token.special and token.id not in chat.used)
+        if token.id < size or not is_unused:
+            token_texts[token.id] = token.content
+    if token_texts and not 0 <= min(token_texts) <= max(token_texts) < size:
         fix = "save the tokenizer that the model was trained with"
-        raise LocalError(f"it has {size} tokens, but its tokenizer has token id {max(names)}", field="from", fix=fix)
-    return tokenizer, names
+        raise LocalError(
+            f"it has {size} tokens, but its tokenizer has token id {max(token_texts)}", field="from", fix=fix
+        )
+    return tokenizer, token_texts
 
 
-def describe_vocabulary(folder: Path, size: int, writer: GGUFWriter, chat: ChatTokens | None = None) -> None:
-    """Write down a vocabulary of `size` tokens. Raises LocalError, field 'from'."""
-    tokenizer, names = _read(folder, size, chat)
-    writer.add_token_list([names.get(place, f"[PAD{place}]") for place in range(size)])
-    writer.add_token_types(_types(tokenizer, names, size))
-    scored = tokenizer.model.byte_fallback
-    merges = not scored or writer.arch == "gemma4"  # Ollama reads Gemma 4's vocabulary only with its merges
-    if scored:
-        writer.add_tokenizer_model("gemma4" if merges else "llama")
-        writer.add_tokenizer_pre("gemma4" if merges else "default")
-        writer.add_token_scores(_scores(tokenizer.model, names, size))
+def write_vocabulary(folder: Path, size: int, writer: GGUFWriter, chat: ChatTokens | None = None) -> None:
+    """Write a vocabulary of `size` tokens to the GGUF metadata. Raises LocalError if it cannot be converted."""
+    tokenizer, token_texts = _read_tokenizer(folder, size, chat)
+    writer.add_token_list([token_texts.get(token_id, f"[PAD{token_id}]") for token_id in range(size)])
+    writer.add_token_types(_token_types(tokenizer, token_texts, size))
+    uses_scores = tokenizer.model.byte_fallback
+    needs_merges = not uses_scores or writer.arch == "gemma4"  # Ollama reads Gemma 4's vocabulary only with its merges
+    if uses_scores:
+        writer.add_tokenizer_model("gemma4" if needs_merges else "llama")
+        writer.add_tokenizer_pre("gemma4" if needs_merges else "default")
+        writer.add_token_scores(_scores(tokenizer.model, token_texts, size))
         writer.add_add_space_prefix(chat.space_prefix if chat else _begins_with_space(tokenizer))
-        if any(one.rstrip for one in tokenizer.added_tokens) and set(names.values()) >= _PHI3_TOKENS:
+        if any(token.rstrip for token in tokenizer.added_tokens) and set(token_texts.values()) >= _PHI3_TOKENS:
             writer.add_name("phi3")  # by this name, llama.cpp drops the white space after special tokens
     else:
         writer.add_tokenizer_model("gpt2")
-        writer.add_tokenizer_pre(_split(tokenizer))
-    special = SpecialVocab(folder, load_merges=merges, n_vocab=size)
+        writer.add_tokenizer_pre(_pre_tokenizer_name(tokenizer))
+    special = SpecialVocab(folder, load_merges=needs_merges, n_vocab=size)
     if special.chat_template is None and chat is None:
         fix = "use an instruction-tuned model (Instruct, Chat), or save its tokenizer with a chat template"
         raise LocalError("it has no chat template", field="from", fix=fix)
@@ -146,42 +151,48 @@ def describe_vocabulary(folder: Path, size: int, writer: GGUFWriter, chat: ChatT
         special.add_special_token |= {"bos": chat.adds_bos, "eos": False}
         if chat.end_of_turn is not None:
             special.special_token_ids["eot"] = chat.end_of_turn
-        writer.add_string(CHAT_FORMAT_KEY, chat.chat_format)  # which skips an empty one
+        writer.add_string(CHAT_FORMAT_KEY, chat.chat_format)  # the writer skips an empty string
     special.add_to_gguf(writer, quiet=True)
 
 
-def _types(tokenizer: _Tokenizer, names: dict[int, str], size: int) -> list[int]:
-    types = dict.fromkeys(names, TokenType.NORMAL)
+def _token_types(tokenizer: _Tokenizer, token_texts: dict[int, str], size: int) -> list[int]:
+    types = dict.fromkeys(token_texts, TokenType.NORMAL)
     if tokenizer.model.byte_fallback:
-        types |= {place: TokenType.BYTE for place, text in names.items() if re.fullmatch(r"<0x[0-9A-F]{2}>", text)}
-    types |= {one.id: TokenType.CONTROL if one.special else TokenType.USER_DEFINED for one in tokenizer.added_tokens}
+        types |= {
+            token_id: TokenType.BYTE for token_id, text in token_texts.items() if re.fullmatch(r"<0x[0-9A-F]{2}>", text)
+        }
+    types |= {
+        token.id: TokenType.CONTROL if token.special else TokenType.USER_DEFINED for token in tokenizer.added_tokens
+    }
     if tokenizer.model.byte_fallback:  # llama.cpp turns the mark into a space only in normal tokens
-        types |= {one.id: TokenType.NORMAL for one in tokenizer.added_tokens if set(one.content) == {"▁"}}
-    return [int(types.get(place, TokenType.UNUSED)) for place in range(size)]
+        types |= {token.id: TokenType.NORMAL for token in tokenizer.added_tokens if set(token.content) == {"▁"}}
+    return [int(types.get(token_id, TokenType.UNUSED)) for token_id in range(size)]
 
 
-def _scores(model: _Merging, names: dict[int, str], size: int) -> list[float]:
-    """What is merged first has the highest. Nothing is merged to single letters and special tokens."""
+def _scores(model: _BpeModel, token_texts: dict[int, str], size: int) -> list[float]:
+    """Return each token's score. Earlier merges score higher, and tokens that no merge produces score lowest."""
     ranks: dict[str, int] = {}
     for rank, merge in enumerate(model.merges):
         ranks.setdefault("".join(merge.split(" ") if isinstance(merge, str) else merge), rank)
-    return [-float(ranks.get(names.get(place, ""), len(ranks))) for place in range(size)]
+    return [-float(ranks.get(token_texts.get(token_id, ""), len(ranks))) for token_id in range(size)]
 
 
 def _begins_with_space(tokenizer: _Tokenizer) -> bool:
-    """Whether a text gets a blank before its first word."""
-    written = tokenizer.normalizer
-    split = tokenizer.pre_tokenizer
-    prepended = written is not None and any(one.type == "Prepend" for one in [written, *written.normalizers])
-    return prepended or (split is not None and split.prepend_scheme in ("first", "always"))
+    """Return whether the tokenizer prepends a space to a text."""
+    normalizer = tokenizer.normalizer
+    pre_tokenizer = tokenizer.pre_tokenizer
+    prepended = normalizer is not None and any(
+        stage.type == "Prepend" for stage in [normalizer, *normalizer.normalizers]
+    )
+    return prepended or (pre_tokenizer is not None and pre_tokenizer.prepend_scheme in ("first", "always"))
 
 
-def _split(tokenizer: _Tokenizer) -> str:
-    """llama.cpp's name of the way in which words are told apart."""
-    split = tokenizer.pre_tokenizer or _Stage("none")
-    stages = split.pretokenizers or [split]
-    patterns = tuple(one.pattern.get("Regex", "") for one in stages if one.type == "Split")
-    name = SPLITS.get(patterns or tuple(one.type for one in stages))
-    if name is None or any(one.add_prefix_space for one in stages):
-        raise unsupported(f"pre-tokenizer {shortened(' '.join(patterns or [one.type for one in stages]), 80)!r}")
+def _pre_tokenizer_name(tokenizer: _Tokenizer) -> str:
+    """Return llama.cpp's name for the pre-tokenizer. Raises LocalError if it has none."""
+    pre_tokenizer = tokenizer.pre_tokenizer or _Stage("none")
+    stages = pre_tokenizer.pretokenizers or [pre_tokenizer]
+    patterns = tuple(stage.pattern.get("Regex", "") for stage in stages if stage.type == "Split")
+    name = PRE_TOKENIZERS.get(patterns or tuple(stage.type for stage in stages))
+    if name is None or any(stage.add_prefix_space for stage in stages):
+        raise unsupported(f"pre-tokenizer {shortened(' '.join(patterns or [stage.type for stage in stages]), 80)!r}")
     return name

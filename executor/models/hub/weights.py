@@ -17,28 +17,28 @@ from .encoder import POSITIONS, EncoderShape
 
 WEIGHTS = "model*.safetensors"
 _UNUSED = ("rotary_emb.inv_freq", "embeddings.position_ids", "pooler.dense.weight", "pooler.dense.bias")
-"""What some files hold though it follows from the rest, or no text goes through it."""
+"""Tensors in some checkpoints that are derived from the configuration or not used for inference."""
 _NOT_TEXT = re.compile(r"(model\.)?((vision|audio)_tower|embed_(vision|audio)|multi_modal_projector|visual|mtp)\.")
 _EXPERT = re.compile(r"(?<=\.experts)\.(\d{1,6})(?=\.)")
 
 
 class _Source(NamedTuple):
-    """Where a tensor is stored. That of a layer's experts has one part for each of them."""
+    """The files and names under which a tensor is stored. A layer's experts have one part each."""
 
     parts: tuple[tuple[Path, str], ...]
-    shape: tuple[int, ...]  # of what is taken
-    first: int = 0  # the first row that is taken
+    shape: tuple[int, ...]  # after slicing and stacking
+    first_row: int = 0
 
 
 class Weights:
-    """The tensors of a folder, always in the same order. Raises LocalError, field 'from'."""
+    """A folder's tensors in a deterministic order. Raises LocalError if they do not match the configuration."""
 
     def __init__(self, folder: Path, architecture: Architecture | EncoderShape) -> None:
         self._architecture = architecture
         self._sources = dict(sorted(_sources(folder, architecture).items()))
         self.shapes = {name: source.shape for name, source in self._sources.items()}
         embedding = {"token_embd.weight": (architecture.vocab_size, architecture.hidden_size)}
-        # before anything is made as large as config.json says
+        # Confirm the sizes in config.json before allocating anything by them.
         for name, shape in (embedding | architecture.required_shapes()).items():
             if self.shapes.get(name) != shape:
                 fix = "download or save all its files again"
@@ -47,18 +47,20 @@ class Weights:
         self.shapes |= {name: array.shape for name, array in self._derived.items()}
 
     def __iter__(self) -> Iterator[Array]:
-        """Each as float32, in the order of `shapes`."""
-        for name, (parts, shape, first) in self._sources.items():
+        """Yield each tensor as float32, in the order of `shapes`."""
+        for name, (parts, shape, first_row) in self._sources.items():
             arrays = [_read(*part) for part in parts]
-            array = (np.stack(arrays) if len(shape) == 3 else arrays[0])[first : first + shape[0]].reshape(shape)
+            array = (np.stack(arrays) if len(shape) == 3 else arrays[0])[first_row : first_row + shape[0]].reshape(
+                shape
+            )
             if not isinstance(self._architecture, EncoderShape):
-                array = self._architecture.converted(name, array)
+                array = self._architecture.convert_tensor(name, array)
             yield np.ascontiguousarray(array)
         yield from self._derived.values()
 
 
 def _read(path: Path, name: str) -> Array:
-    import torch  # 200 MB, which nobody needs whose file is written already
+    import torch  # takes 200 MB, and is not needed if the converted file is cached
 
     with safe_open(path, framework="pt") as file:
         array: Array = file.get_tensor(name).to(torch.float32).numpy()
@@ -66,41 +68,45 @@ def _read(path: Path, name: str) -> Array:
 
 
 def _sources(folder: Path, architecture: Architecture | EncoderShape) -> dict[str, _Source]:
-    """Of each tensor, by llama.cpp's name."""
-    kind = next(one for one, name in MODEL_ARCH_NAMES.items() if name == architecture.NAME)
-    names = get_tensor_name_map(kind, architecture.num_hidden_layers)
-    found = {}
+    """Return where each tensor is stored, by its GGUF name."""
+    kind = next(arch for arch, name in MODEL_ARCH_NAMES.items() if name == architecture.NAME)
+    name_map = get_tensor_name_map(kind, architecture.num_hidden_layers)
+    sources = {}
     experts = dict[str, dict[int, tuple[Path, str]]]()
-    for path, name, shape in _stored(folder):
+    for path, name, shape in _list_tensors(folder):
         if name.endswith(_UNUSED) or _NOT_TEXT.match(name):
             continue
-        known = names.get_name(_plain_name(name), try_suffixes=(".weight", ".bias"))
-        if known is not None and known.endswith("ssm_conv1d.weight"):
+        gguf_name = name_map.get_name(_plain_name(name), try_suffixes=(".weight", ".bias"))
+        if gguf_name is not None and gguf_name.endswith("ssm_conv1d.weight"):
             shape = (*shape[:1], *shape[2:])  # one filter for each channel
-        if known is None or len(shape) not in (1, 2):
+        if gguf_name is None or len(shape) not in (1, 2):
             fix = "use a plain model of its family, as save_pretrained writes it"
             raise LocalError(f"it has {name[:80]!r}, which its architecture lacks", field="from", fix=fix)
-        found[known] = _Source(((path, name),), shape)
-        if known == POSITIONS and isinstance(architecture, EncoderShape):
-            first = architecture.unused_positions
-            found[known] = _Source(((path, name),), (min(shape[0] - first, architecture.context), *shape[1:]), first)
+        sources[gguf_name] = _Source(((path, name),), shape)
+        if gguf_name == POSITIONS and isinstance(architecture, EncoderShape):
+            first_row = architecture.unused_positions
+            sources[gguf_name] = _Source(
+                ((path, name),), (min(shape[0] - first_row, architecture.context), *shape[1:]), first_row
+            )
         elif expert := _EXPERT.search(name):
-            experts.setdefault(known, {})[int(expert[1])] = path, name
-    for known, parts in experts.items():
-        found[known] = _Source(tuple(parts[number] for number in sorted(parts)), (len(parts), *found[known].shape))
-    if not found:
+            experts.setdefault(gguf_name, {})[int(expert[1])] = path, name
+    for gguf_name, parts in experts.items():
+        sources[gguf_name] = _Source(
+            tuple(parts[number] for number in sorted(parts)), (len(parts), *sources[gguf_name].shape)
+        )
+    if not sources:
         fix = "save it with model.save_pretrained(FOLDER), or take a GGUF file"
         raise LocalError("it has no weights as safetensors", field="from", fix=fix)
-    return found
+    return sources
 
 
 def _plain_name(name: str) -> str:
-    """As the `gguf` package knows it."""
+    """Normalize a tensor's name to the form that the `gguf` package can map."""
     name = _EXPERT.sub("", name.removeprefix("bert.").removeprefix("roberta.")).replace("language_model.", "")
     return name.replace(".dt_bias", ".dt_proj.bias") + (".weight" if name.endswith(".layer_scalar") else "")
 
 
-def _stored(folder: Path) -> Iterator[tuple[Path, str, tuple[int, ...]]]:
+def _list_tensors(folder: Path) -> Iterator[tuple[Path, str, tuple[int, ...]]]:
     for path in sorted(folder.glob(WEIGHTS)):
         try:
             with safe_open(path, framework="np") as file:

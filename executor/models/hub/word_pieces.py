@@ -1,6 +1,4 @@
-"""The vocabulary of a BERT, from its `tokenizer.json`: each word is cut into the longest pieces that there are. One of
-many languages is another kind (`unigram.py`).
-"""
+"""Converts BERT's WordPiece vocabulary from its `tokenizer.json`. Multilingual models use `unigram.py` instead."""
 
 from __future__ import annotations
 
@@ -11,11 +9,11 @@ import msgspec
 from gguf import GGUFWriter, TokenType
 
 from ....protocol.errors import LocalError
-from .folder import read_text
-from .unigram import describe_unigram
+from .folder import read_json
+from .unigram import write_unigram
 
-BEGINS, GOES_ON = "\u2581", "##"
-"""llama.cpp marks pieces that begin a word, the file those that do not."""
+WORD_START = "\u2581"  # llama.cpp marks the pieces that begin a word
+CONTINUATION = "##"  # tokenizer.json marks those that continue one
 SPECIAL = ("[CLS]", "[SEP]", "[UNK]", "[PAD]", "[MASK]")
 
 
@@ -43,22 +41,22 @@ class _WordPieceTokenizer(msgspec.Struct, frozen=True):
     normalizer: _WordPieceNormalizer
 
 
-def describe_pieces(folder: Path, size: int, writer: GGUFWriter) -> None:
-    """Write down a vocabulary of `size` pieces. Raises LocalError, field 'from'."""
-    kind = read_text(folder, "tokenizer.json", _WordPieceKind).model.type
+def write_word_pieces(folder: Path, size: int, writer: GGUFWriter) -> None:
+    """Write an encoder's vocabulary of `size` pieces to the GGUF metadata. Raises LocalError if it is unsupported."""
+    kind = read_json(folder, "tokenizer.json", _WordPieceKind).model.type
     if kind == "Unigram":
-        return describe_unigram(folder, size, writer)
+        return write_unigram(folder, size, writer)
     if kind != "WordPiece":
         raise LocalError(f"its tokenizer has the unsupported type {kind[:40]!r}", field="from", fix="use a GGUF file")
-    vocabulary = read_text(folder, "tokenizer.json", _WordPieceTokenizer).model.vocab
-    names = {place: text for text, place in vocabulary.items()}
-    if sorted(names) != list(range(size)) or not vocabulary.keys() >= set(SPECIAL):
+    vocabulary = read_json(folder, "tokenizer.json", _WordPieceTokenizer).model.vocab
+    pieces = {token_id: text for text, token_id in vocabulary.items()}
+    if sorted(pieces) != list(range(size)) or not vocabulary.keys() >= set(SPECIAL):
         fix = "save the tokenizer that the model was trained with"
         raise LocalError(f"its tokenizer does not have {size} pieces, with {', '.join(SPECIAL)}", field="from", fix=fix)
     writer.add_tokenizer_model("bert")
     writer.add_tokenizer_pre("default")
-    writer.add_token_list([_marked(names[place]) for place in range(size)])
-    writer.add_token_types([int(_type(names[place])) for place in range(size)])
+    writer.add_token_list([_convert_marker(pieces[token_id]) for token_id in range(size)])
+    writer.add_token_types([int(_token_type(pieces[token_id])) for token_id in range(size)])
     begin, end, unknown, padding, mask = (vocabulary[name] for name in SPECIAL)
     writer.add_bos_token_id(begin)
     writer.add_sep_token_id(end)
@@ -67,11 +65,13 @@ def describe_pieces(folder: Path, size: int, writer: GGUFWriter) -> None:
     writer.add_mask_token_id(mask)
 
 
-def _marked(piece: str) -> str:
+def _convert_marker(piece: str) -> str:
     if piece in SPECIAL:
         return piece
-    return piece.removeprefix(GOES_ON) if piece.startswith(GOES_ON) else BEGINS + piece
+    return piece.removeprefix(CONTINUATION) if piece.startswith(CONTINUATION) else WORD_START + piece
 
 
-def _type(piece: str) -> TokenType:
-    return TokenType.UNKNOWN if piece == "[UNK]" else TokenType.CONTROL if piece in SPECIAL else TokenType.NORMAL
+def _token_type(piece: str) -> TokenType:
+    if piece == "[UNK]":
+        return TokenType.UNKNOWN
+    return TokenType.CONTROL if piece in SPECIAL else TokenType.NORMAL

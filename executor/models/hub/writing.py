@@ -1,6 +1,7 @@
-"""The weights of a folder, written as a GGUF file: tensor by tensor, so that no model has to fit into memory.
+"""Writes a model's folder as a GGUF file, one tensor at a time, so that the model need not fit into memory.
 
-The same folder gives the same bytes on every machine. Nodes can judge one another only when they serve equal files.
+The same folder gives the same bytes on every machine, because nodes can only verify each other if they serve identical
+files.
 """
 
 from __future__ import annotations
@@ -25,98 +26,108 @@ from gguf import (
 
 from ....protocol.causes import shortened
 from ....protocol.errors import LocalError
-from .encoder import PLACE, POSITIONS, TYPES, EncoderShape, describe_vectors
+from .encoder import POOLING_FOLDER, POSITIONS, TYPES, EncoderShape, write_pooling
 from .families import read_architecture
-from .vocabulary import ChatTokens, check_vocabulary, describe_vocabulary
+from .vocabulary import ChatTokens, check_vocabulary, write_vocabulary
 from .weights import WEIGHTS, Weights
-from .word_pieces import describe_pieces
+from .word_pieces import write_word_pieces
 
-FORM = b"1"  # another one when the same folder is written otherwise than before
-TEXTS = [
-    "config.json", "tokenizer.json", "tokenizer_config.json", "chat_template.jinja",
-    "modules.json", "sentence_bert_config.json", f"{PLACE}/config.json",
-]  # fmt: skip
-_UNWRITTEN = (AttributeError, ArithmeticError, LookupError, TypeError, ValueError, struct.error)
-"""What the package raises for numbers and templates that it cannot write."""
+CONVERTER_VERSION = b"1"  # increase it whenever the same folder converts to different bytes
+CONFIG_FILES = [
+    "config.json",
+    "tokenizer.json",
+    "tokenizer_config.json",
+    "chat_template.jinja",
+    "modules.json",
+    "sentence_bert_config.json",
+    f"{POOLING_FOLDER}/config.json",
+]
+_WRITER_ERRORS = (AttributeError, ArithmeticError, LookupError, TypeError, ValueError, struct.error)
+"""The exceptions that the `gguf` package raises for numbers and templates that it cannot write."""
 _UNQUANTISED = (POSITIONS, TYPES, "ffn_gate_inp.weight", "ssm_conv1d.weight")
 
 
-def written_gguf(folder: Path, name: str, kept: Path, quantisation: str) -> Path:
-    """The GGUF file of a folder's model, in `kept`; one that was written before is taken as it is. Raises LocalError,
-    field 'from'."""
+def convert_cached(folder: Path, name: str, cache_folder: Path, quantisation: str) -> Path:
+    """Convert a model to a GGUF file in `cache_folder`, unless it is already there, and return its path.
+
+    Raises LocalError if the model is unsupported or the file cannot be written.
+    """
     read_architecture(folder)
-    target = kept / f"{name}-{quantisation}-{_digest(folder)}.gguf"
+    target = cache_folder / f"{name}-{quantisation}-{_digest(folder)}.gguf"
     if target.exists():
         return target
-    draft = target.with_name(f".{target.name}.{os.getpid()}")
+    temporary = target.with_name(f".{target.name}.{os.getpid()}")
     try:
-        kept.mkdir(parents=True, exist_ok=True, mode=0o700)
-        write_gguf(folder, draft, quantisation)
-        draft.replace(target)
+        cache_folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        write_gguf(folder, temporary, quantisation)
+        temporary.replace(target)
     except OSError as error:
         raise LocalError(
             f"{target}: {error.strerror or error}", field="home", fix="choose a disk with enough free space"
         ) from None
     finally:
-        draft.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
     return target
 
 
 def _digest(folder: Path) -> str:
-    """Of all that the file is made of."""
-    whole = sha256(FORM)
-    for path in [*(folder / name for name in TEXTS), *sorted(folder.glob(WEIGHTS))]:
+    """Return a short digest of all inputs of the conversion."""
+    hasher = sha256(CONVERTER_VERSION)
+    for path in [*(folder / name for name in CONFIG_FILES), *sorted(folder.glob(WEIGHTS))]:
         if path.exists():
             with path.open("rb") as file:
                 name = path.relative_to(folder).as_posix()
-                whole.update(name.encode() + b"\0" + file_digest(file, "sha256").digest())
-    return whole.hexdigest()[:12]
+                hasher.update(name.encode() + b"\0" + file_digest(file, "sha256").digest())
+    return hasher.hexdigest()[:12]
 
 
 def check_convertible(folder: Path, chat: ChatTokens | None = None) -> None:
-    """Raises LocalError, field 'from', for all that `write_gguf` would refuse without looking at the weights."""
+    """Raise LocalError for any problem that `write_gguf` can detect without the weights."""
     architecture = read_architecture(folder)
     if not isinstance(architecture, EncoderShape):
         check_vocabulary(folder, architecture.vocab_size, chat)
 
 
 def write_gguf(folder: Path, target: Path, quantisation: str, chat: ChatTokens | None = None) -> None:
-    """Write a folder's model to `target`. Raises LocalError, field 'from', and OSError."""
+    """Write a folder's model to `target`. Raises LocalError if it is unsupported, and OSError if writing fails."""
     architecture = read_architecture(folder)
-    with _unwritable_explained(), closing(GGUFWriter(None, architecture.NAME)) as writer:
+    with _translate_writer_errors(), closing(GGUFWriter(None, architecture.NAME)) as writer:
         weights = Weights(folder, architecture)
-        architecture.describe(writer)
+        architecture.write_metadata(writer)
         if isinstance(architecture, EncoderShape):
-            describe_pieces(folder, architecture.vocab_size, writer)
-            describe_vectors(folder, writer)
+            write_word_pieces(folder, architecture.vocab_size, writer)
+            write_pooling(folder, writer)
         else:
-            describe_vocabulary(folder, architecture.vocab_size, writer, chat)
+            write_vocabulary(folder, architecture.vocab_size, writer, chat)
         writer.add_file_type(LlamaFileType["ALL_F32" if quantisation == "F32" else f"MOSTLY_{quantisation}"])
         writer.add_quantization_version(GGML_QUANT_VERSION)
-        wanted = GGMLQuantizationType[quantisation]
+        target_type = GGMLQuantizationType[quantisation]
         for name, shape in weights.shapes.items():
-            kind = _kind(name, shape, wanted)
-            size = quant_shape_to_byte_shape(shape, kind)
-            writer.add_tensor_info(name, size, np.dtype(np.uint8), int(np.prod(size)), raw_dtype=kind)
+            tensor_type = _tensor_type(name, shape, target_type)
+            size = quant_shape_to_byte_shape(shape, tensor_type)
+            writer.add_tensor_info(name, size, np.dtype(np.uint8), int(np.prod(size)), raw_dtype=tensor_type)
         writer.write_header_to_file(target)
         writer.write_kv_data_to_file()
         writer.write_ti_data_to_file()
         for name, array in zip(weights.shapes, weights, strict=True):
-            writer.write_tensor_data(quants.quantize(array, _kind(name, array.shape, wanted)))
+            writer.write_tensor_data(quants.quantize(array, _tensor_type(name, array.shape, target_type)))
 
 
 @contextmanager
-def _unwritable_explained() -> Iterator[None]:
+def _translate_writer_errors() -> Iterator[None]:
     try:
         yield
-    except _UNWRITTEN as error:
+    except _WRITER_ERRORS as error:
         message = shortened(f"its configuration cannot be stored in a GGUF file: {error}", 200)
         raise LocalError(message, field="from", fix="download or save all its files again") from None
 
 
-def _kind(name: str, shape: tuple[int, ...], wanted: GGMLQuantizationType) -> GGMLQuantizationType:
-    """Norms, biases and what else is added are small and count for much; rows that make no whole blocks are not
-    quantised."""
+def _tensor_type(name: str, shape: tuple[int, ...], target_type: GGMLQuantizationType) -> GGMLQuantizationType:
+    """Return the type in which a tensor is stored.
+
+    Norms, biases and similar tensors are small but sensitive, so they stay float32. Rows that do not divide into whole
+    quantisation blocks are stored as float16.
+    """
     if len(shape) == 1 or name.endswith(_UNQUANTISED):
         return GGMLQuantizationType.F32
-    return GGMLQuantizationType.F16 if shape[-1] % GGML_QUANT_SIZES[wanted][0] else wanted
+    return GGMLQuantizationType.F16 if shape[-1] % GGML_QUANT_SIZES[target_type][0] else target_type

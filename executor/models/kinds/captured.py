@@ -22,8 +22,10 @@ from ..sources import AvailableModel, ModelHandle, TorchRunner, stat_files
 
 
 def draft_torch(name: str, program: bytes, weights: bytes, price: int = 0) -> ModelDraft:
-    """A captured model of text, and all its tensors as safetensors. `price`: micro-CYX for 1,000 tokens. Raises
-    LocalError with field and fix."""
+    """Build the draft of a captured language model from its graph and its weights as safetensors.
+
+    `price` is in micro-CYX per 1,000 tokens. Raises LocalError if the model is invalid.
+    """
     from ...text.decoder import check_model, check_text_program  # loads torch, which a node must not
 
     _, context = check_text_program(program)
@@ -42,28 +44,29 @@ def draft_torch(name: str, program: bytes, weights: bytes, price: int = 0) -> Mo
 
 
 class TorchSource:
-    """Graphs and weights, kept as bytes; each session hands them to a fresh sandboxed worker."""
+    """Loads captured models as bytes, which each session hands to a fresh sandboxed worker."""
 
     def __init__(self, runner: TorchRunner) -> None:
         self._runner = runner
 
     async def look(self, registered: RegisteredModel) -> AvailableModel:
-        """Both files are there and of a size that a worker takes."""
+        """Check that the graph and the weights exist and are within a worker's size limit."""
         sizes, stamp = stat_files(registered.files, STATE_MAX_BYTES)
         return AvailableModel(self._runner.execution_class, sum(sizes), stamp)
 
     async def load(self, registered: RegisteredModel) -> ModelHandle:
-        """Read the files, compare their digests, and have a warm worker: to start one takes longer than to answer."""
+        """Read and verify the files, and keep a worker ready, since starting one takes longer than a response."""
         files = await trio.to_thread.run_sync(read_torch, registered)
         await self._runner.hold()
         return TorchLoaded(self._runner, files)
 
 
 def read_torch(registered: RegisteredModel) -> ModelFiles:
-    """The files of a torch model. Raises ExecutionFailed when they are not those of the manifest."""
+    """Read a torch model's files. Raises ExecutionFailed if they are missing or do not match the manifest."""
     manifest = registered.record.manifest
     try:
-        program, weights = registered.program_path.read_bytes(), registered.weights_path.read_bytes()
+        program = registered.program_path.read_bytes()
+        weights = registered.weights_path.read_bytes()
     except OSError as error:
         raise ExecutionFailed(f"the model file cannot be opened: {error.filename}: {error.strerror}") from None
     if sha256(weights).digest() != manifest.digest:
@@ -78,7 +81,7 @@ def read_torch(registered: RegisteredModel) -> ModelFiles:
 
 
 class TorchLoaded:
-    """Bytes of one model. The runner is held until it is freed."""
+    """A captured model's files in memory. It holds the runner until it is freed."""
 
     def __init__(self, runner: TorchRunner, files: ModelFiles) -> None:
         self._runner = runner
@@ -89,17 +92,17 @@ class TorchLoaded:
         self._runner.prepare()
 
     def session(self, task: InferTask) -> AbstractAsyncContextManager[InferenceSession]:
-        """A session in a worker of its own."""
+        """Open a session in its own worker process."""
         return self._session(task)
 
     @asynccontextmanager
     async def _session(self, task: InferTask) -> AsyncIterator[InferenceSession]:
-        # what does not fit need not cost a worker
+        # Reject prompts that are too long before using up a worker.
         encode_prompts(task, encode_prompt, self._files.manifest.context_length)
         async with self._runner.inference_session(self._files, task) as session:
             yield session
 
     async def free(self) -> None:
-        """Forget the bytes; open sessions have them still."""
+        """Release the runner. Open sessions keep their own reference to the files."""
         self._runner.release()
         await trio.lowlevel.checkpoint()

@@ -21,7 +21,10 @@ _READ_BYTES = 1 << 20
 
 
 def draft_gguf(name: str, path: Path, price: int = 0, *, context: int | None = None) -> ModelDraft:
-    """A GGUF file, read once from end to end for its digest. `context`: None for what the file says, bounded."""
+    """Build the draft of a GGUF model, reading the whole file for its digest.
+
+    Without `context`, the file's context length is used, up to the default limit.
+    """
     header = read_gguf_header(path)
     manifest = ModelManifest(
         name=name,
@@ -48,7 +51,7 @@ def _digest(path: Path) -> bytes:
 
 
 class LlamaSource:
-    """GGUF files, each in a process of llama.cpp."""
+    """Loads each GGUF file into its own llama.cpp process."""
 
     def __init__(self, sandbox: SandboxChoice = "auto") -> None:
         self._sandbox = sandbox
@@ -56,7 +59,7 @@ class LlamaSource:
         self._headers: dict[str, GgufHeader] = {}
 
     async def look(self, registered: RegisteredModel) -> AvailableModel:
-        """The file is there; it takes its own size and that of keys and values for its whole context."""
+        """Check that the file exists, and estimate its memory as its size plus a KV cache for the whole context."""
         (path,) = registered.files
         sizes, stamp = stat_files((path,), MODEL_FILE_MAX_BYTES)
         if self._backend is None:
@@ -64,11 +67,15 @@ class LlamaSource:
         if stamp not in self._headers:
             self._headers[stamp] = await trio.to_thread.run_sync(read_gguf_header, path)
         header = self._headers[stamp]
-        cache = header.cache_bytes_per_token * registered.record.manifest.context_length
-        return AvailableModel(self._backend.execution_class, sizes[0] + cache, stamp, dimensions=header.dimensions)
+        cache_bytes = header.cache_bytes_per_token * registered.record.manifest.context_length
+        return AvailableModel(
+            self._backend.execution_class, sizes[0] + cache_bytes, stamp, dimensions=header.dimensions
+        )
 
     async def load(self, registered: RegisteredModel) -> LlamaModel:
-        """Load the file, and compare its digest."""
-        found = await self.look(registered)
+        """Verify the file's digest and load it."""
+        availability = await self.look(registered)
         assert self._backend is not None
-        return await self._backend.load(ModelFiles(registered.record.manifest, path=registered.record.path), found.size)
+        return await self._backend.load(
+            ModelFiles(registered.record.manifest, path=registered.record.path), availability.size
+        )

@@ -16,12 +16,12 @@ from .remote import ServerLoaded
 
 
 async def draft_ollama(name: str, server: str, model: str, price: int = 0, *, context: int | None = None) -> ModelDraft:
-    """A model that a server has. Raises TransientError when the server does not answer."""
+    """Build the draft of an Ollama server's model. Raises TransientError if the server does not answer."""
     if not re.fullmatch(r"https?://[^\s/]+/?", server):
         raise LocalError(f"{server[:80]!r} is not a URL", field="ollama", fix="write it like http://127.0.0.1:11434")
     async with open_ollama(server, silence_max_s=MODEL_LOOK_PATIENCE_S) as backend:
         digest = await backend.digest_of(model)
-        quantisation, trained = await backend.about(model)
+        quantisation, trained = await backend.model_details(model)
     if len(digest) != 32:
         fix = "serve it with Ollama: without a digest the model cannot be identified"
         raise LocalError(f"the server reports no digest for {model}", field="ollama", fix=fix)
@@ -37,21 +37,21 @@ async def draft_ollama(name: str, server: str, model: str, price: int = 0, *, co
 
 
 class OllamaSource:
-    """Models of servers. The server loads and unloads them; here they take no memory."""
+    """Serves models through Ollama, which loads and unloads them. They use none of the node's memory budget."""
 
     async def look(self, registered: RegisteredModel) -> AvailableModel:
-        """The server answers, and has the model with the manifest's digest."""
+        """Check that the server answers and has the model with the manifest's digest."""
         record = registered.record
         async with open_ollama(record.server, silence_max_s=MODEL_LOOK_PATIENCE_S) as backend:
-            await _same(backend, registered)
+            await _check_digest(backend, registered)
             warm = await backend.in_memory(record.server_model)
             return AvailableModel(backend.execution_class, 0, backend.execution_class.hex(), warm)
 
     async def load(self, registered: RegisteredModel) -> ModelHandle:
-        """Have the server load it."""
+        """Have the server load the model."""
         record = registered.record
         async with open_ollama(record.server) as backend:
-            await _same(backend, registered)
+            await _check_digest(backend, registered)
             loaded = OllamaLoaded(registered, backend.execution_class)
         await loaded.reload()
         return loaded
@@ -64,20 +64,20 @@ class OllamaLoaded(ServerLoaded):
         super().__init__(registered, open_ollama, execution_class)
 
     async def is_evicted(self) -> bool:
-        """Whether the server says that the next prompt would have to load it."""
+        """Return whether the server reports that it would have to load the model for the next prompt."""
         record = self._registered.record
         async with open_ollama(record.server) as backend:
             return await backend.in_memory(record.server_model, num_ctx_of(record.manifest)) is False
 
     async def reload(self) -> None:
-        """Return once the server has loaded it."""
+        """Have the server load the model, and wait until it has."""
         record = self._registered.record
         async with open_ollama(record.server, silence_max_s=MODEL_SERVER_LOAD_S) as backend:
             await backend.load(record.server_model, num_ctx_of(record.manifest), embeds=bool(record.dimensions))
 
 
-async def _same(backend: OllamaInference, registered: RegisteredModel) -> None:
-    found = await backend.digest_of(registered.record.server_model)
-    if found != registered.record.manifest.digest:
+async def _check_digest(backend: OllamaInference, registered: RegisteredModel) -> None:
+    digest = await backend.digest_of(registered.record.server_model)
+    if digest != registered.record.manifest.digest:
         name = registered.record.server_model
-        raise ExecutionFailed(f"the model server's {name} is now a different model: its digest is {found.hex()[:16]}")
+        raise ExecutionFailed(f"the model server's {name} is now a different model: its digest is {digest.hex()[:16]}")

@@ -1,4 +1,4 @@
-"""What the back ends have in common whose models another program serves."""
+"""The model handle shared by the back ends whose models run in an external server."""
 
 from __future__ import annotations
 
@@ -15,23 +15,25 @@ from ...text.model import Inference, ModelFiles
 from ...text.vectors import check_dimensions
 from ..record import RegisteredModel
 
-Open = Callable[[str], AbstractAsyncContextManager[Inference]]  # connects to the server at a URL
+OpenBackend = Callable[[str], AbstractAsyncContextManager[Inference]]  # connects to the server at a URL
 
 
 class ServerLoaded:
-    """A model that its server keeps, for as long as that pleases."""
+    """A handle for a model that an external server loads and unloads as it sees fit."""
 
-    def __init__(self, registered: RegisteredModel, open_backend: Open, execution_class: bytes | None) -> None:
-        """`execution_class` is the one that was offered, if that depends on the server's version."""
+    def __init__(self, registered: RegisteredModel, open_backend: OpenBackend, execution_class: bytes | None) -> None:
+        """`execution_class` is the advertised fingerprint, which the server must still have, or None to skip that
+        check.
+        """
         self._registered = registered
         self._open = open_backend
-        self._class = execution_class
+        self._execution_class = execution_class
 
     def prepare(self) -> None:
-        """The server has it."""
+        """Do nothing, because the server manages the model."""
 
     def session(self, task: InferTask) -> AbstractAsyncContextManager[InferenceSession]:
-        """A session on a connection of its own."""
+        """Open a session with its own connection to the server."""
         return self._session(task)
 
     @asynccontextmanager
@@ -40,11 +42,11 @@ class ServerLoaded:
         check_dimensions(task, record.dimensions)
         files = ModelFiles(msgspec.structs.replace(record.manifest, name=record.server_model))
         async with self._open(record.server) as backend:
-            if self._class not in (None, backend.execution_class):
+            if self._execution_class not in (None, backend.execution_class):
                 raise TransientError(f"the version of the model server at {record.server} has changed")
             async with backend.inference_session(files, task) as session:
                 yield session
 
     async def free(self) -> None:
-        """The server does that by itself: others may use the model."""
+        """Leave unloading to the server, whose other clients may be using the model."""
         await trio.lowlevel.checkpoint()

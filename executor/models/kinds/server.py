@@ -1,4 +1,4 @@
-"""Models of a server that speaks OpenAI's API."""
+"""Models of an OpenAI-compatible server."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from ....protocol.causes import shortened
 from ....protocol.errors import ExecutionFailed, LocalError
 from ....protocol.limits.compute import CONTEXT_MAX, MODEL_SERVER_LOAD_S
 from ...backends.ollama import is_ollama, open_ollama
-from ...backends.reading import framing_of
+from ...backends.reading import template_suffix
 from ...backends.server import digest_of, models_at, open_server
 from ...limits import (
     MODEL_LOOK_PATIENCE_S,
@@ -21,27 +21,31 @@ from .remote import ServerLoaded
 
 
 async def draft_server(name: str, url: str, price: int = 0, *, context: int | None = None) -> ModelDraft:
-    """The model of a server that speaks OpenAI's API: its only one, or the one of this name. Raises TransientError when
-    the server does not answer."""
-    found = await models_at(url)
-    model = name if name in found else next(iter(found), "")
-    if name not in found and len(found) != 1:
+    """Build the draft of the server's model called `name`, or of its only model.
+
+    Raises TransientError if the server does not answer.
+    """
+    context_lengths = await models_at(url)
+    model = name if name in context_lengths else next(iter(context_lengths), "")
+    if name not in context_lengths and len(context_lengths) != 1:
         fix = (
-            f"use one of the server's model names: {shortened(', '.join(sorted(found)), 200)}"
-            if found
+            f"use one of the server's model names: {shortened(', '.join(sorted(context_lengths)), 200)}"
+            if context_lengths
             else "load a model in the server"
         )
-        raise LocalError(f"the server has {len(found)} models, but none with this name", field="model", fix=fix)
-    async with open_server(url, silence_max_s=MODEL_SERVER_LOAD_S) as backend:  # which may load the model first
+        raise LocalError(
+            f"the server has {len(context_lengths)} models, but none with this name", field="model", fix=fix
+        )
+    async with open_server(url, silence_max_s=MODEL_SERVER_LOAD_S) as backend:  # the server may load the model first
         dimensions = await backend.dimensions(model)
-        framing = await framing_of(backend, model)
+        suffix_tokens = await template_suffix(backend, model)
     manifest = ModelManifest(
         name=name,
         kind="server",
-        digest=digest_of(model, framing),
+        digest=digest_of(model, suffix_tokens),
         tokenizer="model",
         quantisation="unknown",
-        context_length=context_length(context, min(found[model], CONTEXT_MAX)),
+        context_length=context_length(context, min(context_lengths[model], CONTEXT_MAX)),
     )
     return ModelDraft(
         checked_record(manifest, price, server=url, server_model=model, dimensions=dimensions, at_once=SERVER_AT_ONCE)
@@ -49,17 +53,17 @@ async def draft_server(name: str, url: str, price: int = 0, *, context: int | No
 
 
 class ServerSource:
-    """Models of servers that speak OpenAI's API. What they do to have them ready is their business."""
+    """Serves models through OpenAI-compatible servers, which manage their own memory."""
 
     async def look(self, registered: RegisteredModel) -> AvailableModel:
-        """The server answers, and has a model of this name, which reads dialogues as it did when it was added."""
+        """Check that the server answers and still has the model, with the same chat template as when it was added."""
         name = registered.record.server_model
         server = registered.record.server
         digest = registered.record.manifest.digest
         async with open_server(server, silence_max_s=MODEL_LOOK_PATIENCE_S) as backend:
             if name not in await backend.models():
                 raise ExecutionFailed(f"the model server at {server} no longer has {name}")
-            if digest not in (digest_of(name), digest_of(name, await framing_of(backend, name))):
+            if digest not in (digest_of(name), digest_of(name, await template_suffix(backend, name))):
                 fix = "add it again"
                 raise ExecutionFailed(f"the chat template of the model server's {name} has changed (fix: {fix})")
         warm = True
@@ -69,7 +73,7 @@ class ServerSource:
         return AvailableModel(backend.execution_class, 0, name, warm, registered.record.dimensions)
 
     async def load(self, registered: RegisteredModel) -> ModelHandle:
-        """The server has it. An Ollama is served through its native API: see `backends/ollama.py`."""
+        """Return a handle for the model. An Ollama server is used through its native API; see `backends/ollama.py`."""
         if await is_ollama(registered.record.server):
             return OllamaLoaded(registered, None)
         async with open_server(registered.record.server) as backend:

@@ -29,7 +29,7 @@ class Backend:
     SOURCE, and converts any other SOURCE to GGUF."""
 
     open: Callable[[TorchRunner | None, SandboxChoice], ModelSource]
-    needs_runner: bool = False  # of sandboxed torch workers; otherwise `open` may get None
+    needs_runner: bool = False  # whether `open` needs sandboxed torch workers; otherwise it may get None
     accepts: Callable[[str], bool] = lambda source: False
     draft: Drafter | None = None
 
@@ -48,4 +48,4 @@ BACKENDS: dict[ModelKind, Backend] = {
 
 
 def drafter_for(source: str) -> Drafter | None:
-    return next((one.draft for one in BACKENDS.values() if one.accepts(source)), None)
+    return next((backend.draft for backend in BACKENDS.values() if backend.accepts(source)), None)

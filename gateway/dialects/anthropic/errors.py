@@ -1,4 +1,4 @@
-"""How Anthropic's clients hear of a refusal."""
+"""Error responses in the format of Anthropic's API."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from ....protocol.errors import CyxError
 from ...refusals import status_of
 from ..context_overflow import client_message
 
-_KINDS = {
+_ERROR_TYPES = {
     401: "authentication_error",
     402: "billing_error",
     403: "permission_error",
@@ -18,7 +18,7 @@ _KINDS = {
 
 
 def error_body(error: CyxError) -> object:
-    """The message names the field."""
+    """Return the JSON body for `error`. This format has no key for the invalid field, so the message names it."""
     status = status_of(error)
-    kind = _KINDS.get(status, "invalid_request_error" if status < 500 else "api_error")
+    kind = _ERROR_TYPES.get(status, "invalid_request_error" if status < 500 else "api_error")
     return {"type": "error", "error": {"type": kind, "message": client_message(error)}, "request_id": None}

@@ -1,4 +1,4 @@
-"""`POST /api/chat` and `POST /api/generate`. Both stream unless they are told not to, one JSON object a line."""
+"""Ollama's `POST /api/chat` and `POST /api/generate`. Both stream by default, with one JSON object per line."""
 
 from __future__ import annotations
 
@@ -18,15 +18,23 @@ from ....protocol.inference import InferTask, Odds
 from ...routing.market import Market
 from ...routing.response_stream import CompletedResponse, InferenceRequest
 from ..fields import Body
-from ..logprobs import beside, entries, wanted
-from ..reply import Answer, ReplyApp, Voice, written
+from ..logprobs import logprob_entries, parse_logprobs, response_logprobs
+from ..reply import Answer, Generation, ReplyApp, json_response
 from ..sampling import SamplingFields
-from ..tasks import DialogueMessage, checked, form_of, stop_words, task_of, tokens_of, turn_of
+from ..tasks import (
+    DialogueMessage,
+    output_token_limit,
+    parse_output_schema,
+    parse_stop_sequences,
+    task_of,
+    turn_of,
+    validate_task,
+)
 from ..thinking import Switch, thinking_of
 from ..tools import Tool, tools_of
 from .errors import error_body
 
-NEUTRAL: dict[str, tuple[Any, ...]] = {
+NEUTRAL_VALUES: dict[str, tuple[Any, ...]] = {
     "context": ([],),
     "height": (0,),
     "images": ([],),
@@ -35,14 +43,14 @@ NEUTRAL: dict[str, tuple[Any, ...]] = {
     "template": ("",),
     "width": (0,),
 }
-HARMLESS = frozenset({"keep_alive", "shift", "truncate"})
-"""How long a model stays loaded is a matter of the nodes; and a dialogue that is too long is refused, never cut."""
+IGNORED_FIELDS = frozenset({"keep_alive", "shift", "truncate"})
+"""These have no effect: nodes decide how long a model stays loaded, and a long dialogue is refused, not cut."""
 _OPTIONS_NEUTRAL: dict[str, tuple[Any, ...]] = {
     "mirostat": (0,),
     "tfs_z": (1,),
     "typical_p": (1,),
 }
-_OPTIONS_HARMLESS = frozenset(
+_OPTIONS_IGNORED = frozenset(
     [
         "embedding_only",
         "f16_kv",
@@ -63,7 +71,7 @@ _OPTIONS_HARMLESS = frozenset(
         "vocab_only",
     ]
 )
-"""Of the machine that computes, or without effect while the neutral ones are neutral."""
+"""Options that configure the serving machine, or that only tune an unsupported sampler."""
 
 
 class OllamaTool(msgspec.Struct):
@@ -72,8 +80,8 @@ class OllamaTool(msgspec.Struct):
     function: Tool
 
 
-Given = Annotated[dict[str, Any], Meta(extra_json_schema={"$ref": "#/components/schemas/Options"})]
-"""What OPTIONS reads."""
+RawOptions = Annotated[dict[str, Any], Meta(extra_json_schema={"$ref": "#/components/schemas/Options"})]
+"""A request's `options` object before OPTIONS has parsed it."""
 
 
 class OllamaChatFields(msgspec.Struct, kw_only=True):
@@ -85,7 +93,7 @@ class OllamaChatFields(msgspec.Struct, kw_only=True):
     messages: list[DialogueMessage] = []
     tools: list[OllamaTool] = []
     format: str | dict[str, Any] = ""
-    options: Given = {}
+    options: RawOptions = {}
     stream: bool = True
     think: Switch = None
 
@@ -100,7 +108,7 @@ class GenerateFields(msgspec.Struct, kw_only=True):
     system: str = ""
     raw: bool = False
     format: str | dict[str, Any] = ""
-    options: Given = {}
+    options: RawOptions = {}
     stream: bool = True
     think: Switch = None
 
@@ -114,118 +122,126 @@ class Options(SamplingFields, kw_only=True):
 
     @property
     def tokens(self) -> int | None:
-        """Below 1 stands for as many as there is room for."""
+        """The maximum number of output tokens, or None if `num_predict` is below 1 and so sets no limit."""
         return self.num_predict if self.num_predict > 0 else None
 
 
-CHAT = Body(OllamaChatFields, NEUTRAL, HARMLESS)
-GENERATE = Body(GenerateFields, NEUTRAL, HARMLESS)
-OPTIONS = Body(Options, _OPTIONS_NEUTRAL, _OPTIONS_HARMLESS)
+CHAT = Body(OllamaChatFields, NEUTRAL_VALUES, IGNORED_FIELDS)
+GENERATE = Body(GenerateFields, NEUTRAL_VALUES, IGNORED_FIELDS)
+OPTIONS = Body(Options, _OPTIONS_NEUTRAL, _OPTIONS_IGNORED)
 
 
 async def chat(market: Market, answer: Answer, request: Request) -> ASGIApp:
     """Generate a chat response (Ollama API)."""
-    asked = await CHAT.read(request)
-    options = OPTIONS.of(asked.options, "options")
-    script = LineScript(asked.model, lambda text: {"message": {"role": "assistant", "content": text}})
-    if not asked.messages:
-        await market.find(asked.model)
-        return script.loaded()
-    turns = [turn_of(message, f"messages[{index}]") for index, message in enumerate(asked.messages)]
-    tools = tools_of([tool.function for tool in asked.tools], "auto", answer=_form(asked.format))
-    odds = wanted(asked.logprobs, asked.top_logprobs)
-    thinking = thinking_of(asked.think)
+    body = await CHAT.read(request)
+    options = OPTIONS.parse(body.options, "options")
+    formatter = LineFormatter(body.model, lambda text: {"message": {"role": "assistant", "content": text}})
+    if not body.messages:
+        await market.find(body.model)
+        return formatter.preload_response()
+    turns = [turn_of(message, f"messages[{index}]") for index, message in enumerate(body.messages)]
+    tools = tools_of([tool.function for tool in body.tools], "auto", output_schema=_output_schema(body.format))
+    logprobs = parse_logprobs(body.logprobs, body.top_logprobs)
+    thinking = thinking_of(body.think)
     task = task_of(
-        turns, tokens=options.tokens, tools=tools, sampling=options.sampling, logprobs=odds, thinking=thinking
+        turns, tokens=options.tokens, tools=tools, sampling=options.sampling, logprobs=logprobs, thinking=thinking
     )
-    return ReplyApp(answer, [_voice(asked.model, task, options, script)], asked.stream, tools)
+    return ReplyApp(answer, [_generation(body.model, task, options, formatter)], body.stream, tools)
 
 
 async def generate(market: Market, answer: Answer, request: Request) -> ASGIApp:
     """Generate a completion for one prompt (Ollama API)."""
-    asked = await GENERATE.read(request)
-    options = OPTIONS.of(asked.options, "options")
-    script = LineScript(asked.model, lambda text: {"response": text})
-    if not asked.prompt:
-        await market.find(asked.model)
-        return script.loaded()
+    body = await GENERATE.read(request)
+    options = OPTIONS.parse(body.options, "options")
+    formatter = LineFormatter(body.model, lambda text: {"response": text})
+    if not body.prompt:
+        await market.find(body.model)
+        return formatter.preload_response()
     task = InferTask(
-        prompts=(asked.prompt,),
-        system=asked.system,
-        plain=asked.raw,
-        form=_form(asked.format),
-        num_predict=tokens_of(options.tokens),
-        logprobs=wanted(asked.logprobs, asked.top_logprobs),
-        thinking=thinking_of(asked.think),
+        prompts=(body.prompt,),
+        system=body.system,
+        plain=body.raw,
+        form=_output_schema(body.format),
+        num_predict=output_token_limit(options.tokens),
+        logprobs=parse_logprobs(body.logprobs, body.top_logprobs),
+        thinking=thinking_of(body.think),
         **options.sampling,
     )
-    return ReplyApp(answer, [_voice(asked.model, checked(task), options, script)], asked.stream)
+    return ReplyApp(answer, [_generation(body.model, validate_task(task), options, formatter)], body.stream)
 
 
-def _voice(model: str, task: InferTask, options: Options, script: LineScript) -> Voice:
-    return Voice(InferenceRequest(model, task, stop_words(options.stop, "options.stop")), script)
+def _generation(model: str, task: InferTask, options: Options, formatter: LineFormatter) -> Generation:
+    return Generation(InferenceRequest(model, task, parse_stop_sequences(options.stop, "options.stop")), formatter)
 
 
-def _form(wished: str | dict[str, Any]) -> str:
-    """Ollama's clients send a schema as it is."""
-    return form_of({"type": "json_schema", "schema": wished} if isinstance(wished, dict) else wished, "format")
+def _output_schema(output_format: str | dict[str, Any]) -> str:
+    """Return the output schema for Ollama's `format`, which holds a JSON schema without any wrapper."""
+    return parse_output_schema(
+        {"type": "json_schema", "schema": output_format} if isinstance(output_format, dict) else output_format, "format"
+    )
 
 
-def _weighed(logprobs: Sequence[Odds]) -> dict[str, object]:
-    return {"logprobs": entries(logprobs)} if logprobs else {}
+def _logprob_fields(logprobs: Sequence[Odds]) -> dict[str, object]:
+    return {"logprobs": logprob_entries(logprobs)} if logprobs else {}
 
 
 @dataclass(frozen=True, slots=True)
-class LineScript:
-    """`put` is where a text stands in a line. See `reply.Script`."""
+class LineFormatter:
+    """The `ResponseFormatter` for Ollama's JSON lines. `text_fields` returns the keys that carry a line's text."""
 
     model: str
-    put: Callable[[str], dict[str, object]]
+    text_fields: Callable[[str], dict[str, object]]
     began_ns: int = field(default_factory=time.monotonic_ns)
     media_type: str = "application/x-ndjson"
 
-    def whole(self, said: CompletedResponse) -> object:
-        """The last line, with all of the text."""
+    def format_response(self, response: CompletedResponse) -> object:
+        """Return the final line with the complete text, token counts and durations."""
         took_ns = time.monotonic_ns() - self.began_ns
-        counts = {"prompt_eval_count": said.prompt_tokens, "eval_count": said.generated_tokens}
-        reason = "length" if said.ended == "length" else "stop"
-        odds = _weighed(beside(said))
-        # finding a worker, and its loading of the model, cannot be told from reading the prompt
-        prompt_ns = max(0, said.first_text_ns - self.began_ns)
+        counts = {"prompt_eval_count": response.prompt_tokens, "eval_count": response.generated_tokens}
+        reason = "length" if response.ended == "length" else "stop"
+        logprobs = _logprob_fields(response_logprobs(response))
+        # The time to find a worker and load the model cannot be separated from prompt processing.
+        prompt_ns = max(0, response.first_text_ns - self.began_ns)
         times = {"total_duration": took_ns, "load_duration": 0, "prompt_eval_duration": max(1, prompt_ns)}
         times["eval_duration"] = max(1, took_ns - prompt_ns)
-        line = self._line(said.text, done_reason=reason, **times, **counts, **odds)
-        return self._with_call(line, said)
+        line = self._line(response.text, done_reason=reason, **times, **counts, **logprobs)
+        return self._with_call(line, response)
 
-    def begin(self) -> bytes:
-        """There is no opening."""
+    def format_start(self) -> bytes:
+        """Return nothing, because Ollama's stream has no opening event."""
         return b""
 
-    def piece(self, text: str, logprobs: Sequence[Odds] = ()) -> bytes:
-        """More text."""
-        return msgspec.json.encode(self._line(text) | _weighed(logprobs)) + b"\n"
+    def format_delta(self, text: str, logprobs: Sequence[Odds] = ()) -> bytes:
+        """Encode a line with the next piece of text."""
+        return msgspec.json.encode(self._line(text) | _logprob_fields(logprobs)) + b"\n"
 
-    def end(self, said: CompletedResponse) -> bytes:
-        """Why it ends, and what it has cost."""
-        whole = self.whole(said)
-        assert isinstance(whole, dict)
-        whole.pop("logprobs", None)  # they came with the text
-        return msgspec.json.encode(self._with_call(whole | self.put(""), said)) + b"\n"
+    def format_end(self, response: CompletedResponse) -> bytes:
+        """Encode the final line, with the stop reason, tool calls and token counts."""
+        line = self.format_response(response)
+        assert isinstance(line, dict)
+        line.pop("logprobs", None)  # they were already streamed with the text
+        return msgspec.json.encode(self._with_call(line | self.text_fields(""), response)) + b"\n"
 
-    def broken(self, error: CyxError) -> bytes:
-        """An error that clients raise."""
+    def format_error(self, error: CyxError) -> bytes:
+        """Encode an error line, which clients raise as an exception."""
         return msgspec.json.encode(error_body(error)) + b"\n"
 
-    def loaded(self) -> ASGIApp:
-        """For a client that asks nothing, so that the model is loaded. Nodes see to that by themselves."""
-        return written(self._line("", done_reason="load"))
+    def preload_response(self) -> ASGIApp:
+        """Respond to an empty request, which clients send to preload a model. Nodes load models on demand."""
+        return json_response(self._line("", done_reason="load"))
 
-    def _with_call(self, line: dict[str, Any], said: CompletedResponse) -> dict[str, Any]:
-        if said.calls:
-            functions = [{"name": call.name, "arguments": call.arguments} for call in said.calls]
+    def _with_call(self, line: dict[str, Any], response: CompletedResponse) -> dict[str, Any]:
+        if response.calls:
+            functions = [{"name": call.name, "arguments": call.arguments} for call in response.calls]
             line["message"]["tool_calls"] = [{"function": function} for function in functions]
         return line
 
-    def _line(self, text: str, **last: object) -> dict[str, object]:
+    def _line(self, text: str, **final_fields: object) -> dict[str, object]:
         now = datetime.now(UTC).isoformat().replace("+00:00", "Z")
-        return {"model": self.model, "created_at": now, **self.put(text), "done": bool(last), **last}
+        return {
+            "model": self.model,
+            "created_at": now,
+            **self.text_fields(text),
+            "done": bool(final_fields),
+            **final_fields,
+        }

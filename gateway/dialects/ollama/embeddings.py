@@ -1,4 +1,4 @@
-"""`POST /api/embed`, and `POST /api/embeddings`, which older clients know."""
+"""Ollama's `POST /api/embed`, and the legacy `POST /api/embeddings`."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from starlette.requests import Request
 from ...routing.market import Market
 from ..fields import Body
 from ..reply import Answer
-from ..vectors import EmbeddingsApp, OneOrMore, fits, texts_of
+from ..vectors import EmbeddingInput, EmbeddingsApp, check_dimensions, texts_of
 
-HARMLESS = frozenset({"keep_alive", "options"})  # they steer the machine that computes, or how words are chosen
+IGNORED_FIELDS = frozenset({"keep_alive", "options"})  # these configure the serving machine or the sampler
 
 
 class EmbedFields(msgspec.Struct, kw_only=True):
     """An Ollama embedding request. With `truncate`, inputs are cut to the context length."""
 
     model: str
-    input: OneOrMore
+    input: EmbeddingInput
     truncate: bool = True
     dimensions: int | None = None
 
@@ -33,34 +33,34 @@ class EmbeddingsFields(msgspec.Struct, kw_only=True):
     prompt: str
 
 
-EMBED = Body(EmbedFields, harmless=HARMLESS)
-EMBED_ONE = Body(EmbeddingsFields, harmless=HARMLESS)
+EMBED = Body(EmbedFields, ignored=IGNORED_FIELDS)
+EMBED_ONE = Body(EmbeddingsFields, ignored=IGNORED_FIELDS)
 
 
 async def embed(market: Market, answer: Answer, request: Request) -> EmbeddingsApp:
     """Create embeddings (Ollama API)."""
-    asked = await EMBED.read(request)
+    body = await EMBED.read(request)
     began_ns = time.monotonic_ns()
-    texts = texts_of(asked.input, "input", cut=asked.truncate)
-    model = await market.find(asked.model, vectors=True)
-    fits(model, asked.dimensions)
+    texts = texts_of(body.input, "input", truncate=body.truncate)
+    model = await market.find(body.model, vectors=True)
+    check_dimensions(model, body.dimensions)
 
-    def write(vectors: Sequence[bytes], tokens: int) -> object:
+    def format_body(vectors: Sequence[bytes], tokens: int) -> object:
         took_ns = time.monotonic_ns() - began_ns
-        numbers = [_numbers(vector) for vector in vectors]
+        numbers = [_unpack_floats(vector) for vector in vectors]
         times = {"total_duration": took_ns, "load_duration": 0}
-        return {"model": asked.model, "embeddings": numbers, **times, "prompt_eval_count": tokens}
+        return {"model": body.model, "embeddings": numbers, **times, "prompt_eval_count": tokens}
 
-    return EmbeddingsApp(answer, asked.model, model, texts, write)
+    return EmbeddingsApp(answer, body.model, model, texts, format_body)
 
 
 async def embed_one(market: Market, answer: Answer, request: Request) -> EmbeddingsApp:
     """Create the embedding of one text (legacy Ollama API)."""
-    asked = await EMBED_ONE.read(request)
-    texts = texts_of(asked.prompt, "prompt")
-    model = await market.find(asked.model, vectors=True)
-    return EmbeddingsApp(answer, asked.model, model, texts, lambda vectors, _: {"embedding": _numbers(*vectors)})
+    body = await EMBED_ONE.read(request)
+    texts = texts_of(body.prompt, "prompt")
+    model = await market.find(body.model, vectors=True)
+    return EmbeddingsApp(answer, body.model, model, texts, lambda vectors, _: {"embedding": _unpack_floats(*vectors)})
 
 
-def _numbers(vector: bytes) -> tuple[float, ...]:
+def _unpack_floats(vector: bytes) -> tuple[float, ...]:
     return struct.unpack(f"<{len(vector) // 4}f", vector)

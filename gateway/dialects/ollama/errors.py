@@ -1,4 +1,4 @@
-"""How Ollama's clients hear of a refusal."""
+"""Error responses in the format of Ollama's API."""
 
 from __future__ import annotations
 
@@ -7,5 +7,5 @@ from ..context_overflow import client_message
 
 
 def error_body(error: CyxError) -> object:
-    """One line."""
+    """Return the JSON body for `error`."""
     return {"error": client_message(error)}

@@ -1,4 +1,4 @@
-"""`GET /api/tags`, `GET /api/ps`, `POST /api/show`, `GET /api/version`: which models there are, as Ollama tells it."""
+"""Ollama's model information: `GET /api/tags`, `GET /api/ps`, `POST /api/show` and `GET /api/version`."""
 
 from __future__ import annotations
 
@@ -13,61 +13,64 @@ from ....executor.limits import MODEL_IDLE_MAX_S
 from ....protocol.errors import LocalError
 from ...routing.market import Market
 from ..fields import Body
-from ..reply import written
+from ..reply import json_response
 
-VERSION = "0.12.0"  # of Ollama, whose API this is
+VERSION = "0.12.0"  # the Ollama release whose API the gateway implements
 
 
 class ShowFields(msgspec.Struct):
-    """Older clients call the model `name`."""
+    """A request for a model's details. Older clients send `name` instead of `model`."""
 
     model: str = ""
     name: str = ""
 
 
-SHOW = Body(ShowFields, harmless={"options", "system", "template", "verbose"})
+SHOW = Body(ShowFields, ignored={"options", "system", "template", "verbose"})
 
 
 async def version(_: Market, __: Request) -> Response:
     """Get the Ollama API version that the gateway reports."""
-    return written({"version": VERSION})
+    return json_response({"version": VERSION})
 
 
 async def tags(market: Market, _: Request) -> Response:
     """List the models that live nodes serve (Ollama API)."""
-    return written({"models": [_card(served) for served in await market.models()]})
+    return json_response({"models": [_card(providers) for providers in await market.models()]})
 
 
 async def running(market: Market, _: Request) -> Response:
     """List the models that a node has loaded. `expires_at` is the latest time at which an idle one is unloaded."""
-    warm = [served for served in await market.models() if any(offer.warm for offer in served.nodes.values())]
+    warm = [providers for providers in await market.models() if any(offer.warm for offer in providers.nodes.values())]
     loaded = {"size_vram": 0, "expires_at": (datetime.now(UTC) + timedelta(seconds=MODEL_IDLE_MAX_S)).isoformat()}
-    return written({"models": [_card(served) | loaded | {"context_length": served.context} for served in warm]})
+    return json_response(
+        {"models": [_card(providers) | loaded | {"context_length": providers.context} for providers in warm]}
+    )
 
 
 async def show(market: Market, request: Request) -> Response:
     """Get the details of a model (Ollama API)."""
-    asked = await SHOW.read(request)
-    if not (name := asked.model or asked.name):
+    body = await SHOW.read(request)
+    name = body.model or body.name
+    if not name:
         raise LocalError("is missing", field="model", fix="give a model name")
-    served = await market.find(name)
-    card = _card(served)
-    kind = served.offer.kind
-    about = {"general.architecture": kind, f"{kind}.context_length": served.context}
-    if served.dimensions:
-        about[f"{kind}.embedding_length"] = served.dimensions
-    return written(
+    providers = await market.find(name)
+    card = _card(providers)
+    kind = providers.offer.kind
+    model_info = {"general.architecture": kind, f"{kind}.context_length": providers.context}
+    if providers.dimensions:
+        model_info[f"{kind}.embedding_length"] = providers.dimensions
+    return json_response(
         {
             "details": card["details"],
-            "model_info": about,
-            "capabilities": ["embedding"] if served.dimensions else ["completion", "tools"],
+            "model_info": model_info,
+            "capabilities": ["embedding"] if providers.dimensions else ["completion", "tools"],
         }
     )
 
 
-def _card(served: ModelProviders) -> dict[str, object]:
-    """Sizes are not known here."""
-    offer = served.offer
+def _card(providers: ModelProviders) -> dict[str, object]:
+    """Return a model's entry in Ollama's model list. The gateway does not know its size."""
+    offer = providers.offer
     details: dict[str, object] = {
         "parent_model": "",
         "format": offer.kind,
@@ -76,8 +79,8 @@ def _card(served: ModelProviders) -> dict[str, object]:
         "parameter_size": "",
         "quantization_level": offer.quantisation,
     }
-    name = served.name
-    digest = served.model.hex()
+    name = providers.name
+    digest = providers.model.hex()
     return {"name": name, "model": name, "modified_at": _now(), "size": 0, "digest": digest, "details": details}
 
 

@@ -1,4 +1,4 @@
-"""`POST /v1/chat/completions`."""
+"""OpenAI's chat completions endpoint, `POST /v1/chat/completions`."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ from ....protocol.errors import CyxError, LocalError
 from ....protocol.inference import Odds
 from ...routing.response_stream import CompletedResponse, InferenceRequest, ResponseToolCall
 from ..fields import Body
-from ..logprobs import beside, entries, wanted
-from ..reply import Answer, ReplyApp, Voice, event, origin
+from ..logprobs import logprob_entries, parse_logprobs, response_logprobs
+from ..reply import Answer, Generation, ReplyApp, billing_metadata, encode_event
 from ..sampling import SamplingFields
-from ..tasks import Messages, form_of, stop_words, task_of, turn_of
+from ..tasks import Messages, parse_output_schema, parse_stop_sequences, task_of, turn_of
 from ..thinking import Switch, thinking_of
 from ..tools import Tool, Tools, allowed_tools, tools_of, unsupported_tool
-from .choices import ChoiceStream, finish_reason, joined, several, usage_of
+from .choices import ChoiceStream, expand_choices, finish_reason, merge_choices, usage_of
 from .errors import error_body
 
-NEUTRAL: dict[str, tuple[Any, ...]] = {
+NEUTRAL_VALUES: dict[str, tuple[Any, ...]] = {
     "audio": (),
     "best_of": (1,),
     "function_call": ("none", "auto"),
@@ -35,8 +35,8 @@ NEUTRAL: dict[str, tuple[Any, ...]] = {
     "moderation": (),
     "web_search_options": (),
 }
-"""Also those that are no fields of OpenAI's own, but of many servers that speak its dialect."""
-HARMLESS = frozenset(
+"""Unsupported fields with their accepted values, including common extensions of OpenAI-compatible servers."""
+IGNORED_FIELDS = frozenset(
     [
         "cache_prompt",
         "include_reasoning",
@@ -55,7 +55,7 @@ HARMLESS = frozenset(
         "verbosity",
     ]
 )
-"""They steer how a provider runs its service, or are hints that a model may ignore."""
+"""Fields that control how a provider runs its service, or are hints that a model may ignore."""
 
 
 class StreamOptions(msgspec.Struct, frozen=True):
@@ -73,7 +73,7 @@ class FunctionTool(msgspec.Struct):
 
 
 class Chosen(msgspec.Struct):
-    """A tool by its name."""
+    """A reference to a tool by name."""
 
     name: str
 
@@ -118,51 +118,54 @@ class ChatFields(SamplingFields, kw_only=True):
     thinking: Switch = None
 
 
-CHAT = Body(ChatFields, NEUTRAL, HARMLESS)
+CHAT = Body(ChatFields, NEUTRAL_VALUES, IGNORED_FIELDS)
 
 
 async def chat(answer: Answer, request: Request) -> ReplyApp:
     """Create a chat completion (OpenAI API)."""
-    asked = await CHAT.read(request)
-    turns = [turn_of(message, f"messages[{index}]") for index, message in enumerate(asked.messages)]
-    tools = _tools(asked)
-    tokens = asked.max_tokens if asked.max_completion_tokens is None else asked.max_completion_tokens
-    odds = wanted(asked.logprobs, asked.top_logprobs)
-    switches = asked.enable_thinking, asked.think, asked.thinking, asked.reasoning, asked.reasoning_effort
-    thinking = thinking_of(*switches, template_arguments=asked.chat_template_kwargs)
-    task = task_of(turns, tokens=tokens, tools=tools, sampling=asked.sampling, logprobs=odds, thinking=thinking)
-    prompt = InferenceRequest(asked.model, task, stop_words(asked.stop))
-    first = ChatScript(asked.model, ChoiceStream(asked.n, asked.stream_options.include_usage))
-    voices = [Voice(one, replace(first, index=index)) for index, one in enumerate(several(prompt, asked.n))]
-    return ReplyApp(answer, voices, asked.stream, tools, joined)
+    body = await CHAT.read(request)
+    turns = [turn_of(message, f"messages[{index}]") for index, message in enumerate(body.messages)]
+    tools = _tool_config(body)
+    tokens = body.max_tokens if body.max_completion_tokens is None else body.max_completion_tokens
+    logprobs = parse_logprobs(body.logprobs, body.top_logprobs)
+    switches = body.enable_thinking, body.think, body.thinking, body.reasoning, body.reasoning_effort
+    thinking = thinking_of(*switches, template_arguments=body.chat_template_kwargs)
+    task = task_of(turns, tokens=tokens, tools=tools, sampling=body.sampling, logprobs=logprobs, thinking=thinking)
+    prompt = InferenceRequest(body.model, task, parse_stop_sequences(body.stop))
+    formatter = ChatFormatter(body.model, ChoiceStream(body.n, body.stream_options.include_usage))
+    generations = [
+        Generation(choice, replace(formatter, index=index))
+        for index, choice in enumerate(expand_choices(prompt, body.n))
+    ]
+    return ReplyApp(answer, generations, body.stream, tools, merge_choices)
 
 
-def _tools(asked: ChatFields) -> Tools:
+def _tool_config(body: ChatFields) -> Tools:
     functions = list[Tool]()
-    only = ""
-    for index, tool in enumerate(asked.tools or ()):
+    forced_name = ""
+    for index, tool in enumerate(body.tools or ()):
         if tool.type != "function":
             raise unsupported_tool(tool.type, f"tools[{index}]")
         if tool.function is None:
             raise LocalError("is missing", field=f"tools[{index}].function", fix="give its name and parameters")
         functions.append(tool.function)
-    match asked.tool_choice:
+    match body.tool_choice:
         case str() as choice:
             pass
-        case ChosenTool(function=Chosen(name=only)):
+        case ChosenTool(function=Chosen(name=forced_name)):
             choice = "required"
         case ChosenTool(allowed_tools=AllowedTools(mode=choice, tools=allowed)):
-            names = [one["function"].get("name") for one in allowed if isinstance(one.get("function"), dict)]
+            names = [entry["function"].get("name") for entry in allowed if isinstance(entry.get("function"), dict)]
             functions = allowed_tools(functions, names)
         case other:
             raise unsupported_tool(other.type, "tool_choice")
-    form = form_of(asked.response_format, "response_format")
-    return tools_of(functions, choice, only, single=not asked.parallel_tool_calls, answer=form)
+    schema = parse_output_schema(body.response_format, "response_format")
+    return tools_of(functions, choice, forced_name, single=not body.parallel_tool_calls, output_schema=schema)
 
 
 @dataclass(frozen=True, slots=True)
-class ChatScript:
-    """One choice. See `reply.Script`."""
+class ChatFormatter:
+    """The `ResponseFormatter` for one choice of a chat completion."""
 
     model: str
     stream: ChoiceStream
@@ -171,51 +174,56 @@ class ChatScript:
     created: int = field(default_factory=lambda: int(time.time()))
     media_type: str = "text/event-stream"
 
-    def whole(self, said: CompletedResponse) -> object:
-        """The object itself."""
-        message: dict[str, Any] = {"role": "assistant", "content": said.text, "refusal": None}
-        if said.calls:
-            message |= {"content": said.text or None, "tool_calls": [_call(call) for call in said.calls]}
-        odds = _weighed(beside(said))
-        reason = finish_reason(said)
-        choice = {"index": self.index, "message": message, "logprobs": odds, "finish_reason": reason}
-        return self._frame("chat.completion", [choice], usage=usage_of(said))
+    def format_response(self, response: CompletedResponse) -> object:
+        """Return the complete chat completion object."""
+        message: dict[str, Any] = {"role": "assistant", "content": response.text, "refusal": None}
+        if response.calls:
+            message |= {"content": response.text or None, "tool_calls": [_format_call(call) for call in response.calls]}
+        logprobs = _format_logprobs(response_logprobs(response))
+        reason = finish_reason(response)
+        choice = {"index": self.index, "message": message, "logprobs": logprobs, "finish_reason": reason}
+        return self._frame("chat.completion", [choice], usage=usage_of(response))
 
-    def begin(self) -> bytes:
-        """Who speaks."""
+    def format_start(self) -> bytes:
+        """Encode the first chunk, which names the role."""
         return self._chunk({"role": "assistant", "content": ""})
 
-    def piece(self, text: str, logprobs: Sequence[Odds] = ()) -> bytes:
-        """More text."""
+    def format_delta(self, text: str, logprobs: Sequence[Odds] = ()) -> bytes:
+        """Encode a chunk with the next piece of text."""
         return self._chunk({"content": text}, logprobs=logprobs)
 
-    def end(self, said: CompletedResponse) -> bytes:
-        """The calls, why it ends, and what it has cost if that was asked."""
-        calls = [{"index": index, **_call(call)} for index, call in enumerate(said.calls)]
-        called = b"".join(self._chunk({"tool_calls": [call]}) for call in calls)
-        last = called + self._chunk({}, finish_reason(said), x_cyxnode=origin(said))
-        return last + self.stream.close(said, partial(self._frame, "chat.completion.chunk"))
+    def format_end(self, response: CompletedResponse) -> bytes:
+        """Encode the tool calls, the finish reason and, if requested, the token usage."""
+        calls = [{"index": index, **_format_call(call)} for index, call in enumerate(response.calls)]
+        call_chunks = b"".join(self._chunk({"tool_calls": [call]}) for call in calls)
+        chunks = call_chunks + self._chunk({}, finish_reason(response), x_cyxnode=billing_metadata(response))
+        return chunks + self.stream.close(response, partial(self._frame, "chat.completion.chunk"))
 
-    def broken(self, error: CyxError) -> bytes:
-        """An error that clients raise."""
-        return event(error_body(error))
+    def format_error(self, error: CyxError) -> bytes:
+        """Encode an error event, which clients raise as an exception."""
+        return encode_event(error_body(error))
 
     def _chunk(
-        self, delta: dict[str, Any], reason: str | None = None, logprobs: Sequence[Odds] = (), **more: object
+        self, delta: dict[str, Any], reason: str | None = None, logprobs: Sequence[Odds] = (), **extra_fields: object
     ) -> bytes:
-        choice = {"index": self.index, "delta": delta, "logprobs": _weighed(logprobs), "finish_reason": reason}
-        return event(self._frame("chat.completion.chunk", [choice], **more))
+        choice = {"index": self.index, "delta": delta, "logprobs": _format_logprobs(logprobs), "finish_reason": reason}
+        return encode_event(self._frame("chat.completion.chunk", [choice], **extra_fields))
 
-    def _frame(self, kind: str, choices: list[object], **more: object) -> dict[str, object]:
+    def _frame(self, kind: str, choices: list[object], **extra_fields: object) -> dict[str, object]:
         return {
-            "id": self.name, "object": kind, "created": self.created, "model": self.model, "choices": choices, **more,
-        }  # fmt: skip
+            "id": self.name,
+            "object": kind,
+            "created": self.created,
+            "model": self.model,
+            "choices": choices,
+            **extra_fields,
+        }
 
 
-def _weighed(logprobs: Sequence[Odds]) -> object:
-    return {"content": entries(logprobs), "refusal": None} if logprobs else None
+def _format_logprobs(logprobs: Sequence[Odds]) -> object:
+    return {"content": logprob_entries(logprobs), "refusal": None} if logprobs else None
 
 
-def _call(call: ResponseToolCall) -> dict[str, Any]:
+def _format_call(call: ResponseToolCall) -> dict[str, Any]:
     arguments = msgspec.json.encode(call.arguments).decode()
     return {"id": call.id, "type": "function", "function": {"name": call.name, "arguments": arguments}}

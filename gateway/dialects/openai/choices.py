@@ -1,4 +1,4 @@
-"""Several answers to one request, which OpenAI calls choices: chat and text completions write them down alike."""
+"""Multiple responses to one request (OpenAI's choices), shared by chat and text completions."""
 
 from __future__ import annotations
 
@@ -11,51 +11,58 @@ import msgspec
 from ....protocol.errors import LocalError
 from ...limits import CHOICES_MAX
 from ...routing.response_stream import CompletedResponse, InferenceRequest
-from ..reply import event
+from ..reply import encode_event
 
 DONE = b"data: [DONE]\n\n"
 
 
-def several(asked: InferenceRequest, count: int) -> list[InferenceRequest]:
-    """One prompt so many times, each with the next seed."""
+def expand_choices(request: InferenceRequest, count: int) -> list[InferenceRequest]:
+    """Return `count` copies of a request with consecutive seeds."""
     if not 1 <= count <= CHOICES_MAX:
         raise LocalError(f"is {count}", field="n", fix=f"from 1 to {CHOICES_MAX}")
-    seeds = ((asked.task.seed + index) % 2**53 for index in range(count))
-    return [InferenceRequest(asked.model, msgspec.structs.replace(asked.task, seed=seed), asked.stop) for seed in seeds]
+    seeds = ((request.task.seed + index) % 2**53 for index in range(count))
+    return [
+        InferenceRequest(request.model, msgspec.structs.replace(request.task, seed=seed), request.stop)
+        for seed in seeds
+    ]
 
 
-def joined(whole: Sequence[Any]) -> object:
-    """One object of several that have a choice each."""
-    choices = [choice for one in whole for choice in one["choices"]]
-    usage = {name: sum(one["usage"][name] for one in whole) for name in whole[0]["usage"]}
-    return {**whole[0], "choices": choices, "usage": usage}
+def merge_choices(completions: Sequence[Any]) -> object:
+    """Merge single-choice completion objects into one, summing their token usage."""
+    choices = [choice for completion in completions for choice in completion["choices"]]
+    usage = {name: sum(completion["usage"][name] for completion in completions) for name in completions[0]["usage"]}
+    return {**completions[0], "choices": choices, "usage": usage}
 
 
 @dataclass(slots=True)
 class ChoiceStream:
-    """Of `count` choices. With `usage` a last chunk of its own tells what all have cost."""
+    """Ends a stream once all `count` choices have finished. With `usage`, a last chunk reports their total usage."""
 
     count: int
     usage: bool
     _ended: list[CompletedResponse] = field(default_factory=list)
 
-    def close(self, said: CompletedResponse, frame: Callable[..., dict[str, object]]) -> bytes:
-        """What follows the end of a choice: nothing but after the last."""
-        self._ended.append(said)
+    def close(self, response: CompletedResponse, frame: Callable[..., dict[str, object]]) -> bytes:
+        """Record a finished choice. Return the end of the stream if it was the last one, and otherwise no bytes."""
+        self._ended.append(response)
         if len(self._ended) < self.count:
             return b""
-        return (event(frame([], usage=usage_of(*self._ended))) if self.usage else b"") + DONE
+        return (encode_event(frame([], usage=usage_of(*self._ended))) if self.usage else b"") + DONE
 
 
-def finish_reason(said: CompletedResponse) -> str:
-    """Why an answer ends."""
-    if said.calls:
+def finish_reason(response: CompletedResponse) -> str:
+    """Return OpenAI's name for the reason that a response ended."""
+    if response.calls:
         return "tool_calls"
-    return "length" if said.ended == "length" else "stop"
+    return "length" if response.ended == "length" else "stop"
 
 
-def usage_of(*answers: CompletedResponse) -> dict[str, int]:
-    """Tokens that were paid for."""
-    read = sum(said.prompt_tokens for said in answers)
-    wrote = sum(said.generated_tokens for said in answers)
-    return {"prompt_tokens": read, "completion_tokens": wrote, "total_tokens": read + wrote}
+def usage_of(*responses: CompletedResponse) -> dict[str, int]:
+    """Return the total billed token counts of the responses."""
+    input_tokens = sum(response.prompt_tokens for response in responses)
+    output_tokens = sum(response.generated_tokens for response in responses)
+    return {
+        "prompt_tokens": input_tokens,
+        "completion_tokens": output_tokens,
+        "total_tokens": input_tokens + output_tokens,
+    }

@@ -1,4 +1,4 @@
-"""`POST /v1/completions`: texts are continued as they stand, without any chat template."""
+"""OpenAI's `POST /v1/completions`, which continues a text without applying a chat template."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from ....protocol.inference import InferTask, Odds
 from ...limits import CHOICES_MAX
 from ...routing.response_stream import CompletedResponse, InferenceRequest
 from ..fields import Body
-from ..logprobs import beside, entries, wanted
-from ..reply import Answer, ReplyApp, Voice, event
+from ..logprobs import logprob_entries, parse_logprobs, response_logprobs
+from ..reply import Answer, Generation, ReplyApp, encode_event
 from ..sampling import SamplingFields
-from ..tasks import Text, checked, stop_words, tokens_of
+from ..tasks import Text, output_token_limit, parse_stop_sequences, validate_task
 from .chat import StreamOptions
-from .choices import ChoiceStream, finish_reason, joined, several, usage_of
+from .choices import ChoiceStream, expand_choices, finish_reason, merge_choices, usage_of
 from .errors import error_body
 
-NEUTRAL: dict[str, tuple[Any, ...]] = {
+NEUTRAL_VALUES: dict[str, tuple[Any, ...]] = {
     "best_of": (1,),
     "logit_bias": ({},),
     "suffix": ("",),
@@ -45,40 +45,40 @@ class CompletionFields(SamplingFields, kw_only=True):
     stream_options: StreamOptions = StreamOptions()
 
 
-COMPLETION = Body(CompletionFields, NEUTRAL, harmless={"user"})
+COMPLETION = Body(CompletionFields, NEUTRAL_VALUES, ignored={"user"})
 
 
 async def complete(answer: Answer, request: Request) -> ReplyApp:
     """Create a text completion, without a chat template (OpenAI API)."""
-    asked = await COMPLETION.read(request)
-    prompts = [asked.prompt] if isinstance(asked.prompt, str) else asked.prompt
-    count = len(prompts) * asked.n
+    body = await COMPLETION.read(request)
+    prompts = [body.prompt] if isinstance(body.prompt, str) else body.prompt
+    count = len(prompts) * body.n
     if not 1 <= count <= CHOICES_MAX:
-        fix = f"from 1 to {CHOICES_MAX}, times n"
+        fix = f"keep the number of prompts times n between 1 and {CHOICES_MAX}"
         raise LocalError(f"has {len(prompts)} texts", field="prompt", fix=fix)
-    if asked.echo and asked.logprobs is not None:
+    if body.echo and body.logprobs is not None:
         raise LocalError(
             "are available only for output tokens, not for the prompt", field="logprobs", fix="leave echo out"
         )
-    sampling = asked.sampling
-    odds = wanted(asked.logprobs is not None, asked.logprobs)
-    tokens = tokens_of(asked.max_tokens)
-    stop = stop_words(asked.stop)
-    first = CompletionScript(asked.model, ChoiceStream(count, asked.stream_options.include_usage))
-    voices = list[Voice]()
+    sampling = body.sampling
+    logprobs = parse_logprobs(body.logprobs is not None, body.logprobs)
+    tokens = output_token_limit(body.max_tokens)
+    stop = parse_stop_sequences(body.stop)
+    template = CompletionFormatter(body.model, ChoiceStream(count, body.stream_options.include_usage))
+    generations = list[Generation]()
     for prompt in prompts:
-        task = checked(
-            InferTask(prompts=(prompt,), plain=True, num_predict=tokens, logprobs=odds, **sampling), "prompt"
+        task = validate_task(
+            InferTask(prompts=(prompt,), plain=True, num_predict=tokens, logprobs=logprobs, **sampling), "prompt"
         )
-        for one in several(InferenceRequest(asked.model, task, stop), asked.n):
-            script = replace(first, index=len(voices), echo=prompt if asked.echo else "")
-            voices.append(Voice(one, script))
-    return ReplyApp(answer, voices, asked.stream, join=joined)
+        for choice in expand_choices(InferenceRequest(body.model, task, stop), body.n):
+            formatter = replace(template, index=len(generations), echo=prompt if body.echo else "")
+            generations.append(Generation(choice, formatter))
+    return ReplyApp(answer, generations, body.stream, join=merge_choices)
 
 
 @dataclass(slots=True)
-class CompletionScript:
-    """One choice, which begins with `echo`. See `reply.Script`."""
+class CompletionFormatter:
+    """The `ResponseFormatter` for one choice of a text completion. Its text starts with `echo`."""
 
     model: str
     stream: ChoiceStream
@@ -87,48 +87,53 @@ class CompletionScript:
     name: str = field(default_factory=lambda: f"cmpl-{secrets.token_hex(12)}")
     created: int = field(default_factory=lambda: int(time.time()))
     media_type: str = "text/event-stream"
-    _size: int = 0  # of the text until now
+    _text_offset: int = 0  # characters in the tokens formatted so far
 
-    def whole(self, said: CompletedResponse) -> object:
-        """The object itself."""
-        choice = self._choice(self.echo + said.text, finish_reason(said), beside(said))
-        return self._frame([choice], usage=usage_of(said))
+    def format_response(self, response: CompletedResponse) -> object:
+        """Return the complete text completion object."""
+        choice = self._choice(self.echo + response.text, finish_reason(response), response_logprobs(response))
+        return self._frame([choice], usage=usage_of(response))
 
-    def begin(self) -> bytes:
-        """The text that is continued, if it is wished."""
-        return self.piece(self.echo) if self.echo else b""
+    def format_start(self) -> bytes:
+        """Encode the prompt, if the client asked to have it echoed."""
+        return self.format_delta(self.echo) if self.echo else b""
 
-    def piece(self, text: str, logprobs: Sequence[Odds] = ()) -> bytes:
-        """More text."""
-        return event(self._frame([self._choice(text, logprobs=logprobs)]))
+    def format_delta(self, text: str, logprobs: Sequence[Odds] = ()) -> bytes:
+        """Encode a chunk with the next piece of text."""
+        return encode_event(self._frame([self._choice(text, logprobs=logprobs)]))
 
-    def end(self, said: CompletedResponse) -> bytes:
-        """Why it ends, and what it has cost if that was asked."""
-        return event(self._frame([self._choice("", finish_reason(said))])) + self.stream.close(said, self._frame)
+    def format_end(self, response: CompletedResponse) -> bytes:
+        """Encode the finish reason and, if requested, the token usage."""
+        return encode_event(self._frame([self._choice("", finish_reason(response))])) + self.stream.close(
+            response, self._frame
+        )
 
-    def broken(self, error: CyxError) -> bytes:
-        """An error that clients raise."""
-        return event(error_body(error))
+    def format_error(self, error: CyxError) -> bytes:
+        """Encode an error event, which clients raise as an exception."""
+        return encode_event(error_body(error))
 
-    def _frame(self, choices: list[object], **more: object) -> dict[str, object]:
+    def _frame(self, choices: list[object], **extra_fields: object) -> dict[str, object]:
         head = {"id": self.name, "object": "text_completion", "created": self.created, "model": self.model}
-        return {**head, "choices": choices, **more}
+        return {**head, "choices": choices, **extra_fields}
 
     def _choice(self, text: str, reason: str | None = None, logprobs: Sequence[Odds] = ()) -> object:
-        odds = self._weighed(entries(logprobs)) if logprobs else None
-        return {"index": self.index, "text": text, "logprobs": odds, "finish_reason": reason}
+        columns = self._format_logprobs(logprob_entries(logprobs)) if logprobs else None
+        return {"index": self.index, "text": text, "logprobs": columns, "finish_reason": reason}
 
-    def _weighed(self, tokens: list[dict[str, Any]]) -> object:
-        """In columns. Of several tokens that look alike the likeliest counts."""
-        places = list[int]()
+    def _format_logprobs(self, tokens: list[dict[str, Any]]) -> object:
+        """Return log-probabilities as parallel lists.
+
+        Of several alternatives with the same text, the likeliest is kept.
+        """
+        offsets = list[int]()
         for token in tokens:
-            places.append(self._size)
-            self._size += len(token["token"])
+            offsets.append(self._text_offset)
+            self._text_offset += len(token["token"])
         return {
             "tokens": [token["token"] for token in tokens],
             "token_logprobs": [token["logprob"] for token in tokens],
             "top_logprobs": [
-                {one["token"]: one["logprob"] for one in reversed(token["top_logprobs"])} for token in tokens
+                {entry["token"]: entry["logprob"] for entry in reversed(token["top_logprobs"])} for token in tokens
             ],
-            "text_offset": places,
+            "text_offset": offsets,
         }

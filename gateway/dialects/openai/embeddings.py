@@ -1,4 +1,4 @@
-"""`POST /v1/embeddings`."""
+"""OpenAI's embeddings endpoint, `POST /v1/embeddings`."""
 
 from __future__ import annotations
 
@@ -14,38 +14,38 @@ from starlette.requests import Request
 from ...routing.market import Market
 from ..fields import Body
 from ..reply import Answer
-from ..vectors import EmbeddingsApp, OneOrMore, fits, texts_of
+from ..vectors import EmbeddingInput, EmbeddingsApp, check_dimensions, texts_of
 
 
 class EmbeddingFields(msgspec.Struct, kw_only=True):
     """An embedding request. `dimensions`, if given, must equal the model's."""
 
     model: str
-    input: OneOrMore
+    input: EmbeddingInput
     encoding_format: Literal["float", "base64"] = "float"
     dimensions: int | None = None
 
 
-EMBEDDING = Body(EmbeddingFields, harmless={"user"})
+EMBEDDING = Body(EmbeddingFields, ignored={"user"})
 
 
 async def embed(market: Market, answer: Answer, request: Request) -> EmbeddingsApp:
     """Create embeddings (OpenAI API)."""
-    asked = await EMBEDDING.read(request)
-    texts = texts_of(asked.input, "input")
-    model = await market.find(asked.model, vectors=True)
-    fits(model, asked.dimensions)
-    return EmbeddingsApp(answer, asked.model, model, texts, partial(_written, asked))
+    body = await EMBEDDING.read(request)
+    texts = texts_of(body.input, "input")
+    model = await market.find(body.model, vectors=True)
+    check_dimensions(model, body.dimensions)
+    return EmbeddingsApp(answer, body.model, model, texts, partial(_format_embeddings, body))
 
 
-def _written(asked: EmbeddingFields, vectors: Sequence[bytes], tokens: int) -> object:
+def _format_embeddings(body: EmbeddingFields, vectors: Sequence[bytes], tokens: int) -> object:
     data = [
-        {"object": "embedding", "index": index, "embedding": _encoded(vector, asked.encoding_format)}
+        {"object": "embedding", "index": index, "embedding": _encode_vector(vector, body.encoding_format)}
         for index, vector in enumerate(vectors)
     ]
     usage = {"prompt_tokens": tokens, "total_tokens": tokens}
-    return {"object": "list", "data": data, "model": asked.model, "usage": usage}
+    return {"object": "list", "data": data, "model": body.model, "usage": usage}
 
 
-def _encoded(vector: bytes, form: str) -> object:
-    return b64encode(vector).decode() if form == "base64" else struct.unpack(f"<{len(vector) // 4}f", vector)
+def _encode_vector(vector: bytes, encoding: str) -> object:
+    return b64encode(vector).decode() if encoding == "base64" else struct.unpack(f"<{len(vector) // 4}f", vector)

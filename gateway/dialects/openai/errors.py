@@ -1,4 +1,4 @@
-"""How OpenAI's clients hear of a refusal."""
+"""Error responses in the format of OpenAI's API."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from ....protocol.errors import CyxError, LocalError
 from ...refusals import status_of
 from ..context_overflow import CODE, client_message, is_context_overflow
 
-_KINDS = {
+_ERROR_TYPES = {
     401: ("authentication_error", "invalid_api_key"),
     402: ("insufficient_quota", "insufficient_quota"),
     403: ("permission_error", None),
@@ -16,9 +16,9 @@ _KINDS = {
 
 
 def error_body(error: CyxError) -> object:
-    """`param` names the field."""
+    """Return the JSON body for `error`, with the invalid field in `param`."""
     status = status_of(error)
-    kind, code = _KINDS.get(status, ("invalid_request_error" if status < 500 else "server_error", None))
+    kind, code = _ERROR_TYPES.get(status, ("invalid_request_error" if status < 500 else "server_error", None))
     field = error.field if isinstance(error, LocalError) else None
     if status == 404 and field == "model":
         code = "model_not_found"

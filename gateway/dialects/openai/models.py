@@ -1,4 +1,4 @@
-"""`GET /v1/models` and `GET /v1/models/NAME`, which Anthropic's clients read as well: each finds its own fields."""
+"""`GET /v1/models` and `GET /v1/models/NAME`. Responses have the fields of both OpenAI's and Anthropic's APIs."""
 
 from __future__ import annotations
 
@@ -11,36 +11,41 @@ from ....client.asking import ModelProviders
 from ....protocol.limits.compute import GENERATED_TOKEN_UNITS, PROMPT_TOKEN_UNITS
 from ....protocol.limits.shared import MICRO
 from ...routing.market import Market
-from ..reply import written
+from ..reply import json_response
 
 
 async def list_models(market: Market, _: Request) -> Response:
     """List the models that live nodes serve (OpenAI API)."""
-    cards = [_card(served, market.usd_per_cyx) for served in await market.models()]
-    ends = {"first_id": cards[0]["id"], "last_id": cards[-1]["id"]} if cards else {"first_id": None, "last_id": None}
-    return written({"object": "list", "data": cards, "has_more": False, **ends})
+    cards = [_card(providers, market.usd_per_cyx) for providers in await market.models()]
+    cursors = {"first_id": cards[0]["id"], "last_id": cards[-1]["id"]} if cards else {"first_id": None, "last_id": None}
+    return json_response({"object": "list", "data": cards, "has_more": False, **cursors})
 
 
 async def show_model(market: Market, request: Request) -> Response:
     """Get the details of a model (OpenAI API)."""
-    return written(_card(await market.find(request.path_params["name"]), market.usd_per_cyx))
+    return json_response(_card(await market.find(request.path_params["name"]), market.usd_per_cyx))
 
 
-def _card(served: ModelProviders, usd_per_cyx: float) -> dict[str, object]:
-    """`context_window` and `nodes` are fields of nobody else; `pricing`, in dollars a token, is one of OpenRouter's."""
+def _card(providers: ModelProviders, usd_per_cyx: float) -> dict[str, object]:
+    """Return a model's entry in the model list.
+
+    `context_window` and `nodes` are our own extensions. `pricing` is OpenRouter's, in US dollars per token.
+    """
     now = datetime.now(UTC)
-    read, wrote = (served.cost(units * MICRO) / MICRO**2 for units in (PROMPT_TOKEN_UNITS, GENERATED_TOKEN_UNITS))
-    prices = {"prompt": read, "completion": 0 if served.dimensions else wrote}
+    input_price, output_price = (
+        providers.cost(units * MICRO) / MICRO**2 for units in (PROMPT_TOKEN_UNITS, GENERATED_TOKEN_UNITS)
+    )
+    prices = {"prompt": input_price, "completion": 0 if providers.dimensions else output_price}
     pricing = {name: f"{cyx * usd_per_cyx:.12f}" for name, cyx in prices.items()}
     return {
-        "id": served.name,
+        "id": providers.name,
         "object": "model",
         "created": int(now.timestamp()),
         "owned_by": "cyxnode",
         "type": "model",
-        "display_name": served.name,
+        "display_name": providers.name,
         "created_at": now.isoformat(),
-        "context_window": served.context,
-        "nodes": len(served.nodes),
+        "context_window": providers.context,
+        "nodes": len(providers.nodes),
         **({"pricing": pricing} if usd_per_cyx else {}),
     }

@@ -1,4 +1,4 @@
-"""`POST /v1/responses`: the whole dialogue comes with each request, since the gateway keeps none."""
+"""OpenAI's `POST /v1/responses`. The gateway stores no conversations, so each request carries the whole dialogue."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from ....protocol.errors import LocalError
 from ....protocol.inference import Turn
 from ...routing.response_stream import InferenceRequest
 from ..fields import Body
-from ..logprobs import wanted
-from ..reply import Answer, ReplyApp, Voice
-from ..sampling import SamplingFields, Share, Temperature
-from ..tasks import Content, DialogueMessage, Text, form_of, task_of, text_of, turn_of
+from ..logprobs import parse_logprobs
+from ..reply import Answer, Generation, ReplyApp
+from ..sampling import Probability, SamplingFields, Temperature
+from ..tasks import Content, DialogueMessage, Text, parse_output_schema, task_of, text_of, turn_of
 from ..thinking import Switch, thinking_of
 from ..tools import Tools, allowed_tools, call_text, result_text, tools_of, unsupported_tool
-from .response_script import ResponseScript
+from .response_script import ResponsesApiFormatter
 from .response_tools import ResponseTools, is_hosted
 
-NEUTRAL: dict[str, tuple[Any, ...]] = {
+NEUTRAL_VALUES: dict[str, tuple[Any, ...]] = {
     "background": (False,),
     "background_options": (),
     "conversation": (),
@@ -30,7 +30,7 @@ NEUTRAL: dict[str, tuple[Any, ...]] = {
     "prompt": (),
 }
 LOGPROBS = "message.output_text.logprobs"
-HARMLESS = frozenset(
+IGNORED_FIELDS = frozenset(
     [
         "access_programs",
         "client_metadata",
@@ -50,15 +50,26 @@ HARMLESS = frozenset(
         "user",
     ]
 )
-"""They steer how OpenAI runs its service, or are hints. A dialogue that is too long is refused, never cut."""
+"""Hints, and fields that control OpenAI's own service. A dialogue that is too long is refused, never truncated."""
 _IGNORED_ITEMS = frozenset(
     [
-        "additional_tools", "configuration_update",  # they are no part of the dialogue
-        "reasoning", "reasoning_deadline",
-        "clock_call", "clock_call_output", "code_interpreter_call", "file_search_call", "image_generation_call",
-        "mcp_call", "mcp_list_tools", "web_search_call",  # what hosted tools have done for an earlier answer
+        # Not part of the dialogue.
+        "additional_tools",
+        "configuration_update",
+        # The reasoning of earlier responses.
+        "reasoning",
+        "reasoning_deadline",
+        # Earlier calls of hosted tools.
+        "clock_call",
+        "clock_call_output",
+        "code_interpreter_call",
+        "file_search_call",
+        "image_generation_call",
+        "mcp_call",
+        "mcp_list_tools",
+        "web_search_call",
     ]
-)  # fmt: skip
+)
 
 
 class Item(msgspec.Struct, kw_only=True):
@@ -79,7 +90,7 @@ class Item(msgspec.Struct, kw_only=True):
     current_time: str = ""
 
     def turn(self, where: str, tools: ResponseTools) -> Turn:
-        """Its text, for what it is. Raises LocalError for a type that is not supported."""
+        """Convert this item to a dialogue turn. Raises LocalError if its type is not supported."""
         kind = "item_reference" if self.type == "message" and self.id and self.content is None else self.type
         match kind:
             case "message":
@@ -126,7 +137,7 @@ FunctionOrOther = Annotated[
         }
     ),
 ]
-"""See `ResponseTools`."""
+"""A tool definition of any type. `ResponseTools` validates it."""
 
 
 class TextOptions(msgspec.Struct, frozen=True):
@@ -144,7 +155,7 @@ class ResponseFields(msgspec.Struct, kw_only=True):
     instructions: str = ""
     max_output_tokens: int | None = None
     temperature: Temperature | None = None
-    top_p: Share | None = None
+    top_p: Probability | None = None
     text: TextOptions = TextOptions()
     tools: list[FunctionOrOther] = []
     tool_choice: str | ResponseToolChoice = "auto"
@@ -155,57 +166,66 @@ class ResponseFields(msgspec.Struct, kw_only=True):
     reasoning: Switch = None
 
 
-RESPONSE = Body(ResponseFields, NEUTRAL, HARMLESS)
+RESPONSE = Body(ResponseFields, NEUTRAL_VALUES, IGNORED_FIELDS)
 
 
-def _tools(asked: ResponseFields, offered: ResponseTools) -> Tools:
-    functions = offered.functions
-    only = ""
-    match asked.tool_choice:
+def _tool_config(body: ResponseFields, request_tools: ResponseTools) -> Tools:
+    functions = request_tools.functions
+    forced_name = ""
+    match body.tool_choice:
         case str() as choice:
             pass
         case ResponseToolChoice(type="" | "function" | "custom", name=name) if name:
             choice = "required"
-            only = offered.shown_name(name)
+            forced_name = request_tools.shown_name(name)
         case ResponseToolChoice(type="allowed_tools", mode=choice, tools=allowed):
-            names = [offered.shown_name(str(one.get("name")), str(one.get("namespace") or "")) for one in allowed]
+            names = [
+                request_tools.shown_name(str(tool.get("name")), str(tool.get("namespace") or "")) for tool in allowed
+            ]
             functions = allowed_tools(functions, names)
         case other:
             raise unsupported_tool(other.type, "tool_choice")
-    form = form_of(asked.text.format, "text.format")
-    return tools_of(functions, choice, only, single=not asked.parallel_tool_calls, answer=form)
+    schema = parse_output_schema(body.text.format, "text.format")
+    return tools_of(functions, choice, forced_name, single=not body.parallel_tool_calls, output_schema=schema)
 
 
 async def respond(answer: Answer, request: Request) -> ReplyApp:
     """Create a response (OpenAI Responses API). The gateway stores no conversation state."""
-    asked = await RESPONSE.read(request)
-    items = [Item(content=asked.input)] if isinstance(asked.input, str) else asked.input
-    offered = ResponseTools()
-    offered.add(asked.tools, "tools")
+    body = await RESPONSE.read(request)
+    items = [Item(content=body.input)] if isinstance(body.input, str) else body.input
+    request_tools = ResponseTools()
+    request_tools.add(body.tools, "tools")
     for index, item in enumerate(items):
         if item.type in ("additional_tools", "tool_search_output"):
-            offered.add(item.tools, f"input[{index}].tools")
-    said = [Turn("system", asked.instructions)] if asked.instructions else []
-    said += [item.turn(f"input[{at}]", offered) for at, item in enumerate(items) if item.type not in _IGNORED_ITEMS]
-    tools = _tools(asked, offered)
-    sampling = SamplingFields(temperature=asked.temperature, top_p=asked.top_p).sampling
-    odds = wanted(LOGPROBS in asked.include or bool(asked.top_logprobs), asked.top_logprobs)
-    thinking = thinking_of(*(item.reasoning for item in reversed(items)), asked.reasoning)
+            request_tools.add(item.tools, f"input[{index}].tools")
+    turns = [Turn("system", body.instructions)] if body.instructions else []
+    turns += [
+        item.turn(f"input[{position}]", request_tools)
+        for position, item in enumerate(items)
+        if item.type not in _IGNORED_ITEMS
+    ]
+    tools = _tool_config(body, request_tools)
+    sampling = SamplingFields(temperature=body.temperature, top_p=body.top_p).sampling
+    logprobs = parse_logprobs(LOGPROBS in body.include or bool(body.top_logprobs), body.top_logprobs)
+    thinking = thinking_of(*(item.reasoning for item in reversed(items)), body.reasoning)
     task = task_of(
-        said, tokens=asked.max_output_tokens, tools=tools, sampling=sampling, logprobs=odds, thinking=thinking
+        turns, tokens=body.max_output_tokens, tools=tools, sampling=sampling, logprobs=logprobs, thinking=thinking
     )
-    told: dict[str, object] = {
-        "instructions": asked.instructions or None,
-        "max_output_tokens": asked.max_output_tokens,
-        "model": asked.model,
-        "parallel_tool_calls": asked.parallel_tool_calls,
-        "temperature": asked.temperature,
-        "text": {"format": asked.text.format or {"type": "text"}},
-        "tool_choice": asked.tool_choice,
-        "tools": [tool for tool in asked.tools if not is_hosted(tool)],
-        "top_logprobs": asked.top_logprobs,
-        "top_p": asked.top_p,
+    echoed_fields: dict[str, object] = {
+        "instructions": body.instructions or None,
+        "max_output_tokens": body.max_output_tokens,
+        "model": body.model,
+        "parallel_tool_calls": body.parallel_tool_calls,
+        "temperature": body.temperature,
+        "text": {"format": body.text.format or {"type": "text"}},
+        "tool_choice": body.tool_choice,
+        "tools": [tool for tool in body.tools if not is_hosted(tool)],
+        "top_logprobs": body.top_logprobs,
+        "top_p": body.top_p,
     }
     return ReplyApp(
-        answer, [Voice(InferenceRequest(asked.model, task), ResponseScript(told, offered))], asked.stream, tools
+        answer,
+        [Generation(InferenceRequest(body.model, task), ResponsesApiFormatter(echoed_fields, request_tools))],
+        body.stream,
+        tools,
     )

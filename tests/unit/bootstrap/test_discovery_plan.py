@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import pairwise
 
-from cyxnode.bootstrap.discovery_plan import DiscoveryPlan, DiscoveryStep, Facts
+from cyxnode.bootstrap.discovery_plan import DiscoveryPlan, DiscoveryState, DiscoveryStep
 from cyxnode.p2p.limits.discovery import (
     PROVIDE_INTERVAL_S,
     REGISTER_INTERVAL_S,
@@ -13,13 +13,15 @@ from cyxnode.p2p.limits.discovery import (
     WALK_INTERVAL_S,
 )
 
-NOBODY = Facts(neighbours=0, points=0, of_class=True, short=True)
-LONELY = Facts(neighbours=1, points=1, of_class=True, short=True)
-SETTLED = Facts(neighbours=9, points=1, of_class=True, short=False)
-LAMP = Facts(neighbours=9, points=0, of_class=False, short=True)
+NOBODY = DiscoveryState(neighbours=0, points=0, in_pool=True, needs_peers=True)
+LONELY = DiscoveryState(neighbours=1, points=1, in_pool=True, needs_peers=True)
+SETTLED = DiscoveryState(neighbours=9, points=1, in_pool=True, needs_peers=False)
+LAMP = DiscoveryState(neighbours=9, points=0, in_pool=False, needs_peers=True)
 
 
-def run(plan: DiscoveryPlan, facts: Facts, until_s: float, *, ok: bool = True) -> list[tuple[float, DiscoveryStep]]:
+def run(
+    plan: DiscoveryPlan, facts: DiscoveryState, until_s: float, *, ok: bool = True
+) -> list[tuple[float, DiscoveryStep]]:
     """All steps of a time in which the facts stay as they are, looked at every second."""
     taken = []
     for now_s in range(int(until_s)):
@@ -59,8 +61,10 @@ def test_a_bootstrap_node_only_finds_its_place() -> None:
 
 
 def test_a_mere_client_looks_only_while_it_is_short() -> None:
-    assert run(DiscoveryPlan(), Facts(9, 0, of_class=False, short=False, serves=False), 10_000) == []
-    assert run(DiscoveryPlan(), Facts(9, 0, of_class=False, short=True, serves=False), 100) == [(0, DiscoveryStep.WALK)]
+    assert run(DiscoveryPlan(), DiscoveryState(9, 0, in_pool=False, needs_peers=False, serves=False), 10_000) == []
+    assert run(DiscoveryPlan(), DiscoveryState(9, 0, in_pool=False, needs_peers=True, serves=False), 100) == [
+        (0, DiscoveryStep.WALK)
+    ]
 
 
 def test_searching_in_vain_becomes_seldom() -> None:

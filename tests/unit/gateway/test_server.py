@@ -60,7 +60,7 @@ async def test_a_connection_is_closed_with_its_answer_where_the_client_wants_tha
 
 
 async def test_who_takes_no_answer_keeps_nobody_from_stopping(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("cyxnode.gateway.server.ANSWER_TAKEN_S", 0.1)
+    monkeypatch.setattr("cyxnode.gateway.server.SEND_TIMEOUT_S", 0.1)
 
     async def much(_: Request) -> PlainTextResponse:
         return PlainTextResponse("x" * 2**26)

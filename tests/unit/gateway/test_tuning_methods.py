@@ -21,7 +21,7 @@ from cyxnode.gateway.auth.keys import Keys
 from cyxnode.gateway.auth.orders import Orders
 from cyxnode.gateway.files.files import Files
 from cyxnode.gateway.routing.market import Market
-from cyxnode.gateway.tuning.tuner import Tuner, _event, _wanted
+from cyxnode.gateway.tuning.tuner import Tuner, _tuning_event, _tuning_request
 from cyxnode.gateway.tuning.tuning import Hyperparameters, Tuning
 from cyxnode.scheduler.buyer.request import Stage
 from cyxnode.scheduler.buyer.terms import TERMS, terms_of
@@ -77,12 +77,12 @@ async def test_terms_are_kept_and_a_key_continues_only_from_its_own_adapters(
         AsyncOpenAI(base_url=f"{here.url}/v1", api_key=here.key, max_retries=0) as client,
     ):
         tuner = Tuner(here.office.market, Orders(here.office.session, here.office.budgets))
-        key, jobs = tuner.keys.opened(here.key), client.fine_tuning.jobs
+        key, jobs = tuner.keys.authenticate(here.key), client.fine_tuning.jobs
         file = await client.files.create(file=("in.jsonl", b"{}"), purpose="fine-tune")
 
         async def create(model: str, **more: Any) -> Any:
             job = tuner.jobs(key).get((await jobs.create(model=model, training_file=file.id, extra_body=more)).id)
-            return job, _wanted(job, Files(tuner.keys.folder_of(key)), tmp_path / job.id)
+            return job, _tuning_request(job, Files(tuner.keys.folder_of(key)), tmp_path / job.id)
 
         terms = {"budget": 2.5, "region": "eu", "value_of_time": "0.1", "memory_mb": 3_000, "instalment": "90s"}
         job, wanted = await create("me/Tiny", save_steps="epoch", **terms)
@@ -95,7 +95,7 @@ async def test_terms_are_kept_and_a_key_continues_only_from_its_own_adapters(
         assert left_out == {"nodes", "rounds", "report_to", "second_is_worth"}
 
         assert not (await jobs.checkpoints.list(job.id)).data
-        tuner._change(key, job, **tuner._store(key, job, result))
+        tuner._update(key, job, **tuner._store(key, job, result))
         last, first = (await jobs.checkpoints.list(job.id)).data
         assert (last.step_number, first.metrics.full_valid_loss, last.metrics.full_valid_loss) == (3, 0.5, None)
         name = f"ft:tiny:cyxnode:{job.id[-8:]}"
@@ -129,7 +129,7 @@ async def test_a_checkpoint_is_listed_when_its_instalment_is_paid(
     async with open_laptop() as laptop, plain_nursery() as nursery:
         await laptop.world.open_requester(laptop.peer, print)
         session = JobSession(laptop.peer.service, nursery, tmp_path)
-        tuner, key = Tuner(Market(session.service), Orders(session, Budgets(keys))), keys.opened(keys.add("test"))
+        tuner, key = Tuner(Market(session.service), Orders(session, Budgets(keys))), keys.authenticate(keys.add("test"))
         await trio.sleep(6)
         name = await session.submit(request.with_terms(instalment_s=30))
         job = Tuning(
@@ -164,4 +164,4 @@ async def test_a_checkpoint_is_listed_when_its_instalment_is_paid(
     ],
 )
 def test_events_use_the_words_of_the_command_line(stage: str, detail: str, message: str) -> None:
-    assert _event(Stage(stage, 0, detail)).message == message
+    assert _tuning_event(Stage(stage, 0, detail)).message == message

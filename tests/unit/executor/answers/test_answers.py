@@ -14,7 +14,7 @@ import trio
 
 from answer_models import TorchModels, answer_order
 from cyxnode.executor.answers.compute import AnswerCompute
-from cyxnode.executor.answers.work import ConversationTry
+from cyxnode.executor.answers.work import ConversationTrial
 from cyxnode.executor.text.model import ModelFiles, model_id
 from cyxnode.protocol.contract.statements import model_pool
 from cyxnode.protocol.envelope.codec import encode
@@ -260,4 +260,4 @@ async def test_what_our_server_refuses_is_no_fault_of_who_wants_to_talk() -> Non
         return nullcontext(Refusing())
 
     with pytest.raises(ExecutionFailed, match="no models loaded"):
-        await ConversationTry(opened, ConversationOrder(model=our_id(), secret=bytes(32)), 0).attempt()
+        await ConversationTrial(opened, ConversationOrder(model=our_id(), secret=bytes(32)), 0).attempt()

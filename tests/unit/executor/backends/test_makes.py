@@ -13,7 +13,7 @@ import msgspec
 import pytest
 import trio
 
-from cyxnode.executor.backends.reading import framing_of
+from cyxnode.executor.backends.reading import template_suffix
 from cyxnode.executor.backends.server import ServerInference, digest_of, open_server
 from cyxnode.executor.text.model import ModelFiles, ModelManifest
 from cyxnode.protocol.errors import ExecutionFailed, LocalError, TransientError
@@ -263,7 +263,7 @@ def reads(request: dict[str, Any]) -> tuple[int, object]:
 
 async def test_a_server_that_tells_its_tokens_scores_what_another_has_written() -> None:
     async with backend_of(reads) as (backend, _):
-        framing = await framing_of(backend, "big")
+        framing = await template_suffix(backend, "big")
         model = ModelFiles(msgspec.structs.replace(MODEL.manifest, digest=digest_of("big", framing)))
         async with backend.inference_session(model, ask("Hello")) as session:
             (answer,) = await session.generate(Heard())
@@ -286,7 +286,7 @@ async def test_a_server_that_tells_its_tokens_scores_what_another_has_written() 
 
 async def test_of_a_server_that_tells_no_tokens_nothing_is_known_but_a_name() -> None:
     async with backend_of(lambda _: (404, {"detail": "Not Found"})) as (backend, _):
-        assert await framing_of(backend, "big") == ()
+        assert await template_suffix(backend, "big") == ()
         async with backend.inference_session(MODEL, ask("Hello")) as session:
             with pytest.raises(LocalError, match=r"answer\.tokens: is not supported"):
                 await session.check(Generated(0, "Hi", (1,), 2, 1, "end", 0, b""))
@@ -307,4 +307,4 @@ async def test_a_server_that_is_busy_is_not_taken_for_one_that_tells_nothing(mon
     monkeypatch.setattr("cyxnode.executor.backends.http_client.MODEL_SERVER_BUSY_S", 0.0)
     async with backend_of(lambda _: (503, {"detail": "loading"})) as (backend, _):
         with pytest.raises(TransientError, match="busy"):
-            await framing_of(backend, "big")
+            await template_suffix(backend, "big")

@@ -9,7 +9,7 @@ import trio
 from trio.testing import MockClock
 
 from cyxnode.executor.limits import MODEL_IDLE_MAX_S, MODEL_LOOK_S, MODEL_RETRY_S, MODEL_ROOM_MAX_S
-from cyxnode.executor.models.memory import LoadedModel, fits_ever, idle, room_for
+from cyxnode.executor.models.memory import LoadedModel, check_fits_budget, choose_evictions, idle
 from cyxnode.executor.models.registry import open_registry
 from cyxnode.protocol.errors import ExecutionFailed
 from inference_models import ask
@@ -25,17 +25,17 @@ def test_the_least_recently_used_goes_and_no_more_than_is_needed() -> None:
         LoadedModel(2, 10, 0, 2.0),
         LoadedModel(3, 0, 0, 0.0),
     ]
-    assert room_for(10, 100, held) == ()
-    assert room_for(11, 100, held) == (1,)
-    assert room_for(50, 100, held) == (1,)
-    assert room_for(55, 100, held) == (1, 2)
-    assert room_for(100, 100, held) == (1, 2, 0)
+    assert choose_evictions(10, 100, held) == ()
+    assert choose_evictions(11, 100, held) == (1,)
+    assert choose_evictions(50, 100, held) == (1,)
+    assert choose_evictions(55, 100, held) == (1, 2)
+    assert choose_evictions(100, 100, held) == (1, 2, 0)
     busy = [LoadedModel(0, 40, 1, 0.0), LoadedModel(1, 40, 0, 1.0)]
-    assert room_for(60, 100, busy) == (1,)
-    assert room_for(61, 100, busy) is None
+    assert choose_evictions(60, 100, busy) == (1,)
+    assert choose_evictions(61, 100, busy) is None
     assert idle(busy, 101.0, 100.0) == (1,)
     with pytest.raises(ExecutionFailed, match="it needs 2 MiB, but the memory limit for all models is 1 MiB"):
-        fits_ever(MIB + 1, MIB)
+        check_fits_budget(MIB + 1, MIB)
 
 
 async def test_models_stay_warm_and_make_room_for_others(tmp_path: Path, autojump_clock: MockClock) -> None:

@@ -11,7 +11,7 @@ import trio
 from trio.testing import MockClock
 
 from cyxnode.gateway.auth.budgets import DAY_S, Budgets
-from cyxnode.gateway.auth.gate import NOBODY
+from cyxnode.gateway.auth.gate import ANONYMOUS_KEY
 from cyxnode.gateway.auth.keys import Key, Keys
 from cyxnode.gateway.refusals import Refused
 from cyxnode.protocol.units import MicroCyx
@@ -20,7 +20,7 @@ CYX = 1_000_000
 
 
 def opened(keys: Keys, name: str = "laptop", budget: int = 0, per_day: int = 0) -> Key:
-    key = keys.opened(keys.add(name, budget=MicroCyx(budget), per_day=MicroCyx(per_day)))
+    key = keys.authenticate(keys.add(name, budget=MicroCyx(budget), per_day=MicroCyx(per_day)))
     assert key is not None
     return key
 
@@ -28,7 +28,7 @@ def opened(keys: Keys, name: str = "laptop", budget: int = 0, per_day: int = 0) 
 async def why_not(budgets: Budgets, key: Key, most: int = 1) -> str:
     """Why it may buy nothing; '' when it may."""
     try:
-        async with budgets.buying(key, most):
+        async with budgets.reserve(key, most):
             return ""
     except Refused as refused:
         return f"{refused.status} {refused}"
@@ -60,10 +60,10 @@ async def test_each_day_has_a_budget_of_its_own(tmp_path: Path, monkeypatch: pyt
 async def test_the_gateway_has_a_budget_for_all_keys_together(tmp_path: Path) -> None:
     keys = Keys(tmp_path)
     budgets, laptop, phone = Budgets(keys, MicroCyx(3 * CYX)), opened(keys), opened(keys, "phone")
-    for key in laptop, phone, NOBODY:
+    for key in laptop, phone, ANONYMOUS_KEY:
         assert not await why_not(budgets, key)
         budgets.spend(key, MicroCyx(CYX))
-    for key in laptop, phone, NOBODY:
+    for key in laptop, phone, ANONYMOUS_KEY:
         refused = await why_not(budgets, key)
         assert "this gateway has nothing left of its 3.000000 CYX a day" in refused and "--daily-budget" in refused
     assert (budgets.spent(laptop).in_all, budgets.spent(budgets.whole).in_all) == (CYX, 3 * CYX)
@@ -77,7 +77,7 @@ async def test_answers_at_the_same_time_spend_no_more_than_one_after_the_other(
 
     async def answer() -> None:
         try:
-            async with budgets.buying(key, 60):
+            async with budgets.reserve(key, 60):
                 await trio.sleep(1)
                 budgets.spend(key, MicroCyx(30))
         except Refused as error:
@@ -95,10 +95,10 @@ async def test_what_a_job_may_cost_is_owed_until_it_has_ended(tmp_path: Path) ->
     budgets, key = Budgets(keys, MicroCyx(200)), opened(keys, budget=100)
     budgets.owe(key, "job", 100)
     assert "wait for its jobs" in await why_not(Budgets(Keys(tmp_path)), key), "a restart has forgotten it"
-    assert budgets.left(NOBODY) == 100
+    assert budgets.remaining(ANONYMOUS_KEY) == 100
     for _ in range(2):
         budgets.settle(key, "job", MicroCyx(40))
-    assert (budgets.spent(key).in_all, budgets.left(key), budgets.left(NOBODY)) == (40, 60, 160)
+    assert (budgets.spent(key).in_all, budgets.remaining(key), budgets.remaining(ANONYMOUS_KEY)) == (40, 60, 160)
 
 
 async def test_a_key_that_is_removed_spends_nothing_more(tmp_path: Path) -> None:

@@ -10,8 +10,8 @@ import trio
 import trio.testing
 from trio.testing import MockClock
 
-from cyxnode.gateway.app import refusal
-from cyxnode.gateway.auth.gate import NOBODY, AuthMiddleware
+from cyxnode.gateway.app import error_response
+from cyxnode.gateway.auth.gate import ANONYMOUS_KEY, AuthMiddleware
 from cyxnode.gateway.auth.keys import Keys
 from cyxnode.protocol.errors import LocalError
 
@@ -25,7 +25,7 @@ class Room:
         self.keys, self.came, self.leave = Keys(folder), list[str](), trio.Event()
         if not crowded:
             self.leave.set()
-        self.door = AuthMiddleware(self, self.keys, refusal, **options)
+        self.door = AuthMiddleware(self, self.keys, error_response, **options)
 
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
         self.came.append(scope["key"].name)
@@ -70,7 +70,7 @@ async def test_pages_of_other_sites_stay_outside_even_with_a_key(tmp_path: Path)
 
 async def test_without_keys_every_program_of_this_machine_is_nobody(tmp_path: Path) -> None:
     room = Room(tmp_path, open=True)
-    assert await room.ask({}) == 200 and room.came == [NOBODY.name]
+    assert await room.ask({}) == 200 and room.came == [ANONYMOUS_KEY.name]
     assert await room.ask({"origin": "https://example.org"}) == 403
 
 

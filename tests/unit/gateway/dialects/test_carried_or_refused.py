@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cyxnode.executor.backends.openai_api import refusal_of, words_of
+from cyxnode.executor.backends.openai_api import prompt_fields, server_error
 from cyxnode.executor.text.writing import encode_prompts
-from cyxnode.gateway.app import refusal
+from cyxnode.gateway.app import error_response
 from cyxnode.gateway.dialects import anthropic, ollama, openai
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.errors import LocalError
@@ -57,7 +57,7 @@ async def task_for(endpoint: Any, **fields: Any) -> InferTask:
 async def test_the_thinking_switch_is_carried_through(endpoint: Any, fields: dict[str, Any], thinking: Any) -> None:
     task = await task_for(endpoint, **fields)
     assert task.thinking is thinking
-    assert words_of(task, 0).get("chat_template_kwargs", {}).get("enable_thinking", msgspec.UNSET) is thinking
+    assert prompt_fields(task, 0).get("chat_template_kwargs", {}).get("enable_thinking", msgspec.UNSET) is thinking
     assert (b"thinking" in codec.encode(task)) is (thinking is not msgspec.UNSET)
 
 
@@ -111,15 +111,15 @@ def test_an_overflow_has_the_words_that_clients_match(path: str) -> None:
         b"This model's maximum context length is 256 tokens. However, your request has 300 input tokens.",
         b"the request exceeds the available context size, try increasing it",
     )
-    for reason in (*(str(refusal_of(400, said, 0)) for said in servers), refused_by_engine()):
-        response = refusal(path, LocalError(reason, field="prompt"))
+    for reason in (*(str(server_error(400, said, 0)) for said in servers), refused_by_engine()):
+        response = error_response(path, LocalError(reason, field="prompt"))
         body = bytes(response.body).decode()
         assert response.status_code == 400
         assert "prompt is too long" in body and "is longer than the model's context length" in body
         assert ('"code":"context_length_exceeded"' in body) is (path == "/v1/chat/completions")
     assert "prompt is too long: 300 tokens > 256 maximum" in body
-    other = LocalError(str(refusal_of(400, b"invalid grammar", 0)), field="prompt")
-    assert b"too long" not in refusal(path, other).body
+    other = LocalError(str(server_error(400, b"invalid grammar", 0)), field="prompt")
+    assert b"too long" not in error_response(path, other).body
 
 
 @pytest.mark.parametrize(
@@ -135,4 +135,4 @@ def test_an_overflow_has_the_words_that_clients_match(path: str) -> None:
 async def test_a_dialogue_beyond_the_networks_limits_is_an_overflow_too(messages: list[Any]) -> None:
     with pytest.raises(LocalError) as caught:
         await task_for(openai.chat, messages=messages)
-    assert b"context_length_exceeded" in refusal("/v1/chat/completions", caught.value).body
+    assert b"context_length_exceeded" in error_response("/v1/chat/completions", caught.value).body

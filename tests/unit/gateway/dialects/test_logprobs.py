@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from trio.testing import MockClock
 
-from cyxnode.gateway.dialects.logprobs import Margin
+from cyxnode.gateway.dialects.logprobs import LogprobAligner
 from cyxnode.protocol.inference import Odds
 from gateway_world import opened
 
@@ -22,10 +22,10 @@ def odds(text: bytes) -> Odds:
 
 def test_a_token_stands_beside_the_text_in_which_it_ends() -> None:
     told = [odds(b"na"), odds(b"\xc3"), odds(b"\xaf"), odds(b"")]
-    margin = Margin(told)
-    assert margin.beside("n") == [] and margin.beside("a") == told[:1] and margin.beside("ï") == told[1:3]
+    margin = LogprobAligner(told)
+    assert margin.advance("n") == [] and margin.advance("a") == told[:1] and margin.advance("ï") == told[1:3]
     told += [odds(b"ve"), odds(b" or not")]
-    assert margin.beside("ve") == told[4:5], "what a stop word cuts off is not told"
+    assert margin.advance("ve") == told[4:5], "what a stop word cuts off is not told"
 
 
 @pytest.mark.slow

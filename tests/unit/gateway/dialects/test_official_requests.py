@@ -19,7 +19,7 @@ from cyxnode.gateway.batches.batch import lines_of
 from cyxnode.gateway.dialects import anthropic, ollama, openai
 from cyxnode.gateway.dialects.fields import read_object
 from cyxnode.gateway.files.files import File, Files
-from cyxnode.gateway.files.record_store import paged
+from cyxnode.gateway.files.record_store import paginate
 from cyxnode.protocol.errors import LocalError
 from scripted_worker import Worker, ask
 
@@ -181,7 +181,7 @@ def test_paging_goes_on_after_a_record_that_was_deleted(order: str) -> None:
     expected, seen, after = [one.id for one in left][:: 1 if order == "desc" else -1], list[str](), ""
     while len(seen) < len(expected):
         request = Request({"type": "http", "query_string": f"limit=2&order={order}&after={after}".encode()})
-        page = [one["id"] for one in json.loads(bytes(paged(left, request).body))["data"]]
+        page = [one["id"] for one in json.loads(bytes(paginate(left, request).body))["data"]]
         seen, after = seen + page, page[-1]
         left = [one for one in left if one.id != after]
     assert seen == expected

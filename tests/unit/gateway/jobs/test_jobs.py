@@ -77,7 +77,7 @@ async def test_a_budget_covers_all_that_a_job_may_cost(tmp_path: Path, autojump_
     async with opened(tmp_path) as here, httpx.AsyncClient(base_url=here.url, timeout=3_600) as client:
         keys = here.office.keys
         client.headers["x-api-key"] = secret = keys.add("small", budget=MicroCyx(4_000_000))
-        key = keys.opened(secret)
+        key = keys.authenticate(secret)
         assert key is not None
         order = {"model": "sim", "prompt": "Well", "max_tokens": 9, "budget": 3}
         refused = await client.post("/v1/jobs", json=order | {"budget": 50})

@@ -11,10 +11,10 @@ from trio.testing import MockClock
 from conversation_world import CHEAPER as OTHER
 from conversation_world import MODEL, serving
 from cyxnode.executor.text.model import model_id
-from cyxnode.gateway.limits import PACE_KEPT_S, PACES_MAX, SOUGHT_AGAIN_S
+from cyxnode.gateway.limits import LATENCY_ENTRIES_MAX, LATENCY_TTL_S, SOUGHT_AGAIN_S
 from cyxnode.gateway.refusals import Refused
-from cyxnode.gateway.routing.latency import Latency, LatencyHistory, pace_of
-from cyxnode.gateway.routing.market import MEANT
+from cyxnode.gateway.routing.latency import Latency, LatencyHistory, measure_latency
+from cyxnode.gateway.routing.market import PINNED_MODEL
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.limits.shared import MICRO
 from cyxnode.protocol.ports.compute import Models
@@ -80,7 +80,7 @@ async def test_nobody_takes_over_the_name_of_a_model(autojump_clock: MockClock) 
     async with board(serve=shelf) as (here, world):
         with pytest.raises(LocalError, match="the name of 2 models"):
             await here.market.find("sim")
-        world.service.party.journal.put(MEANT + b"sim", model_id(MODEL))
+        world.service.party.journal.put(PINNED_MODEL + b"sim", model_id(MODEL))
         for way in "", ":fastest", ":cheapest":
             assert (await here.market.find(f"sim{way}")).model == model_id(MODEL)
         assert (await here.market.find(f"sim:{base58(world.peers['node2'].node_id)}")).model == model_id(OTHER)
@@ -89,9 +89,9 @@ async def test_nobody_takes_over_the_name_of_a_model(autojump_clock: MockClock) 
 async def test_a_name_means_what_it_meant_when_it_was_first_asked(autojump_clock: MockClock) -> None:
     async with board() as (here, world):
         await say(here, "a")
-        assert world.service.party.journal.get(MEANT + b"sim") == model_id(MODEL)
+        assert world.service.party.journal.get(PINNED_MODEL + b"sim") == model_id(MODEL)
         await here.market.find(model_id(MODEL).hex().upper())
-        assert len(list(world.service.party.journal.items(MEANT))) == 1, "an id can be spelt in millions of ways"
+        assert len(list(world.service.party.journal.items(PINNED_MODEL))) == 1, "an id can be spelt in millions of ways"
 
 
 async def test_unknown_names_do_not_have_nodes_asked_again_and_again(
@@ -139,29 +139,31 @@ async def test_the_fastest_answers_once_it_is_known_who_that_is(autojump_clock: 
         ids = {name: peer.node_id for name, peer in world.peers.items()}
         said = [await say(here, LONG, tokens=40, to="sim:fastest") for _ in range(4)]
         assert [one.worker for one in said] == [ids["node1"], *3 * [ids["node3"]]]
-        assert here.market.paces.of((await here.market.find("sim")).model, ids["node3"]).tokens_per_s == pytest.approx(
-            50, rel=0.1
-        )
+        assert here.market.latencies.of(
+            (await here.market.find("sim")).model, ids["node3"]
+        ).tokens_per_s == pytest.approx(50, rel=0.1)
         world.kill(ids["node3"])
         assert (await say(here, LONG, tokens=40, to="sim:fastest")).worker not in (ids["node1"], ids["node3"])
 
 
 async def test_the_middle_of_the_last_answers_counts(autojump_clock: MockClock) -> None:
     async with board() as (here, _):
-        served, paces = await here.market.find("sim"), LatencyHistory()
+        served, latencies = await here.market.find("sim"), LatencyHistory()
         first, second, *_ = served.nodes
         for speed in (9, 1, 12):
-            assert paces.learn(served, first, Latency(speed / 10, speed)) is (speed == 9), "20 were announced"
-        assert paces.of(served.model, first) == (0.9, 9)
-        assert paces.fastest(served)[-1] == first and paces.of(served.model, second) == (None, None)
-        autojump_clock.jump(PACE_KEPT_S + 1)
-        assert paces.of(served.model, first) == (None, None)
-        for number in range(PACES_MAX):
-            paces.learn(served, NodeId(number.to_bytes(32, "big")), Latency(1, 1))
-        assert len(paces._heard) == PACES_MAX
+            assert latencies.record(served, first, Latency(speed / 10, speed)) is (speed == 9), "20 were announced"
+        assert latencies.of(served.model, first) == (0.9, 9)
+        assert latencies.fastest(served)[-1] == first and latencies.of(served.model, second) == (None, None)
+        autojump_clock.jump(LATENCY_TTL_S + 1)
+        assert latencies.of(served.model, first) == (None, None)
+        for number in range(LATENCY_ENTRIES_MAX):
+            latencies.record(served, NodeId(number.to_bytes(32, "big")), Latency(1, 1))
+        assert len(latencies._samples) == LATENCY_ENTRIES_MAX
 
 
 def test_short_answers_do_not_tell_how_fast_a_node_writes() -> None:
     assert (
-        pace_of(1, 2, 5, 31) == (1, 10) and pace_of(1, 2, 5, 3) == (1, None) and pace_of(1, None, 5, 0) == (None, None)
+        measure_latency(1, 2, 5, 31) == (1, 10)
+        and measure_latency(1, 2, 5, 3) == (1, None)
+        and measure_latency(1, None, 5, 0) == (None, None)
     )

@@ -7,9 +7,9 @@ import trio
 from trio.testing import MockClock
 
 from conversation_world import Pretending
-from cyxnode.gateway.limits import FAILED_S
+from cyxnode.gateway.limits import FAILED_WORKER_COOLDOWN_S
 from cyxnode.gateway.refusals import status_of
-from cyxnode.gateway.routing import router as switchboard
+from cyxnode.gateway.routing import router as router_module
 from cyxnode.gateway.routing.response_stream import InferenceRequest, ResponseStream
 from cyxnode.protocol.errors import CyxError, ExecutionFailed, LocalError
 from cyxnode.protocol.inference import InferTask
@@ -70,7 +70,7 @@ async def test_who_fails_is_asked_again_soon(autojump_clock: MockClock, monkeypa
             nursery.start_soon(say, here, LONG)
             assert (await say(here, "b")).worker != second
         assert ignored.nodes(clock.monotonic_ms()) == {second}
-        await trio.sleep(FAILED_S)
+        await trio.sleep(FAILED_WORKER_COOLDOWN_S)
         assert not ignored.nodes(clock.monotonic_ms())
 
 
@@ -89,7 +89,7 @@ async def test_who_stands_still_in_mid_answer_is_left_for_longer(
     monkeypatch.setattr(Conversation, "ask", stand_still)
     async with board() as (here, world):
         assert (await say(here, "a")).worker not in still
-        await trio.sleep(FAILED_S)
+        await trio.sleep(FAILED_WORKER_COOLDOWN_S)
         clock = world.service.party.wire.clock
         assert world.service.sales.ignored.nodes(clock.monotonic_ms()) == set(still)
 
@@ -159,7 +159,7 @@ async def test_a_worker_that_serves_another_model_is_left(
     lies: str, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Whether it gives false answers, or calls those of others false."""
-    monkeypatch.setattr(switchboard, "SCORED_SHARE", 1)
+    monkeypatch.setattr(router_module, "SPOT_CHECK_ONE_IN", 1)
     async with board() as (here, world):
         await say(here, "a")
         await trio.sleep(5)
@@ -176,7 +176,7 @@ async def test_a_worker_that_serves_another_model_is_left(
 async def test_a_worker_that_cannot_judge_an_answer_goes_on_writing(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(switchboard, "SCORED_SHARE", 1)
+    monkeypatch.setattr(router_module, "SPOT_CHECK_ONE_IN", 1)
     asked = list[Conversation]()
 
     async def refuse(talk: Conversation, *_: object) -> str:

@@ -148,7 +148,7 @@ async def test_who_waits_for_money_keeps_nobody_waiting_for_a_worker(autojump_cl
     async with board() as (here, _), trio.open_nursery() as nursery:
         for _ in range(8):
             asked = InferenceRequest("sim", InferTask(prompts=("a",), num_predict=5))
-            nursery.start_soon(here.answer, asked, ResponseStream((), print, buying=wait))
+            nursery.start_soon(here.answer, asked, ResponseStream((), print, reserve=wait))
         await trio.sleep(5)
         with trio.fail_after(5):
             await say(here, "b")
@@ -175,19 +175,19 @@ async def test_a_model_server_answers_several_prompts_side_by_side(autojump_cloc
 async def test_a_sale_that_failed_says_nothing_about_the_time_after_another_line() -> None:
     """Prompts that wait for the only worker would all be refused when its contract is used up."""
     lines, talk = ConnectionPool(), cast(Conversation, None)
-    with lines.joined(talk):
-        lines.failed(TransientError("all others are busy"))
-        assert lines.failure is not None and lines.most == 1
-    assert lines.failure is None and lines.most == CONNECTIONS_MAX
+    with lines.add(talk):
+        lines.record_failure(TransientError("all others are busy"))
+        assert lines.failure is not None and lines.capacity == 1
+    assert lines.failure is None and lines.capacity == CONNECTIONS_MAX
 
 
 async def test_after_a_while_more_lines_are_bought_again(autojump_clock: MockClock) -> None:
     """Others may have room by then, and no line ends while there is much to do."""
     lines, talk = ConnectionPool(), cast(Conversation, None)
-    with lines.joined(talk):
-        lines.failed(TransientError("all others are busy"))
+    with lines.add(talk):
+        lines.record_failure(TransientError("all others are busy"))
         await trio.sleep(SOLD_OUT_S)
-        assert lines.most == CONNECTIONS_MAX
+        assert lines.capacity == CONNECTIONS_MAX
 
 
 async def test_an_answer_ends_before_a_stop_word(autojump_clock: MockClock) -> None:

@@ -24,5 +24,5 @@ def test_pieces_make_no_difference(pieces: list[str], stop: list[str]) -> None:
     trio.run(speak)
     found = [(place + len(word), place) for word in stop if (place := text.find(word)) >= 0]
     _, first = min(found, default=(0, len(text)))
-    assert "".join(heard) == spoken.told == text[:first]
-    assert bool(spoken.word) == spoken.enough.is_set() == (first < len(text))
+    assert "".join(heard) == spoken.emitted_text == text[:first]
+    assert bool(spoken.stop_sequence) == spoken.stop_requested.is_set() == (first < len(text))
