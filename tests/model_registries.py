@@ -64,7 +64,7 @@ class CountingSource:
         self.most = 0
         """Most bytes that were in memory at once."""
 
-    async def look(self, registered: RegisteredModel) -> AvailableModel:
+    async def probe(self, registered: RegisteredModel) -> AvailableModel:
         await trio.lowlevel.checkpoint()
         name = registered.record.manifest.name
         if name in self.down:

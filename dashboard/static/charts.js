@@ -5,35 +5,35 @@ import {box, cyx, element, figure, money} from "./parts.js";
 export const SOURCES = [["work", "Work"], ["inference", "Inference"], ["judging", "Judging"]];
 
 export function shape(tag, attributes, ...children) {
-  const made = document.createElementNS("http://www.w3.org/2000/svg", tag);
-  for (const [name, value] of Object.entries(attributes)) made.setAttribute(name, value);
-  made.append(...children);
-  return made;
+  const created = document.createElementNS("http://www.w3.org/2000/svg", tag);
+  for (const [name, value] of Object.entries(attributes)) created.setAttribute(name, value);
+  created.append(...children);
+  return created;
 }
 
 export const label = (x, y, text, anchor = "start") => shape("text", {x, y, "text-anchor": anchor}, text);
 export const legend = (...items) => box("p", "legend", ...items.filter(Boolean).map(([kind, text]) => element("span", text, kind)));
 
-/** Round values that cover a range, about four of them. */
+/** Return about four round tick values that cover a range. */
 function ticks(low, high) {
-  if (high - low <= Math.abs(high) / 1000) [low, high] = [low - Math.abs(low) / 10, high + Math.abs(high) / 10];  // a constant
+  if (high - low <= Math.abs(high) / 1000) [low, high] = [low - Math.abs(low) / 10, high + Math.abs(high) / 10];  // widen the range of a flat series
   const rough = (high - low || 1) / 4, power = 10 ** Math.floor(Math.log10(rough));
   const step = power * [1, 2, 5, 10].find((factor) => factor * power >= rough);
   const first = Math.floor(low / step), last = Math.max(first + 1, Math.ceil(high / step));
   return Array.from({length: last - first + 1}, (_, index) => (first + index) * step);
 }
 
-/** An empty chart with its grid, and the function from a value to its height. */
+/** Return an empty chart with its grid, and a function that maps a value to its y coordinate. */
 export function frame(width, height, low, high, description) {
   const marks = ticks(low, high), left = 52, right = width - 6, bottom = height - 22;
   const y = (value) => bottom - (bottom - 8) * (value - marks[0]) / (marks.at(-1) - marks[0]);
-  const largest = Math.max(...marks.map(Math.abs)), text = largest < 1e-3 || largest >= 1e6 ? figure : money;  // one notation for an axis
+  const largest = Math.max(...marks.map(Math.abs)), text = largest < 1e-3 || largest >= 1e6 ? figure : money;  // all labels of an axis use the same notation
   const svg = shape("svg", {viewBox: `0 0 ${width} ${height}`, role: "img", "aria-label": description, class: "chart"});
   for (const mark of marks) svg.append(shape("path", {class: "grid", d: `M${left} ${y(mark)}H${right}`}), label(left - 8, y(mark) + 4, text(mark), "end"));
   return {svg, y, left, right, bottom};
 }
 
-/** A line without axes, of [x, y] points. `range` fixes the lowest and highest y. */
+/** Draw [x, y] points as a line without axes. `range` fixes the lowest and highest y. */
 export function sparkline(points, range) {
   const svg = shape("svg", {viewBox: "0 0 100 24", preserveAspectRatio: "none", class: "spark", "aria-hidden": "true"});
   if (points.length < 2) return svg;
@@ -44,7 +44,7 @@ export function sparkline(points, range) {
   return svg;
 }
 
-/** One stacked bar a day, in CYX. */
+/** Draw the earnings in CYX as one stacked bar per day. */
 export function earningsChart(days, width) {
   const most = Math.max(...days.map((day) => day.amounts.earned_micro_cyx));
   const {svg, y, left, right, bottom} = frame(width, 220, 0, most / 1e6 || 1, `CYX earned on each of the last ${days.length} days`);

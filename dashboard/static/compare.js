@@ -4,15 +4,15 @@ import {chartGrid, column, lineChart, metricsOf} from "./curve.js";
 import {$, box, cyx, element, figure, fill, redraw, short} from "./parts.js";
 
 export const COMPARED_MAX = 6;  // as many as there are colours
-const chosen = new Map();  // by the key of its row: {job, colour}. A job stays when it leaves the list.
+const chosen = new Map();  // row key -> {job, colour}; a job stays selected even after it leaves the list
 
 export const isCompared = (key) => chosen.has(key);
 export const isFull = () => chosen.size >= COMPARED_MAX;
 export const clearCompared = () => chosen.clear();
 
-/** Add or update a job, or remove it if there is none. It keeps its colour while others come and go. */
+/** Add or update a job, or remove it if `job` is missing. It keeps its colour while others come and go. */
 export function compare(key, job) {
-  const used = [...chosen.values()].map((one) => one.colour);
+  const used = [...chosen.values()].map((entry) => entry.colour);
   const free = Array.from({length: COMPARED_MAX}, (_, index) => `run${index}`).find((colour) => !used.includes(colour));
   if (job) chosen.set(key, {job, colour: chosen.get(key)?.colour ?? free});
   else chosen.delete(key);
@@ -29,7 +29,7 @@ export function showComparison() {
   });
 }
 
-/** One chart for each metric on the batches, and one for it on the validation set. */
+/** Return a training chart and a validation chart for each metric. */
 function chartsOf(runs) {
   const names = new Set(runs.flatMap((run) => [...run.metrics.keys()]));
   return [...names].flatMap((name) => [[name, 1], [`validation ${name}`, 2]].map(([title, index]) => ({
@@ -39,7 +39,7 @@ function chartsOf(runs) {
   }))).filter((chart) => chart.lines.length);
 }
 
-/** What it cost or earned, signed as in the list. */
+/** Format a job's cost or earnings, with the same sign as in the job list. */
 function money({role, cost_micro_cyx: cost, earned_micro_cyx: earned}) {
   const micro = role === "bought" ? cost && -cost : earned;
   return micro ? `${micro > 0 ? "+" : "−"}${cyx(Math.abs(micro))}` : "–";

@@ -5,17 +5,17 @@ import {box, element, figure} from "./parts.js";
 
 const MARKED_POINTS_MAX = 40;
 
-/** Every metric of a job, the loss first: name -> [step, value on the batch, value on the validation set]. */
+/** Return a job's metrics, loss first: name -> [step, value on the batch, value on the validation set]. */
 export function metricsOf(job) {
   const scaled = (micro) => micro === null ? null : micro / 1e6;
   const loss = job.curve.map(([step, batch, validation]) => [step, scaled(batch), scaled(validation)]);
   return new Map([["loss", loss], ...Object.entries(job.charts)].filter(([, points]) => points.length));
 }
 
-/** The [step, value] points of column 1 (training) or 2 (validation). */
+/** Return the [step, value] points of column 1 (training) or 2 (validation). */
 export const column = (points, index) => points.filter((point) => point[index] !== null).map((point) => [point[0], point[index]]);
 
-/** `lines` are {name, kind, points, marked}, where `kind` is the class that colours one. */
+/** Draw a line chart. Each of `lines` is {name, kind, points, marked}, where `kind` is the CSS class of its colour. */
 export function lineChart(title, lines, width) {
   const all = lines.flatMap((line) => line.points), steps = all.map(([step]) => step), values = all.map(([, value]) => value);
   const [first, last] = [Math.min(...steps), Math.max(...steps)];
@@ -31,7 +31,7 @@ export function lineChart(title, lines, width) {
   return box("figure", "", element("figcaption", title), svg);
 }
 
-/** A grid of charts, each drawn at the size at which it is shown. `draw` gets that width. */
+/** Lay out charts in a grid. `draw` receives the width at which each chart will be displayed. */
 export function chartGrid(width, draw) {
   const columns = Math.max(1, Math.floor(width / 300)), grid = box("div", "charts", ...draw(Math.floor((width - 16 * (columns - 1)) / columns)));
   grid.style.setProperty("--columns", columns);

@@ -14,14 +14,14 @@ const EMPTY = {
 };
 let rows = new Map(), latest = null, role = "";
 
-/** Rows that are there are updated in place, so what is open stays open. */
+/** Render the job list. Existing rows are updated in place, so an expanded row stays expanded. */
 export function showJobs(status = latest) {
   latest = status;
   const text = $("search").value.trim().toLowerCase(), before = rows;
   const matches = (job) => [job.name, job.what, job.job_id, job.status, job.identity].join(" ").toLowerCase().includes(text);
-  const several = status.identities.filter((one) => one.is_node).length > 1;
+  const several = status.identities.filter((identity) => identity.is_node).length > 1;
   rows = new Map();
-  for (const job of status.jobs.filter((one) => [one.role, ""].includes(role) && matches(one))) {
+  for (const job of status.jobs.filter((entry) => [entry.role, ""].includes(role) && matches(entry))) {
     const key = `${job.identity}/${job.role}/${job.role === "bought" ? `${job.started_at_ms}/${job.name}` : job.job_id}`;
     const unique = rows.has(key) ? `${key}/${job.job_id}` : key, row = before.get(unique) ?? newRow(unique);
     rows.set(unique, row);
@@ -35,11 +35,11 @@ export function showJobs(status = latest) {
   showComparison();
   const comparable = status.jobs.filter((job) => job.curve.length).length > 1;
   $("compare-hint").textContent = !$("compare").hidden ? "Go to the comparison ↓" : comparable ? `Tick up to ${COMPARED_MAX} jobs to compare them` : "";
-  const place = $("job-rows"), wanted = [...rows.values()];
+  const container = $("job-rows"), wanted = [...rows.values()];
   $("job-head").hidden = !wanted.length;
-  if (!wanted.length) return place.replaceChildren(prose("p", text ? "None of the listed jobs matches." : EMPTY[role], "dim empty"));
-  for (const child of [...place.children]) if (!wanted.includes(child)) child.remove();
-  wanted.forEach((row, index) => { if (place.children[index] !== row) place.insertBefore(row, place.children[index] ?? null); });
+  if (!wanted.length) return container.replaceChildren(prose("p", text ? "None of the listed jobs matches." : EMPTY[role], "dim empty"));
+  for (const child of [...container.children]) if (!wanted.includes(child)) child.remove();
+  wanted.forEach((row, index) => { if (container.children[index] !== row) container.insertBefore(row, container.children[index] ?? null); });
 }
 
 function newRow(key) {
@@ -66,7 +66,7 @@ function summary(job, several) {
     amount(job)];
 }
 
-/** The validation loss where there is enough of it: the loss of single batches is noisy. */
+/** Show the loss trend. The validation loss is preferred if it has enough points, because batch losses are noisy. */
 function trend(curve) {
   const validated = curve.filter((point) => point[2] !== null);
   return validated.length > 2 ? validated.map(([step, , loss]) => [step, loss]) : curve;
@@ -83,7 +83,7 @@ function amount(job) {
 }
 
 function showDetails(row) {
-  const job = row.job, [place, actions] = row.lastChild.lastChild.children, width = chartWidth(place);
+  const job = row.job, [container, actions] = row.lastChild.lastChild.children, width = chartWidth(container);
   const facts = [
     ["Job id", job.job_id], [job.role === "bought" ? "Worker" : "Buyer", job.peer], ["Started", when(job.started_at_ms)],
     ["Price", job.price_micro_cyx && `${cyx(job.price_micro_cyx)} CYX`], ["Locked", job.locked_micro_cyx && `${cyx(job.locked_micro_cyx)} CYX`],
@@ -91,7 +91,7 @@ function showDetails(row) {
     ["Open claim", job.claim && `no. ${job.claim.number}: ${job.claim.units} units, ${job.claim.jurors} jurors`], ["Deposit", job.claim && `${cyx(job.claim.deposit_micro_cyx)} CYX`],
     ...Object.entries(job.metrics).map(([name, value]) => [name, String(Number.isInteger(value) ? value : Number(value.toPrecision(4)))]),
   ].filter(([, value]) => value);
-  redraw(place, [job, width], () => [
+  redraw(container, [job, width], () => [
     box("div", "", job.reason && prose("p", job.reason, "finding"), jobCharts(job, width),
       box("ol", "events", ...job.events.map(([at, text]) => box("li", "", element("time", when(at)), element("span", text)))),
       job.role === "bought" && prose("p", `More: \`cyxnode job explain ${job.job_id.slice(0, 10)}\``, "dim")),
@@ -102,10 +102,10 @@ function showDetails(row) {
 /** Charts are drawn at the size at which they are shown, so that their text has the size of other text. */
 export const chartWidth = (split) => Math.round(Math.max(280, innerWidth > 900 ? 0.57 * split.clientWidth : split.clientWidth));
 
-/** What only a gateway can do with its jobs: cancel them, and give their results and receipts. */
-function gatewayActions(job, place) {
-  const path = `v1/jobs/${job.job_id}`, failed = (error) => place.append(element("p", error.message, "bad"));
-  if (!job.active) call(path).then((reply) => reply.json()).then((whole) => place.replaceChildren(...result(whole, path).filter(Boolean)), failed);
+/** Build the actions that only a gateway offers: cancelling a job, and downloading its result and receipt. */
+function gatewayActions(job, container) {
+  const path = `v1/jobs/${job.job_id}`, failed = (error) => container.append(element("p", error.message, "bad"));
+  if (!job.active) call(path).then((reply) => reply.json()).then((whole) => container.replaceChildren(...result(whole, path).filter(Boolean)), failed);
   if (!job.active || job.kind === "converse") return [];
   const cancel = element("button", "Cancel, and pay for the work done", "quiet");
   cancel.addEventListener("click", () => call(path, {method: "DELETE"}).catch(failed));
@@ -119,7 +119,7 @@ function result(job, path) {
   return [
     parts.length && element("p", `Cost: ${parts.join(", ")}`),
     job.verified_by.length && element("p", `Verified by ${job.verified_by.map(short).join(", ")}`),
-    ...(Array.isArray(job.result) ? job.result.map((one) => element("pre", one.text.trimStart())) : []),
+    ...(Array.isArray(job.result) ? job.result.map((answer) => element("pre", answer.text.trimStart())) : []),
     job.receipt_id && saver("Save the receipt", `${path}/receipt`, `${job.job_id}.receipt.json`),
     job.receipt_id && job.kind === "train" && saver("Save the weights", `${path}/result`, `${job.job_id}.safetensors`)];
 }

@@ -6,19 +6,19 @@ import {box, count, duration, element, money, percent, prose, redraw, rounded, s
 const STATES = {working: "good", judging: "good", idle: "", paused: "warn"};
 const cards = new Map();
 
-export function showNodes(place, status) {
-  const wanted = status.identities.filter((one) => one.is_node).map((node) => {
+export function showNodes(container, status) {
+  const wanted = status.identities.filter((identity) => identity.is_node).map((node) => {
     if (!cards.has(node.name)) cards.set(node.name, box("article", "panel node", box("div", "heading"), box("div", "findings"), box("div", "slots")));
     const card = cards.get(node.name), [head, findings, slots] = card.children, live = node.running;
     const facts = describe(node, status.at_ms), jobs = status.jobs.filter((job) => job.identity === node.name && job.active);
     redraw(head, [live?.state, facts], () => [
       element("h3", node.name, "", node.address), element("span", live?.state ?? "offline", `pill ${STATES[live?.state] ?? "bad"}`),
       element("span", facts, "dim facts")]);
-    redraw(findings, node.findings, () => node.findings.map((one) => box("p", "finding", prose("span", one.text), one.fix && prose("span", ` ${one.fix}`, "dim"))));
-    redraw(slots, [live?.slots, live?.utilization_history, jobs], () => live?.slots.map((one) => slot(one, live, jobs)) ?? []);
+    redraw(findings, node.findings, () => node.findings.map((finding) => box("p", "finding", prose("span", finding.text), finding.fix && prose("span", ` ${finding.fix}`, "dim"))));
+    redraw(slots, [live?.slots, live?.utilization_history, jobs], () => live?.slots.map((slotRow) => slot(slotRow, live, jobs)) ?? []);
     return card;
   });
-  if (wanted.length !== place.children.length || wanted.some((one, index) => place.children[index] !== one)) place.replaceChildren(...wanted);
+  if (wanted.length !== container.children.length || wanted.some((child, index) => container.children[index] !== child)) container.replaceChildren(...wanted);
 }
 
 function describe(node, now) {
@@ -32,23 +32,23 @@ function describe(node, now) {
   ].filter(Boolean).join(" · ");
 }
 
-function slot(one, live, jobs) {
-  const gb = (bytes) => (bytes / 1e9).toFixed(1), history = live.utilization_history[one.id] ?? [];
+function slot(slotRow, live, jobs) {
+  const gb = (bytes) => (bytes / 1e9).toFixed(1), history = live.utilization_history[slotRow.id] ?? [];
   const readings = [
-    one.memory_total_bytes && `${one.kind === "cpu" ? "RAM" : "VRAM"} ${gb(one.memory_used_bytes ?? 0)} / ${gb(one.memory_total_bytes)} GB`,
-    one.temperature_celsius !== null && `${Math.round(one.temperature_celsius)} °C`,
-    one.power_watts !== null && `${Math.round(one.power_watts)} W`,
-    one.gflops && (one.gflops >= 1000 ? `${(one.gflops / 1000).toFixed(1)} TFLOP/s` : `${Math.round(one.gflops)} GFLOP/s`),
+    slotRow.memory_total_bytes && `${slotRow.kind === "cpu" ? "RAM" : "VRAM"} ${gb(slotRow.memory_used_bytes ?? 0)} / ${gb(slotRow.memory_total_bytes)} GB`,
+    slotRow.temperature_celsius !== null && `${Math.round(slotRow.temperature_celsius)} °C`,
+    slotRow.power_watts !== null && `${Math.round(slotRow.power_watts)} W`,
+    slotRow.gflops && (slotRow.gflops >= 1000 ? `${(slotRow.gflops / 1000).toFixed(1)} TFLOP/s` : `${Math.round(slotRow.gflops)} GFLOP/s`),
   ];
-  const running = one.jobs.map((id) => {
+  const running = slotRow.jobs.map((id) => {
     const job = jobs.find((each) => each.job_id === id);
     return `${job?.name || `${job?.what ?? "job"} ${short(id)}`}${job?.progress ? `, ${percent(job.progress)}` : ""}`;
   });
   const chart = box("div", "", sparkline(history.map((share, index) => [index, share]), [0, 1]));
   chart.title = `Utilisation over the last ${duration(history.length * live.history_step_s * 1000)}`;
   const meter = element("div", "", "meter", "Memory in use");
-  meter.style.setProperty("--share", `${100 * one.memory_used_bytes / one.memory_total_bytes}%`);
+  meter.style.setProperty("--share", `${100 * slotRow.memory_used_bytes / slotRow.memory_total_bytes}%`);
   return box("div", `slot ${running.length ? "busy" : ""}`,
-    box("div", "top", element("span", one.name, "", `Slot ${one.id}`), element("strong", one.utilization === null ? "–" : percent(one.utilization))),
-    chart, element("p", running.join("; ") || (one.paused ? "Paused" : "Free"), running.length ? "good" : "dim", one.paused), element("p", readings.filter(Boolean).join(" · "), "dim"), one.memory_total_bytes && meter);
+    box("div", "top", element("span", slotRow.name, "", `Slot ${slotRow.id}`), element("strong", slotRow.utilization === null ? "–" : percent(slotRow.utilization))),
+    chart, element("p", running.join("; ") || (slotRow.paused ? "Paused" : "Free"), running.length ? "good" : "dim", slotRow.paused), element("p", readings.filter(Boolean).join(" · "), "dim"), slotRow.memory_total_bytes && meter);
 }

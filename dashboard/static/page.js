@@ -11,21 +11,21 @@ const POLL_MS = 2000, GATEWAY_POLL_MS = 5000, HIDDEN_POLL_MS = 60000, JOBS_MAX =
 let limit = 20, gatewayDue = 0, wake = () => {}, updatedAt = null;
 
 function showFigures(status, nodes) {
-  const {earnings, spending} = status, sum = (name) => nodes.reduce((total, one) => total + (one.balances?.[name] ?? 0), 0);
-  const slots = nodes.flatMap((one) => one.running?.slots ?? []), known = nodes.some((one) => one.earnings);
+  const {earnings, spending} = status, sum = (name) => nodes.reduce((total, node) => total + (node.balances?.[name] ?? 0), 0);
+  const slots = nodes.flatMap((node) => node.running?.slots ?? []), hasEarnings = nodes.some((node) => node.earnings);
   const week = earnings.days.slice(-7).reduce((total, day) => total + day.amounts.earned_micro_cyx, 0);
-  const earned = (micro) => known ? [rounded(micro), "CYX"] : ["unknown", ""];
+  const earned = (micro) => hasEarnings ? [rounded(micro), "CYX"] : ["unknown", ""];
   showCards($("figures"), [
     ...nodes.length ? [
-      ["Earned today", ...earned(earnings.today.earned_micro_cyx), known && `${rounded(week)} in 7 days`],
-      ["Earned in total", ...earned(earnings.lifetime.earned_micro_cyx), known && `${rounded(sum("escrow_micro_cyx"))} in escrow`],
-      ["Slots in use", slots.length ? `${slots.filter((one) => one.jobs.length).length} of ${slots.length}` : "–", "", `${nodes.filter((one) => one.running).length} of ${count(nodes.length, "node")} running`],
-      ["Stake", ...earned(sum("stake_micro_cyx")), known && `${rounded(sum("free_stake_micro_cyx"))} free`]] : [],
+      ["Earned today", ...earned(earnings.today.earned_micro_cyx), hasEarnings && `${rounded(week)} in 7 days`],
+      ["Earned in total", ...earned(earnings.lifetime.earned_micro_cyx), hasEarnings && `${rounded(sum("escrow_micro_cyx"))} in escrow`],
+      ["Slots in use", slots.length ? `${slots.filter((slot) => slot.jobs.length).length} of ${slots.length}` : "–", "", `${nodes.filter((node) => node.running).length} of ${count(nodes.length, "node")} running`],
+      ["Stake", ...earned(sum("stake_micro_cyx")), hasEarnings && `${rounded(sum("free_stake_micro_cyx"))} free`]] : [],
     ...spending.jobs ? [
       ["Spent today", rounded(spending.today_micro_cyx), "CYX", `${rounded(spending.locked_micro_cyx)} locked`],
       ["Spent in total", rounded(spending.cost_micro_cyx), "CYX", count(spending.jobs, "job") + (spending.unknown_jobs ? `, ${spending.unknown_jobs} of unknown cost` : "")]] : []]);
   const active = new Set(status.jobs.filter((job) => job.active).map((job) => job.job_id)).size;
-  document.title = [known && `${rounded(earnings.today.earned_micro_cyx)} CYX today`, active && `${active} running`, "cyxnode"].filter(Boolean).join(" · ");
+  document.title = [hasEarnings && `${rounded(earnings.today.earned_micro_cyx)} CYX today`, active && `${active} running`, "cyxnode"].filter(Boolean).join(" · ");
 }
 
 function showEarnings({days, today, lifetime}) {
@@ -52,12 +52,12 @@ function showBalances(identities) {
 }
 
 function show(status) {
-  const nodes = status.identities.filter((one) => one.is_node), funded = status.identities.filter((one) => one.balances);
+  const nodes = status.identities.filter((identity) => identity.is_node), funded = status.identities.filter((identity) => identity.balances);
   const empty = !status.identities.length && !status.gateway;
   const network = status.network, isAlone = network?.checked_at_ms === null || network?.problems[0]?.code === "no_network";
   const sections = {welcome: empty, members: network && !(empty && isAlone), nodes: nodes.length, earnings: status.earnings.days.length, jobs: !empty, balances: funded.length, gateway: status.gateway};
   for (const [name, shown] of Object.entries(sections)) {
-    for (const one of document.querySelectorAll(`#${name}, nav [href="#${name}"]`)) one.hidden = !shown;
+    for (const target of document.querySelectorAll(`#${name}, nav [href="#${name}"]`)) target.hidden = !shown;
   }
   $("home").textContent = `No node and no buyer has used ${status.home}. This page updates by itself.`;
   $("more").hidden = !status.more_jobs || limit >= JOBS_MAX;
@@ -71,16 +71,16 @@ function show(status) {
   showBalances(funded);
 }
 
-/** The page is `stale` while its server does not answer. */
-function say(text, kind, stale = kind === "bad") {
+/** Show the connection state. `stale` marks the page's content as outdated while the server does not answer. */
+function showState(text, kind, stale = kind === "bad") {
   redraw($("state"), [text, kind], () => [element("span", text, `pill ${kind}`)]);
   document.querySelector("main").classList.toggle("stale", stale);
 }
 
-function open(known) {
-  $("door").hidden = known;
-  document.querySelector("main").hidden = document.querySelector("nav").hidden = !known;
-  if (!known) $("key").focus();
+function open(isAuthorized) {
+  $("door").hidden = isAuthorized;
+  document.querySelector("main").hidden = document.querySelector("nav").hidden = !isAuthorized;
+  if (!isAuthorized) $("key").focus();
 }
 
 async function update() {
@@ -89,10 +89,10 @@ async function update() {
   keepKey();
   show(status);
   updatedAt = status.at_ms;
-  if (status.outages.length) say(status.outages.join(" · "), "bad", false);
-  else say(...status.live ? ["Live", "good"] : ["Checking the network…", ""]);
+  if (status.outages.length) showState(status.outages.join(" · "), "bad", false);
+  else showState(...status.live ? ["Live", "good"] : ["Checking the network…", ""]);
   if (status.gateway && Date.now() >= gatewayDue) {
-    gatewayDue = Infinity;  // it reads the chain, and must not hold up the news that the chain is down
+    gatewayDue = Infinity;  // not awaited: this reads the chain, and must not delay the report of a chain outage
     updateGateway().then(() => "", (error) => error.message).then((failure) => {
       $("gateway-error").textContent = failure && `These figures are not up to date: ${failure}`;
       gatewayDue = gatewayDue && Date.now() + GATEWAY_POLL_MS;
@@ -106,10 +106,10 @@ async function poll() {
       await update();
     } catch (error) {
       if (error.status === 401) {
-        say(keyIsKnown() ? "This key is not valid" : "An API key is needed", "bad");
+        showState(keyIsKnown() ? "This key is not valid" : "An API key is needed", "bad");
         return open(false);
       }
-      say(`${error.message}${updatedAt ? `; last update ${when(updatedAt)}` : ""}`, "bad");
+      showState(`${error.message}${updatedAt ? `; last update ${when(updatedAt)}` : ""}`, "bad");
     }
     await new Promise((resolve) => setTimeout(wake = resolve, document.hidden ? HIDDEN_POLL_MS : POLL_MS));
   }

@@ -1,4 +1,4 @@
-// What all parts of the page share: calls with the key, elements, figures.
+// Helpers shared by the whole page: authenticated requests, DOM elements and number formats.
 
 export const $ = (id) => document.getElementById(id);
 
@@ -16,11 +16,11 @@ export async function call(path, options = {}) {
   const headers = {"content-type": "application/json", ...(key && {authorization: `Bearer ${key}`})};
   const reply = await fetch(path, {...options, headers}).catch(() => { throw new Error("cyxnode is down or does not answer"); });
   if (reply.ok) return reply;
-  const told = await reply.json().catch(() => ({}));
-  throw Object.assign(new Error(told.error?.message ?? `the server answered with status ${reply.status}`), {status: reply.status});
+  const body = await reply.json().catch(() => ({}));
+  throw Object.assign(new Error(body.error?.message ?? `the server answered with status ${reply.status}`), {status: reply.status});
 }
 
-/** The events of a stream, as [name, data]. */
+/** Yield the server-sent events of a response as [name, data]. */
 export async function* eventsOf(reply) {
   let rest = "";
   for await (const piece of reply.body.pipeThrough(new TextDecoderStream())) {
@@ -35,38 +35,38 @@ export async function* eventsOf(reply) {
 }
 
 export function element(tag, text = "", kind = "", title = "") {
-  const made = document.createElement(tag);
-  if (text !== "") made.append(text);  // never as markup: strangers write some of it
-  if (kind) made.className = kind;
-  if (title) made.title = title;
-  return made;
+  const created = document.createElement(tag);
+  if (text !== "") created.append(text);  // never parsed as markup, because some texts come from untrusted peers
+  if (kind) created.className = kind;
+  if (title) created.title = title;
+  return created;
 }
 
-/** An element around others; what is false or empty among them is left out. */
+/** Create an element with children, skipping those that are falsy. */
 export function box(tag, kind, ...children) {
-  const made = element(tag, "", kind);
-  made.append(...children.filter(Boolean));
-  return made;
+  const created = element(tag, "", kind);
+  created.append(...children.filter(Boolean));
+  return created;
 }
 
-/** A sentence in which `commands` are set as code. */
+/** Create an element whose text shows `backticked` parts as code. */
 export const prose = (tag, text, kind = "") =>
   box(tag, kind, ...text.split("`").map((part, index) => index % 2 ? element("code", part) : part));
 
 const drawn = new WeakMap();
 
 /** Redraw only what has changed, so that a selection or a tooltip survives the next update. */
-export function redraw(place, data, draw) {
+export function redraw(container, data, draw) {
   const text = JSON.stringify(data);
-  if (drawn.get(place) !== text) place.replaceChildren(...draw().filter(Boolean));
-  drawn.set(place, text);
+  if (drawn.get(container) !== text) container.replaceChildren(...draw().filter(Boolean));
+  drawn.set(container, text);
 }
 
-/** Figures as cards: [label, value, unit, line below]. */
-export const showCards = (place, cards) => redraw(place, cards, () => cards.map(([label, value, unit, below]) =>
+/** Show figures as cards, each given as [label, value, unit, caption]. */
+export const showCards = (container, cards) => redraw(container, cards, () => cards.map(([label, value, unit, below]) =>
   box("div", "", element("dt", label), box("dd", "value", value, unit && element("small", ` ${unit}`)), below && element("dd", below, "dim"))));
 
-/** A button that saves what the gateway has at a path. */
+/** Create a button that downloads `path` from the gateway as the file `name`. */
 export function saver(text, path, name) {
   const button = element("button", text, "quiet");
   button.id = name;
@@ -82,8 +82,8 @@ export function saver(text, path, name) {
   return button;
 }
 
-/** A table. Cells are texts or elements, or [one of those, class, title]. What had the focus has it again. */
-export function fill(table, heads, rows, nothing) {
+/** Fill a table, preserving the keyboard focus. A cell is a text, an element, or [content, class, title]. */
+export function fill(table, heads, rows, emptyText) {
   const line = (tag, cells) => {
     const row = document.createElement("tr");
     row.append(...cells.map((cell) => element(tag, ...[cell].flat())));
@@ -91,7 +91,7 @@ export function fill(table, heads, rows, nothing) {
   };
   const focused = table.contains(document.activeElement) ? document.activeElement.id : "";
   if (rows.length) table.replaceChildren(line("th", heads), ...rows.map((row) => line("td", row)));
-  else table.replaceChildren(line("td", [[nothing, "dim"]]));
+  else table.replaceChildren(line("td", [[emptyText, "dim"]]));
   if (focused) document.getElementById(focused)?.focus({preventScroll: true});
 }
 
@@ -103,7 +103,7 @@ export const sol = (lamports) => (lamports / 1e9).toFixed(6);
 export const percent = (share) => `${Math.round(100 * share)} %`;
 export const count = (number, noun) => `${number.toLocaleString()} ${noun}${number === 1 ? "" : "s"}`;
 
-/** Micro-CYX with as many decimals as a glance needs. */
+/** Format micro-CYX as CYX, with more decimals for smaller amounts. */
 export function rounded(micro) {
   const decimals = micro === 0 || Math.abs(micro) >= 1e7 ? 2 : Math.abs(micro) >= 1e3 ? 4 : 6;
   return (micro / 1e6).toLocaleString(undefined, {minimumFractionDigits: decimals, maximumFractionDigits: decimals});
@@ -115,7 +115,7 @@ export function duration(ms) {
 }
 
 let rate = null;
-/** Dollars for a CYX, or null where the gateway's owner has set none. */
+/** Set the exchange rate in USD per CYX, or null if the gateway has none. */
 export function setRate(other) { rate = other; }
 export const usd = (amount) => rate === null ? "" : `$${money(amount * rate)}`;
 

@@ -1,29 +1,29 @@
-// A dialogue with a model. Under each answer stands who gave it, and what it cost.
+// A chat with a model. Each response shows the worker that generated it and its cost.
 
 import {$, call, element, eventsOf, money, short} from "./parts.js";
 
-const said = [];
+const messages = [];
 let busy = false;
 
-/** The models that there are now. */
+/** Update the model selector with the models that are currently served. */
 export function offerModels(names) {
-  if (names.join() !== [...$("model").options].map((one) => one.value).join())
+  if (names.join() !== [...$("model").options].map((option) => option.value).join())
     $("model").replaceChildren(...names.map((name) => new Option(name, name)));
   $("send").disabled = busy || !names.length;
 }
 
-async function answer(into) {
-  const body = JSON.stringify({model: $("model").value, messages: said, stream: true});
-  const begun = performance.now();
+async function answer(bubble) {
+  const body = JSON.stringify({model: $("model").value, messages, stream: true});
+  const startedAt = performance.now();
   let text = "", tokens = 0, origin = null;
-  for await (const [, told] of eventsOf(await call("v1/chat/completions", {method: "POST", body}))) {
-    if (told.error) throw new Error(told.error.message);
-    text += told.choices[0]?.delta.content ?? "";
-    into.firstChild.textContent = text.trimStart() || "…";
-    origin = told.x_cyxnode ?? origin;
+  for await (const [, chunk] of eventsOf(await call("v1/chat/completions", {method: "POST", body}))) {
+    if (chunk.error) throw new Error(chunk.error.message);
+    text += chunk.choices[0]?.delta.content ?? "";
+    bubble.firstChild.textContent = text.trimStart() || "…";
+    origin = chunk.x_cyxnode ?? origin;
   }
-  const seconds = ((performance.now() - begun) / 1000).toFixed(1);
-  if (origin) into.append(element("small", `${short(origin.worker)} · ${money(origin.cost)} CYX · ${seconds} s`, "", `node ${origin.worker}, contract ${origin.job}`));
+  const seconds = ((performance.now() - startedAt) / 1000).toFixed(1);
+  if (origin) bubble.append(element("small", `${short(origin.worker)} · ${money(origin.cost)} CYX · ${seconds} s`, "", `node ${origin.worker}, contract ${origin.job}`));
   return text;
 }
 
@@ -32,14 +32,14 @@ async function ask() {
   if (!prompt || busy) return;
   busy = $("send").disabled = true;
   $("prompt").value = "";
-  const into = element("div", "…");
-  $("talk").append(element("div", prompt, "user"), into);
-  said.push({role: "user", content: prompt});
+  const bubble = element("div", "…");
+  $("talk").append(element("div", prompt, "user"), bubble);
+  messages.push({role: "user", content: prompt});
   try {
-    said.push({role: "assistant", content: await answer(into)});
+    messages.push({role: "assistant", content: await answer(bubble)});
   } catch (error) {
-    into.append(element("small", error.message, "bad"));
-    said.pop();
+    bubble.append(element("small", error.message, "bad"));
+    messages.pop();
     $("prompt").value ||= prompt;
   }
   busy = $("send").disabled = false;

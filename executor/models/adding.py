@@ -68,7 +68,7 @@ async def try_draft(draft: ModelDraft, source: ModelSource, on_text: Callable[[s
     """
     with TemporaryDirectory(prefix="cyxnode-model-") as folder:
         registered = write_record(Path(folder), draft.record, program=draft.program, weights=draft.weights)
-        availability = await source.look(registered)
+        availability = await source.probe(registered)
         loaded = await source.load(registered)
         try:
             answer = await run_self_test(loaded, draft.record.manifest.kind, availability.dimensions, on_text)

@@ -86,7 +86,7 @@ class ModelRegistry:
             return f"a node offers {MODELS_OFFERED_MAX} models at most, the first by name"
         return entry.reason
 
-    async def look(self) -> None:
+    async def refresh(self) -> None:
         """Reread the registry and check every model. A problem withdraws the model's offer instead of raising."""
         # The files are small, so this blocks for about a millisecond.
         registered, faults = read_registry(self._folders)
@@ -114,7 +114,7 @@ class ModelRegistry:
         try:
             if source is None:
                 raise ExecutionFailed("this node has no backend for it")
-            availability = await source.look(entry.registered)
+            availability = await source.probe(entry.registered)
             self._loaded_models.check(availability.size)
         except CyxError as error:
             entry.withdraw(str(error))
@@ -252,7 +252,7 @@ class ModelRegistry:
         """Periodically refresh the registry and unload idle models, until cancelled."""
         while True:
             await trio.sleep(MODEL_LOOK_S)
-            await self.look()
+            await self.refresh()
             await self.unload_idle()
 
     async def unload_idle(self) -> None:
@@ -277,7 +277,7 @@ async def open_registry(
     try:
         async with trio.open_nursery() as nursery:
             registry = ModelRegistry(nursery, folders, sources, budget=budget, ahead=ahead)
-            await registry.look()
+            await registry.refresh()
             nursery.start_soon(registry.run)
             try:
                 yield registry

@@ -53,7 +53,7 @@ class Evictable(Protocol):
 class ModelSource(Protocol):
     """Checks and loads the models of one kind."""
 
-    async def look(self, registered: RegisteredModel) -> AvailableModel:
+    async def probe(self, registered: RegisteredModel) -> AvailableModel:
         """Check that the model can be served now. If not, raise LocalError, ExecutionFailed or TransientError."""
 
     async def load(self, registered: RegisteredModel) -> ModelHandle:

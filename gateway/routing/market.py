@@ -51,14 +51,14 @@ class Market:
     _survey_lock: trio.Lock = field(default_factory=trio.Lock)
     _recent_survey: Cache[None, bool] = field(default_factory=lambda: Cache(1, SOUGHT_AGAIN_S))
 
-    async def look(self) -> None:
+    async def refresh(self) -> None:
         """Survey the live nodes, unless the last survey is still fresh."""
         if not self.service.presence.exchange.is_fresh(b""):
             await self.service.presence.exchange.survey()
 
     async def models(self) -> tuple[ModelProviders, ...]:
         """Return all available models, sorted by name."""
-        await self.look()
+        await self.refresh()
         return group_by_model(self._offers())
 
     async def find(self, name: str, *, vectors: bool | None = None, judged: bool = False) -> ModelProviders:

@@ -216,7 +216,7 @@ class Router:
 
     async def _check_availability(self, request: JobRequest) -> None:
         """Raise TransientError if all nodes report being busy for longer than a request waits."""
-        await self.market.look()
+        await self.market.refresh()
         wait_s = self.service.starts_in_s(request)
         if wait_s is not None and wait_s > CONNECTION_WAIT_S:
             raise TransientError(f"all nodes that serve {request.model} are busy for about {-(-wait_s // 60)} minutes")

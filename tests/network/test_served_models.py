@@ -75,13 +75,13 @@ async def test_weights_of_a_job_are_served_as_they_are(tmp_path: Path) -> None:
                 await answer(registry, ask("x" * 64))
             # what is loaded is served on, and what the file has become is found out when it is loaded again
             registered.weights_path.write_bytes(random_model().weights)
-            await registry.look()
+            await registry.refresh()
             with pytest.raises(ExecutionFailed, match="add the model again"):
                 await registry.unload_idle()
                 await answer(registry, task)
             assert registry.offers() == ()
             registered.weights_path.unlink()
-            await registry.look()
+            await registry.refresh()
             assert "No such file" in registry.why_not(registry.served[0])
 
 
@@ -113,7 +113,7 @@ async def test_a_gguf_file_stays_loaded_between_sessions(gguf: Path, tmp_path: P
     draft, source = draft_gguf("smollm2", gguf, PRICE, context=256), LlamaSource()
     assert draft.record.manifest.quantisation == "Q8_0"
     registered = stored(tmp_path, draft)
-    size = (await source.look(registered)).size
+    size = (await source.probe(registered)).size
     assert size - 256 * 23_040 == (await trio.Path(gguf).stat()).st_size
     async with opened(tmp_path, {"gguf": source}, size) as registry:
         task = ask("What is the capital of France?", num_predict=6)
@@ -232,21 +232,21 @@ async def test_a_model_server_may_come_and_go(tmp_path: Path) -> None:
             before, server.version = registry.offers()[0], "1.0"
             with pytest.raises(TransientError, match="has changed"):
                 await answer(registry, task)
-            await registry.look()
+            await registry.refresh()
             await registry.unload_idle()
             assert registry.offers()[0].backend != before.backend
             assert (await answer(registry, task)).text == "Good day."
             server.models[0]["digest"] = bytes(32).hex()
-            await registry.look()
+            await registry.refresh()
             assert "now a different model" in registry.why_not(registry.served[0])
             server.models[0]["digest"] = DIGEST.hex()
-            await registry.look()
+            await registry.refresh()
             server.tells = False
-            await registry.look()
+            await registry.refresh()
             assert registry.offers()[0].warm
             model = registry.offers()[0].model
             server.models = []
-            await registry.look()
+            await registry.refresh()
             assert "ollama pull tiny" in registry.why_not(registry.served[0])
     async with opened(tmp_path, {"ollama": OllamaSource()}) as registry:
         assert registry.offers() == ()
@@ -256,7 +256,7 @@ async def test_a_model_server_may_come_and_go(tmp_path: Path) -> None:
                 pass
         server.models = [{"model": "tiny:latest", "name": "tiny:latest", "digest": DIGEST.hex()}]
         async with server.listening(int(url.rpartition(":")[2])):
-            await registry.look()
+            await registry.refresh()
             assert (await answer(registry, task)).text == "Good day."
 
 
@@ -274,7 +274,7 @@ async def test_an_unloaded_model_is_loaded_once_and_is_cold_until_then(tmp_path:
                         while not server.requests:  # noqa: ASYNC110
                             await trio.sleep(0.01)
                         impatient.cancel_scope.cancel()
-                await registry.look()
+                await registry.refresh()
                 assert server.loaded and not registry.offers()[0].warm
             assert (await answer(registry, task)).text == "Good day."
             assert [one["prompt"] for one in server.requests] == ["", "Hello"]

@@ -49,7 +49,7 @@ class TorchSource:
     def __init__(self, runner: TorchRunner) -> None:
         self._runner = runner
 
-    async def look(self, registered: RegisteredModel) -> AvailableModel:
+    async def probe(self, registered: RegisteredModel) -> AvailableModel:
         """Check that the graph and the weights exist and are within a worker's size limit."""
         sizes, stamp = stat_files(registered.files, STATE_MAX_BYTES)
         return AvailableModel(self._runner.execution_class, sum(sizes), stamp)

@@ -58,7 +58,7 @@ class LlamaSource:
         self._backend: LlamaInference | None = None
         self._headers: dict[str, GgufHeader] = {}
 
-    async def look(self, registered: RegisteredModel) -> AvailableModel:
+    async def probe(self, registered: RegisteredModel) -> AvailableModel:
         """Check that the file exists, and estimate its memory as its size plus a KV cache for the whole context."""
         (path,) = registered.files
         sizes, stamp = stat_files((path,), MODEL_FILE_MAX_BYTES)
@@ -74,7 +74,7 @@ class LlamaSource:
 
     async def load(self, registered: RegisteredModel) -> LlamaModel:
         """Verify the file's digest and load it."""
-        availability = await self.look(registered)
+        availability = await self.probe(registered)
         assert self._backend is not None
         return await self._backend.load(
             ModelFiles(registered.record.manifest, path=registered.record.path), availability.size

@@ -39,7 +39,7 @@ async def draft_ollama(name: str, server: str, model: str, price: int = 0, *, co
 class OllamaSource:
     """Serves models through Ollama, which loads and unloads them. They use none of the node's memory budget."""
 
-    async def look(self, registered: RegisteredModel) -> AvailableModel:
+    async def probe(self, registered: RegisteredModel) -> AvailableModel:
         """Check that the server answers and has the model with the manifest's digest."""
         record = registered.record
         async with open_ollama(record.server, silence_max_s=MODEL_LOOK_PATIENCE_S) as backend:

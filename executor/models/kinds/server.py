@@ -55,7 +55,7 @@ async def draft_server(name: str, url: str, price: int = 0, *, context: int | No
 class ServerSource:
     """Serves models through OpenAI-compatible servers, which manage their own memory."""
 
-    async def look(self, registered: RegisteredModel) -> AvailableModel:
+    async def probe(self, registered: RegisteredModel) -> AvailableModel:
         """Check that the server answers and still has the model, with the same chat template as when it was added."""
         name = registered.record.server_model
         server = registered.record.server

@@ -30,7 +30,7 @@ async def test_no_key_can_find_out_by_the_clock_what_others_have_asked(
     tmp_path: Path, autojump_clock: MockClock
 ) -> None:
     async with opened(tmp_path) as here:
-        office = replace(here.office, board=(board := Board()))  # type: ignore[arg-type]
+        office = replace(here.office, router=(board := Board()))  # type: ignore[arg-type]
         office.keys.add("laptop")
         for key in office.keys.all() * 2:
             await office.answer(key, InferenceRequest("sim", InferTask(prompts=("Hello",))), ResponseStream((), print))

@@ -196,7 +196,7 @@ async def test_an_answer_ends_before_a_stop_word(autojump_clock: MockClock) -> N
         words = whole.text.split(" ")
         cut = await say(here, LONG, None, f"{words[4]} {words[5]}", tokens=40)
         assert cut.text == " ".join(words[:4]) + " "
-        assert (cut.ended, cut.word) == ("stop", f"{words[4]} {words[5]}")
+        assert (cut.ended, cut.stop_sequence) == ("stop", f"{words[4]} {words[5]}")
         assert cut.generated_tokens < whole.generated_tokens and cut.cost < whole.cost
 
 
