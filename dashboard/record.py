@@ -44,8 +44,11 @@ _INDEXES = ("queued ON transactions (account, done, slot)", "newest ON jobs (acc
 Kind = Literal[
     "work", "inference", "judging", "slashed", "shares", "fee_lamports", "refund_lamports", "moved", "fine_max"
 ]
-"""`slashed` is the stored name of all losses. `moved` is every change of escrow balance and stake together. `fine_max`
-bounds a juror's fine, from before release 0.4.0, whose amount is not known."""
+"""The categories of the daily sums.
+
+`slashed` is the stored name for all losses. `moved` is the net change of escrow balance plus stake. `fine_max` is an
+upper bound for an unknown amount that was slashed from a juror before release 0.4.0.
+"""
 ListedTransaction = tuple[str, int, int]  # a transaction's signature, slot and Unix time
 
 

@@ -134,7 +134,7 @@ class JobRow(Struct, frozen=True, kw_only=True):
 
 
 class OpenContract(Struct, frozen=True, kw_only=True):
-    """What a running node adds to the JobRow of a contract that it works under."""
+    """The live state of a contract, which a running worker adds to its `JobRow`."""
 
     status: Literal["running", "verifying", "waiting"]
     reason: str = ""  # why the node is not computing

@@ -56,8 +56,11 @@ async def survey_peers(
     known_members: Sequence[KnownMember],
     jurors: Collection[NodeId],
 ) -> PeerSurvey:
-    """Bring `presence` up to date. Members are asked directly, since only they know whether they are busy right now.
-    The addresses of `known_members` members find them while the bootstrap node is down."""
+    """Update `presence` by asking bootstrap nodes and members.
+
+    Members are asked directly, since only they know whether they are busy right now. The stored addresses of
+    `known_members` let the survey work while the bootstrap node is down.
+    """
     exchange = presence.exchange
     wire = presence.wire
     contacted = {wire.me}

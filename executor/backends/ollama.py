@@ -250,7 +250,7 @@ async def is_ollama(url: str) -> bool:
     """Return whether the OpenAI-compatible server at `url` is Ollama. Raises TransientError if it is down."""
     async with open_client(url, MODEL_LOOK_PATIENCE_S, "start it") as client:
         with suppress(ExecutionFailed):
-            # A gateway of this network greets like Ollama too, but it cannot render a template.
+            # A cyxnode gateway sends the same greeting but cannot render templates. Only it serves /openapi.json.
             greeting = await client.get("/")
             return greeting.content == b"Ollama is running" and not (await client.get("/openapi.json")).is_success
     return False

@@ -190,7 +190,7 @@ def _homes(folder: Path) -> tuple[Path, ...]:
 
 
 def check_record(record: ModelRecord) -> None:
-    """Refuse a record whose parts do not fit its kind. Raises LocalError with field 'model.…'."""
+    """Raise LocalError if a record's fields are inconsistent with its kind of model."""
     check_manifest(record.manifest)
     kind = record.manifest.kind
     uses_server = kind not in LOCAL_KINDS
@@ -238,7 +238,7 @@ def _write_atomically(path: Path, data: bytes) -> None:
 
 
 def remove_record(registered: RegisteredModel) -> None:
-    """Remove a model's record and, of a torch model, its blobs. Raises LocalError, field 'home'."""
+    """Delete a model's record, and a torch model's graph and weights. Raises LocalError if that fails."""
     model_files = registered.files if registered.record.manifest.kind == "torch" else ()
     model_files += tuple(registered.folder / f"{registered.short_id}{suffix}" for suffix in _MIGRATION_SUFFIXES)
     try:

@@ -1,4 +1,4 @@
-"""What the model registry needs of a back end. The implementations are in `kinds/`; none imports torch.
+"""The interfaces between the model registry and its back ends. Those are in `kinds/`; none imports torch.
 
 A source checks a model (is it there, what computes it, how much memory will it take) and loads it. A loaded model opens
 sessions until it is freed. Optional packages are imported when the first model of their kind is checked.

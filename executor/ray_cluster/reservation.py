@@ -29,7 +29,7 @@ class ClusterMachine:
 
 @dataclass(frozen=True, slots=True)
 class MachineLimits:
-    """What the operator allows on each machine."""
+    """The operator's limits on the resources used on each machine."""
 
     device: DeviceChoice = "auto"
     slots: int | None = None

@@ -64,7 +64,7 @@ class ModelManifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     weights_cid: CidText | None = None  # torch: the safetensors; gguf: the file, optionally
     tokenizer: Literal["bytes", "model"]  # 'bytes': 256 bytes and an end token; 'model': the one in the file or server
     quantisation: Annotated[str, Meta(max_length=16, pattern=r"^[A-Za-z0-9_]+\Z")]
-    """'float32' for torch; as the file says for the others, for example 'Q4_1'."""
+    """The weight format: 'float32' for torch, and otherwise the file's own, such as 'Q4_1'."""
     context_length: Annotated[int, Meta(ge=2, le=limits.CONTEXT_MAX)]  # tokens of prompt and answer together
     graph_cid: CidText | msgspec.UnsetType | None = msgspec.UNSET
     """Set only if release 0.1.0 registered the model. Its id then covers the graph, and not the program made of it."""
@@ -104,7 +104,7 @@ class Inference(Protocol):
 
 
 def check_manifest(manifest: ModelManifest) -> None:
-    """Refuse a manifest that breaks a bound or does not fit its kind. Raises LocalError with field 'model.…'."""
+    """Check a manifest's limits and its consistency with its kind. Raises LocalError with field 'model.…'."""
     _check_bounds(manifest, "model")
     is_torch = manifest.kind == "torch"
     for name in ("program_cid", "weights_cid"):

@@ -54,7 +54,7 @@ def texts_of(value: str | list[Any], field: str, *, truncate: bool = False) -> T
 def check_dimensions(model: ModelProviders, dimensions: int | None) -> None:
     """Raise LocalError if the requested embedding size differs from the model's."""
     if dimensions not in (None, model.dimensions):
-        message = f"are {dimensions}, but embeddings of {model.name} have {model.dimensions}"
+        message = f"is {dimensions}, but embeddings of {model.name} have {model.dimensions}"
         raise LocalError(message, field="dimensions", fix="leave it out")
 
 

@@ -101,7 +101,8 @@ class Router:
                 connection.close()
                 # a reused connection may have ended through no fault of the worker
                 blamed = fresh or stream.tokens > tokens_before
-                attempts += blamed or not isinstance(error, ConversationEnded)
+                if blamed or not isinstance(error, ConversationEnded):
+                    attempts += 1
                 if blamed:
                     at_fault = isinstance(error, RemoteError)
                     self.service.avoid(connection.worker, IGNORED_S if at_fault else FAILED_WORKER_COOLDOWN_S)

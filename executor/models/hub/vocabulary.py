@@ -46,7 +46,7 @@ _PHI3_TOKENS = {"<unk>", "<s>", "</s>", "<|endoftext|>"}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChatTokens:
-    """How a model's chat template is really tokenized, for a caller that can run it."""
+    """The observed tokenization of a chat template, supplied by a caller that can run the template."""
 
     adds_bos: bool
     space_prefix: bool  # whether text after a special token gets a leading space
@@ -164,7 +164,7 @@ def _token_types(tokenizer: _Tokenizer, token_texts: dict[int, str], size: int) 
     types |= {
         token.id: TokenType.CONTROL if token.special else TokenType.USER_DEFINED for token in tokenizer.added_tokens
     }
-    if tokenizer.model.byte_fallback:  # llama.cpp turns the mark into a space only in normal tokens
+    if tokenizer.model.byte_fallback:  # llama.cpp converts ▁ to a space only in normal tokens
         types |= {token.id: TokenType.NORMAL for token in tokenizer.added_tokens if set(token.content) == {"▁"}}
     return [int(types.get(token_id, TokenType.UNUSED)) for token_id in range(size)]
 

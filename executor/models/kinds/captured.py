@@ -88,7 +88,7 @@ class TorchLoaded:
         self._files = files
 
     def prepare(self) -> None:
-        """Start the worker that will be needed."""
+        """Start a worker process for the upcoming session."""
         self._runner.prepare()
 
     def session(self, task: InferTask) -> AbstractAsyncContextManager[InferenceSession]:

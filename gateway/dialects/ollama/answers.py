@@ -122,7 +122,7 @@ class Options(SamplingFields, kw_only=True):
 
     @property
     def tokens(self) -> int | None:
-        """The maximum number of output tokens, or None if `num_predict` is below 1 and so sets no limit."""
+        """The maximum number of output tokens, or None for the gateway's default if `num_predict` is below 1."""
         return self.num_predict if self.num_predict > 0 else None
 
 

@@ -26,7 +26,7 @@ torch = pytest.importorskip("torch")
 transformers = pytest.importorskip("transformers", reason="needs the extra finetune")
 pytest.importorskip("gguf", reason="needs the extra llama")
 pytest.importorskip("xllamacpp", reason="needs the extra llama")
-SPLITS = pytest.importorskip("cyxnode.executor.models.hub.vocabulary").SPLITS
+PRE_TOKENIZERS = pytest.importorskip("cyxnode.executor.models.hub.vocabulary").PRE_TOKENIZERS
 MULTIMODAL = pytest.importorskip("tiny_families", reason="needs the extra finetune").MULTIMODAL
 pytestmark = pytest.mark.slow
 
@@ -127,7 +127,7 @@ def unprefixed() -> Any:
 def split_as(name: str) -> Callable[[], Any]:
     from tokenizers import Regex, pre_tokenizers
 
-    (pattern,) = next(patterns for patterns, known in SPLITS.items() if known == name)
+    (pattern,) = next(patterns for patterns, known in PRE_TOKENIZERS.items() if known == name)
     return lambda: byte_level(pre_tokenizers.Split(Regex(pattern), behavior="isolated"), regex=False)
 
 
