@@ -1,7 +1,7 @@
-"""Who acts for a program that does not say so, and on which network.
+"""Chooses the default identity and network for the Python API.
 
-That of the local network that was opened last, if one is open; else what CYXNODE_* says in the environment, then what
-the home's settings files give `submit train`, then `~/.cyxnode` and the local chain: as for the commands.
+If a `local_network` is open, the most recent one is used. Otherwise the precedence is that of the commands: CYXNODE_*
+environment variables, then the home's settings for `submit train`, then `~/.cyxnode` and the local chain.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ if TYPE_CHECKING:
     from ..ledger.client.policy import SendPolicy
 
 NAME = "requester"
-COMMAND = ("submit", "train")  # whose settings the Python API shares
+COMMAND = ("submit", "train")  # the Python API uses this command's settings
 
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """An identity that buys, and its way onto the network. `faucet` gives it play money, which only local chains do."""
+    """A buyer's identity and connection settings. `faucet` requests test funds, which public clusters do not offer."""
 
     profile: Profile
     bootstrap: SeedSources
@@ -36,11 +36,11 @@ class Account:
 
     @property
     def folder(self) -> Path:
-        """Of the identity."""
+        """The identity's folder."""
         return self.profile.home / self.profile.name
 
 
-surrounding: list[Account] = []  # of the local networks that this process has open, the innermost last
+surrounding: list[Account] = []  # one per open local network, innermost last
 
 
 def find_account(
@@ -53,51 +53,53 @@ def find_account(
     faucet: bool | None = None,
     invite: str | os.PathLike[str] | None = None,
 ) -> Account:
-    """The account that these words mean; what is None is found as described above. With an `invite` file, or
-    CYXNODE_INVITE, the home first joins that network."""
+    """Build an account from the arguments, with defaults from the environment and the home's settings.
+
+    With an `invite` file, or CYXNODE_INVITE, the home first joins that network.
+    """
     if surrounding and home is None and rpc is None and invite is None:
-        found = surrounding[-1]
+        defaults = surrounding[-1]
     else:
         folder = Path(home) if home is not None else default_home()
         if invite := invite or os.environ.get("CYXNODE_INVITE"):
             from .network.joining import join_network
 
             join_network(folder, Path(invite))
-        found = _settled(folder, rpc)
-    profile = found.profile
+        defaults = _account_from_settings(folder, rpc)
+    profile = defaults.profile
     profile = replace(profile, name=name or profile.name, program=program or profile.program)
-    seeds = replace(found.bootstrap, bootstrap=tuple(bootstrap)) if bootstrap else found.bootstrap
-    return Account(profile, seeds, found.faucet if faucet is None else faucet, policy=found.policy)
+    seeds = replace(defaults.bootstrap, bootstrap=tuple(bootstrap)) if bootstrap else defaults.bootstrap
+    return Account(profile, seeds, defaults.faucet if faucet is None else faucet, policy=defaults.policy)
 
 
-def _settled(home: Path, rpc: str | None) -> Account:
+def _account_from_settings(home: Path, rpc: str | None) -> Account:
     config = load_config(home)
     follow_moves(home, config.network.get("rpc", ""))
 
-    def said(name: str) -> Any:
+    def setting(name: str) -> Any:
         return os.environ.get(f"CYXNODE_{name.upper()}") or config.get(COMMAND, name)
 
-    key = said("key")
-    seeds = said("seeds")
-    bootstrap = said("bootstrap") or ()
+    key = setting("key")
+    seeds = setting("seeds")
+    bootstrap = setting("bootstrap") or ()
     profile = Profile(
         home=home,
         name=config.get(COMMAND, "name") or NAME,
         key=Path(key) if key else None,
-        rpc=rpc or said("rpc") or DEFAULT_RPC,
-        program=said("program"),
+        rpc=rpc or setting("rpc") or DEFAULT_RPC,
+        program=setting("program"),
     )
     addresses = tuple(bootstrap.split() if isinstance(bootstrap, str) else bootstrap)
     return Account(
         profile,
-        SeedSources(addresses, Path(seeds) if seeds else None, said("seeds_key")),
+        SeedSources(addresses, Path(seeds) if seeds else None, setting("seeds_key")),
         config.network.get("faucet") is True,
-        policy=_policy(said("commitment"), said("priority_fee_max"), said("rpc_rate_limit")),
+        policy=_policy(setting("commitment"), setting("priority_fee_max"), setting("rpc_rate_limit")),
     )
 
 
 def _policy(*settings: object) -> SendPolicy | None:
-    if all(one is None for one in settings):
+    if all(value is None for value in settings):
         return None
     from ..ledger.client.policy import parse_policy
 

@@ -1,7 +1,7 @@
-"""Which model a name means, and what its answers cost: from what live nodes say of themselves.
+"""Resolves model names and builds inference requests from the offers of live nodes.
 
-Text is announced as the time that it takes at a public speed, and a node turns time into a price. How long an answer
-takes follows from the pace of the slowest node that serves the model: so all of them can bid.
+Inference work is announced as the MFLOP that would take equally long at a public reference speed, and each node
+converts that into a price. The duration assumes the slowest node that serves the model, so that all nodes can bid.
 """
 
 from __future__ import annotations
@@ -34,14 +34,14 @@ LOOK_AGAIN_S = 0.5
 NAMES_SHOWN_MAX = 8
 ID_DIGITS_MIN = 8
 CONVERSATION_S = 600.0
-"""Of answering, that a conversation without a budget is bought for. What is not used is not paid."""
-BEGIN_S = 1.0  # for each answer to begin, on a node that has other things to do
-Offers = Mapping[NodeId, Capability]  # of live nodes
+"""The generation time that a conversation without a budget reserves. Unused time is not paid."""
+BEGIN_S = 1.0  # allowance for the time to first token on a busy node
+Offers = Mapping[NodeId, Capability]  # what each live node offers
 
 
 @dataclass(frozen=True, slots=True)
 class ModelProviders:
-    """One model, the nodes that serve it, and who of them is asked."""
+    """A model and the nodes that serve it. `sellers` restricts which nodes may get the job."""
 
     name: str
     model: bytes
@@ -50,31 +50,31 @@ class ModelProviders:
 
     @property
     def offer(self) -> ModelOffer:
-        """Of any of them."""
+        """The offer of an arbitrary one of the nodes."""
         return next(iter(self.nodes.values()))
 
     @property
     def context(self) -> int:
-        """Tokens of prompt and answer together."""
+        """The context length in tokens, which covers prompt and completion."""
         return self.offer.context_length
 
     @property
     def talks(self) -> int:
-        """Conversations that all nodes together have side by side."""
+        """The number of conversations that all nodes together can serve concurrently."""
         return sum(offer.at_once for offer in self.nodes.values())
 
     def cost(self, tokens: int) -> int:
-        """Micro-CYX for weighed tokens, as the node in the middle asks."""
+        """Return the nodes' median price for `tokens` billable tokens, in micro-CYX."""
         return median_low(offer.cost(tokens) for offer in self.nodes.values())
 
     @property
     def dimensions(self) -> int:
-        """Of the vector that it makes of a text; 0: it answers in words. As the node in the middle says."""
+        """The median embedding size that the nodes announce, or 0 for a text generation model."""
         return median_low(offer.dimensions for offer in self.nodes.values())
 
     @property
     def judged(self) -> bool:
-        """Whether a jury can judge its answers, as the node in the middle says."""
+        """Whether most nodes announce that jurors can verify the model's completions."""
         return median_low(offer.judged for offer in self.nodes.values())
 
 
@@ -87,121 +87,139 @@ async def find_model(
     only: frozenset[NodeId] = frozenset(),
     within_s: float = FOUND_WITHIN_S,
 ) -> ModelProviders:
-    """The model of this name or id, once so many nodes serve it, of `only` those if there are any. LocalError when none
-    does in time, or it does not answer in words, or in such that can be `judged`."""
+    """Find a text generation model by name or id, waiting up to `within_s` for `nodes` nodes to serve it.
+
+    A non-empty `only` restricts the search to those nodes. Raises LocalError if no node serves the model in time, if it
+    is an embedding model, or if `judged` is set and jurors cannot verify it.
+    """
     exchange = service.presence.exchange
     offers: Offers = {}
     with trio.move_on_after(within_s):
         while True:
-            await exchange.survey()  # who sells nothing hears no gossip of nodes
+            await exchange.survey()  # buyers do not receive presence gossip
             offers = restrict_to(service.presence.alive(), only)
-            found = model_named(name, offers)
-            if found is not None and len(found.nodes) >= nodes:
+            providers = model_named(name, offers)
+            if providers is not None and len(providers.nodes) >= nodes:
                 break
             await trio.sleep(LOOK_AGAIN_S)
-    found = model_named(name, offers)
-    if found is None:
+    providers = model_named(name, offers)
+    if providers is None:
         raise LocalError(f"no node serves {plain(name)}", field="model", fix=alternative_models(offers))
-    return replace(check_model_kind(found, offers, judged=judged), sellers=Sellers(only=only))
+    return replace(check_model_kind(providers, offers, judged=judged), sellers=Sellers(only=only))
 
 
 def restrict_to(offers: Offers, only: frozenset[NodeId]) -> Offers:
-    """Of `only` those nodes, if there are any."""
+    """Return the offers of the nodes in `only`, or all offers if `only` is empty."""
     return {node: offer for node, offer in offers.items() if node in only} if only else offers
 
 
 def check_model_kind(
-    served: ModelProviders, offers: Offers, *, vectors: bool = False, judged: bool = False
+    providers: ModelProviders, offers: Offers, *, vectors: bool = False, judged: bool = False
 ) -> ModelProviders:
-    """The same model, if it makes vectors, or answers in words, as it is asked to, and in such that can be `judged`.
-    LocalError names those that do."""
-    if vectors and not served.dimensions:
+    """Return `providers` if the model is of the requested kind, or raise a LocalError that lists alternatives.
+
+    `vectors` requests an embedding model instead of text generation, and `judged` a model that jurors can verify.
+    """
+    if vectors and not providers.dimensions:
         problem = "is a text generation model, not an embedding model"
-    elif served.dimensions and not vectors:
+    elif providers.dimensions and not vectors:
         problem = "is an embedding model and cannot generate text"
-    elif judged and not served.judged:
+    elif judged and not providers.judged:
         problem = (
             "runs on a server that returns no logits, so jurors cannot verify it: use `cyxnode chat` or the gateway"
         )
     else:
-        return served
+        return providers
     fix = alternative_models(offers, vectors=vectors, judged=judged)
-    raise LocalError(f"{plain(served.name)} {problem}", field="model", fix=fix)
+    raise LocalError(f"{plain(providers.name)} {problem}", field="model", fix=fix)
 
 
-def model_named(name: str, offers: Offers, meant: bytes = b"") -> ModelProviders | None:
-    """What live nodes mean by a name, or by the beginning of an id. LocalError when they mean different models, none of
-    which is the one that is `meant`."""
+def model_named(name: str, offers: Offers, preferred_id: bytes = b"") -> ModelProviders | None:
+    """Return the model that live nodes serve under a name or id prefix, or None.
+
+    Raises LocalError if several models match and none of them has the id `preferred_id`.
+    """
     exact = _matching(name, offers)
     alias = _matching(latest_alias(name), offers)
-    if meant in exact or meant in alias:
-        return ModelProviders(name, meant, alias.get(meant, {}) | exact.get(meant, {}))
-    found = exact or alias
-    if len(found) > 1:
-        ids = ", ".join(sorted(model.hex()[:16] for model in found)[:NAMES_SHOWN_MAX])
-        raise LocalError(f"{plain(name)} is the name of {len(found)} models", field="model", fix=f"give an id: {ids}")
-    return next((ModelProviders(name, model, nodes) for model, nodes in found.items()), None)
+    if preferred_id in exact or preferred_id in alias:
+        return ModelProviders(name, preferred_id, alias.get(preferred_id, {}) | exact.get(preferred_id, {}))
+    matches = exact or alias
+    if len(matches) > 1:
+        ids = ", ".join(sorted(model.hex()[:16] for model in matches)[:NAMES_SHOWN_MAX])
+        raise LocalError(f"{plain(name)} is the name of {len(matches)} models", field="model", fix=f"give an id: {ids}")
+    return next((ModelProviders(name, model, nodes) for model, nodes in matches.items()), None)
 
 
 def latest_alias(name: str) -> str:
-    """Ollama calls an untagged model NAME:latest, so each spelling stands for the other unless both are served."""
+    """Add or remove the tag ":latest".
+
+    Ollama calls an untagged model NAME:latest, so each spelling stands for the other unless both are served.
+    """
     return name.removesuffix(":latest") if name.endswith(":latest") else f"{name}:latest"
 
 
 def _matching(name: str, offers: Offers) -> dict[bytes, dict[NodeId, ModelOffer]]:
-    found = dict[bytes, dict[NodeId, ModelOffer]]()
+    matches = dict[bytes, dict[NodeId, ModelOffer]]()
     for node, offer in offers.items():
-        for one in offer.models:
-            by_id = len(name) >= ID_DIGITS_MIN and one.model.hex().startswith(name.lower())
-            if one.name == name or by_id:
-                found.setdefault(one.model, {})[node] = one
-    return found
+        for model_offer in offer.models:
+            by_id = len(name) >= ID_DIGITS_MIN and model_offer.model.hex().startswith(name.lower())
+            if model_offer.name == name or by_id:
+                matches.setdefault(model_offer.model, {})[node] = model_offer
+    return matches
 
 
 def alternative_models(offers: Offers, *, vectors: bool = False, judged: bool = False) -> str:
-    """What live nodes serve, by name, that answers in words, or makes vectors, and can be `judged`."""
-    models = [one for offer in offers.values() for one in offer.models if bool(one.dimensions) == vectors]
-    names = sorted({one.name for one in models if one.judged or not judged})
+    """Return a hint that lists the served models of the requested kind (see `check_model_kind`)."""
+    models = [
+        model_offer
+        for offer in offers.values()
+        for model_offer in offer.models
+        if bool(model_offer.dimensions) == vectors
+    ]
+    names = sorted({model_offer.name for model_offer in models if model_offer.judged or not judged})
     if not names:
         return "serve one yourself: see cyxnode models add"
-    more = f" and {len(names) - NAMES_SHOWN_MAX} more" if len(names) > NAMES_SHOWN_MAX else ""
-    return f"choose a model that is served: {', '.join(names[:NAMES_SHOWN_MAX])}{more}"
+    suffix = f" and {len(names) - NAMES_SHOWN_MAX} more" if len(names) > NAMES_SHOWN_MAX else ""
+    return f"choose a model that is served: {', '.join(names[:NAMES_SHOWN_MAX])}{suffix}"
 
 
-def inference_request(served: ModelProviders, task: InferTask, terms: JobTerms) -> JobRequest:
-    """An order for the answers of one model."""
-    order = AnswerOrder(model=served.model, task=task, secret=os.urandom(32))
-    work = max(work_mflop(task, offer) for offer in served.nodes.values())
+def inference_request(providers: ModelProviders, task: InferTask, terms: JobTerms) -> JobRequest:
+    """Build the request for a batch of completions from one model."""
+    order = AnswerOrder(model=providers.model, task=task, secret=os.urandom(32))
+    work = max(work_mflop(task, offer) for offer in providers.nodes.values())
     size = OrderSize(work_mflop=work, state_bytes=4 * task.num_predict, memory_mb=1)
-    return JobRequest(order, size, replace(terms, sellers=served.sellers), model=served.name)
+    return JobRequest(order, size, replace(terms, sellers=providers.sellers), model=providers.name)
 
 
-def conversation_with(served: ModelProviders, budget: MicroCyx, longest: InferTask | None = None) -> JobRequest:
-    """An order for a conversation of CONVERSATION_S of answers, and no less than two like `longest`; or of as many as
-    `budget` buys if that is less. Both by what the node in the middle says of itself: one that lies moves nothing."""
-    pace = median_low(tokens_per_s(offer) for offer in served.nodes.values())
-    order = ConversationOrder(model=served.model, secret=os.urandom(32))
+def conversation_with(providers: ModelProviders, budget: MicroCyx, longest: InferTask | None = None) -> JobRequest:
+    """Build the request for a conversation.
+
+    It reserves CONVERSATION_S of generation and at least two responses like `longest`, but no more than `budget` buys.
+    Throughput and price are medians over the nodes, so that a single lying node cannot skew them.
+    """
+    throughput = median_low(tokens_per_s(offer) for offer in providers.nodes.values())
+    order = ConversationOrder(model=providers.model, secret=os.urandom(32))
     seconds = CONVERSATION_S
-    pace *= PROMPT_TOKEN_UNITS if served.dimensions else GENERATED_TOKEN_UNITS
+    throughput *= PROMPT_TOKEN_UNITS if providers.dimensions else GENERATED_TOKEN_UNITS
     if longest is not None:
-        seconds = max(seconds, 2 * order.units_most(longest) / pace)
+        seconds = max(seconds, 2 * order.units_most(longest) / throughput)
     if budget:
-        seconds = min(seconds, budget / served.cost(UNITS_MAX) * UNITS_MAX / pace)
+        seconds = min(seconds, budget / providers.cost(UNITS_MAX) * UNITS_MAX / throughput)
     work = max(1, int(seconds * REFERENCE_MFLOP_PER_S))
-    tokens = max(1, min(UNITS_MAX, int(seconds * pace)))
+    tokens = max(1, min(UNITS_MAX, int(seconds * throughput)))
     size = OrderSize(work_mflop=work, state_bytes=0, memory_mb=1, weighed_tokens=tokens)
-    return JobRequest(order, size, JobTerms(budget=budget, sellers=served.sellers), model=served.name)
+    return JobRequest(order, size, JobTerms(budget=budget, sellers=providers.sellers), model=providers.name)
 
 
 def tokens_per_s(offer: ModelOffer) -> float:
-    """As its node says, or what is assumed of one that has answered nothing yet."""
-    assumed = TOKENS_READ_PER_S_ASSUMED if offer.dimensions else TOKENS_PER_S_ASSUMED
-    return offer.tokens_per_s_micro / MICRO or assumed
+    """Return the node's announced throughput, or a default if it has not measured one yet."""
+    default = TOKENS_READ_PER_S_ASSUMED if offer.dimensions else TOKENS_PER_S_ASSUMED
+    return offer.tokens_per_s_micro / MICRO or default
 
 
 def work_mflop(task: InferTask, offer: ModelOffer) -> int:
-    """The longest answers to all prompts, as work that takes as long at the public speed as they take this node."""
-    # a token has a byte at least
-    read = max(len(prompt.encode()) for prompt in task.prompts) + len(task.system.encode())
-    tokens = task.num_predict + read * PROMPT_TOKEN_UNITS / GENERATED_TOKEN_UNITS
+    """Return the MFLOP that take as long at the reference speed as this node needs for the longest completions."""
+    # A token covers at least one byte, so the byte count bounds the token count.
+    prompt_tokens = max(len(prompt.encode()) for prompt in task.prompts) + len(task.system.encode())
+    tokens = task.num_predict + prompt_tokens * PROMPT_TOKEN_UNITS / GENERATED_TOKEN_UNITS
     return max(1, round(len(task.prompts) * (BEGIN_S + tokens / tokens_per_s(offer)) * REFERENCE_MFLOP_PER_S))

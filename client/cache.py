@@ -1,4 +1,4 @@
-"""What takes time to read and is asked for again and again, kept for a while."""
+"""A bounded cache whose entries expire."""
 
 from __future__ import annotations
 
@@ -13,22 +13,22 @@ V = TypeVar("V")
 
 
 class Cache(Generic[K, V]):
-    """At most `most` values, each for `kept_s` seconds. `hits` and `misses` count how often that helped."""
+    """Holds up to `capacity` values, each for `ttl_s` seconds, and counts its `hits` and `misses`."""
 
-    def __init__(self, most: int, kept_s: float) -> None:
-        self._kept = BoundedDict[K, tuple[float, V]](most)
-        self._kept_s = kept_s
+    def __init__(self, capacity: int, ttl_s: float) -> None:
+        self._entries = BoundedDict[K, tuple[float, V]](capacity)
+        self._ttl_s = ttl_s
         self.hits = self.misses = 0
 
     def get(self, key: K) -> V | None:
-        """None when there is none, or it is too old."""
-        found = self._kept.get(key)
-        if found is None or trio.current_time() >= found[0]:
+        """Return the cached value, or None if it is missing or has expired."""
+        entry = self._entries.get(key)
+        if entry is None or trio.current_time() >= entry[0]:
             self.misses += 1
             return None
         self.hits += 1
-        return found[1]
+        return entry[1]
 
     def put(self, key: K, value: V) -> None:
-        """The oldest one makes room."""
-        self._kept[key] = trio.current_time() + self._kept_s, value
+        """Store a value, evicting the oldest entry if the cache is full."""
+        self._entries[key] = trio.current_time() + self._ttl_s, value

@@ -58,7 +58,7 @@ if TYPE_CHECKING:
 
     Opened = Callable[[Callable[[News], None]], AbstractAsyncContextManager[BuyerService]]
 
-STORE_QUOTA_BYTES = 50 * 1024**3  # at least; on a larger disk STORE_DISK_SHARE of it
+STORE_QUOTA_BYTES = 50 * 1024**3  # the minimum; a large disk allows STORE_DISK_SHARE of its size
 STORE_DISK_SHARE = 0.75
 CANCEL_POLL_S = 0.25
 
@@ -74,7 +74,7 @@ class Endpoints:
     port: int = 0
     announce: tuple[str, ...] = ()
     deny_list: DenyList | None = None
-    lan: bool = False  # whether peers may be found by mDNS, so that nobody need be known at the start
+    lan: bool = False  # whether mDNS may find peers, in which case no bootstrap address is needed
     policy: SendPolicy = SendPolicy()  # noqa: RUF009 - frozen
     hubs: tuple[WeightHub, ...] = ()
     store_bytes: int | None = None  # the blob store's quota; by default it follows from the size of the disk
@@ -82,22 +82,25 @@ class Endpoints:
 
 @asynccontextmanager
 async def open_client(
-    key: KeyPair, folder: Path, place: Endpoints, observe: Callable[[News], None], *, faucet: bool = False
+    key: KeyPair, folder: Path, endpoints: Endpoints, observe: Callable[[News], None], *, faucet: bool = False
 ) -> AsyncIterator[BuyerService]:
-    """A requester on the real network, which looks into the DHT when it is short of peers, and serves nobody there.
-    Any number of programs may open the same identity at once (docs/adr/0045)."""
+    """Connect a buyer to the real network.
+
+    The buyer queries the DHT when it has too few peers, but does not serve DHT requests. Several processes may open the
+    same identity concurrently (docs/adr/0045).
+    """
     from ..scheduler.buyer.service import open_requester
 
-    min_jury = least_jury(folder.parent, place.program, load_config(folder.parent).network.get("min_jurors"))
+    min_jury = least_jury(folder.parent, endpoints.program, load_config(folder.parent).network.get("min_jurors"))
     with closing(open_buyer_journal(folder / "journal")) as journal, ProgramFiles(folder).joined() as programs:
-        check_peers(folder, place, journal)
-        follower = AddressFollower.of(folder.parent, place.rpc, place.program)
-        async with open_ledger(key, place, faucet=faucet) as (ledger, refill):
-            note_endpoint(journal, place.rpc)
+        check_peers(folder, endpoints, journal)
+        follower = AddressFollower.of(folder.parent, endpoints.rpc, endpoints.program)
+        async with open_ledger(key, endpoints, faucet=faucet) as (ledger, refill):
+            note_endpoint(journal, endpoints.rpc)
             programs.collect_stores()
             clock = SystemClock()
             store = file_store(programs.store_folder(programs.slot), store_quota(folder), clock, programs.other_stores)
-            transport = _shared_transport(key, place, journal, programs, (await ledger.config()).genesis)
+            transport = _shared_transport(key, endpoints, journal, programs, (await ledger.config()).genesis)
             ports = Ports(
                 key,
                 transport,
@@ -106,38 +109,41 @@ async def open_client(
                 journal,
                 clock,
                 SystemRandomness(),
-                hubs=place.hubs,
+                hubs=endpoints.hubs,
                 programs=programs,
                 faucet=refill,
             )
             async with (
                 on_one_chain(ledger),
                 transport.run(),
-                open_requester(ports, place.bootstrap, observe, min_jury) as service,
+                open_requester(ports, endpoints.bootstrap, observe, min_jury) as service,
                 plain_nursery() as nursery,
             ):
                 transport.jobs = lambda: _jobs_of(service)
-                nursery.start_soon(_obey_cancel_requests, service)
+                nursery.start_soon(_poll_cancel_requests, service)
                 if follower is not None:
                     nursery.start_soon(follower.run, service.presence)
-                await nursery.start(_discover, transport, service, place.bootstrap)
+                await nursery.start(_discover, transport, service, endpoints.bootstrap)
                 yield service
                 nursery.cancel_scope.cancel()
 
 
 def connection(account: Account) -> tuple[Opened, Path]:
-    """What joins the network as `account`, given who hears the news; and its folder. LocalError for a wrong key."""
+    """Return a function that connects as `account` given an event callback, and the account's folder.
+
+    Raises LocalError if the key file is invalid.
+    """
     pair, folder = account.profile.identity()
     return partial(open_client, pair, folder, _endpoints(account), faucet=account.faucet), folder
 
 
 async def check_network(account: Account) -> None:
-    """Raises what joining would if no peer is known or the chain does not answer. For use before slow preparations."""
-    place = _endpoints(account)
-    if not place.bootstrap:
+    """Raise the connection error early if no peer is known or the chain is down, ahead of slow preparations."""
+    endpoints = _endpoints(account)
+    if not endpoints.bootstrap:
         with closing(open_buyer_journal(account.folder / "journal")) as journal:
-            check_peers(account.folder, place, journal)
-    async with open_ledger(account.profile.identity()[0], place, faucet=False):
+            check_peers(account.folder, endpoints, journal)
+    async with open_ledger(account.profile.identity()[0], endpoints, faucet=False):
         pass
 
 
@@ -147,8 +153,8 @@ def _endpoints(account: Account) -> Endpoints:
     return Endpoints(profile.rpc, program_id(profile.program), peers, policy=account.policy or SendPolicy())
 
 
-def check_peers(folder: Path, place: Endpoints, journal: Journal) -> None:
-    if not place.bootstrap and not place.lan and not KnownPeers(journal, SystemClock()).latest():
+def check_peers(folder: Path, endpoints: Endpoints, journal: Journal) -> None:
+    if not endpoints.bootstrap and not endpoints.lan and not KnownPeers(journal, SystemClock()).latest():
         raise no_peers_error(folder.parent)
 
 
@@ -158,76 +164,92 @@ def store_quota(folder: Path) -> int:
 
 @asynccontextmanager
 async def open_ledger(
-    key: KeyPair, place: Endpoints, *, faucet: bool
+    key: KeyPair, endpoints: Endpoints, *, faucet: bool
 ) -> AsyncIterator[tuple[LedgerClient, Faucet | None]]:
-    """With `faucet`, also what refills the key's wallet later."""
-    async with open_http_rpc(place.rpc, place.policy) as rpc:
-        ledger = LedgerClient(rpc, key, place.program)
+    """Connect to the chain. With `faucet`, also fund the wallet and yield a callback that refills it later."""
+    async with open_http_rpc(endpoints.rpc, endpoints.policy) as rpc:
+        ledger = LedgerClient(rpc, key, endpoints.program)
         await ledger.config()
         if faucet:
             await top_up(rpc, ledger, key.node_id)
         yield ledger, faucet_of(rpc, ledger) if faucet else None
 
 
-def libp2p_transport(key: KeyPair, place: Endpoints, journal: Journal, port: int) -> Libp2pTransport:
+def libp2p_transport(key: KeyPair, endpoints: Endpoints, journal: Journal, port: int) -> Libp2pTransport:
     return Libp2pTransport(
-        key, host=place.host, port=port, announce=place.announce, deny_list=place.deny_list, bans=Bans(journal)
+        key,
+        host=endpoints.host,
+        port=port,
+        announce=endpoints.announce,
+        deny_list=endpoints.deny_list,
+        bans=Bans(journal),
     )
 
 
 def _shared_transport(
-    key: KeyPair, place: Endpoints, journal: Journal, programs: ProgramFiles, genesis: bytes
+    key: KeyPair, endpoints: Endpoints, journal: Journal, programs: ProgramFiles, genesis: bytes
 ) -> SharedTransport:
     def validate(message: GossipMessage) -> GossipVerdict:
         return check_gossip(message.data, genesis, TRADE_KINDS, SystemClock().unix_ms())[0]
 
     sharing = Sharing(programs.folder, f"program-{programs.slot}", key.node_id + genesis, programs.host_lock)
-    return SharedTransport(sharing, lambda port: libp2p_transport(key, place, journal, port or place.port), validate)
+    return SharedTransport(
+        sharing, lambda port: libp2p_transport(key, endpoints, journal, port or endpoints.port), validate
+    )
 
 
 def _jobs_of(service: BuyerService) -> set[bytes]:
-    """The contracts and sales about which peers may call this program."""
-    latest = (run.record.told.job for run in service.runs)
-    return {*(job for job in latest if job is not None), *service.purchases.running}
+    """Return the ids of the auctions and contracts about which peers may contact this process."""
+    current_ids = (run.record.told.job for run in service.runs)
+    return {*(job for job in current_ids if job is not None), *service.purchases.running}
 
 
-async def _obey_cancel_requests(service: BuyerService) -> None:
-    """`cyxnode job cancel`, and other programs, ask the program that follows a job."""
+async def _poll_cancel_requests(service: BuyerService) -> None:
+    """Cancel this process's jobs when another process, such as `cyxnode job cancel`, requests it."""
     party = service.party
-    obeyed = set[int]()
+    cancelled_numbers = set[int]()
     while True:
         await trio.sleep(CANCEL_POLL_S)
-        obeyed &= {run.record.told.number for run in service.runs}
+        cancelled_numbers &= {run.record.told.number for run in service.runs}
         for run in service.runs:
-            told = run.record.told
-            if told.number not in obeyed and told.job is not None and party.programs.cancel_requested(told.number):
-                obeyed.add(told.number)
-                party.nursery.start_soon(supervised, told.job, run.cancel)
+            job_log = run.record.told
+            if (
+                job_log.number not in cancelled_numbers
+                and job_log.job is not None
+                and party.programs.cancel_requested(job_log.number)
+            ):
+                cancelled_numbers.add(job_log.number)
+                party.nursery.start_soon(supervised, job_log.job, run.cancel)
 
 
 async def _discover(
     transport: SharedTransport, service: BuyerService, bootstrap: tuple[str, ...], task_status: TaskStatus[None]
 ) -> None:
-    """Only the program that runs the libp2p host looks into the DHT. Another one begins when it takes over."""
+    """Run DHT discovery once this process runs the identity's libp2p host, which may be after a takeover."""
     if transport.hosted is None:
         task_status.started()
         task_status = trio.TASK_STATUS_IGNORED
-    hosted = await transport.wait_hosted()
-    async with open_discovery(hosted, service.presence, DiscoveryModes(serves=False)):
-        await _be_reachable(hosted, bootstrap)
+    host_transport = await transport.wait_hosted()
+    async with open_discovery(host_transport, service.presence, DiscoveryModes(serves=False)):
+        await _wait_until_reachable(host_transport, bootstrap)
         task_status.started()
         await trio.sleep_forever()
 
 
-async def _be_reachable(transport: Libp2pTransport, bootstrap: tuple[str, ...]) -> None:
-    """A requester tells its addresses once, with the job: who is on the internet without an address of it waits until a
-    relay has a place, or others have dialled it, for REACH_PATIENCE_S at most."""
-    roots = [parse_address(text) for text in bootstrap]
-    if not any(at.network.startswith("dns") or is_public(at.host) for at in roots) or any(
+async def _wait_until_reachable(transport: Libp2pTransport, bootstrap: tuple[str, ...]) -> None:
+    """Wait a limited time for a relay reservation or a successful dial-back.
+
+    A buyer sends its addresses only once, with the job, so they must work by then. There is no wait if the buyer has a
+    public address, or if no bootstrap node has one.
+    """
+    bootstrap_addresses = [parse_address(text) for text in bootstrap]
+    if not any(address.network.startswith("dns") or is_public(address.host) for address in bootstrap_addresses) or any(
         is_public(parse_address(text).host) for text in transport.addresses()
     ):
         return
-    joins_networks = len({at.node for at in roots}) < len(roots)  # then one network's dial-back proves nothing
+    joins_networks = len({address.node for address in bootstrap_addresses}) < len(
+        bootstrap_addresses
+    )  # then one network's dial-back proves nothing
     with trio.move_on_after(REACH_PATIENCE_S):
         while not (report := transport.reach_report).relays and (
             joins_networks or report.leaning is not ReachVerdict.REACHABLE
@@ -236,11 +258,11 @@ async def _be_reachable(transport: Libp2pTransport, bootstrap: tuple[str, ...]) 
 
 
 def as_measured_transport(transport: Transport) -> Libp2pTransport:
-    """The transport of real ports as what it is, for its figures."""
+    """Narrow a transport to `Libp2pTransport`, which exposes metrics."""
     assert isinstance(transport, Libp2pTransport)
     return transport
 
 
 def name_of(key: KeyPair) -> str:
-    """The public id of a key."""
+    """Return a key's public id in base58."""
     return base58(key.node_id)

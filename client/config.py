@@ -54,15 +54,16 @@ class HomeConfig:
     saved: Table = field(default_factory=dict)
 
     def with_saved(self, identity: Path) -> HomeConfig:
-        """The same, with what `cyxnode up` has saved in the folder of an identity."""
-        saved = _read(path := identity / SAVED_FILE)
+        """Return a copy that includes the options that `cyxnode up` has saved in an identity's folder."""
+        path = identity / SAVED_FILE
+        saved = _read(path)
         if saved.keys() - {"chosen", "proposed"} or not all(isinstance(table, dict) for table in saved.values()):
             fix = "move the settings into one of them, or run `cyxnode up --reset`"
             raise LocalError(f"{path} may hold only the tables [chosen] and [proposed]", field="config", fix=fix)
         return replace(self, saved_file=path, saved=saved)
 
     def table(self, command: Sequence[str]) -> Table:
-        """The table of a command such as ("submit", "train"); empty if there is none."""
+        """Return the table of a command such as ("submit", "train"), or an empty table."""
         table = self.tables
         for word in command:
             table = table.get(word.replace("-", "_"), {})
@@ -72,27 +73,27 @@ class HomeConfig:
         return table
 
     def layers(self, command: Sequence[str]) -> Iterator[ConfigLayer]:
-        """Where a command's settings come from, highest precedence first."""
+        """Yield the sources of a command's settings, highest precedence first."""
         file = self.home / CONFIG_FILE
-        own = tuple(command)
-        yield from self._saved("chosen")
-        for table in filter(None, (own, *INHERITED_TABLES.get(own, ()))):
+        command_path = tuple(command)
+        yield from self._saved_layers("chosen")
+        for table in filter(None, (command_path, *INHERITED_TABLES.get(command_path, ()))):
             yield ConfigLayer(file, table, self.table(table))
         yield ConfigLayer(file, (), self.shared)
-        if own[:1] in (("submit",), ("finetune",)):  # a job's own `min_jurors` only raises the network's
+        if command_path[:1] in (("submit",), ("finetune",)):  # a job's own `min_jurors` only raises the network's
             yield ConfigLayer(
                 self.home / NETWORK_FILE, (), {k: v for k, v in self.network.items() if k != "min_jurors"}
             )
-        elif own[:1] != ("network",):  # these commands describe a network of their own
+        elif command_path[:1] != ("network",):  # these commands describe a network of their own
             yield ConfigLayer(self.home / NETWORK_FILE, (), self.network)
-        yield from self._saved("proposed")
+        yield from self._saved_layers("proposed")
 
-    def _saved(self, table: str) -> Iterator[ConfigLayer]:
+    def _saved_layers(self, table: str) -> Iterator[ConfigLayer]:
         if self.saved_file is not None:
             yield ConfigLayer(self.saved_file, (table,), self.saved.get(table, {}))
 
     def get(self, command: Sequence[str], key: str) -> Any:
-        """The value that the files give a command for `key`, or None."""
+        """Return a command's configured value for `key`, or None."""
         return next((layer.values[key] for layer in self.layers(command) if key in layer.values), None)
 
 
@@ -105,32 +106,34 @@ def load_config(home: Path) -> HomeConfig:
     shared = {key: value for key, value in top.items() if key in SHARED_KEYS and not isinstance(value, dict)}
     tables = {key: value for key, value in top.items() if key not in shared}
     network = {key: value for key, value in _read(network_path).items() if key in SHARED_KEYS + NETWORK_KEYS}
-    return HomeConfig(home, tables, _checked(path, shared), _checked(network_path, network))
+    return HomeConfig(home, tables, _check_types(path, shared), _check_types(network_path, network))
 
 
 def _read(path: Path) -> dict[str, Any]:
     try:
-        return _underscored(path, tomllib.loads(path.read_text(encoding="utf-8-sig")))  # Windows editors add a BOM
+        return _normalise_keys(path, tomllib.loads(path.read_text(encoding="utf-8-sig")))  # Windows editors add a BOM
     except (FileNotFoundError, NotADirectoryError):
         return {}
     except (OSError, ValueError, RecursionError) as error:
         raise LocalError(f"{path}: {error}", field="config", fix="correct the file, or remove it") from None
 
 
-def _underscored(path: Path, table: Table) -> dict[str, Any]:
+def _normalise_keys(path: Path, table: Table) -> dict[str, Any]:
     result: dict[str, Any] = {}
-    for written, value in table.items():
-        if (key := written.replace("-", "_")) in result:
-            raise LocalError(f"{path}: {key} is set twice", field="config", fix=f"remove {written}")
-        result[key] = _underscored(path, value) if isinstance(value, dict) else value
+    for raw_key, value in table.items():
+        if (key := raw_key.replace("-", "_")) in result:
+            raise LocalError(f"{path}: {key} is set twice", field="config", fix=f"remove {raw_key}")
+        result[key] = _normalise_keys(path, value) if isinstance(value, dict) else value
     return result
 
 
-def _checked(path: Path, shared: Table) -> Table:
+def _check_types(path: Path, shared: Table) -> Table:
     for key, value in shared.items():
-        addresses = key == "bootstrap" and isinstance(value, list) and all(isinstance(one, str) for one in value)
-        number = key in ("priority_fee_max", "rpc_rate_limit") and type(value) in (int, float)
-        if not (isinstance(value, str) or addresses or number or key in NETWORK_KEYS):
+        is_address_list = (
+            key == "bootstrap" and isinstance(value, list) and all(isinstance(item, str) for item in value)
+        )
+        is_number = key in ("priority_fee_max", "rpc_rate_limit") and type(value) in (int, float)
+        if not (isinstance(value, str) or is_address_list or is_number or key in NETWORK_KEYS):
             fix = f"write {key} = " + ('["/dnsaddr/seeds.example.org"]' if key == "bootstrap" else '"text"')
             raise LocalError(f"{path}: {key} has the wrong type", field="config", fix=fix)
     return shared

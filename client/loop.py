@@ -1,7 +1,7 @@
-"""The thread that speaks with the network: one trio loop for the whole process, whatever loop the program itself runs.
+"""Runs all networking in one background trio thread, independent of any event loop of the caller.
 
-It begins with the first call. What is kept open in it is closed when the program ends in order, and nothing in it keeps
-a program from ending. Errors of ours leave it as themselves, not in groups.
+The thread starts on first use and never keeps the process alive. Its open contexts are closed at a normal exit. A
+CyxError is unwrapped from exception groups before it reaches the caller.
 """
 
 from __future__ import annotations
@@ -26,38 +26,38 @@ from anyio.from_thread import BlockingPortal
 from ..protocol.errors import CyxError, first_error
 
 T = TypeVar("T")
-CLOSED_WITHIN_S = 30.0  # at the end of the program
+CLOSE_TIMEOUT_S = 30.0  # for closing all contexts at exit
 
 
 @dataclass(frozen=True, slots=True)
 class Loop:
-    """The running loop: `token` and `portal` lead into it from other threads, `nursery` and `kept` are its own."""
+    """The background event loop. Other threads enter it through `token` and `portal`; the rest is loop-only."""
 
     token: trio.lowlevel.TrioToken
     portal: BlockingPortal
     nursery: trio.Nursery
-    kept: list[OpenContext[Any]] = field(default_factory=list)  # what is open in it, oldest first
+    contexts: list[OpenContext[Any]] = field(default_factory=list)  # oldest first
     shared: dict[Hashable, OpenContext[Any]] = field(default_factory=dict)
-    opening: trio.Lock = field(default_factory=trio.Lock)
+    open_lock: trio.Lock = field(default_factory=trio.Lock)
 
     async def close(self) -> None:
-        """Close what is open, newest first."""
-        for one in reversed(tuple(self.kept)):
-            one.users = 1
-            await one.close()
+        """Close all open contexts, newest first."""
+        for context in reversed(tuple(self.contexts)):
+            context.users = 1
+            await context.close()
 
 
 _loop: Loop | None = None
-_beginning = Lock()
+_start_lock = Lock()
 
 
 def call(function: Callable[..., Awaitable[T]], *arguments: Any) -> T:
     """Await `function(*arguments)` in the network's loop. Ctrl-C cancels it, and is raised when it has ended."""
-    loop = _begun()
+    loop = _ensure_loop()
     future = Future[T]()
     scope = trio.CancelScope()
-    begun = Event()
-    ended = Event()
+    has_started = Event()
+    has_ended = Event()
 
     async def work() -> None:
         try:
@@ -66,44 +66,44 @@ def call(function: Callable[..., Awaitable[T]], *arguments: Any) -> T:
         except Exception as error:
             future.set_exception(error)
         finally:
-            ended.set()
+            has_ended.set()
 
     def begin() -> None:
-        begun.set()
+        has_started.set()
         loop.nursery.start_soon(work)
 
     def stop() -> None:
         scope.cancel()
-        if not begun.is_set():  # the interruption came before the call
-            ended.set()
+        if not has_started.is_set():  # the interruption came before the call
+            has_ended.set()
 
     try:
         loop.token.run_sync_soon(begin)
         return future.result()
     except KeyboardInterrupt:
         loop.token.run_sync_soon(stop)
-        ended.wait()
+        has_ended.wait()
         raise
     except Exception as error:
-        raise _plain(error) from None
+        raise _unwrap_error(error) from None
 
 
 async def call_async(function: Callable[..., Awaitable[T]], *arguments: Any) -> T:
-    """The same from a coroutine of the program, whose loop may be asyncio's or trio's."""
+    """Await `function(*arguments)` in the network's loop, from a coroutine under asyncio or trio."""
     try:
-        return await _begun().portal.call_async(function, *arguments)
+        return await _ensure_loop().portal.call_async(function, *arguments)
     except Exception as error:
-        raise _plain(error) from None
+        raise _unwrap_error(error) from None
 
 
-def _plain(error: Exception) -> BaseException:
+def _unwrap_error(error: Exception) -> BaseException:
     cause = first_error(error)
     return cause if isinstance(cause, CyxError) else error
 
 
 @dataclass(slots=True)
 class OpenContext(Generic[T]):
-    """An async context that stays open beyond the call that opened it. Only for functions in the network's loop."""
+    """A reference-counted async context that outlives the call that opened it. Use it only in the network's loop."""
 
     value: T
     users: int = 1
@@ -112,7 +112,7 @@ class OpenContext(Generic[T]):
     failure: Exception | None = None
 
     async def close(self) -> None:
-        """Leave the context with its last user, and wait until that is done. Raises what broke it."""
+        """Drop one reference. The last user waits for the context to exit, and gets any exception that it raised."""
         self.users -= 1
         if self.users > 0:
             return
@@ -125,87 +125,87 @@ class OpenContext(Generic[T]):
 async def keep(context: AbstractAsyncContextManager[T]) -> OpenContext[T]:
     """Enter `context`, which stays open until it is closed or the program ends."""
     assert _loop is not None
-    kept: OpenContext[T] = await _loop.nursery.start(_hold, _loop, context)
-    return kept
+    open_context: OpenContext[T] = await _loop.nursery.start(_hold, _loop, context)
+    return open_context
 
 
-async def share(key: Hashable, opened: Callable[[], AbstractAsyncContextManager[T]]) -> OpenContext[T]:
-    """The same for a context that all who name `key` have in common."""
+async def share(key: Hashable, factory: Callable[[], AbstractAsyncContextManager[T]]) -> OpenContext[T]:
+    """Return the open context that is registered under `key`, or open one by calling `factory`."""
     assert _loop is not None
     shared = _loop.shared
-    async with _loop.opening:
-        kept = shared.get(key)
-        if kept is not None and kept.users > 0 and not kept.ended.is_set():
-            kept.users += 1
-            return kept
-        if kept is not None:
-            await kept.ended.wait()
-        shared[key] = await keep(opened())
+    async with _loop.open_lock:
+        open_context = shared.get(key)
+        if open_context is not None and open_context.users > 0 and not open_context.ended.is_set():
+            open_context.users += 1
+            return open_context
+        if open_context is not None:
+            await open_context.ended.wait()
+        shared[key] = await keep(factory())
         return shared[key]
 
 
 async def close_shared(home: Path) -> None:
-    """Close all whose key is a path inside of `home`, whoever uses them."""
+    """Close all shared contexts whose key is a path inside `home`, even if they still have users."""
     assert _loop is not None
-    for key, kept in list(_loop.shared.items()):
+    for key, open_context in list(_loop.shared.items()):
         if isinstance(key, Path) and key.is_relative_to(home):
-            kept.users = 1
+            open_context.users = 1
             with suppress(CyxError):
-                await kept.close()
+                await open_context.close()
 
 
 async def _hold(loop: Loop, context: AbstractAsyncContextManager[T], *, task_status: Any) -> None:
-    kept: OpenContext[T] | None = None
+    open_context: OpenContext[T] | None = None
     try:
         async with context as value:
-            kept = OpenContext(value)
-            loop.kept.append(kept)
-            task_status.started(kept)
-            await kept.closing.wait()
+            open_context = OpenContext(value)
+            loop.contexts.append(open_context)
+            task_status.started(open_context)
+            await open_context.closing.wait()
     except Exception as error:
-        if kept is None:
+        if open_context is None:
             raise
-        kept.failure = error
+        open_context.failure = error
     finally:
-        if kept is not None:
-            loop.kept.remove(kept)
-            kept.ended.set()
+        if open_context is not None:
+            loop.contexts.remove(open_context)
+            open_context.ended.set()
 
 
-def _begun() -> Loop:
+def _ensure_loop() -> Loop:
     global _loop
-    with _beginning:
+    with _start_lock:
         if _loop is None:
-            _quieten()
-            begun: Future[Loop] = Future()
+            _silence_logs()
+            loop_future: Future[Loop] = Future()
             Thread(
-                target=anyio.run, args=(_serve, begun), kwargs={"backend": "trio"}, name="cyxnode", daemon=True
+                target=anyio.run, args=(_serve, loop_future), kwargs={"backend": "trio"}, name="cyxnode", daemon=True
             ).start()
-            _loop = begun.result()
-            atexit.register(_end, _loop)
+            _loop = loop_future.result()
+            atexit.register(_close_at_exit, _loop)
         return _loop
 
 
-async def _serve(begun: Future[Loop]) -> None:
+async def _serve(loop_future: Future[Loop]) -> None:
     async with trio.open_nursery() as nursery, BlockingPortal() as portal:
-        begun.set_result(Loop(trio.lowlevel.current_trio_token(), portal, nursery))
+        loop_future.set_result(Loop(trio.lowlevel.current_trio_token(), portal, nursery))
         await portal.sleep_until_stopped()
 
 
-def _end(loop: Loop) -> None:
-    """Processes that are left end by themselves when this one is gone."""
+def _close_at_exit(loop: Loop) -> None:
+    """Close all contexts at exit. Any remaining child processes stop by themselves once this process is gone."""
     with suppress(TimeoutError, CyxError):
-        loop.portal.start_task_soon(loop.close).result(CLOSED_WITHIN_S)
+        loop.portal.start_task_soon(loop.close).result(CLOSE_TIMEOUT_S)
 
 
-def _forget() -> None:
-    """A forked child has no thread of the network, and begins one of its own if it needs to."""
+def _reset_after_fork() -> None:
+    """Reset the loop in a forked child, which does not inherit the thread and starts its own on demand."""
     global _loop
     _loop = None
 
 
-def _quieten() -> None:
-    """Our events are for operators; programs that want them configure structlog themselves."""
+def _silence_logs() -> None:
+    """Silence the logs, which are meant for operators, unless the application has configured structlog itself."""
     if not structlog.is_configured():
         structlog.configure(
             wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL),
@@ -215,4 +215,4 @@ def _quieten() -> None:
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_forget)
+    os.register_at_fork(after_in_child=_reset_after_fork)

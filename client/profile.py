@@ -1,7 +1,7 @@
-"""Who acts, and on which chain: identities are folders of one home, each with its key.
+"""Identities and their key files. Each identity is a folder in the home.
 
 The key file has the format of Solana's tools: a JSON array of 64 integers, the 32-byte seed followed by the public
-key. It must be readable by its owner alone (mode 0600); anything else is refused, because whoever reads it can spend.
+key. It must be readable by its owner alone (mode 0600); any other mode is refused, because a reader could spend.
 Windows has no modes: there the file has the access list of its folder, by default that of the user's profile.
 """
 
@@ -22,17 +22,19 @@ DEFAULT_RPC = "http://127.0.0.1:8899"
 
 
 def program_id(text: str | None) -> bytes:
-    """The program that holds the money: `text` in base58, or that of the local chain, which also answers to the
-    address that it had in release 0.1.0."""
+    """Parse the escrow program's base58 address.
+
+    None selects the local chain's program, and so does the address that this program had in release 0.1.0.
+    """
     from ..ledger.contracts.layout import FIRST_LOCAL_PROGRAM_ID, LOCAL_PROGRAM_ID
 
-    given = LOCAL_PROGRAM_ID if text is None else parse_id(text, field="program")
-    return LOCAL_PROGRAM_ID if given == FIRST_LOCAL_PROGRAM_ID else given
+    address = LOCAL_PROGRAM_ID if text is None else parse_id(text, field="program")
+    return LOCAL_PROGRAM_ID if address == FIRST_LOCAL_PROGRAM_ID else address
 
 
 @dataclass(frozen=True, slots=True)
 class Profile:
-    """Who acts, and on which chain."""
+    """An identity, and the chain and escrow program that it uses."""
 
     home: Path
     name: str
@@ -41,19 +43,19 @@ class Profile:
     program: str | None
 
     def identity(self) -> tuple[KeyPair, Path]:
-        """See `identity`."""
+        """Return the identity's key and folder, creating the folder and the default key if needed."""
         return identity(self.home, self.name, self.key)
 
 
 def identity_folder(home: Path, name: str) -> Path:
-    """The folder of an identity, whether or not it exists."""
+    """Return the folder of an identity, which may not exist yet."""
     if not name or Path(name).name != name or name.startswith("."):
         raise LocalError(f"{name!r} is not a valid folder name", field="name", fix="use letters, digits and dashes")
     return home / name
 
 
 def identity(home: Path, name: str, key: Path | None) -> tuple[KeyPair, Path]:
-    """The key and the folder of an identity; the default key is made when it does not exist, a named one never."""
+    """Return an identity's key and folder. A missing default key is created, but an explicit `key` file never is."""
     folder = identity_folder(home, name)
     try:
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -70,7 +72,7 @@ def identity(home: Path, name: str, key: Path | None) -> tuple[KeyPair, Path]:
 
 
 def make_key(path: Path) -> KeyPair:
-    """A new key, written to `path`; LocalError when it cannot be, or when a key is there already."""
+    """Generate a key and write it to `path`. Raises LocalError if the file exists or cannot be written."""
     pair = KeyPair.generate()
     try:
         save_key(path, pair)
@@ -97,10 +99,11 @@ def _empty_key_file(path: Path) -> LocalError:
 
 
 def load_key(path: Path) -> KeyPair:
-    """Read a key file; LocalError when it is missing, readable by others, or not a key."""
+    """Read a key file. Raises LocalError if it is missing, readable by others, or malformed."""
     try:
         mode = stat.S_IMODE(path.stat().st_mode)
-        if not (text := path.read_text("utf-8")).strip("\0 \t\r\n"):
+        text = path.read_text("utf-8")
+        if not text.strip("\0 \t\r\n"):
             raise _empty_key_file(path)
         if mode & 0o077 and sys.platform != "win32":
             raise LocalError(f"{path} has mode {mode:04o}, others may read it", field="key", fix=f"chmod 600 {path}")
@@ -110,8 +113,8 @@ def load_key(path: Path) -> KeyPair:
         raw = bytes(values)
     except FileNotFoundError:
         raise LocalError(f"{path} does not exist", field="key", fix=f"cyxnode keygen --key {path}") from None
-    except OSError as e:
-        raise LocalError(f"{path}: {e.strerror}", field="key", fix="name a key file that belongs to you") from None
+    except OSError as error:
+        raise LocalError(f"{path}: {error.strerror}", field="key", fix="name a key file that belongs to you") from None
     except (ValueError, TypeError, OverflowError, RecursionError):
         raise LocalError(
             f"{path} is not a key file", field="key", fix="restore it from a backup, or make a new key"

@@ -1,10 +1,10 @@
-"""The programs that use one identity at the same time, as files in its folder `run/`.
+"""Coordinates the processes that use one identity concurrently, through files in its folder `run/`.
 
 host.lock           held by the process that runs the libp2p host (`p2p/sharing`), or by a node
-program-N.lock      held by the program in slot N
-program-N.reserved  what that program needs in the escrow balance
-job-N.lock          held by the program that follows job N
-job-N.cancel        asks that program to cancel the job
+program-N.lock      held by the process in slot N
+program-N.reserved  the escrow funds that this process needs
+job-N.lock          held by the process that follows job N
+job-N.cancel        asks that process to cancel the job
 """
 
 from __future__ import annotations
@@ -21,11 +21,12 @@ from ..protocol.ports.programs import FundsReservation
 
 RUN_FOLDER = "run"
 PROGRAMS_MAX = 64
-LOCK_TRIES, LOCK_RETRY_S = 5, 0.002  # another program's probe holds a lock for an instant
+LOCK_TRIES = 5  # another process may hold a lock for an instant, just to probe it
+LOCK_RETRY_S = 0.002
 
 
 class ProgramFiles:
-    """The port Programs. A command that only looks at jobs needs no slot."""
+    """Implements the `Programs` port with lock files. A command that only reads jobs needs no slot."""
 
     def __init__(self, identity: Path) -> None:
         self.identity = identity
@@ -37,8 +38,13 @@ class ProgramFiles:
     def joined(self) -> Iterator[ProgramFiles]:
         """Take the lowest free slot while the context is open."""
         self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        self.slot = next((slot for slot in range(1, PROGRAMS_MAX + 1) if (lock := self._slot_lock(slot)).acquire()), 0)
-        if not self.slot:
+        self.slot = 0
+        for slot in range(1, PROGRAMS_MAX + 1):
+            lock = self._slot_lock(slot)
+            if lock.acquire():
+                self.slot = slot
+                break
+        else:
             raise LocalError(
                 f"{PROGRAMS_MAX} processes use this identity already", field="name", fix="stop one of them"
             )
@@ -57,24 +63,27 @@ class ProgramFiles:
         return FileLock(self.folder / "host.lock")
 
     def store_folder(self, slot: int) -> Path:
-        """Each running program has a blob store of its own."""
+        """Return the folder of a slot's blob store. Each running process has its own store."""
         return self.identity / ("data" if slot == 1 else f"data-{slot}")
 
     def other_stores(self) -> list[Path]:
         return [path for slot in self._other_slots() if (path := self.store_folder(slot)).is_dir()]
 
     def collect_stores(self) -> None:
-        """Move the blobs that ended programs have left into this program's store, which removes them in time."""
-        own = self.store_folder(self.slot)
-        own.mkdir(exist_ok=True)
+        """Move the blobs of exited processes into this process's store, which eventually evicts them."""
+        own_store = self.store_folder(self.slot)
+        own_store.mkdir(exist_ok=True)
         for slot in self._other_slots():
-            if (left := self.store_folder(slot)).is_dir() and (lock := self._slot_lock(slot)).acquire():
+            if (old_store := self.store_folder(slot)).is_dir() and (lock := self._slot_lock(slot)).acquire():
                 try:
-                    for blob in left.iterdir():
-                        blob.unlink() if (own / blob.name).exists() else blob.replace(own / blob.name)
-                    left.rmdir()
+                    for blob in old_store.iterdir():
+                        if (own_store / blob.name).exists():
+                            blob.unlink()
+                        else:
+                            blob.replace(own_store / blob.name)
+                    old_store.rmdir()
                 except OSError:
-                    pass  # they stay where they are, and are still found there
+                    pass  # the remaining blobs are still found in the old store
                 finally:
                     lock.release()
 
@@ -104,18 +113,23 @@ class ProgramFiles:
         return self._cancel_request(number).exists()
 
     def reserve(self, needed: FundsReservation) -> FundsReservation:
-        """Each program writes before it reads, so of two that reserve at once at least one sees the sum of both."""
-        own = self._reservation(self.slot)
+        """Record the funds that this process needs, and return the total over all running processes.
+
+        Each process writes before it reads, so if two reserve concurrently, at least one sees the sum of both.
+        """
+        path = self._reservation(self.slot)
         try:
-            (draft := own.with_suffix(".new")).write_text(" ".join(map(str, needed)))
-            replace_file(draft, own)
+            draft = path.with_suffix(".new")
+            draft.write_text(" ".join(map(str, needed)))
+            replace_file(draft, path)
         except OSError as error:
-            raise LocalError(f"{own}: {error.strerror}", field="data dir", fix="free some disk space") from error
+            raise LocalError(f"{path}: {error.strerror}", field="data dir", fix="free some disk space") from error
         reservations = [needed]
         for slot in self._other_slots():
             if self._slot_lock(slot).held_by_another():
                 with suppress(FileNotFoundError):
-                    micro_cyx, sales, *_ = self._reservation(slot).read_text().split()  # release 0.3.0 wrote three
+                    # Release 0.3.0 wrote a third field.
+                    micro_cyx, sales, *_ = self._reservation(slot).read_text().split()
                     reservations.append(FundsReservation(int(micro_cyx), int(sales)))
         return FundsReservation(*map(sum, zip(*reservations, strict=True)))
 

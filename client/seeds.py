@@ -1,4 +1,4 @@
-"""Where one finds its first peers: given addresses, names in DNS, a signed list, or a file of one's home."""
+"""Finds bootstrap addresses in the options, in DNS, in a signed seed list, or in a file in the home."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _FIX = (
 
 @dataclass(frozen=True, slots=True)
 class SeedSources:
-    """What somebody names. `seeds_key` is the publisher's public key in base58."""
+    """The configured sources of bootstrap addresses. `seeds_key` is the list publisher's public key in base58."""
 
     bootstrap: tuple[str, ...] = ()
     seeds: Path | None = None
@@ -34,26 +34,28 @@ class SeedSources:
 def seeds(
     home: Path, sources: SeedSources, folder: Path | None = None, resolver: Resolver = system_resolver
 ) -> tuple[str, ...]:
-    """The addresses to begin with: all that the options name, else the lines of the seeds file, if any.
+    """Return the bootstrap addresses from `sources`, or from the home's seeds file if `sources` has none.
 
-    LocalError on a bad source. That DNS does not help is only a warning to an identity whose `folder` has a journal,
-    since that may know peers.
+    Raises LocalError for an invalid source. A DNS failure is only a warning if there are other entries, or if the
+    identity's `folder` has a journal, which may know peers.
     """
-    given = [*sources.bootstrap, *_listed(sources)]
-    if not given:
-        given = _lines(home / SEEDS_FILE)
-    found: dict[str, None] = {}
-    for text in given:
+    entries = [*sources.bootstrap, *_read_signed_list(sources)]
+    if not entries:
+        entries = _read_seeds_file(home / SEEDS_FILE)
+    addresses: dict[str, None] = {}
+    for text in entries:
         if is_dnsaddr(text):
-            found.update(dict.fromkeys(_looked_up(text, resolver, may_fail=_has_journal(folder) or len(given) > 1)))
+            addresses.update(dict.fromkeys(_resolve(text, resolver, may_fail=_has_journal(folder) or len(entries) > 1)))
         else:
-            found[checked_address(text)] = None
-    return tuple(found)
+            addresses[checked_address(text)] = None
+    return tuple(addresses)
 
 
 def current_sources(home: Path, rpc: str, sources: SeedSources) -> SeedSources:
-    """For a command that dials the joined network's bootstrap node only once: `sources` with that node's present
-    addresses, if the private chain at `rpc` turns out to have moved. Blocks."""
+    """Return `sources` with the bootstrap node's new addresses if the private chain at `rpc` has moved.
+
+    This blocks. It is for commands that dial the joined network's bootstrap node only once.
+    """
     import trio
 
     from ..ledger.client.locators import locator_of
@@ -67,15 +69,15 @@ def current_sources(home: Path, rpc: str, sources: SeedSources) -> SeedSources:
 
     with suppress(LocalError, ValueError):  # the command reports a bad URL in its own way
         if locator_of(rpc) is not None and (invite := joined_invite(home)) is not None:
-            before = current_view(home, invite).bootstrap
+            old_addresses = current_view(home, invite).bootstrap
             trio.run(locate)
-            if sources.bootstrap == before:  # else they are the user's choice
+            if sources.bootstrap == old_addresses:  # else they are the user's choice
                 return replace(sources, bootstrap=current_view(home, invite).bootstrap)
     return sources
 
 
 def checked_address(text: str) -> str:
-    """The same address; LocalError when it is not written as nodes print theirs."""
+    """Return `text` if it is a valid peer multiaddress, and raise LocalError otherwise."""
     try:
         parse_address(text)
     except LocalError as error:
@@ -84,7 +86,7 @@ def checked_address(text: str) -> str:
 
 
 def no_peers_error(home: Path) -> LocalError:
-    """The error of one who has nobody to dial: no bootstrap address, and no peer of an earlier life."""
+    """Return the error for an identity that has no bootstrap address and remembers no peers."""
     fix = (
         "join one with `cyxnode network join INVITE`, or start one here with `cyxnode up --local`; or "
         f"give --bootstrap ADDRESS, or write it into {home / SEEDS_FILE}"
@@ -92,7 +94,7 @@ def no_peers_error(home: Path) -> LocalError:
     return LocalError("no network is known", field="bootstrap", fix=fix)
 
 
-def _listed(sources: SeedSources) -> tuple[str, ...]:
+def _read_signed_list(sources: SeedSources) -> tuple[str, ...]:
     if sources.seeds is None:
         return ()
     if sources.seeds_key is None:
@@ -101,14 +103,14 @@ def _listed(sources: SeedSources) -> tuple[str, ...]:
     return read_seed_list(sources.seeds, sources.seeds_key, SystemClock().unix_ms() // 1000).addresses
 
 
-def _lines(path: Path) -> list[str]:
+def _read_seeds_file(path: Path) -> list[str]:
     try:
         return path.read_text("utf-8-sig").split() if path.exists() else []
     except (OSError, ValueError) as error:
         raise LocalError(f"{path}: {error}", field="bootstrap", fix="give --bootstrap ADDRESS") from None
 
 
-def _looked_up(text: str, resolver: Resolver, *, may_fail: bool) -> tuple[str, ...]:
+def _resolve(text: str, resolver: Resolver, *, may_fail: bool) -> tuple[str, ...]:
     try:
         return resolve_dnsaddr(text, resolver)
     except (LocalError, TransientError) as error:

@@ -1,4 +1,4 @@
-"""The real clock and the real randomness: the only places where a node meets either."""
+"""Adapters for the system's clock and random source. Nodes access time and randomness only through these ports."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ class SystemClock:
     """The machine's clocks."""
 
     def unix_ms(self) -> int:
-        """Wall time in Unix milliseconds."""
+        """Return the wall-clock time in Unix milliseconds."""
         return time.time_ns() // 1_000_000
 
     def monotonic_ms(self) -> int:
-        """Milliseconds that only grow."""
+        """Return the monotonic time in milliseconds."""
         return time.monotonic_ns() // 1_000_000
 
 
@@ -22,5 +22,5 @@ class SystemRandomness:
     """The operating system's random source."""
 
     def bytes(self, count: int) -> bytes:
-        """`count` unpredictable bytes."""
+        """Return `count` cryptographically secure random bytes."""
         return os.urandom(count)

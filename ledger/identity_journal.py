@@ -22,26 +22,28 @@ from .sqlite_journal import SqliteJournal, has_sqlite
 
 
 def open_buyer_journal(folder: Path) -> SqliteJournal:
-    """Creates the database if there is none, with the records of a LevelDB that is there. LocalError while a node has
-    that LevelDB open."""
+    """Open the SQLite journal, first creating it from any existing LevelDB.
+
+    Raises LocalError while a node has that LevelDB open.
+    """
     if not has_sqlite(folder):
-        with _choosing_database(folder):
+        with _creation_lock(folder):
             if not has_sqlite(folder):
                 move_to_sqlite(folder, JOURNAL_FORMAT)
     return SqliteJournal(folder)
 
 
 def open_node_journal(folder: Path) -> LevelJournal | SqliteJournal:
-    """Where plyvel is not installed, as on ARM and from Python 3.13 on, a node's journal moves to SQLite."""
+    """Open a node's journal. It moves to SQLite if plyvel is not installed, as on ARM and from Python 3.13 on."""
     if not has_plyvel():
         return open_buyer_journal(folder)
-    with _choosing_database(folder):
+    with _creation_lock(folder):
         return SqliteJournal(folder) if has_sqlite(folder) else LevelJournal(folder)
 
 
 @contextmanager
 def read_journal(folder: Path) -> Iterator[Journal]:
-    """The journal as it is now, whoever has it open. Changes no record."""
+    """Open a read-only snapshot of a journal, even while another process has it open."""
     with ExitStack() as stack:
         journal: Journal | None = None
         if folder.is_dir() and not has_leveldb(folder) and not has_sqlite(folder):  # it is just being created
@@ -59,8 +61,8 @@ def read_journal(folder: Path) -> Iterator[Journal]:
 
 
 @contextmanager
-def _choosing_database(folder: Path) -> Iterator[None]:
-    """Keeps two processes from each creating a database in the folder."""
+def _creation_lock(folder: Path) -> Iterator[None]:
+    """Hold the lock that keeps two processes from each creating a database in the folder."""
     try:
         folder.parent.mkdir(parents=True, exist_ok=True)
     except OSError as error:

@@ -1,8 +1,8 @@
 """The journal: ordered records that are on disk before `put` returns.
 
-Where plyvel is installed, a node's is a LevelDB with paranoid checks: a damaged record is an error, never a silent gap.
-One process owns it at a time. All others are in `sqlite_journal`. `MemoryJournal` behaves alike and forgets everything;
-the simulator uses it.
+If plyvel is installed, a node's journal is a LevelDB, which one process owns at a time. Paranoid checks turn a damaged
+record into an error instead of a silent gap. All other journals use `sqlite_journal`, except the simulator's, which is
+a `MemoryJournal`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,8 @@ except ImportError:  # it has wheels for few platforms, and the others use SQLit
 
 PROBE_BYTES = 256 * 1024  # more than LevelDB needs to open
 _FIELD = "data dir"
-_SIGNS_OF_DAMAGE = ("No such file", "Corruption", "missing", "Invalid argument")  # the last: a table is cut short
+# LevelDB reports a truncated table as "Invalid argument".
+_SIGNS_OF_DAMAGE = ("No such file", "Corruption", "missing", "Invalid argument")
 
 
 def _migrate_first_release(records: Records) -> Mapping[bytes, bytes | None]:
@@ -48,8 +49,10 @@ class JournalInUse(LocalError):
 
 
 def open_database(path: Path, store_format: StoreFormat, copy: Path | None = None) -> plyvel.DB:
-    """Open or create a LevelDB at `path`, or open its `copy`, and migrate it; LocalError when it is newer, in use,
-    damaged, or cannot be written."""
+    """Open or create the LevelDB at `path`, or open its `copy`, and migrate it.
+
+    Raises LocalError if it has a newer format, is in use, is damaged, or is not writable.
+    """
     files = copy or path
     store_format.check(path)
     if has_leveldb(files) and not (files / "CURRENT").exists():  # LevelDB would start anew, and delete the records
@@ -64,9 +67,9 @@ def open_database(path: Path, store_format: StoreFormat, copy: Path | None = Non
             raise
         return database
     except plyvel.CorruptionError as error:
-        raise damaged_store(path, _text_of(error, files)) from error
+        raise damaged_store(path, _error_text(error, files)) from error
     except (plyvel.IOError, OSError) as error:
-        text = _text_of(error, files)
+        text = _error_text(error, files)
         if re.search(r"\block ", text):
             raise JournalInUse(path) from error
         if any(sign in text for sign in _SIGNS_OF_DAMAGE):
@@ -75,7 +78,7 @@ def open_database(path: Path, store_format: StoreFormat, copy: Path | None = Non
 
 
 def read_without_plyvel(path: Path, store_format: StoreFormat, copy: Path | None = None) -> dict[bytes, bytes]:
-    """Returns the migrated records of the LevelDB at `path`, or of its `copy`, and changes no file."""
+    """Return the migrated records of the LevelDB at `path`, or of its `copy`, without changing any file."""
     store_format.check(path)
     try:
         records = read_records(copy or path)
@@ -91,12 +94,12 @@ def has_plyvel() -> bool:
 
 
 def has_leveldb(path: Path) -> bool:
-    """Whether a folder holds a LevelDB, or the records of one."""
+    """Return whether a folder holds a LevelDB, or the records of one."""
     return any(next(path.glob(pattern), None) for pattern in ("CURRENT", "[0-9]*.ldb", "[0-9]*.sst", "[0-9]*.log"))
 
 
 def damaged_store(path: Path, cause: str) -> LocalError:
-    fix = f"restore it from a backup, or start with an empty one: {_move_away(path, 'damaged')}"
+    fix = f"restore it from a backup, or start with an empty one: {_rename_command(path, 'damaged')}"
     if path.name == "journal":
         fix += "; keys, funds and result files stay, but the history of jobs is lost"
     return LocalError(f"{path} is damaged: {cause}", field=_FIELD, fix=fix)
@@ -107,12 +110,12 @@ def unusable_store(path: Path, cause: str) -> LocalError:
     return LocalError(f"{path} cannot be opened: {cause}", field=_FIELD, fix=fix)
 
 
-def _move_away(path: Path, suffix: str) -> str:
+def _rename_command(path: Path, suffix: str) -> str:
     return shell_line("move" if sys.platform == "win32" else "mv", str(path), f"{path}.{suffix}")
 
 
-def _text_of(error: Exception, folder: Path) -> str:
-    """plyvel's message, which is bytes, without the folder of the files that it names."""
+def _error_text(error: Exception, folder: Path) -> str:
+    """Decode plyvel's error message, and remove `folder` from the paths in it."""
     first = error.args[0] if error.args else None
     text = first.decode(errors="replace") if isinstance(first, bytes) else str(error)
     return text.replace(f"{folder}/", "")
@@ -127,20 +130,20 @@ class LevelJournal:
         self._format = store_format
         self._database = open_database(path, store_format, copy)
         self._torn = False
-        """A record was written in part."""
+        """Whether a failed write may have left a partial record in the log."""
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Store a record, or forget it when it is empty; on disk when this returns. LocalError when it is refused."""
+        """Store a record and sync it to disk. An empty value deletes it. Raises LocalError if the write fails."""
         self._put(key, value, sync=True)
 
     def note(self, key: bytes, value: bytes) -> None:
-        """Store a record; it is with the operating system when this returns, and on disk with the next `put`."""
+        """Store a record without syncing. It survives a process crash, and is synced by the next `put`."""
         self._put(key, value, sync=False)
 
     def _put(self, key: bytes, value: bytes, *, sync: bool) -> None:
         if self._torn:
             with self._write_errors():
-                self._mend()
+                self._recover()
         self.write_batch({key: value}, sync=sync)
 
     def write_batch(self, changes: Mapping[bytes, bytes | None], *, sync: bool) -> None:
@@ -162,12 +165,14 @@ class LevelJournal:
         except (plyvel.IOError, OSError) as error:
             self._torn = True
             raise LocalError(
-                f"{self._path}: {_text_of(error, self._files)}", field=_FIELD, fix="free some disk space"
+                f"{self._path}: {_error_text(error, self._files)}", field=_FIELD, fix="free some disk space"
             ) from error
 
-    def _mend(self) -> None:
-        """Begin a new log once there is room. LevelDB would write on behind the torn record, and lose all of that when
-        it is opened the next time."""
+    def _recover(self) -> None:
+        """Reopen the database once there is disk space, which starts a new log.
+
+        LevelDB would otherwise append after the torn record, and lose all of those writes when it is next opened.
+        """
         probe = self._path.with_name(f"{self._path.name}.probe")
         try:
             probe.write_bytes(bytes(PROBE_BYTES))
@@ -178,27 +183,27 @@ class LevelJournal:
         self._torn = False
 
     def get(self, key: bytes) -> bytes | None:
-        """The record of `key`, or None. LocalError when it is damaged."""
+        """Return the record of `key`, or None. Raises LocalError if it is damaged."""
         try:
             value: bytes | None = self._database.get(key)
         except (plyvel.CorruptionError, plyvel.IOError) as error:
-            raise damaged_store(self._path, _text_of(error, self._files)) from error
+            raise damaged_store(self._path, _error_text(error, self._files)) from error
         return value
 
     def items(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Records under `prefix` in key order, as of the call. LocalError on the first damaged one."""
+        """Yield a snapshot of the records under `prefix` in key order. Raises LocalError at a damaged record."""
         try:
             with self._database.iterator(prefix=prefix, verify_checksums=True) as records:
                 yield from (record for record in records if record[0] != FORMAT_KEY)
         except (plyvel.CorruptionError, plyvel.IOError) as error:
-            raise damaged_store(self._path, _text_of(error, self._files)) from error
+            raise damaged_store(self._path, _error_text(error, self._files)) from error
 
     def exclusive(self) -> AbstractContextManager[object]:
-        """No other process has the directory open."""
+        """Return a no-op lock, since no other process can have the database open."""
         return nullcontext()
 
     def close(self) -> None:
-        """Release the directory; harmless when repeated."""
+        """Close the database. Calling this again has no effect."""
         self._database.close()
 
 
@@ -210,7 +215,7 @@ class MemoryJournal:
         self._values: dict[bytes, bytes] = {}
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Store a record, or forget it when it is empty."""
+        """Store a record. An empty value deletes it."""
         if key not in self._values:
             insort(self._keys, key)
         self._values[key] = value
@@ -218,15 +223,13 @@ class MemoryJournal:
             del self._values[key], self._keys[bisect_left(self._keys, key)]
 
     def note(self, key: bytes, value: bytes) -> None:
-        """The same."""
         self.put(key, value)
 
     def get(self, key: bytes) -> bytes | None:
-        """The record of `key`, or None."""
         return self._values.get(key)
 
     def items(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Records under `prefix` in key order, as of the first step."""
+        """Yield the records under `prefix` in key order. The keys are fixed when iteration starts."""
         first = bisect_left(self._keys, prefix)
         for key in self._keys[first:]:
             if not key.startswith(prefix):
@@ -234,8 +237,8 @@ class MemoryJournal:
             yield key, self._values[key]
 
     def exclusive(self) -> AbstractContextManager[object]:
-        """No other process can see it."""
+        """Return a no-op lock, since no other process can access this journal."""
         return nullcontext()
 
     def close(self) -> None:
-        """Nothing to release."""
+        """Do nothing, since there are no resources to release."""

@@ -1,8 +1,7 @@
-"""A look into the journal of a running node: LevelDB lets one process in, so a copy of its files is opened.
+"""Reads a running node's journal from a copy of its files, because LevelDB admits only one process.
 
-A LevelDB is a set of files that are only appended to or replaced as a whole. A copy is as good as what a kill at that
-moment leaves behind, if no file came, went or was replaced while it was made: then it is made again. What the owner is
-just writing may be missing in it, and nothing else.
+LevelDB only appends to its files or replaces them whole. If no file is added, removed or replaced during the copy, the
+copy equals what a crash would leave, and lacks at most the writes in progress. Otherwise it is made again.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ _FIELD = "data dir"
 
 @contextmanager
 def open_copy(path: Path) -> Iterator[LevelJournal | MemoryJournal]:
-    """The journal at `path` as it is now, to be read; LocalError when it is damaged, or cannot be read."""
+    """Open a temporary copy of the journal at `path`. Raises LocalError if it is damaged or unreadable."""
     with tempfile.TemporaryDirectory(prefix="cyxnode-journal-", ignore_cleanup_errors=True) as folder:
         copy = Path(folder) / "journal"
         try:
@@ -64,10 +63,10 @@ def _copy(path: Path, copy: Path) -> None:
 
 
 def _listing(path: Path) -> dict[str, tuple[int, int]]:
-    """The files, with what tells that one of them was replaced or, unless appending is harmless, appended to."""
-    found = {}
-    for one in path.iterdir():
-        if one.name not in SKIPPED and one.is_file():
-            status = one.stat()
-            found[one.name] = (status.st_ino, 0 if one.suffix == APPENDED else status.st_size)
-    return found
+    """Return each file's inode and size, to detect changes. A log's size is ignored, since appends are harmless."""
+    listing = {}
+    for file in path.iterdir():
+        if file.name not in SKIPPED and file.is_file():
+            status = file.stat()
+            listing[file.name] = (status.st_ino, 0 if file.suffix == APPENDED else status.st_size)
+    return listing

@@ -76,7 +76,7 @@ class _Cursor:
 
 
 def read_records(folder: Path) -> dict[bytes, bytes]:
-    """Returns all records in key order, and changes no file. Raises DamagedLevelDb or OSError."""
+    """Return all records in key order, without changing any file. Raises DamagedLevelDb or OSError."""
     manifest = _read_manifest(folder)
     if manifest.first_log is None:
         raise DamagedLevelDb("its manifest is incomplete")
@@ -129,7 +129,7 @@ def _read_manifest(folder: Path) -> _Manifest:
 
 
 def _log_records(path: Path) -> Iterator[bytes]:
-    """Joins the fragments of a log. As in LevelDB, a last record that a crash has cut short is left out."""
+    """Join the fragments of a log. As in LevelDB, a last record that a crash has cut short is left out."""
     fragments: list[bytes] = []
     for kind, fragment in _log_fragments(path):
         if kind not in ((_MIDDLE, _LAST) if fragments else (_WHOLE, _FIRST)):
@@ -177,7 +177,7 @@ def _table_writes(path: Path) -> Iterator[_Write]:
 
 
 def _read_block(table: bytes, location: _Cursor, path: Path) -> bytes:
-    """A block is followed by one byte that names its compression, and by the checksum of both."""
+    """Read, verify and decompress a block. It is followed by a compression type byte and a checksum of both."""
     offset = location.varint()
     length = location.varint()
     cursor = _Cursor(table[offset : offset + length + 5])
@@ -189,7 +189,11 @@ def _read_block(table: bytes, location: _Cursor, path: Path) -> bytes:
 
 
 def _block_entries(block: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Each key is stored without the prefix that it shares with the previous one. Search offsets end the block."""
+    """Yield a block's keys and values.
+
+    Each key is stored without the prefix that it shares with the previous one. The block ends with search offsets,
+    which are skipped.
+    """
     offset_count = int.from_bytes(block[-4:], "little")
     cursor = _Cursor(block[: -4 * (offset_count + 1)])
     key = b""
@@ -226,7 +230,7 @@ def _decompress_snappy(data: bytes) -> bytes:
 
 
 def _verify(data: bytes, checksum: int, path: Path) -> None:
-    """LevelDB stores a CRC-32C that is rotated and offset by a constant."""
+    """Check `data` against LevelDB's checksum, which is a CRC-32C that is rotated and offset by a constant."""
     table = _crc32c_table()
     crc = 0xFFFFFFFF
     for byte in data:

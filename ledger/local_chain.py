@@ -1,4 +1,4 @@
-"""What `cyxnode chain run` runs: the cluster, its genesis, a ticker of slots, RPC and pub/sub servers."""
+"""Runs the local chain for `cyxnode chain run`: its genesis, its slot ticker, and its RPC and WebSocket servers."""
 
 from __future__ import annotations
 
@@ -48,26 +48,28 @@ async def serve_chain(
     on_first_program: Callable[[], None] = lambda: None,
     task_status: TaskStatus[str] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Serve a local chain until cancelled; starts with the URL once nodes can register.
+    """Serve a local chain until cancelled, and pass its URL to `task_status` once nodes can register.
 
-    `data_dir` None forgets everything at the end; port 0 picks a free one, and the next one serves websockets; a `bare`
-    chain has the mint but no program; `waits` as in `ensure_genesis`. With a `behavior` it is served as by a public
-    endpoint, whose faults follow from `seed`. LocalError names `port`, `host` or `data dir` when it cannot be had.
-    A chain that release 0.1.0 created is migrated first, and `on_first_program` is called for it at every start.
+    Without `data_dir`, the chain lives only in memory. Port 0 picks a free port, and the next port serves WebSockets.
+    `bare` and `waits` are passed to `ensure_genesis`. With a `behavior`, the chain imitates a public endpoint whose
+    faults are drawn from `seed`. A chain from release 0.1.0 is migrated first, and triggers `on_first_program` at every
+    start.
+
+    Raises LocalError if the host, port or data directory is unusable.
     """
-    began = time.monotonic()
+    start_s = time.monotonic()
     path = data_dir / "chain" if data_dir is not None else None
     cluster = _load(path, behavior)
     try:
         await ensure_genesis(cluster, bare=bare, waits=waits and rescale_waits(waits, cluster.slot_ms))
         first_config = bytes(config_address(Pubkey.from_bytes(FIRST_LOCAL_PROGRAM_ID)))
-        if cluster.store is not None and not bare and (found := cluster.account(first_config)) and found.data:
+        if cluster.store is not None and not bare and (account := cluster.account(first_config)) and account.data:
             migrate_chain(cluster, cluster.store)
             cluster.close()
             cluster = _load(path, behavior)
-        if not bare and (found := cluster.account(FIRST_LOCAL_PROGRAM_ID)) and found.executable:
+        if not bare and (account := cluster.account(FIRST_LOCAL_PROGRAM_ID)) and account.executable:
             on_first_program()
-        (listeners, bound), (socket_listeners, _) = await open_port_pair(host, port)
+        (listeners, bound_port), (socket_listeners, _) = await open_port_pair(host, port)
         commit = GroupCommit(cluster.store)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(commit.run)
@@ -82,7 +84,7 @@ async def serve_chain(
                 )
                 nursery.start_soon(serve_http, endpoint.post, listeners, pubsub.handler, commit.durable)
             nursery.start_soon(tick, cluster, _wall_unix_s)
-            url = f"http://{f'[{host}]' if ':' in host else host}:{bound}"
+            url = f"http://{f'[{host}]' if ':' in host else host}:{bound_port}"
             _log.info(
                 "chain.ready",
                 url=url,
@@ -91,12 +93,12 @@ async def serve_chain(
                 genesis=base58(cluster.genesis_hash),
                 slot=cluster.slot,
                 data_dir=str(data_dir) if data_dir else None,
-                started_in_ms=int(1000 * (time.monotonic() - began)),
+                started_in_ms=int(1000 * (time.monotonic() - start_s)),
             )
             task_status.started(url)
     except BaseExceptionGroup as group:
-        _, rest = group.split(LocalError)
-        if rest is None:
+        _, other_errors = group.split(LocalError)
+        if other_errors is None:
             raise first_error(group) from None
         raise
     finally:

@@ -60,7 +60,7 @@ class PosixFileLock:
         return True
 
     def release(self, *, remove: bool = False) -> None:
-        """Harmless when repeated. Unlocks explicitly, since a forked child may hold a copy of the descriptor."""
+        """Release the lock if it is held. It is unlocked explicitly, since a forked child may share the descriptor."""
         descriptor = self._descriptor
         self._descriptor = None
         if descriptor is not None:
@@ -70,7 +70,7 @@ class PosixFileLock:
             os.close(descriptor)
 
     def held_by_another(self) -> bool:
-        """Whether someone else holds the lock. An `acquire` at the same instant may fail because of this probe."""
+        """Return whether another owner holds the lock. This probe can make a simultaneous `acquire` fail."""
         if self.held:
             return False
         try:
@@ -85,7 +85,7 @@ class PosixFileLock:
 
 
 class SqliteFileLock:
-    """The same, as an exclusive transaction on an empty database beside the file."""
+    """A lock with the interface of `PosixFileLock`, held as an exclusive transaction on an empty SQLite database."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -117,7 +117,7 @@ class SqliteFileLock:
         return database is None
 
     def _attempt(self, statements: str) -> sqlite3.Connection | None:
-        """A connection that has run them; None if another holds the lock."""
+        """Run `statements` on a new connection and return it, or return None if another process holds the lock."""
         try:
             with ExitStack() as stack:
                 database = sqlite3.connect(self._file, timeout=0, isolation_level=None, check_same_thread=False)

@@ -15,10 +15,10 @@ _LEVELDB_FILE = re.compile(r"CURRENT|LOCK|LOG(\.old)?|MANIFEST-\d+|\d+\.(ldb|sst
 
 
 def move_to_sqlite(folder: Path, store_format: StoreFormat) -> None:
-    """Creates the SQLite database, with the records of the LevelDB if the folder has one.
+    """Create the SQLite database, with the records of the folder's LevelDB if there is one.
 
-    The LevelDB counts until the complete database has its name, and is deleted only then. Only one process may call
-    this at a time.
+    The LevelDB stays authoritative until the complete database has been renamed into place, and is deleted only then.
+    Only one process may call this at a time.
     """
     store_format.check(folder)
     if not has_leveldb(folder):
@@ -38,7 +38,7 @@ def move_to_sqlite(folder: Path, store_format: StoreFormat) -> None:
 
 @contextmanager
 def _leveldb_lock(folder: Path) -> Iterator[None]:
-    """Takes LevelDB's own lock, because an installation that has plyvel may be running on the same folder."""
+    """Hold LevelDB's own lock, because an installation that has plyvel may be running on the same folder."""
     try:
         import fcntl
     except ImportError:  # no release opens a LevelDB on Windows

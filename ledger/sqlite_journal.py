@@ -24,7 +24,7 @@ DATABASE_FILE = "records.sqlite3"
 _SCHEMA = "CREATE TABLE records (key BLOB PRIMARY KEY, value BLOB NOT NULL, checksum INTEGER NOT NULL) WITHOUT ROWID"
 _SELECT = "SELECT key, value, checksum FROM records"
 _WRITE = "INSERT OR REPLACE INTO records VALUES (?, ?, ?)"
-_DAMAGE = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR}  # the last: the table is missing
+_DAMAGE = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR}  # SQLITE_ERROR: the table is missing
 
 
 def has_sqlite(folder: Path) -> bool:
@@ -32,13 +32,13 @@ def has_sqlite(folder: Path) -> bool:
 
 
 def create_database(folder: Path, records: Records, store_format: StoreFormat = JOURNAL_FORMAT) -> None:
-    """After a crash the database is absent, or holds all of `records`. Only one process may call this at a time."""
+    """Create the database with `records` atomically. Only one process may call this at a time."""
     draft = folder / f"{DATABASE_FILE}.partial"
     with _local_errors(folder):
         folder.mkdir(parents=True, exist_ok=True)
         store_format.mark(folder)
-        for left in folder.glob(f"{DATABASE_FILE}?*"):  # an earlier draft, or the log of a deleted database
-            left.unlink()
+        for stale_file in folder.glob(f"{DATABASE_FILE}?*"):  # an earlier draft, or the log of a deleted database
+            stale_file.unlink()
         with closing(sqlite3.connect(draft, isolation_level=None)) as database:
             database.executescript(f"PRAGMA fullfsync = ON; PRAGMA synchronous = FULL; BEGIN; {_SCHEMA}")
             database.executemany(_WRITE, ((key, value, _checksum(key, value)) for key, value in records))
@@ -49,8 +49,11 @@ def create_database(folder: Path, records: Records, store_format: StoreFormat = 
 
 
 class SqliteJournal:
-    """The port Journal over the database in `folder`. A `snapshot` is read-only, and shows the records as they were
-    when it was opened. Methods raise LocalError when the database is damaged or cannot be written."""
+    """Implements the `Journal` port on the database in `folder`.
+
+    A `snapshot` is read-only, and shows the records as they were when it was opened. Methods raise LocalError if the
+    database is damaged or cannot be written.
+    """
 
     def __init__(self, folder: Path, *, snapshot: bool = False, store_format: StoreFormat = JOURNAL_FORMAT) -> None:
         self._folder = folder
@@ -68,11 +71,11 @@ class SqliteJournal:
                 raise
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Store a record, or forget it when it is empty. It is on disk when this returns, or when `exclusive` ends."""
+        """Store a record; an empty value deletes it. It is on disk when this returns, or when `exclusive` ends."""
         self._write(key, value, "FULL")
 
     def note(self, key: bytes, value: bytes) -> None:
-        """Store a record; it is with the operating system when this returns, and on disk with the next `put`."""
+        """Store a record without syncing. It survives a process crash, and is synced by the next `put`."""
         self._write(key, value, "NORMAL")
 
     def write_batch(self, changes: Mapping[bytes, bytes | None], *, sync: bool) -> None:
@@ -87,22 +90,23 @@ class SqliteJournal:
         return next((value for _, value in self._read("key = ?", key)), None)
 
     def items(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Records under `prefix` in key order, as of the call."""
+        """Return a snapshot of the records under `prefix`, in key order."""
         if not (stem := prefix.rstrip(b"\xff")):
             return self._read("key >= ?", prefix)
         return self._read("key >= ? AND key < ?", prefix, stem[:-1] + bytes([stem[-1] + 1]))
 
     @contextmanager
     def exclusive(self) -> Iterator[None]:
-        """No other process writes while the context is open. As in the other journals, an exception undoes nothing."""
+        """Block other processes' writes while open. As in the other journals, an exception rolls nothing back."""
         with self._mutex:
             with _local_errors(self._folder):
-                if outermost := not self._database.in_transaction:
+                is_outermost = not self._database.in_transaction
+                if is_outermost:
                     self._database.executescript("PRAGMA synchronous = FULL; BEGIN IMMEDIATE")
             try:
                 yield
             finally:
-                if outermost:
+                if is_outermost:
                     with _local_errors(self._folder):
                         try:
                             self._database.commit()
@@ -110,7 +114,7 @@ class SqliteJournal:
                             self._database.rollback()  # a failed commit must not keep the lock
 
     def close(self) -> None:
-        """Harmless when repeated."""
+        """Close the database. Calling this again has no effect."""
         with self._mutex:
             self._database.close()
 
@@ -135,10 +139,10 @@ class SqliteJournal:
 def _connect(folder: Path, snapshot: bool) -> sqlite3.Connection:
     path = folder.absolute() / DATABASE_FILE
     # A reader of a WAL database creates files beside it, which it cannot do on a read-only disk.
-    frozen = snapshot and not os.access(folder, os.W_OK) and not path.with_name(f"{path.name}-wal").exists()
-    target = f"{path.as_uri()}?immutable=1" if frozen else path
+    is_immutable = snapshot and not os.access(folder, os.W_OK) and not path.with_name(f"{path.name}-wal").exists()
+    target = f"{path.as_uri()}?immutable=1" if is_immutable else path
     return sqlite3.connect(
-        target, timeout=JOURNAL_LOCK_TIMEOUT_S, isolation_level=None, check_same_thread=False, uri=frozen
+        target, timeout=JOURNAL_LOCK_TIMEOUT_S, isolation_level=None, check_same_thread=False, uri=is_immutable
     )
 
 

@@ -26,7 +26,7 @@ Migration = Callable[[Records], Mapping[bytes, bytes | None]]
 
 
 def records_unchanged(records: Records) -> Mapping[bytes, bytes | None]:
-    """The migration to a version that reads the old records as they are, but writes some that old releases cannot."""
+    """Migrate nothing. This is for a version that only adds records which older releases cannot read."""
     return {}
 
 
@@ -42,7 +42,7 @@ class StoreFormat:
         return 1 + len(self.migrations)
 
     def check(self, folder: Path) -> int | None:
-        """The version in a directory's FORMAT file, if it has one. LocalError when it is newer or unreadable."""
+        """Return the version in a folder's FORMAT file, or None. Raises LocalError if it is too new or unreadable."""
         try:
             text = (folder / FORMAT_FILE).read_bytes()
         except (FileNotFoundError, NotADirectoryError):
@@ -51,7 +51,7 @@ class StoreFormat:
             raise DamagedRecord(
                 str(folder / FORMAT_FILE), error.strerror, fix="check its owner and permissions"
             ) from None
-        return self._supported(folder, text)
+        return self._parse_version(folder, text)
 
     def mark(self, folder: Path) -> None:
         """Write today's version into a directory, atomically and durably, unless it is there already."""
@@ -69,9 +69,9 @@ class StoreFormat:
         The FORMAT file comes first, so that no older release opens a store that is half migrated. Each step is then
         one atomic batch together with the version it reaches: after a crash the records are wholly old or wholly new.
         """
-        found = self._supported(folder, database.get(FORMAT_KEY, b"1"))
+        stored_version = self._parse_version(folder, database.get(FORMAT_KEY, b"1"))
         self.mark(folder)
-        for reached, migration in enumerate(self.migrations[found - 1 :], found + 1):
+        for next_version, migration in enumerate(self.migrations[stored_version - 1 :], stored_version + 1):
             changes = migration(database)
             with database.write_batch(transaction=True, sync=True) as batch:
                 for key, value in changes.items():
@@ -79,17 +79,17 @@ class StoreFormat:
                         batch.delete(key)
                     else:
                         batch.put(key, value)
-                batch.put(FORMAT_KEY, b"%d" % reached)
+                batch.put(FORMAT_KEY, b"%d" % next_version)
 
     def migrate_records(self, folder: Path, records: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
-        """Returns the records of a LevelDB in today's version, without the record that states the version."""
-        version = self._supported(folder, records.get(FORMAT_KEY, b"1"))
+        """Return the records of a LevelDB in today's version, without the record that states the version."""
+        version = self._parse_version(folder, records.get(FORMAT_KEY, b"1"))
         for migration in self.migrations[version - 1 :]:
             merged = {**records, **migration(records.items())}
             records = {key: value for key, value in sorted(merged.items()) if value is not None}
         return {key: value for key, value in records.items() if key != FORMAT_KEY}
 
-    def _supported(self, folder: Path, text: bytes) -> int:
+    def _parse_version(self, folder: Path, text: bytes) -> int:
         digits = text.strip()
         if not (digits.isdigit() and len(digits) < 10 and int(digits)):
             raise DamagedRecord(f"the format version of the {self.name} {folder}", repr(text[:32]))

@@ -17,7 +17,7 @@ from ...protocol.evidence.frozen.committee1 import Outcome
 
 @dataclass(slots=True)
 class EscrowHistory:
-    """What succeeded for one job, as far as the server remembers. `outcome` is the last settlement."""
+    """A job's successful instructions that the RPC server still has. `outcome` is the last settlement."""
 
     opened: tuple[int, PastInstruction] | None = None  # with its slot
     seated: PastInstruction | None = None
@@ -25,22 +25,22 @@ class EscrowHistory:
 
 
 async def read_history(rpc: HistoryRpc, program: bytes, job: bytes) -> EscrowHistory:
-    """Raises RemoteError when the server's answer is malformed."""
+    """Read the history of a job's escrow account. Raises RemoteError if the server's response is malformed."""
     account = bytes(address(program, b"job", job))
     history = EscrowHistory()
     for signature, _ in reversed(signatures_and_slots(await rpc.signatures(account, limit=JOB_TRANSACTIONS_MAX))):
-        past = await read_transaction(rpc, signature)
-        if past is None or past.error is not None:
+        transaction = await read_transaction(rpc, signature)
+        if transaction is None or transaction.error is not None:
             continue
-        for index, one in enumerate(past.instructions):
-            if one.program != program or not one.data or account not in one.accounts:
+        for index, instruction in enumerate(transaction.instructions):
+            if instruction.program != program or not instruction.data or account not in instruction.accounts:
                 continue
-            if one.data[0] == OPEN_JOB:
-                history.opened = (past.slot, one)
-            elif one.data[0] == SEAT:
-                history.seated = one
-            elif one.data[0] == SETTLE:
-                history.outcome = _outcome(job, signature, past.instructions[index - 1], one)
+            if instruction.data[0] == OPEN_JOB:
+                history.opened = (transaction.slot, instruction)
+            elif instruction.data[0] == SEAT:
+                history.seated = instruction
+            elif instruction.data[0] == SETTLE:
+                history.outcome = _outcome(job, signature, transaction.instructions[index - 1], instruction)
     return history
 
 
@@ -49,5 +49,9 @@ def _outcome(job: bytes, signature: str, precompile: PastInstruction, settle: Pa
         verdict, mask, units, price, worker, result_hash, round_ = SETTLE_DATA.unpack(settle.data)
     except struct.error as error:
         raise RemoteError(f"a settlement cannot be read: {error}") from None
-    votes = tuple((one.signer, one.signature) for one in statements_in(precompile.data) if one.signer != worker)
+    votes = tuple(
+        (statement.signer, statement.signature)
+        for statement in statements_in(precompile.data)
+        if statement.signer != worker
+    )
     return Outcome(job, verdict, worker, price, units, result_hash, mask, round_, votes, signature, "")

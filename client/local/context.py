@@ -1,7 +1,7 @@
-"""`local_network`: a network of this machine for the time that a program needs one.
+"""`local_network`, which runs a temporary network on this machine.
 
-It is the network of `cyxnode demo`: a real chain, a bootstrap node and nodes that stake, judge and are paid, as
-processes in a home of their own. They end with the context, with the program, and when that is killed.
+As in `cyxnode demo`, a chain, a bootstrap node and staked nodes run as child processes in a temporary home. They stop
+when the context exits or the parent process ends, even if it is killed.
 """
 
 from __future__ import annotations
@@ -23,31 +23,31 @@ from .network import NODES_MAX, DemoNetwork, open_network
 
 
 class LocalNetwork:
-    """See `local_network`. `start` and `stop` do the same as `with`, for notebooks."""
+    """A test network that `local_network` creates. In a notebook, use `start` and `stop` instead of `with`."""
 
-    def __init__(self, nodes: int, say: Callable[[str], None], endpoint: str | None = None) -> None:
+    def __init__(self, nodes: int, log_line: Callable[[str], None], endpoint: str | None = None) -> None:
         self._count = nodes
-        self._say = say
+        self._log_line = log_line
         self._endpoint = endpoint
         self._network: OpenContext[DemoNetwork] | None = None
 
     @property
     def home(self) -> Path:
         """The folder of the network's identities and logs. It is deleted when the network stops."""
-        return self._open.home
+        return self._running_network.home
 
     @property
     def rpc(self) -> str:
         """The RPC URL of the network's chain."""
-        return self._open.rpc
+        return self._running_network.rpc
 
     @property
     def nodes(self) -> dict[str, str]:
         """The node ids, by node name."""
-        return dict(self._open.nodes)
+        return dict(self._running_network.nodes)
 
     def start(self) -> LocalNetwork:
-        """Returns when all nodes are up. `Client`, `train` and `predict` use this network until it stops."""
+        """Start the network and wait for all nodes. `Client`, `train` and `predict` use it until it stops."""
         call(self._start)
         return self
 
@@ -68,7 +68,7 @@ class LocalNetwork:
         await call_async(self._stop)
 
     @property
-    def _open(self) -> DemoNetwork:
+    def _running_network(self) -> DemoNetwork:
         if self._network is None:
             raise LocalError("is not running", field="network", fix="use it inside `with`, or call start()")
         return self._network.value
@@ -78,14 +78,14 @@ class LocalNetwork:
             raise LocalError("is already running", field="network", fix="make another one")
         home = Path(tempfile.mkdtemp(prefix="cyxnode-"))
         try:
-            self._network = await keep(open_network(home, self._count, self._say, self._endpoint))
+            self._network = await keep(open_network(home, self._count, self._log_line, self._endpoint))
         except BaseException:
             shutil.rmtree(home, ignore_errors=True)
             raise
         network = self._network.value
         profile = Profile(network.home, NAME, None, network.rpc, None)
         surrounding.append(Account(profile, SeedSources(network.bootstrap), faucet=True))
-        self._say(f"up; in a terminal: export CYXNODE_HOME={network.home} CYXNODE_RPC={network.rpc}")
+        self._log_line(f"up; in a terminal: export CYXNODE_HOME={network.home} CYXNODE_RPC={network.rpc}")
 
     async def _stop(self) -> None:
         network = self._network
@@ -103,7 +103,7 @@ class LocalNetwork:
 def local_network(nodes: int = 5, *, endpoint: str | None = None) -> LocalNetwork:
     """Run a complete network with test funds on this machine, as a context manager for `with` or `async with`.
 
-    Of its `nodes`, one works on a job and the others verify it; the work of a single one is not verified.
+    One of the `nodes` works on a job and the others verify it. With a single node, work is not verified.
     With `endpoint="public"` its chain behaves like a public RPC endpoint; see `cyxnode chain run --endpoint`.
 
     >>> with cyxnode.local_network() as network:
@@ -111,13 +111,13 @@ def local_network(nodes: int = 5, *, endpoint: str | None = None) -> LocalNetwor
     500.000000 CYX, 1.000000000 SOL
     """
     if not 1 <= nodes <= NODES_MAX:
-        raise LocalError(f"{nodes} nodes", field="nodes", fix=f"give 1 to {NODES_MAX}")
-    return LocalNetwork(nodes, _teller(), endpoint)
+        raise LocalError(f"{nodes} nodes are not allowed", field="nodes", fix=f"give 1 to {NODES_MAX}")
+    return LocalNetwork(nodes, _status_printer(), endpoint)
 
 
-def _teller() -> Callable[[str], None]:
-    """Says lines on standard error, with the seconds since now, if somebody is there to read them."""
+def _status_printer() -> Callable[[str], None]:
+    """Return a function that prints a line with the elapsed time to standard error, if a user is watching."""
     if not is_watched():
         return lambda line: None
-    began_s = time.monotonic()
-    return lambda line: print(f"{time.monotonic() - began_s:7.2f} s  {line}", file=sys.stderr)
+    start_s = time.monotonic()
+    return lambda line: print(f"{time.monotonic() - start_s:7.2f} s  {line}", file=sys.stderr)

@@ -15,29 +15,32 @@ FOLDER = "models"
 
 
 def registry_folders(home: Path, name: str | None) -> list[Path]:
-    """An identity's own models come first, then those of every node of this home."""
+    """Return the model registries in order of precedence: the identity's own, then the home's shared one."""
     shared = home / FOLDER
     return [shared] if name is None else [home / name / FOLDER, shared]
 
 
 def is_model_registered(home: Path, model: str) -> bool:
-    """Whether every node of this home may sell a model of that name."""
-    return any(one.record.manifest.name == model for one in read_registry(registry_folders(home, None))[0])
+    """Return whether the home's shared registry has a model of this name."""
+    return any(entry.record.manifest.name == model for entry in read_registry(registry_folders(home, None))[0])
 
 
-async def register_model(home: Path, name: str, place: str | Path, context: int = 0) -> None:
-    """`place` is a GGUF file, a folder of `transformers` or PEFT, or the URL of a model server. It is tried first,
-    in a process of its own, since that loads torch. `context`: how many tokens it may have, 0 for as many as usual."""
-    command = [sys.executable, "-m", "cyxnode.cli.main", "models", "add", name, "--from", str(place)]
+async def register_model(home: Path, name: str, source: str | Path, context: int = 0) -> None:
+    """Test a model and add it to the home's shared registry.
+
+    `source` is a GGUF file, a transformers or PEFT folder, or the URL of a model server. `context` is the context
+    length in tokens, or 0 for the default. The work runs in a subprocess, because it imports torch.
+    """
+    command = [sys.executable, "-m", "cyxnode.cli.main", "models", "add", name, "--from", str(source)]
     command += ["--home", str(home), *(["--context", str(context)] if context else [])]
-    done = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
-    if done.returncode:
-        reason = cause_of_exit(done.returncode, done.stderr)
-        raise LocalError(f"{place} cannot be served: {reason}", field="from", fix="give another")
+    process = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
+    if process.returncode:
+        reason = cause_of_exit(process.returncode, process.stderr)
+        raise LocalError(f"{source} cannot be served: {reason}", field="from", fix="give another model")
 
 
-def name_of(place: str) -> str:
-    """What the market calls a model, after its file, folder or repository."""
-    last = Path(place).absolute().name.removesuffix(".gguf")
-    plain = "".join(one if one.isascii() and (one.isalnum() or one in "._-") else "-" for one in last)
-    return plain.strip("._-").lower() or "local"
+def name_of(source: str) -> str:
+    """Derive a model's public name from its file, folder or repository."""
+    stem = Path(source).absolute().name.removesuffix(".gguf")
+    safe_name = "".join(char if char.isascii() and (char.isalnum() or char in "._-") else "-" for char in stem)
+    return safe_name.strip("._-").lower() or "local"

@@ -1,4 +1,4 @@
-"""The demo's network: chain, bootstrap node and staked nodes as processes, and who has what in it."""
+"""Starts the demo network's chain, bootstrap node and staked nodes as processes, and reads their balances."""
 
 from __future__ import annotations
 
@@ -33,8 +33,10 @@ class DemoNetwork:
 
 
 @asynccontextmanager
-async def open_network(home: Path, nodes: int, say: Any, endpoint: str | None = None) -> AsyncIterator[DemoNetwork]:
-    """Chain, bootstrap node and `nodes` staked nodes as processes, while the context is open.
+async def open_network(
+    home: Path, nodes: int, log_line: Any, endpoint: str | None = None
+) -> AsyncIterator[DemoNetwork]:
+    """Run a chain, a bootstrap node and `nodes` staked nodes as processes while the context is open.
 
     With too few nodes for the usual jury, jobs get a smaller one or none, as on a new private network.
     `endpoint` makes the chain behave like a public RPC endpoint, as `cyxnode chain run --endpoint` does.
@@ -43,44 +45,45 @@ async def open_network(home: Path, nodes: int, say: Any, endpoint: str | None = 
 
     if not is_linux():
         raise needs_linux("a local network")
-    behaving = []
+    endpoint_options = []
     if endpoint is not None:
         parse_behavior(endpoint)
-        behaving = ["--endpoint", endpoint]
-    if (min_jurors := JURORS_MIN if nodes > JURORS_MIN else 0) == 0:
-        (home / NETWORK_FILE).write_text("min_jurors = 0\n")  # for its buyers
+        endpoint_options = ["--endpoint", endpoint]
+    min_jurors = JURORS_MIN if nodes > JURORS_MIN else 0
+    if min_jurors == 0:
+        (home / NETWORK_FILE).write_text("min_jurors = 0\n")  # buyers read this setting
     async with AsyncExitStack() as stack:
         chain = await stack.enter_async_context(
             open_child(
                 "chain",
-                ["chain", "run", "--in-memory", "--port", "0", "--home", str(home), *behaving],
+                ["chain", "run", "--in-memory", "--port", "0", "--home", str(home), *endpoint_options],
                 home,
                 isolated=True,
             )
         )
         rpc = chain.facts["url"]
-        say(f"chain      {rpc}  (program {chain.facts['program']})")
-        common = ["--home", str(home), "--rpc", rpc, "--listen", "127.0.0.1:0"]
+        log_line(f"chain      {rpc}  (program {chain.facts['program']})")
+        common_options = ["--home", str(home), "--rpc", rpc, "--listen", "127.0.0.1:0"]
         boot = await stack.enter_async_context(
-            open_child("bootstrap", ["bootstrap", "run", *common], home, isolated=True)
+            open_child("bootstrap", ["bootstrap", "run", *common_options], home, isolated=True)
         )
-        say(f"bootstrap  {boot.facts['addresses'][0]}")
+        log_line(f"bootstrap  {boot.facts['addresses'][0]}")
         network = DemoNetwork(home, rpc, tuple(boot.facts["addresses"]))
 
-        common += ["--min-jurors", str(min_jurors)]
-        options = {f"node{i + 1}": [*common, "--rate", RATES[i % len(RATES)]] for i in range(nodes)}
+        common_options += ["--min-jurors", str(min_jurors)]
+        options = {f"node{i + 1}": [*common_options, "--rate", RATES[i % len(RATES)]] for i in range(nodes)}
         for child in await start_nodes(stack, home, options):
             network.nodes[child.name] = child.facts["node"]
             network.sandboxed = network.sandboxed and child.facts["sandbox"] != "none"
-            say(f"{child.name:10} {child.facts['node']}  sandbox {child.facts['sandbox']}")
+            log_line(f"{child.name:10} {child.facts['node']}  sandbox {child.facts['sandbox']}")
         yield network
 
 
 async def start_nodes(stack: AsyncExitStack, home: Path, options: Mapping[str, list[str]]) -> list[ChildProcess]:
-    """Start a node for each name, with its options, concurrently. All are told to stop before any is waited for."""
+    """Start one node per entry of `options`, concurrently. On exit, all are signalled before any is awaited."""
     contexts = {
-        name: open_child(name, ["run", *NODE, "--allow-battery", "--name", name, *own], home, isolated=True)
-        for name, own in options.items()
+        name: open_child(name, ["run", *NODE, "--allow-battery", "--name", name, *node_options], home, isolated=True)
+        for name, node_options in options.items()
     }
     children: dict[str, ChildProcess] = {}
 
@@ -96,7 +99,7 @@ async def start_nodes(stack: AsyncExitStack, home: Path, options: Mapping[str, l
 
 
 async def balances(network: DemoNetwork, requester: bytes) -> dict[str, dict[str, int]]:
-    """What every party has in wallet and purse, its stake, and what its work has earned, in micro-CYX."""
+    """Return each party's spendable funds (wallet and escrow), stake and earnings, in micro-CYX."""
     from ...ledger.client.http import open_http_rpc
     from ...ledger.client.ledger import LedgerClient
     from ...ledger.contracts.layout import LOCAL_PROGRAM_ID

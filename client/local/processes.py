@@ -1,4 +1,4 @@
-"""Starts cyxnode commands as child processes, and sees that none is left.
+"""Starts cyxnode commands as child processes, and ensures that none outlives its parent.
 
 A child says that it is ready with one JSON line. Its standard input is a pipe that nobody writes to: when this process
 dies, even by SIGKILL, the pipe closes and the child ends by itself.
@@ -23,7 +23,7 @@ import trio
 from ...protocol.errors import CyxError, LocalError
 
 READY_TIMEOUT_S = 240.0
-"""For a child that hangs: one that ends is noticed at once, and a busy machine may need minutes for all of them."""
+"""The startup timeout. It is long because a busy machine may need minutes; a child that exits is noticed at once."""
 STOP_TIMEOUT_S = 5.0
 INHERITED_VARIABLES = (
     "CYXNODE_IPFS_",
@@ -37,7 +37,7 @@ INHERITED_VARIABLES = (
 
 @dataclass(frozen=True, slots=True)
 class ChildProcess:
-    """A running command. `facts` is its ready line; its log is at `log`."""
+    """A running command. `facts` is the JSON that it printed when ready, and `log` is the path of its log."""
 
     name: str
     process: subprocess.Popen[bytes]
@@ -53,9 +53,11 @@ class ChildFailed(CyxError):
 async def open_child(
     name: str, arguments: list[str], home: Path, log_level: str = "info", *, isolated: bool = False
 ) -> AsyncIterator[ChildProcess]:
-    """Run `cyxnode ARGUMENTS --json --until-stdin-closes` while the context is open; entered once it is ready. It leads
-    a process group of its own, which can be killed or stopped as one. An `isolated` child gets none of the variables
-    that set options, which are meant for the user's own node and network."""
+    """Start `cyxnode ARGUMENTS --json --until-stdin-closes`, yield when it is ready, and stop it on exit.
+
+    The child gets its own process group, which can be signalled as a whole. An `isolated` child does not inherit the
+    environment variables that set options, because those are meant for the user's own node and network.
+    """
     log = home / f"{name}.log"
     try:
         sink = log.open("wb")
@@ -96,20 +98,20 @@ async def _ready_line(name: str, process: subprocess.Popen[bytes], log: Path) ->
                 line += chunk
     if not line.endswith(b"\n"):
         raise ChildFailed(f"{name} did not start: {last_error(log)}")
-    facts = json.loads(line)
-    assert isinstance(facts, dict)
-    return facts
+    ready_info = json.loads(line)
+    assert isinstance(ready_info, dict)
+    return ready_info
 
 
 def signal_group(process: subprocess.Popen[bytes], number: signal.Signals) -> None:
-    """Signal a child and whatever it has started; nothing when it has ended."""
+    """Send a signal to a child's process group, unless the child has exited."""
     if process.poll() is None:
         with suppress(ProcessLookupError):
             os.killpg(process.pid, number)
 
 
 def last_error(log: Path) -> str:
-    """The last line of a log, which is where a command says why it ended. An exception group's frame is skipped."""
+    """Return the last line of a log, where a command says why it exited, without exception group borders."""
     lines = [line.lstrip(" |") for line in log.read_text(errors="replace").splitlines() if line.strip(" +-|")]
     return lines[-1] if lines else f"its log {log} is empty"
 
@@ -119,7 +121,7 @@ async def stop(process: subprocess.Popen[bytes]) -> None:
     if process.stdin is not None:
         process.stdin.close()
     process.terminate()
-    signal_group(process, signal.SIGCONT)  # one that stands still would not hear of it
+    signal_group(process, signal.SIGCONT)  # a stopped process would not handle SIGTERM
     try:
         await trio.to_thread.run_sync(partial(process.wait, timeout=STOP_TIMEOUT_S))
     except subprocess.TimeoutExpired:

@@ -1,4 +1,4 @@
-"""Where a network can be reached now: a record that its bootstrap node signs and that anybody may pass on.
+"""The record of a network's current addresses. Its bootstrap node signs it, and any peer may forward it.
 
 The invite names that node's key, so the authority's key can stay offline. A higher sequence number replaces a lower
 one, and no clock is involved. The record holds no access token.
@@ -28,7 +28,10 @@ _SIGNATURE_DOMAIN = b"cyx/addresses/1"
 
 
 class NetworkAddresses(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """`rpc` is a private chain's URL without its token; it is empty where the invite's URL stays in force."""
+    """The signed content of an address record.
+
+    `rpc` is a private chain's URL without its token, or empty if the invite's URL still applies.
+    """
 
     sequence: Annotated[int, Meta(ge=0, le=SEQUENCE_MAX)]
     rpc: str
@@ -48,7 +51,7 @@ class AddressRecord:
 
 
 def signer_of(invite: Invite) -> NodeId:
-    """The bootstrap node that the network's operator runs."""
+    """Return the id of the operator's bootstrap node, which signs address records."""
     return parse_address(invite.bootstrap[0]).node
 
 
@@ -58,7 +61,7 @@ def sign_record(addresses: NetworkAddresses, genesis: str, key: KeyPair) -> Addr
 
 
 def open_record(raw: bytes, genesis: str, signer: NodeId) -> AddressRecord:
-    """Raises RemoteError unless `signer` has signed it for this chain. Nothing is parsed before that is known."""
+    """Verify a record's signature, then parse it. Raises RemoteError unless `signer` signed it for this chain."""
     signature = raw[:_SIGNATURE_BYTES]
     body = raw[_SIGNATURE_BYTES:]
     if len(raw) > RECORD_MAX_BYTES or not body or not verify(signer, _signed_bytes(genesis, body), signature):
@@ -67,7 +70,7 @@ def open_record(raw: bytes, genesis: str, signer: NodeId) -> AddressRecord:
     try:
         if addresses.rpc:
             routes_of(addresses.rpc)
-        if any(parse_address(one).node != signer for one in addresses.bootstrap):
+        if any(parse_address(address).node != signer for address in addresses.bootstrap):
             raise RemoteError("the address record names another node")
     except LocalError as error:
         raise RemoteError(f"the address record is damaged: {error.message}") from None
@@ -75,7 +78,10 @@ def open_record(raw: bytes, genesis: str, signer: NodeId) -> AddressRecord:
 
 
 def read_record(path: Path, genesis: str, signer: NodeId) -> AddressRecord | None:
-    """None if the file is missing, damaged or of another network: peers have the record too."""
+    """Read a stored record.
+
+    Returns None if the file is missing, damaged or for another network, since peers can supply the record again.
+    """
     try:
         with path.open("rb") as file:
             return open_record(file.read(RECORD_MAX_BYTES + 1), genesis, signer)
@@ -84,7 +90,7 @@ def read_record(path: Path, genesis: str, signer: NodeId) -> AddressRecord | Non
 
 
 def with_addresses(invite: Invite, addresses: NetworkAddresses) -> Invite:
-    """The invite as it reads at these addresses. The URL of a Solana cluster is never replaced."""
+    """Return a copy of the invite with these addresses. The URL of a Solana cluster is never replaced."""
     token = token_of(invite.rpc)
     rpc = with_token(addresses.rpc, token) if addresses.rpc and token else invite.rpc
     return msgspec.structs.replace(invite, rpc=rpc, bootstrap=addresses.bootstrap, sequence=addresses.sequence)

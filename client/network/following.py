@@ -42,45 +42,48 @@ class RecordExchange:
         self._signer = signer
         self.record = record
         self.changed = trio.Event()
-        self.told: set[NodeId] = set()
+        self.informed_peers: set[NodeId] = set()
         """Connected peers that have been offered the present record."""
 
     def keep(self, record: AddressRecord | None) -> None:
         """Take a verified record, if it is newer."""
         if record is not None and (self.record is None or record.sequence > self.record.sequence):
-            self.record, self.told = record, set()
+            self.record = record
+            self.informed_peers = set()
             self.changed.set()
             self.changed = trio.Event()
 
     def start_over(self, signer: NodeId) -> None:
-        """A new invite names another bootstrap node."""
-        self._signer, self.record, self.told = signer, None, set()
+        """Discard the record, because a new invite names another bootstrap node as `signer`."""
+        self._signer = signer
+        self.record = None
+        self.informed_peers = set()
 
     async def answer(self, peer: NodeId, payload: bytes) -> bytes:
-        """A RequestHandler for ADDRESSES_PROTOCOL."""
-        self._hear(payload)
+        """Handle a request on ADDRESSES_PROTOCOL: accept the peer's record if it is newer, and return the newest."""
+        self._receive(payload)
         return self._raw()
 
     async def ask(self, transport: Transport, peers: Iterable[NodeId]) -> set[NodeId]:
         """Exchange records with `peers`, which are dialled if need be. Returns those that answered."""
-        answered: set[NodeId] = set()
+        responders: set[NodeId] = set()
 
-        async def ask_one(peer: NodeId, told: set[NodeId]) -> None:
+        async def ask_peer(peer: NodeId, informed_peers: set[NodeId]) -> None:
             with suppress(CyxError), trio.move_on_after(ASK_TIMEOUT_S):
-                self._hear(await transport.request(peer, ADDRESSES_PROTOCOL, self._raw(), timeout_s=ASK_TIMEOUT_S))
-                told.add(peer)
-                answered.add(peer)
+                self._receive(await transport.request(peer, ADDRESSES_PROTOCOL, self._raw(), timeout_s=ASK_TIMEOUT_S))
+                informed_peers.add(peer)
+                responders.add(peer)
 
-        self.told &= transport.connected()
+        self.informed_peers &= transport.connected()
         async with trio.open_nursery() as nursery:
             for peer in peers:
-                nursery.start_soon(ask_one, peer, self.told)
-        return answered
+                nursery.start_soon(ask_peer, peer, self.informed_peers)
+        return responders
 
     def _raw(self) -> bytes:
         return b"-" if self.record is None else self.record.raw  # an empty frame is a keep-alive
 
-    def _hear(self, raw: bytes) -> None:
+    def _receive(self, raw: bytes) -> None:
         if raw != self._raw():
             with suppress(RemoteError):  # such as the record of another network on the same cluster
                 self.keep(open_record(raw, self._genesis, self._signer))
@@ -100,7 +103,10 @@ class AddressFollower:
 
     @classmethod
     def of(cls, home: Path, rpc: str, program: bytes) -> AddressFollower | None:
-        """None unless `home` has joined the network of `program`. An `rpc` that the user chose is left alone."""
+        """Return a follower, or None unless `home` has joined the network of `program`.
+
+        An `rpc` URL that the user chose is never redirected.
+        """
         invite = joined_invite(home)
         if invite is None or invite.program != base58(program):
             return None
@@ -114,10 +120,10 @@ class AddressFollower:
         return bool(token_of(self._rpc))
 
     def refresh(self) -> None:
-        """Take up what other processes have stored in the home, store what is new, and point the RPC clients at it."""
+        """Synchronise the invite and record with the home's files, and redirect RPC clients to the current URL."""
         try:
             invite = joined_invite(self._home)
-            if invite is not None and invite.fingerprint == self._invite.fingerprint:  # else the home has left
+            if invite is not None and invite.fingerprint == self._invite.fingerprint:  # still the same network
                 if signer_of(invite) != signer_of(self._invite):
                     self.exchange.start_over(signer_of(invite))
                 self._invite = invite
@@ -130,8 +136,8 @@ class AddressFollower:
             redirect(self._rpc, self.view.rpc)
 
     async def recover(self, transport: Transport, peers: Iterable[NodeId]) -> bool:
-        """For a start at which the chain does not answer: ask `peers`. Returns whether its URL has changed."""
-        before = self.view.rpc
+        """Ask `peers` for new addresses when the chain is down at startup. Returns whether the RPC URL changed."""
+        old_url = self.view.rpc
         signer = signer_of(self._invite)
         transport.learn(signer, self.view.bootstrap)
 
@@ -141,39 +147,43 @@ class AddressFollower:
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ask, nursery.cancel_scope)
-            while self.view.rpc == before:
+            while self.view.rpc == old_url:
                 await self.exchange.changed.wait()
                 self.refresh()
             nursery.cancel_scope.cancel()
         self.refresh()
-        return self.view.rpc != before
+        return self.view.rpc != old_url
 
     async def run(self, presence: PresenceService) -> None:
-        """Until cancelled."""
+        """Exchange records with peers and apply address changes until cancelled."""
         transport = presence.wire.transport
         transport.serve(ADDRESSES_PROTOCOL, self.exchange.answer)
         while True:
             changed = self.exchange.changed
-            began_s = trio.current_time()
+            start_s = trio.current_time()
             self.refresh()
             signer = signer_of(self._invite)
             transport.learn(signer, self.view.bootstrap)
             async with trio.open_nursery() as nursery:
                 if self._move_bootstrap(presence):
                     nursery.start_soon(partial(presence.exchange.join_bootstrap_nodes, every=True))
-                nursery.start_soon(self.exchange.ask, transport, {signer, *transport.connected() - self.exchange.told})
+                nursery.start_soon(
+                    self.exchange.ask, transport, {signer, *transport.connected() - self.exchange.informed_peers}
+                )
                 with trio.move_on_after(ROUND_S):
                     await changed.wait()
                     self.refresh()
-            await trio.sleep_until(began_s + ROUND_MIN_S)
+            await trio.sleep_until(start_s + ROUND_MIN_S)
 
     def _move_bootstrap(self, presence: PresenceService) -> bool:
         """Replace the network's former bootstrap addresses; those that the user gave stay. Returns whether it did."""
-        former = self._bootstrap
+        old_addresses = self._bootstrap
         self._bootstrap = self.view.bootstrap
-        wanted = dict.fromkeys([*self._bootstrap, *(one for one in presence.bootstrap if one not in former)])
-        if former == self._bootstrap or wanted.keys() == set(presence.bootstrap):
+        addresses = dict.fromkeys(
+            [*self._bootstrap, *(address for address in presence.bootstrap if address not in old_addresses)]
+        )
+        if old_addresses == self._bootstrap or addresses.keys() == set(presence.bootstrap):
             return False
-        presence.bootstrap = tuple(wanted)
+        presence.bootstrap = tuple(addresses)
         log.warning("following the network to its new addresses", bootstrap=self._bootstrap)
         return True

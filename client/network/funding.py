@@ -20,8 +20,11 @@ _log = structlog.get_logger()
 
 
 async def top_up(rpc: FaucetRpc, ledger: LedgerClient, address: NodeId) -> None:
-    """At a program's start. A refusal raises LocalError only if the key has none of that currency: a faucet's limit
-    must not stop someone who can still pay."""
+    """Request initial test funds when a process starts.
+
+    A refusal raises LocalError only if the key has none of that currency, so that a faucet's limit does not stop a user
+    who can still pay.
+    """
     wallet = await ledger.wallet(address)
     is_new = wallet.micro_cyx < FAUCET_MICRO_CYX // 2 and await ledger.purse(address) is None
     if refusal := await refill(rpc, ledger, address, FAUCET_MICRO_CYX // 2 if is_new else 0):
@@ -32,7 +35,7 @@ async def top_up(rpc: FaucetRpc, ledger: LedgerClient, address: NodeId) -> None:
 
 
 def faucet_of(rpc: FaucetRpc, ledger: LedgerClient) -> Faucet:
-    """For the ledger's signer."""
+    """Return a callback that refills the wallet of the ledger's signer."""
 
     async def faucet(micro_cyx: int) -> str:
         try:
@@ -44,17 +47,18 @@ def faucet_of(rpc: FaucetRpc, ledger: LedgerClient) -> Faucet:
 
 
 async def refill(rpc: FaucetRpc, ledger: LedgerClient, address: NodeId, micro_cyx: int) -> str:
-    """See `Faucet`."""
+    """Top the wallet up to at least `micro_cyx`, and add SOL if it is low. Returns the faucet's refusal, or ""."""
     wallet = await ledger.wallet(address)
     refusal = ""
-    wanted: list[tuple[Callable[[FaucetRpc, bytes, int], Awaitable[str]], int]] = []
+    requests: list[tuple[Callable[[FaucetRpc, bytes, int], Awaitable[str]], int]] = []
     if wallet.lamports < FAUCET_LAMPORTS // 2:
-        wanted.append((request_airdrop, FAUCET_LAMPORTS))
-    if (lacking := micro_cyx - wallet.micro_cyx) > 0:
-        wanted.append((request_tokens, -(-lacking // FAUCET_MICRO_CYX) * FAUCET_MICRO_CYX))
-    for request, amount in wanted:
+        requests.append((request_airdrop, FAUCET_LAMPORTS))
+    if (shortfall := micro_cyx - wallet.micro_cyx) > 0:
+        requests.append((request_tokens, -(-shortfall // FAUCET_MICRO_CYX) * FAUCET_MICRO_CYX))
+    for request, amount in requests:
         try:
             await request(rpc, address, amount)
         except ChainRejected as error:
-            _log.info("faucet refused", cause=(refusal := str(error)))
+            refusal = str(error)
+            _log.info("faucet refused", cause=refusal)
     return refusal

@@ -45,7 +45,7 @@ _HEADER = """\
 #   To buy compute:   cyxnode network join THIS_FILE
 # The values are signed. If you change one, the file is refused.
 """
-_ASK_AGAIN = "ask the network's operator to send the file again"
+_RESEND_FIX = "ask the network's operator to send the file again"
 
 
 class Invite(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
@@ -68,7 +68,7 @@ class Invite(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
 
     @property
     def version(self) -> int:
-        """The oldest format that can hold it."""
+        """The oldest format version that can represent this invite."""
         is_new = self.sequence or self.min_jurors < JURORS_MIN or routes_of(self.rpc).certificate
         return INVITE_VERSION if is_new else 1
 
@@ -77,14 +77,14 @@ class Invite(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
         """Identifies the network and its authority. It stays the same when addresses or the access token change."""
         identity = " ".join((self.genesis, self.program, self.authority)).encode()
         digits = sha256(_FINGERPRINT_DOMAIN + identity).hexdigest()[:32]
-        return "-".join(digits[at : at + 4] for at in range(0, len(digits), 4))
+        return "-".join(digits[offset : offset + 4] for offset in range(0, len(digits), 4))
 
     def __repr__(self) -> str:
         return f"Invite({self.name!r}, {self.fingerprint})"
 
 
 def sign_invite(invite: Invite, authority: KeyPair) -> bytes:
-    """The file's bytes. Raises LocalError for content that `parse_invite` would refuse."""
+    """Sign an invite and return the file's bytes. Raises LocalError for content that `parse_invite` would refuse."""
     signature = authority.sign(_SIGNATURE_DOMAIN + codec.encode(invite)).hex()
     values = {"kind": INVITE_KIND, "version": invite.version, **msgspec.to_builtins(invite), "signature": signature}
     raw = (_HEADER + toml_lines(values)).encode()
@@ -93,12 +93,12 @@ def sign_invite(invite: Invite, authority: KeyPair) -> bytes:
 
 
 def toml_lines(values: Mapping[str, object]) -> str:
-    """TOML for strings, integers, booleans and lists of them, which JSON writes the same way."""
+    """Format strings, integers, booleans and lists of them as TOML, whose syntax for these matches JSON's."""
     return "".join(f"{key} = {json.dumps(value, ensure_ascii=False)}\n" for key, value in values.items())
 
 
 def read_invite_bytes(path: Path) -> bytes:
-    """The start of the file, enough for `parse_invite` to see whether it is too large."""
+    """Read an invite file, up to one byte past the size limit so that `parse_invite` can detect oversize."""
     try:
         with path.expanduser().open("rb") as file:
             return file.read(INVITE_MAX_BYTES + 1)
@@ -108,19 +108,22 @@ def read_invite_bytes(path: Path) -> bytes:
 
 
 def read_invite(path: Path) -> Invite:
-    """See `parse_invite`."""
+    """Read an invite file and verify its signature. Raises LocalError if it is invalid."""
     return parse_invite(read_invite_bytes(path), str(path))
 
 
 def parse_invite(raw: bytes, source: str) -> Invite:
-    """The invite, if it is complete and signed by the authority that it names. `source` names it in errors."""
-    values = _table(raw, source)
+    """Parse an invite and verify that the authority it names has signed it.
+
+    Raises LocalError otherwise, with `source` as the file's name in the message.
+    """
+    values = _parse_toml(raw, source)
     version = values.pop("version", None)
     if type(version) is int and INVITE_VERSION < version < 2**16:
         text = f"{source} has format version {version}, and this cyxnode reads version {INVITE_VERSION}"
         raise LocalError(text, field="invite", fix="upgrade cyxnode")
     if "signature" not in values:
-        raise LocalError(f"{source} is incomplete: it has no signature", field="invite", fix=_ASK_AGAIN)
+        raise LocalError(f"{source} is incomplete: it has no signature", field="invite", fix=_RESEND_FIX)
     try:
         if type(version) is not int or not 1 <= version <= INVITE_VERSION:
             raise ValueError(f"its version is {version!r}")
@@ -130,37 +133,37 @@ def parse_invite(raw: bytes, source: str) -> Invite:
     except (ValueError, msgspec.ValidationError, LocalError) as error:
         cause = f"{error.field}: {error.message}" if isinstance(error, LocalError) else str(error)
         raise LocalError(
-            f"{source} is damaged: {plain(shortened(cause, 200))}", field="invite", fix=_ASK_AGAIN
+            f"{source} is damaged: {plain(shortened(cause, 200))}", field="invite", fix=_RESEND_FIX
         ) from None
     if not verify(parse_id(invite.authority, field="authority"), _SIGNATURE_DOMAIN + codec.encode(invite), signature):
-        raise LocalError(f"{source} was changed after it was signed", field="invite", fix=_ASK_AGAIN)
+        raise LocalError(f"{source} was changed after it was signed", field="invite", fix=_RESEND_FIX)
     return invite
 
 
 def check_name(name: str) -> None:
-    """Raises LocalError unless `name` can be shown safely in a terminal."""
+    """Raise LocalError unless `name` can be shown safely in a terminal."""
     if not (name.strip() and name.isprintable() and len(name) <= NAME_MAX_CHARS):
         fix = f"use 1 to {NAME_MAX_CHARS} printable characters"
         raise LocalError(f"{name[:NAME_MAX_CHARS]!r} is not a valid network name", field="name", fix=fix)
 
 
-def _table(raw: bytes, source: str) -> dict[str, Any]:
+def _parse_toml(raw: bytes, source: str) -> dict[str, Any]:
     fix = "give the file that `cyxnode network create` wrote"
-    other_kind = LocalError(f"{source} is not a cyxnode invite", field="invite", fix=fix)
+    not_an_invite = LocalError(f"{source} is not a cyxnode invite", field="invite", fix=fix)
     if len(raw) > INVITE_MAX_BYTES:
-        raise other_kind
+        raise not_an_invite
     utf16 = raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))  # as PowerShell's `>` writes
     text = raw.decode("utf-16" if utf16 else "utf-8-sig", errors="replace")
     if not text.strip():
-        raise LocalError(f"{source} is empty", field="invite", fix=_ASK_AGAIN)
+        raise LocalError(f"{source} is empty", field="invite", fix=_RESEND_FIX)
     try:
         values = load_toml("\n".join(text.splitlines()))
     except ValueError as error:
         if INVITE_KIND not in text:
-            raise other_kind from None
-        raise LocalError(f"{source} is incomplete or damaged: {error}", field="invite", fix=_ASK_AGAIN) from None
+            raise not_an_invite from None
+        raise LocalError(f"{source} is incomplete or damaged: {error}", field="invite", fix=_RESEND_FIX) from None
     if values.pop("kind", None) != INVITE_KIND:
-        raise other_kind
+        raise not_an_invite
     return values
 
 

@@ -61,8 +61,10 @@ def join_network(home: Path, path: Path, *, switch: bool = False, verify: bool =
 
 
 async def verify_on_chain(invite: Invite) -> Config:
-    """The network's terms. Raises LocalError unless the chain agrees with the invite and names its signer as authority,
-    and ChainUnreachable when it does not answer."""
+    """Connect to the invite's chain, verify the invite against it, and return the program's configuration.
+
+    Raises LocalError if the two disagree, and NetworkUnreachable if the chain does not answer.
+    """
     from ...ledger.client.http import open_http_rpc
 
     try:
@@ -85,13 +87,13 @@ class NetworkUnreachable(LocalError):
         super().__init__(f'cannot reach the network "{invite.name}": {cause}', field="invite", fix=fix)
 
 
-def authority_of(installed: ProgramData, config: Config) -> bytes:
-    """Who may sign invites: the program's upgrade authority or, once that has been given up, the treasury."""
-    return installed.authority or config.treasury
+def authority_of(deployment: ProgramData, config: Config) -> bytes:
+    """Return the key that may sign invites: the program's upgrade authority, or the treasury if there is none."""
+    return deployment.authority or config.treasury
 
 
 async def check_against_chain(rpc: Rpc, invite: Invite) -> Config:
-    """See `verify_on_chain`."""
+    """Check the invite's genesis hash, program, mint and authority, and return the program's configuration."""
     from solders.pubkey import Pubkey
 
     from ...ledger.deployment.deploy import program_data
@@ -103,11 +105,11 @@ async def check_against_chain(rpc: Rpc, invite: Invite) -> Config:
     if (genesis := base58(await rpc.genesis_hash())) != invite.genesis:
         raise mismatch(f"its RPC URL serves the chain {genesis}, not {invite.genesis}")
     program = Pubkey.from_string(invite.program)
-    installed = await program_data(rpc, program)
+    deployment = await program_data(rpc, program)
     config = await read_config(rpc, program)
-    if installed is None or config is None:
+    if deployment is None or config is None:
         raise mismatch(f"the chain has no initialised program {invite.program}")
-    if (authority := base58(authority_of(installed, config))) != invite.authority:
+    if (authority := base58(authority_of(deployment, config))) != invite.authority:
         raise mismatch(f"it is signed by {invite.authority}, but the network's authority is {authority}")
     if (base58(config.mint), base58(config.genesis)) != (invite.mint, invite.genesis):
         raise mismatch("the program is configured for another mint or chain")
@@ -129,15 +131,17 @@ def _refuse_other_network(home: Path, path: Path, invite: Invite, current: Invit
 
 
 def _identities_of_other_networks(home: Path, invite: Invite) -> list[str]:
-    """Identities whose journal has records of some chain, and none of the invite's."""
+    """Return the identities whose journals have records of other chains only."""
     from ...ledger.client.chain_memory import PREFIX, network_prefix
     from ...ledger.identity_journal import read_journal
 
-    own = network_prefix(parse_id(invite.genesis, field="genesis") + parse_id(invite.program, field="program"))
+    invite_prefix = network_prefix(
+        parse_id(invite.genesis, field="genesis") + parse_id(invite.program, field="program")
+    )
     names = []
     for folder in sorted(home.glob("*/journal")):
         with read_journal(folder) as journal:
             keys = [key for key, _ in journal.items(PREFIX)]
-        if keys and not any(key.startswith(own) for key in keys):
+        if keys and not any(key.startswith(invite_prefix) for key in keys):
             names.append(folder.parent.name)
     return names

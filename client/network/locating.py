@@ -17,7 +17,7 @@ from ...protocol.errors import LocalError
 from ...protocol.units import NodeId, parse_id
 
 PEERS_ASKED_MAX = 32
-SEARCH_PAUSE_S = 30.0  # between two searches of one process, such as a dashboard whose chain is down
+SEARCH_PAUSE_S = 30.0  # minimum time between searches, for example in a dashboard whose chain is down
 
 Peers = Mapping[NodeId, Sequence[str]]
 
@@ -37,7 +37,7 @@ class NetworkLocator:
         self._ended_s = -math.inf
 
     async def search(self, rpc: str) -> None:
-        """Store the record in the home, and redirect `rpc`. It connects under a throwaway key."""
+        """Fetch the newest address record under a throwaway key, store it in the home, and redirect `rpc`."""
         if time.monotonic() < self._ended_s + SEARCH_PAUSE_S:
             return
         import trio
@@ -47,12 +47,12 @@ class NetworkLocator:
         from .following import AddressFollower
         from .membership import OWN_ADDRESSES_FILE, joined_invite, stored_record
 
-        before = current_url(rpc)
+        old_url = current_url(rpc)
         invite = joined_invite(self._home)
         if invite is None or stored_record(self._home, invite, OWN_ADDRESSES_FILE) is not None:
             return  # the home has left the network, or runs it
         follower = AddressFollower.of(self._home, rpc, parse_id(invite.program, field="program"))
-        if follower is None or not follower.can_move or current_url(rpc) != before:
+        if follower is None or not follower.can_move or current_url(rpc) != old_url:
             return  # the URL is the user's choice, or another process has stored the new one
         from ...p2p.transport import Libp2pTransport
 
@@ -66,20 +66,21 @@ class NetworkLocator:
             self._ended_s = time.monotonic()
 
     def _peers(self) -> Peers:
-        """The last to answer first."""
+        """Return the peers to ask, most recently seen first."""
         from ...ledger.identity_journal import read_journal
         from ...ledger.journal import MemoryJournal
         from ...scheduler.peers.known import PREFIX, KnownPeer, KnownPeers
         from ..world import SystemClock
 
-        known: list[KnownPeer] = []
+        known_peers: list[KnownPeer] = []
         for folder in self._home.glob("*/journal"):
             copy = MemoryJournal()  # KnownPeers deletes what is out of date
-            with suppress(LocalError), read_journal(folder) as journal:  # its own commands report a damaged one
+            # An identity's own commands report a damaged journal.
+            with suppress(LocalError), read_journal(folder) as journal:
                 for key, value in journal.items(PREFIX):
                     copy.put(key, value)
-            known += KnownPeers(copy, SystemClock()).latest()
+            known_peers += KnownPeers(copy, SystemClock()).latest()
         peers: dict[NodeId, Sequence[str]] = {}
-        for peer in sorted(known, key=lambda one: -one.seen_at_ms):
+        for peer in sorted(known_peers, key=lambda known_peer: -known_peer.seen_at_ms):
             peers.setdefault(NodeId(peer.node), peer.addresses)
         return dict(list({**peers, **self._members}.items())[:PEERS_ASKED_MAX])

@@ -1,4 +1,4 @@
-"""Which network a home has joined.
+"""Records which network a home has joined.
 
 Two files record it, both private because the RPC URL may hold an access token. `network.invite` is the verified invite.
 `network.toml` holds the settings that follow from it, which commands read as defaults below `config.toml`.
@@ -25,7 +25,7 @@ _HEADER = "# Written by `cyxnode network join`. To override a setting, put it in
 
 
 def joined_invite(home: Path) -> Invite | None:
-    """The invite of the network that `home` has joined, or None."""
+    """Return the invite of the network that `home` has joined, or None."""
     path = home / JOINED_INVITE_FILE
     try:
         return read_invite(path) if path.exists() else None
@@ -35,8 +35,11 @@ def joined_invite(home: Path) -> Invite | None:
 
 
 def least_jury(home: Path, program: bytes, local_min: object = None) -> int:
-    """Of the network that runs `program`. Only its signed invite can allow fewer jurors than usual, or the
-    `local_min` that a local network has written into its home's settings."""
+    """Return the minimum jury size on the network that runs `program`.
+
+    Only the network's signed invite can lower it, or the `local_min` that a local network has written into its home's
+    settings.
+    """
     from ...ledger.contracts.layout import LOCAL_PROGRAM_ID
 
     if (invite := joined_invite(home)) is not None:
@@ -60,30 +63,36 @@ def save_settings(home: Path, invite: Invite, record: AddressRecord | None = Non
 
 
 def current_view(home: Path, invite: Invite, record: AddressRecord | None = None) -> Invite:
-    """The invite with the newest addresses that `home` or `record` knows. The home that runs the network gets
-    loopback."""
-    for known in (record, stored_record(home, invite)):
-        if known is not None and known.sequence > invite.sequence:
-            invite = with_addresses(invite, known.addresses)
-    own = stored_record(home, invite, OWN_ADDRESSES_FILE)
-    return with_addresses(invite, own.addresses) if own is not None and own.sequence >= invite.sequence else invite
+    """Return the invite with the newest addresses from `home` or `record`.
+
+    The home that runs the network gets loopback addresses.
+    """
+    for candidate in (record, stored_record(home, invite)):
+        if candidate is not None and candidate.sequence > invite.sequence:
+            invite = with_addresses(invite, candidate.addresses)
+    own_record = stored_record(home, invite, OWN_ADDRESSES_FILE)
+    return (
+        with_addresses(invite, own_record.addresses)
+        if own_record is not None and own_record.sequence >= invite.sequence
+        else invite
+    )
 
 
 def is_url_of(home: Path, invite: Invite, rpc: str) -> bool:
-    """Whether `rpc` is or was the URL that joining gave the home, and not one that the user chose."""
+    """Return whether `rpc` is or was the URL that joining gave the home, and not one that the user chose."""
     return rpc in (invite.rpc, current_view(home, invite).rpc) or (
         "#" in rpc and token_of(rpc) == token_of(invite.rpc) != ""
     )
 
 
 def current_rpc(home: Path, rpc: str) -> str:
-    """A URL that was stored some time ago, at the joined network's present addresses if it is that network's."""
+    """Update a stored RPC URL to the joined network's current addresses. Other URLs are returned unchanged."""
     invite = joined_invite(home)
     return current_view(home, invite).rpc if invite is not None and is_url_of(home, invite, rpc) else rpc
 
 
 def stored_record(home: Path, invite: Invite, name: str = ADDRESSES_FILE) -> AddressRecord | None:
-    """See `read_record`."""
+    """Return the address record in the home's file `name`, or None if it is missing or invalid."""
     return read_record(home / name, invite.genesis, signer_of(invite))
 
 
@@ -94,18 +103,19 @@ def _sequence(record: AddressRecord | None) -> int:
 def _write(home: Path, name: str, content: bytes) -> None:
     try:
         home.mkdir(parents=True, exist_ok=True, mode=0o700)
-        if not (path := home / name).exists() or path.read_bytes() != content:
+        path = home / name
+        if not path.exists() or path.read_bytes() != content:
             write_atomically(path, content, mode=0o600)
     except OSError as error:
         raise LocalError(f"{home}: {error.strerror}", field="home", fix="choose a writable --home") from None
 
 
 def forget_membership(home: Path) -> bool:
-    """Remove the files; returns whether there was one. Keys and journals stay."""
-    found = [path for name in (SETTINGS_FILE, JOINED_INVITE_FILE, ADDRESSES_FILE) if (path := home / name).exists()]
+    """Remove the membership files, and return whether any existed. Keys and journals are kept."""
+    paths = [path for name in (SETTINGS_FILE, JOINED_INVITE_FILE, ADDRESSES_FILE) if (path := home / name).exists()]
     try:
-        for path in found:
+        for path in paths:
             path.unlink()
     except OSError as error:
         raise LocalError(f"{home}: {error.strerror}", field="home", fix="check its owner and mode") from None
-    return bool(found)
+    return bool(paths)

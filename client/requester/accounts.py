@@ -1,4 +1,4 @@
-"""Brings the accounts in an identity's journal up to date, for commands that do not join the network."""
+"""Updates the job costs in an identity's journal from the chain, for commands that do not join the network."""
 
 from __future__ import annotations
 
@@ -25,21 +25,23 @@ from ..world import SystemClock
 
 
 async def update_jobs(folder: Path, rpc: str, program: str | None, jobs: Sequence[JobLog]) -> str:
-    """Read the contracts of `jobs`, which have been announced. With the identity's key, abandoned contracts are settled
-    first. Returns why that failed, or nothing."""
+    """Update the costs of announced `jobs` from the chain, and return an error message, or "" on success.
+
+    If the identity's key is available, its abandoned contracts are settled first.
+    """
     try:
         has_key = (folder / "key.json").is_file()
         key = load_key(folder / "key.json") if has_key else KeyPair.generate()
         async with open_http_rpc(rpc) as client:
             ledger = LedgerClient(client, key, jobs[0].jobs[-1].program if program is None else program_id(program))
             with trio.move_on_after(ACCOUNTS_READ_S):
-                if (await ledger.config()).genesis not in {told.jobs[-1].genesis for told in jobs}:
+                if (await ledger.config()).genesis not in {job_log.jobs[-1].genesis for job_log in jobs}:
                     return "the RPC endpoint belongs to another network"
                 with closing(open_buyer_journal(folder / "journal")) as journal:
-                    books = Bookkeeper(ledger, journal, SystemClock())
-                    await books.settle_abandoned()
-                    for told in jobs:
-                        await books.update(told.number)
+                    bookkeeper = Bookkeeper(ledger, journal, SystemClock())
+                    await bookkeeper.settle_abandoned()
+                    for job_log in jobs:
+                        await bookkeeper.update(job_log.number)
                 return ""
     except CyxError as error:
         return str(error)
@@ -47,20 +49,26 @@ async def update_jobs(folder: Path, rpc: str, program: str | None, jobs: Sequenc
 
 
 async def update_accounts(folder: Path, ledger: Ledger) -> tuple[list[Contract], list[tuple[list[bytes], Money]]]:
-    """Settle the abandoned contracts of the ledger's key, and read all that were open. Returns the contracts that are
-    still open, and each job on this network: the ids of its contracts, and its money.
-    LocalError while a node has the journal open as a LevelDB."""
+    """Settle the signer's abandoned contracts, and update the costs of all jobs with open contracts.
+
+    Returns the contracts that remain open, and the contract ids and costs of each job on this network. Raises
+    LocalError while a node has the journal open as a LevelDB.
+    """
     with closing(open_buyer_journal(folder / "journal")) as journal:
-        books = Bookkeeper(ledger, journal, SystemClock())
+        bookkeeper = Bookkeeper(ledger, journal, SystemClock())
         genesis = (await ledger.config()).genesis
-        still_open = await books.settle_abandoned()
-        await books.update_pending()
-        found = []
-        for told in read_job_logs(journal, JOB_LOGS_MAX):
-            if not told.jobs or told.jobs[-1].genesis != genesis:
+        open_contracts = await bookkeeper.settle_abandoned()
+        await bookkeeper.update_pending()
+        job_costs = []
+        for job_log in read_job_logs(journal, JOB_LOGS_MAX):
+            if not job_log.jobs or job_log.jobs[-1].genesis != genesis:
                 continue
-            if any(one.job not in told.costs.contracts for one in told.account.started if one.status != "ended"):
-                await books.update(told.number)  # an earlier release left it so, and it is on no list
-                told.read_costs()
-            found.append(([named.job for named in told.jobs], told.account.money))
-        return still_open, found
+            if any(
+                contract.job not in job_log.costs.contracts
+                for contract in job_log.account.started
+                if contract.status != "ended"
+            ):
+                await bookkeeper.update(job_log.number)  # earlier releases did not list such a job as pending
+                job_log.read_costs()
+            job_costs.append(([announcement.job for announcement in job_log.jobs], job_log.account.money))
+        return open_contracts, job_costs

@@ -1,7 +1,7 @@
-"""The result of a fine-tuning as a folder that PEFT loads. Needs neither torch nor peft.
+"""Writes the result of a fine-tuning as a folder that PEFT loads, without importing torch or peft.
 
-What is needed for that travels with the order, as `JobRequest.adapter`, and is kept in the journal. So any later
-program can write the adapter, and not only the one that ordered it.
+The adapter's configuration is part of the request (`JobRequest.adapter`) and is stored in the journal, so any later
+process can write the adapter.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from .saved_checkpoints import checkpoint_files
 CONFIG = "adapter_config.json"
 WEIGHTS = "adapter_model.safetensors"
 TEMPLATE = "chat_template.jinja"
-_ADAPTER_NAME = re.compile(r"(\.lora_\w+)\.default\b")  # which PEFT has in memory, and not in its files
+_ADAPTER_NAME = re.compile(r"(\.lora_\w+)\.default\b")  # PEFT omits the name "default" from its files
 
 
 class AdapterPlan(msgspec.Struct, frozen=True):
@@ -35,12 +35,15 @@ class AdapterPlan(msgspec.Struct, frozen=True):
         return Path(self.folder) if self.folder else results / f"{job}.adapter"
 
     def encode(self) -> str:
-        """As `JobRequest.adapter` holds it."""
+        """Return the JSON form that `JobRequest.adapter` holds."""
         return msgspec.json.encode(self).decode()
 
 
 def free_folder(folder: Path) -> Path:
-    """An absolute folder for a new adapter. Raises LocalError, so call it before money moves."""
+    """Create the folder for a new adapter and return its absolute path.
+
+    Raises LocalError if it is not writable or already holds a model, so call this before paying.
+    """
     folder = writable(folder.expanduser().absolute())
     if (folder / WEIGHTS).exists() or (folder / "config.json").exists():
         raise LocalError(
@@ -50,14 +53,16 @@ def free_folder(folder: Path) -> Path:
 
 
 def export_adapter(plan: str, job: str, results: Path, weights: bytes | memoryview) -> Path:
-    """Write the adapter of a job that has left its files in `results`, and its checkpoints; returns its folder.
-    If another adapter has taken the planned folder since, it stays, and this one goes into a folder inside it."""
-    planned = msgspec.json.decode(plan, type=AdapterPlan)
-    folder = planned.folder_for(job, results)
+    """Write a job's adapter and its checkpoints from `results`, and return the adapter's folder.
+
+    If the planned folder now holds a different adapter, the new one goes into a subfolder named after the job.
+    """
+    adapter_plan = msgspec.json.decode(plan, type=AdapterPlan)
+    folder = adapter_plan.folder_for(job, results)
     try:
-        folder = _write_adapter(planned.config, weights, folder, folder / job)
+        folder = _write_adapter(adapter_plan.config, weights, folder, folder / job)
         for step, path in checkpoint_files(results, job).items():
-            _write_step(planned.config, read_or_map(path), folder, step, job)
+            _write_step(adapter_plan.config, read_or_map(path), folder, step, job)
     except OSError as error:
         fix = f"make it writable, then run: cyxnode job result {job}"
         raise LocalError(f"{folder}: {error.strerror}", field="output", fix=fix) from None
@@ -66,19 +71,19 @@ def export_adapter(plan: str, job: str, results: Path, weights: bytes | memoryvi
 
 def export_checkpoint(plan: str, job: str, results: Path, step: int, weights: bytes | memoryview) -> None:
     """Write one checkpoint as an adapter, where `export_adapter` will have it. Raises OSError."""
-    planned = msgspec.json.decode(plan, type=AdapterPlan)
-    _write_step(planned.config, weights, planned.folder_for(job, results), step, job)
+    adapter_plan = msgspec.json.decode(plan, type=AdapterPlan)
+    _write_step(adapter_plan.config, weights, adapter_plan.folder_for(job, results), step, job)
 
 
 def _write_step(config: dict[str, Any], weights: bytes | memoryview, folder: Path, step: int, job: str) -> None:
     _write_adapter(config, weights, folder / f"checkpoint-{step}", folder / f"checkpoint-{step}-{job}")
 
 
-def _write_adapter(config: dict[str, Any], weights: bytes | memoryview, folder: Path, instead: Path) -> Path:
-    """Into `folder`, unless that has another adapter."""
+def _write_adapter(config: dict[str, Any], weights: bytes | memoryview, folder: Path, fallback: Path) -> Path:
+    """Write an adapter into `folder`, or into `fallback` if `folder` holds another one. Returns the folder used."""
     tensors = _peft_weights(weights)
     if (folder / WEIGHTS).exists() and (folder / WEIGHTS).read_bytes() != tensors:
-        folder = instead
+        folder = fallback
     folder.mkdir(parents=True, exist_ok=True)
     write_adapter_config(config, folder)
     write_atomically(folder / WEIGHTS, tensors)
@@ -86,22 +91,24 @@ def _write_adapter(config: dict[str, Any], weights: bytes | memoryview, folder: 
 
 
 def write_adapter_config(config: dict[str, Any], folder: Path) -> None:
-    """An adapter's configuration, and what it changes of the base's chat template and weights. Raises OSError."""
+    """Write an adapter's configuration, with its chat template and quantization settings if any. Raises OSError."""
     if TEMPLATE_KEY in config:
         write_atomically(folder / TEMPLATE, config[TEMPLATE_KEY].encode())
     if QUANTIZATION_KEY in config:
         write_atomically(folder / QUANTIZATION_FILE, json.dumps(config[QUANTIZATION_KEY]).encode())
-    own = {key: value for key, value in config.items() if key not in (TEMPLATE_KEY, QUANTIZATION_KEY)}
-    write_atomically(folder / CONFIG, json.dumps(own, indent=2, sort_keys=True).encode())
+    peft_config = {key: value for key, value in config.items() if key not in (TEMPLATE_KEY, QUANTIZATION_KEY)}
+    write_atomically(folder / CONFIG, json.dumps(peft_config, indent=2, sort_keys=True).encode())
 
 
 def write_adapter_weights(weights: bytes | memoryview, folder: Path) -> None:
-    """Its weights, from a job's result. Raises OSError."""
+    """Write the LoRA tensors of a job's result under PEFT's names. Raises OSError."""
     write_atomically(folder / WEIGHTS, _peft_weights(weights))
 
 
 def _peft_weights(weights: bytes | memoryview) -> bytes:
     from ...executor.data.tensors import read_tensors, write_tensors  # numpy takes 11 MB, and few programs fine-tune
 
-    trained = read_tensors(weights).items()
-    return write_tensors({_ADAPTER_NAME.sub(r"\1", name): one for name, one in trained if _ADAPTER_NAME.search(name)})
+    tensors = read_tensors(weights).items()
+    return write_tensors(
+        {_ADAPTER_NAME.sub(r"\1", name): tensor for name, tensor in tensors if _ADAPTER_NAME.search(name)}
+    )

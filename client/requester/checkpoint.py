@@ -15,25 +15,30 @@ from ...scheduler.contract.instalments import claimed_order
 
 @dataclass(frozen=True, slots=True)
 class Checkpoint:
-    """`result` is safetensors: the weights after `units` steps of the job, or its outputs for so many batches."""
+    """A partial result in safetensors format: the weights after `units` steps, or the outputs of `units` batches."""
 
     result: Buffer
     units: int
     units_total: int
 
 
-async def last_checkpoint(service: BuyerService, told: JobLog) -> Checkpoint | None:
-    """Of the job's present contract, or after a failover of the one before it. None if nothing is paid yet."""
-    if (work := await service.checkpoint(told)) is not None:
+async def last_checkpoint(service: BuyerService, job_log: JobLog) -> Checkpoint | None:
+    """Return a job's last paid checkpoint, or None if nothing is paid yet.
+
+    After a failover it may come from the previous contract.
+    """
+    if (work := await service.checkpoint(job_log)) is not None:
         order = claimed_order(decode_order(work.order))
         return Checkpoint(work.result, order.before + work.units, order.before + order.units)
-    if (plan := read_plan(service.party.journal, told.number)) is None:
+    if (plan := read_plan(service.party.journal, job_log.number)) is None:
         return None
-    rest = plan.request.order
-    if not (earlier := read_stages(service.party.journal, told.number, rest.before)):
+    remaining_order = plan.request.order
+    if not (earlier_stages := read_stages(service.party.journal, job_log.number, remaining_order.before)):
         return None
-    result = await service.purchases.records.data.store.view(earlier[-1]["result"]["uri"].removeprefix("ipfs://"))
+    result = await service.purchases.records.data.store.view(
+        earlier_stages[-1]["result"]["uri"].removeprefix("ipfs://")
+    )
     if result is None:
         fix = "try again when its next instalment is paid"
         raise LocalError("its last checkpoint is no longer in this machine's store", field="job_id", fix=fix)
-    return Checkpoint(result, rest.before, rest.before + plan.request.units)
+    return Checkpoint(result, remaining_order.before, remaining_order.before + plan.request.units)

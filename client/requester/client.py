@@ -1,7 +1,7 @@
-"""The network for programs: the same calls for ordinary code and, with `await`, for asyncio and trio.
+"""`Client` for synchronous code, and `AsyncClient` with the same methods for asyncio and trio.
 
-Nothing needs an address: see `find_account`. A client joins the network with its first call. Clients of one identity
-share a connection, which closes with the last of them or with the program.
+`find_account` supplies the default identity and network. A client connects on its first call. Clients of one identity
+share a connection, which closes when the last of them closes or the process exits.
 """
 
 from __future__ import annotations
@@ -45,19 +45,20 @@ def _request_for(order: Orderable, **terms: object) -> JobRequest:
     return request
 
 
-async def _submit_and_bind(session: JobSession, request: JobRequest) -> str:
+async def _submit_and_wait_for_worker(session: JobSession, request: JobRequest) -> str:
+    """Submit a job, and return its id once a worker has started it or it has ended."""
     name = await session.submit(request)
     try:
-        heard, news = await session.events(name, 0)
-        while news and not any(isinstance(one, Stage) and one.name == "started" for one in news):
-            heard, news = await session.events(name, heard)
-    except trio.Cancelled:  # the caller never learns its id
+        cursor, events = await session.events(name, 0)
+        while events and not any(isinstance(event, Stage) and event.name == "started" for event in events):
+            cursor, events = await session.events(name, cursor)
+    except trio.Cancelled:  # the caller never gets the id, so it could not cancel the job later
         session.nursery.start_soon(supervised, NO_JOB, session.cancel, name)
         raise
     return name
 
 
-class Joining:
+class BaseClient:
     """The connection settings that `Client` and `AsyncClient` share."""
 
     def __init__(
@@ -88,7 +89,7 @@ class Joining:
             await session.close()
 
 
-class Client(Joining):
+class Client(BaseClient):
     """A synchronous client that submits jobs to the network and downloads their results.
 
     `home` is the folder of identities and `name` selects one. `rpc` is the Solana RPC URL, `program` the address of the
@@ -109,9 +110,9 @@ class Client(Joining):
         call(self._leave)
 
     def estimate(self, order: Orderable, *, budget: str | float | None = None) -> Estimate:
-        """Return what live nodes would ask for what `submit` takes, and how long they would take. It pays nothing."""
+        """Estimate the price and duration of a `Job`, a `PredictJob` or a job file on the live nodes. It is free."""
         self._check_before_capture(order)
-        return self._at(JobSession.estimate, prepare_request(order, budget=budget))
+        return self._call_session(JobSession.estimate, prepare_request(order, budget=budget))
 
     def submit(
         self,
@@ -134,42 +135,49 @@ class Client(Joining):
         """
         self._check_before_capture(order)
         request = _request_for(order, budget=budget, max_cost=max_cost, instalment=instalment)
-        return self._at(_submit_and_bind if wait else JobSession.submit, request)
+        return self._call_session(_submit_and_wait_for_worker if wait else JobSession.submit, request)
 
     def list(self, limit: int = JOBS_LISTED_MAX) -> tuple[JobSummary, ...]:
         """Return the jobs of this identity, newest first."""
-        return self._at(JobSession.summaries, limit)
+        return self._call_session(JobSession.summaries, limit)
 
     def watch(self, job: str, *, after: int = 0) -> Iterator[News]:
-        """Yield the job's events (state changes and metrics) from its start in this process until it ends, skipping
-        the first `after`."""
-        heard, news = self._at(JobSession.events, job, after)
-        while news:
-            yield from news
-            heard, news = self._at(JobSession.events, job, heard)
+        """Yield the job's events (state changes and metrics) until it ends.
+
+        Events are counted from when this process began to follow the job, and the first `after` of them are skipped.
+        """
+        cursor, events = self._call_session(JobSession.events, job, after)
+        while events:
+            yield from events
+            cursor, events = self._call_session(JobSession.events, job, cursor)
 
     def cancel(self, job: str) -> None:
         """Cancel a job. Completed work is paid, and `result` returns the partial result."""
-        self._at(JobSession.cancel, job)
+        self._call_session(JobSession.cancel, job)
 
     def result(self, job: str) -> Result:
-        """Wait for a job to end and return its result, with the adapter of a fine-tuning among its `files`. This also
-        works for jobs that an earlier process submitted."""
-        return warn_of_errors(self._at(JobSession.result, job))
+        """Wait for a job to end and return its result.
+
+        This also works for jobs that an earlier process submitted. For a fine-tuning, `result.files["adapter"]` is the
+        adapter's folder.
+        """
+        return warn_of_errors(self._call_session(JobSession.result, job))
 
     def balance(self) -> Balance:
         """Return the funds that this identity can spend."""
-        return self._at(JobSession.balance)
+        return self._call_session(JobSession.balance)
 
     def _check_before_capture(self, order: Orderable) -> None:
         if not isinstance(order, JobRequest):
             check_reachable(self)
 
-    def _at(self, work: Callable[Concatenate[JobSession, P], Awaitable[T]], *args: P.args, **options: P.kwargs) -> T:
-        async def there() -> T:
-            return await work(await self._join(), *args, **options)
+    def _call_session(
+        self, method: Callable[Concatenate[JobSession, P], Awaitable[T]], *args: P.args, **options: P.kwargs
+    ) -> T:
+        async def run_in_session() -> T:
+            return await method(await self._join(), *args, **options)
 
-        return call(there)
+        return call(run_in_session)
 
 
 def check_reachable(client: Client) -> None:
@@ -180,14 +188,14 @@ def check_reachable(client: Client) -> None:
 
 
 def in_session(
-    client: Client, work: Callable[Concatenate[JobSession, P], Awaitable[T]], *args: P.args, **options: P.kwargs
+    client: Client, method: Callable[Concatenate[JobSession, P], Awaitable[T]], *args: P.args, **options: P.kwargs
 ) -> T:
     """Run a method of the client's session. A client that was not connected is disconnected again."""
     with client if client._session is None else nullcontext():
-        return client._at(work, *args, **options)
+        return client._call_session(method, *args, **options)
 
 
-class AsyncClient(Joining):
+class AsyncClient(BaseClient):
     """The asynchronous version of `Client`, with the same arguments. It works under asyncio and trio."""
 
     async def __aenter__(self) -> AsyncClient:
@@ -198,13 +206,13 @@ class AsyncClient(Joining):
         await self.close()
 
     async def close(self) -> None:
-        """See `Client.close`."""
+        """Disconnect. Unfinished jobs are detached, and `result` resumes them later."""
         await call_async(self._leave)
 
     async def estimate(self, order: Orderable, *, budget: str | float | None = None) -> Estimate:
-        """See `Client.estimate`. Capturing the model blocks the event loop."""
+        """Estimate a job's price and duration, like `Client.estimate`. Capturing the model blocks the event loop."""
         await call_async(self._join)  # a missing network is reported before the capture
-        return await self._at(JobSession.estimate, prepare_request(order, budget=budget))
+        return await self._call_session(JobSession.estimate, prepare_request(order, budget=budget))
 
     async def submit(
         self,
@@ -215,39 +223,39 @@ class AsyncClient(Joining):
         instalment: str | timedelta | None = None,
         wait: bool = True,
     ) -> str:
-        """See `Client.submit`. Capturing the model blocks the event loop."""
+        """Submit a job and return its id, like `Client.submit`. Capturing the model blocks the event loop."""
         await call_async(self._join)  # a missing network is reported before the capture
         request = _request_for(order, budget=budget, max_cost=max_cost, instalment=instalment)
-        return await self._at(_submit_and_bind if wait else JobSession.submit, request)
+        return await self._call_session(_submit_and_wait_for_worker if wait else JobSession.submit, request)
 
     async def list(self, limit: int = JOBS_LISTED_MAX) -> tuple[JobSummary, ...]:
-        """See `Client.list`."""
-        return await self._at(JobSession.summaries, limit)
+        """Return the jobs of this identity, newest first."""
+        return await self._call_session(JobSession.summaries, limit)
 
     async def watch(self, job: str, *, after: int = 0) -> AsyncIterator[News]:
-        """See `Client.watch`."""
-        heard, news = await self._at(JobSession.events, job, after)
-        while news:
-            for one in news:
-                yield one
-            heard, news = await self._at(JobSession.events, job, heard)
+        """Yield the job's events until it ends, like `Client.watch`."""
+        cursor, events = await self._call_session(JobSession.events, job, after)
+        while events:
+            for event in events:
+                yield event
+            cursor, events = await self._call_session(JobSession.events, job, cursor)
 
     async def cancel(self, job: str) -> None:
-        """See `Client.cancel`."""
-        await self._at(JobSession.cancel, job)
+        """Cancel a job. Completed work is paid, and `result` returns the partial result."""
+        await self._call_session(JobSession.cancel, job)
 
     async def result(self, job: str) -> Result:
-        """See `Client.result`."""
-        return warn_of_errors(await self._at(JobSession.result, job))
+        """Wait for a job to end and return its result, like `Client.result`."""
+        return warn_of_errors(await self._call_session(JobSession.result, job))
 
     async def balance(self) -> Balance:
-        """See `Client.balance`."""
-        return await self._at(JobSession.balance)
+        """Return the funds that this identity can spend."""
+        return await self._call_session(JobSession.balance)
 
-    async def _at(
-        self, work: Callable[Concatenate[JobSession, P], Awaitable[T]], *args: P.args, **options: P.kwargs
+    async def _call_session(
+        self, method: Callable[Concatenate[JobSession, P], Awaitable[T]], *args: P.args, **options: P.kwargs
     ) -> T:
-        async def there() -> T:
-            return await work(await self._join(), *args, **options)
+        async def run_in_session() -> T:
+            return await method(await self._join(), *args, **options)
 
-        return await call_async(there)
+        return await call_async(run_in_session)

@@ -1,4 +1,4 @@
-"""What live nodes would ask for a job, and how long they would take."""
+"""Estimates a job's price and duration from the offers of live nodes."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ NO_PROVIDER = "no provider is online (fix: start one with `cyxnode up`)"
 class Estimate:
     """The range of prices and times over the live nodes that fit a job. Without such a node, `reason` says why."""
 
-    price_low_micro_cyx: int = 0  # for the work alone
+    price_low_micro_cyx: int = 0  # prices exclude jurors' fees
     price_high_micro_cyx: int = 0
     fees_micro_cyx: int = 0  # the most that jurors' fees add to one of these prices
-    cost_low_micro_cyx: int = 0  # fees included
+    cost_low_micro_cyx: int = 0  # costs include jurors' fees
     cost_high_micro_cyx: int = 0
-    budget_micro_cyx: int = 0  # the job's own, or the default
-    starts_in_s: int | None = None  # until the first of them is free
+    budget_micro_cyx: int = 0  # the job's budget, or the default budget
+    starts_in_s: int | None = None  # time until the first suitable node is free
     duration_low_s: int | None = None  # from order to result, with transfers and verification; None for prompts
     duration_high_s: int | None = None
-    jobs: int = 1  # of a training on several nodes; the figures are for all of them
+    jobs: int = 1  # number of jobs in a multi-node run; the other fields are totals
     reason: str = ""
     not_verified: str = ""  # why the job would be sold without a jury; empty if it gets one
 
@@ -53,7 +53,7 @@ def no_fit(refusal: LocalError) -> Estimate:
 
 
 def estimate_of(service: BuyerService, quote: Quote) -> Estimate:
-    """From the nodes that the buyer knows now."""
+    """Estimate a job from the offers of the nodes that the buyer currently knows."""
     request = quote.request
     jury = quote.jury
     if not (offers := service.offers(request).values()):
@@ -65,26 +65,26 @@ def estimate_of(service: BuyerService, quote: Quote) -> Estimate:
         return Estimate(reason=f"no known node meets the job's requirements (fix: {fix})")
     if jury is not None and (refusal := jury.refusal()) is not None:
         return Estimate(reason=str(refusal))
-    prices = [request.price_at(one) for one in offers]
-    costs = [request.cost_at(one) for one in offers]
+    prices = [request.price_at(offer) for offer in offers]
+    costs = [request.cost_at(offer) for offer in offers]
     fees = max(cost - price for price, cost in zip(prices, costs, strict=True))
     budget = within_limits(service.quoted(request)).job_budget
-    found = Estimate(min(prices), max(prices), fees, min(costs), max(costs), budget, service.starts_in_s(request))
+    estimate = Estimate(min(prices), max(prices), fees, min(costs), max(costs), budget, service.starts_in_s(request))
     if jury is not None and not jury.min_jury:
-        found = replace(found, not_verified=jury.cause)
+        estimate = replace(estimate, not_verified=jury.cause)
     if not isinstance(request.order, ProgramOrder):
-        return found
+        return estimate
     durations = [seconds for offer in offers for seconds in duration_range_s(request, offer)]
-    return replace(found, duration_low_s=min(durations), duration_high_s=max(durations))
+    return replace(estimate, duration_low_s=min(durations), duration_high_s=max(durations))
 
 
-def repeated(one: Estimate, jobs: int, rounds: int) -> Estimate:
-    """For so many equal jobs, which run in so many rounds."""
+def repeated(estimate: Estimate, jobs: int, rounds: int) -> Estimate:
+    """Scale one job's estimate to `jobs` equal jobs that run in `rounds` consecutive rounds."""
     factors = {"_micro_cyx": jobs, "low_s": rounds, "high_s": rounds}
-    scaled = {
+    totals = {
         name: value * factor
         for name in Estimate.__slots__
         for suffix, factor in factors.items()
-        if name.endswith(suffix) and (value := getattr(one, name))
+        if name.endswith(suffix) and (value := getattr(estimate, name))
     }
-    return replace(one, jobs=jobs, **scaled)
+    return replace(estimate, jobs=jobs, **totals)

@@ -1,7 +1,7 @@
-"""Why a job is in its state, what it waits for, until when at most, what happens then, and what its buyer can do.
+"""Explains a job's state: its cause, what the job waits for and how long, and what the buyer can do.
 
-A pure function of the job log and, once `submit` is gone, of what the chain says. Never empty: whoever asks is told
-something to hold on to, also when the job log is damaged.
+The explanation is a pure function of the job log and, for a detached job, of its contract on the chain. There is always
+an explanation, even if the job log is damaged.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from ...scheduler.buyer.log.phases import JobPhase
 from ...scheduler.contract.decline_text import counted, decline_text
 
 UNDECIDED = frozenset({JobPhase.DRAFT, JobPhase.QUEUED, JobPhase.AWARDED, JobPhase.UNSOLD})
-"""Where another order might have found a worker."""
+"""The phases without a worker, in which advice about the nodes' declines is useful."""
 NOTHING_LOST = "nothing was paid"
 INCONCLUSIVE = "inconclusive"  # an ending of contracts before release 0.4.0, which cost the jurors' fees
 
 
 @dataclass(frozen=True, slots=True)
 class Cause:
-    """Nodes that do not take part, counted, and what could be done about it. `said` is the latest hint of one."""
+    """A reason for which `count` nodes declined the job, with advice. `said` is the latest hint from such a node."""
 
     count: int
     reason: str
@@ -39,7 +39,10 @@ class Cause:
 
 @dataclass(frozen=True, slots=True)
 class Explanation:
-    """`until_ms` is None when there is no such limit; `waits_for` and `then` are empty once nothing is waited for."""
+    """A job's state in words for the user.
+
+    `until_ms` is the deadline of the current wait, or None. `waits_for` and `then` are empty if the job is not waiting.
+    """
 
     why: str
     waits_for: str = ""
@@ -55,190 +58,204 @@ class Explanation:
 
 @dataclass(frozen=True, slots=True)
 class OnChain:
-    """What the chain says of a job: its contract while that runs. `fault` says why the chain could not be asked."""
+    """A job's contract, if it exists on the chain. `fault` is the error message if the chain could not be read."""
 
     contract: Contract | None = None
     fault: str = ""
 
 
-def explain(told: JobLog, now_ms: int, *, running: bool, chain: OnChain | None = None) -> Explanation:
-    """`running` says whether the `submit` of this job is up; `chain` is what the chain was asked when it is not."""
-    left = not told.ended and not running
-    causes = _causes(told)
-    if not told.ended and _talking(told):
-        found = _conversation(told, left=left)
-    elif told.ended:
-        found = _ended(told)
+def explain(job_log: JobLog, now_ms: int, *, running: bool, chain: OnChain | None = None) -> Explanation:
+    """Explain a job's state. `running` is whether a process follows the job; `chain` is used if none does."""
+    is_detached = not job_log.ended and not running
+    causes = _causes(job_log)
+    if not job_log.ended and _is_started_conversation(job_log):
+        explanation = _explain_conversation(job_log, is_detached=is_detached)
+    elif job_log.ended:
+        explanation = _explain_ended(job_log)
+    elif is_detached:
+        explanation = _explain_detached(job_log, chain)
     else:
-        found = _left(told, chain) if left else _live(told, now_ms)
-    advice = found.advice
-    if told.phase in UNDECIDED and not left:
-        advice += tuple(one for one in dict.fromkeys(cause.advice for cause in causes) if one not in advice)
-    state = told.phase.value
-    notes = _notes(told, now_ms)
-    found = replace(found, money=told.account.money)
-    return replace(found, state=state, since_ms=told.since_ms, causes=causes, advice=advice, notes=notes)
+        explanation = _explain_running(job_log, now_ms)
+    advice = explanation.advice
+    if job_log.phase in UNDECIDED and not is_detached:
+        advice += tuple(hint for hint in dict.fromkeys(cause.advice for cause in causes) if hint not in advice)
+    state = job_log.phase.value
+    notes = _notes(job_log, now_ms)
+    explanation = replace(explanation, money=job_log.account.money)
+    return replace(explanation, state=state, since_ms=job_log.since_ms, causes=causes, advice=advice, notes=notes)
 
 
-def _causes(told: JobLog) -> tuple[Cause, ...]:
-    found = [(one, decline_text(one.code or one.reason, one.hint)) for one in told.declines.values()]
-    counts = Counter((one.reason, text) for one, text in found).most_common()
-    said = {(one.reason, text): one.hint for one, text in found}
-    return tuple(Cause(count, reason, said[reason, text], text.buyer, text.label) for (reason, text), count in counts)
+def _causes(job_log: JobLog) -> tuple[Cause, ...]:
+    declines = [
+        (decline, decline_text(decline.code or decline.reason, decline.hint)) for decline in job_log.declines.values()
+    ]
+    counts = Counter((decline.reason, text) for decline, text in declines).most_common()
+    hints = {(decline.reason, text): decline.hint for decline, text in declines}
+    return tuple(Cause(count, reason, hints[reason, text], text.buyer, text.label) for (reason, text), count in counts)
 
 
-def _notes(told: JobLog, now_ms: int) -> tuple[str, ...]:
+def _notes(job_log: JobLog, now_ms: int) -> tuple[str, ...]:
     notes = []
-    if told.trouble is not None:
-        at_ms, detail = told.trouble
-        ago = f", {max(0, now_ms - at_ms) // 1000} s ago" if not told.ended else ""
+    if job_log.trouble is not None:
+        at_ms, detail = job_log.trouble
+        ago = f", {max(0, now_ms - at_ms) // 1000} s ago" if not job_log.ended else ""
         notes.append(f"last error{ago}: {detail}")
-    if len(told.jobs) > 1:
-        notes.append(f"it was announced {len(told.jobs)} times: each replaced worker closes its own contract")
-    if unpaid := _inconclusive_costs(told):
+    if len(job_log.jobs) > 1:
+        notes.append(f"it was announced {len(job_log.jobs)} times: each replaced worker closes its own contract")
+    if unpaid := _inconclusive_costs(job_log):
         fees = f"their workers were not paid, and the jurors' fees were {format_cyx(sum(unpaid))} CYX"
         notes.append(f"jurors found {len(unpaid)} of its claims inconclusive: {fees}")
-    if told.damaged:
-        notes.append(f"{told.damaged} records of this job cannot be read, so this report is incomplete")
-    if told.shortened:
+    if job_log.damaged:
+        notes.append(f"{job_log.damaged} records of this job cannot be read, so this report is incomplete")
+    if job_log.shortened:
         notes.append("the job's event log is full: later declines and errors are not counted")
     return tuple(notes)
 
 
-def _inconclusive_costs(told: JobLog) -> list[int]:
-    return [one.cost_micro_cyx or 0 for one in told.account.money.contracts if one.status == INCONCLUSIVE]
+def _inconclusive_costs(job_log: JobLog) -> list[int]:
+    return [
+        contract.cost_micro_cyx or 0 for contract in job_log.account.money.contracts if contract.status == INCONCLUSIVE
+    ]
 
 
-def _cost(told: JobLog) -> str:
-    money = told.account.money
-    if told.account.damaged:
+def _cost_text(job_log: JobLog) -> str:
+    money = job_log.account.money
+    if job_log.account.damaged:
         return "its cost cannot be read"
     return NOTHING_LOST if money.cost_micro_cyx == 0 and not money.locked_micro_cyx else f"it cost {money}"
 
 
-def _live(told: JobLog, now_ms: int) -> Explanation:
-    match told.phase:
+def _explain_running(job_log: JobLog, now_ms: int) -> Explanation:
+    match job_log.phase:
         case JobPhase.DRAFT:
             return Explanation(
                 "the job was just submitted; the escrow balance and the chain are being checked", "the chain's answer"
             )
         case JobPhase.QUEUED:
-            heard = counted(len(told.declines), "declined") if told.declines else "no node has answered so far"
-            why = f"the job is announced every second, to more nodes each time; {heard}"
-            until_ms = told.since_ms + int(1_000 * UNSOLD_AFTER_S)
-            silent = (
+            responses = (
+                counted(len(job_log.declines), "declined") if job_log.declines else "no node has answered so far"
+            )
+            why = f"the job is announced every second, to more nodes each time; {responses}"
+            until_ms = job_log.since_ms + int(1_000 * UNSOLD_AFTER_S)
+            advice = (
                 ()
-                if told.declines
+                if job_log.declines
                 else (
                     "see who is online with `cyxnode network status`, and check your connection with `cyxnode doctor`",
                 )
             )
-            return Explanation(why, "a bid", until_ms, f"it ends unsold; {_cost(told)}", silent)
+            return Explanation(why, "a bid", until_ms, f"it ends unsold; {_cost_text(job_log)}", advice)
         case JobPhase.AWARDED:
             why = "the best bidder won the award: it is downloading the job and testing its first step"
-            until_ms = told.since_ms + int(1_000 * SILENT_WINNER_S)
+            until_ms = job_log.since_ms + int(1_000 * SILENT_WINNER_S)
             then = "the next bidder in the ranking gets an award; the first to start gets the job"
             return Explanation(why, "a node to start", until_ms if now_ms <= until_ms else None, then)
         case JobPhase.CLAIMED:
             why = "the worker has claimed an instalment; randomly selected jurors verify samples of it"
             then = "if a majority approves, the worker is paid for it; a claim that is not approved costs you nothing"
-            return _under_contract(told, Explanation(why + _progress(told, now_ms), "a majority of jurors", then=then))
+            return _add_contract_details(
+                job_log, Explanation(why + _progress_text(job_log, now_ms), "a majority of jurors", then=then)
+            )
         case JobPhase.CARRIED:
             why = "jurors approved an instalment, and the worker was paid for it"
             then = "it is a checkpoint, or the result if it was the last"
-            return _under_contract(told, Explanation(why, "its download", then=then))
+            return _add_contract_details(job_log, Explanation(why, "its download", then=then))
         case _:
             then = "each approved instalment is paid, and is a checkpoint from which another worker can resume"
-            why = f"the worker is computing{_progress(told, now_ms)}"
-            return _under_contract(told, Explanation(why, "the worker's next claim", then=then))
+            why = f"the worker is computing{_progress_text(job_log, now_ms)}"
+            return _add_contract_details(job_log, Explanation(why, "the worker's next claim", then=then))
 
 
-def _progress(told: JobLog, now_ms: int) -> str:
-    if told.worked is None:
+def _progress_text(job_log: JobLog, now_ms: int) -> str:
+    if job_log.worked is None:
         return ""
-    at_ms, news = told.worked
-    return f"; it reported {news.progress_ppm / 10_000:.1f} %, {max(0, now_ms - at_ms) / 1000:.0f} s ago"
+    at_ms, report = job_log.worked
+    return f"; it reported {report.progress_ppm / 10_000:.1f} %, {max(0, now_ms - at_ms) / 1000:.0f} s ago"
 
 
-def _under_contract(told: JobLog, found: Explanation) -> Explanation:
-    """With what is paid so far, and what a notice changes."""
+def _add_contract_details(job_log: JobLog, explanation: Explanation) -> Explanation:
+    """Extend an explanation with the work paid so far, and with the effect of a notice if one was given."""
     advice = ["wait: a silent or late worker gets notice and is replaced, and only approved instalments are paid"]
-    if "checkpoint" in told.details:
-        found = replace(found, why=f"{found.why}; paid so far: {told.details['checkpoint']}")
-        advice += _checkpoint_advice(told)
-    if "notice" not in told.details:
-        return replace(found, advice=tuple(advice))
-    why = f"{found.why}; you have given notice: {told.details['notice'] or 'no reason was recorded'}"
+    if "checkpoint" in job_log.details:
+        explanation = replace(explanation, why=f"{explanation.why}; paid so far: {job_log.details['checkpoint']}")
+        advice += _checkpoint_advice(job_log)
+    if "notice" not in job_log.details:
+        return replace(explanation, advice=tuple(advice))
+    why = f"{explanation.why}; you have given notice: {job_log.details['notice'] or 'no reason was recorded'}"
     then = "the contract is closed and the unspent price refunded; unless you cancelled, the rest is sold again"
     return Explanation(why, "the worker's last claim, or the end of the notice period", None, then, tuple(advice[1:]))
 
 
-def _checkpoint_advice(told: JobLog) -> tuple[str, ...]:
-    trains = told.placed is not None and told.placed.kind == "train"
-    return (f"save the last paid weights: cyxnode job checkpoint {told.name} --output FILE",) if trains else ()
+def _checkpoint_advice(job_log: JobLog) -> tuple[str, ...]:
+    is_training = job_log.placed is not None and job_log.placed.kind == "train"
+    return (f"save the last paid weights: cyxnode job checkpoint {job_log.name} --output FILE",) if is_training else ()
 
 
-def _talking(told: JobLog) -> bool:
-    talks = told.placed is not None and told.placed.kind == "converse"
-    return talks and told.phase in (JobPhase.RUNNING, JobPhase.SETTLED)
+def _is_started_conversation(job_log: JobLog) -> bool:
+    is_conversation = job_log.placed is not None and job_log.placed.kind == "converse"
+    return is_conversation and job_log.phase in (JobPhase.RUNNING, JobPhase.SETTLED)
 
 
-def _conversation(told: JobLog, *, left: bool) -> Explanation:
-    why = "its `chat` process has exited" if left else "a chat session is open, and you sign for each response"
+def _explain_conversation(job_log: JobLog, *, is_detached: bool) -> Explanation:
+    why = "its `chat` process has exited" if is_detached else "a chat session is open, and you sign for each response"
     then = "the worker is paid for the responses that you signed for, and the rest is refunded"
-    return Explanation(why, "the worker to close the contract" if left else "your next prompt", then=then)
+    return Explanation(why, "the worker to close the contract" if is_detached else "your next prompt", then=then)
 
 
-def _ended(told: JobLog) -> Explanation:
-    cause = told.cause or "no reason was given"
-    again = ("change the job, or submit it again",)
-    if told.phase in (JobPhase.UNSOLD, JobPhase.FAILED) and _inconclusive_costs(told):
-        why = f"it produced no result: {cause}; {_cost(told)}"
+def _explain_ended(job_log: JobLog) -> Explanation:
+    cause = job_log.cause or "no reason was given"
+    retry_advice = ("change the job, or submit it again",)
+    if job_log.phase in (JobPhase.UNSOLD, JobPhase.FAILED) and _inconclusive_costs(job_log):
+        why = f"it produced no result: {cause}; {_cost_text(job_log)}"
         return Explanation(why, advice=('submit it again with precision="float32", which has no inconclusive verdict',))
-    match told.phase:
-        case JobPhase.SETTLED if _talking(told):
+    match job_log.phase:
+        case JobPhase.SETTLED if _is_started_conversation(job_log):
             return Explanation(f"the conversation has ended: {cause}; the rest was refunded")
         case JobPhase.SETTLED:
-            paid = "without a juror's approval" if told.unverified else "for each approved instalment"
-            why = f"you have the result, and the worker was paid {paid}"
-            why += f"; it ended early: {told.shortcoming}" if told.shortcoming else ""
-            return Explanation(why, advice=(f"see where it is: cyxnode job result {told.name}",))
+            payment_text = "without a juror's approval" if job_log.unverified else "for each approved instalment"
+            why = f"you have the result, and the worker was paid {payment_text}"
+            why += f"; it ended early: {job_log.shortcoming}" if job_log.shortcoming else ""
+            return Explanation(why, advice=(f"see where it is: cyxnode job result {job_log.name}",))
         case JobPhase.UNSOLD:
-            return Explanation(f"no node started it: {cause}; {_cost(told)}", advice=() if told.declines else again)
+            return Explanation(
+                f"no node started it: {cause}; {_cost_text(job_log)}", advice=() if job_log.declines else retry_advice
+            )
         case JobPhase.FAILED:
-            why = f"the job failed: {cause}; {_cost(told)}"
-            return Explanation(why, advice=again)
+            why = f"the job failed: {cause}; {_cost_text(job_log)}"
+            return Explanation(why, advice=retry_advice)
         case _:
-            return Explanation(f"it was cancelled: {cause}; {_cost(told)}", advice=again)
+            return Explanation(f"it was cancelled: {cause}; {_cost_text(job_log)}", advice=retry_advice)
 
 
-def _left(told: JobLog, chain: OnChain | None) -> Explanation:
-    """The job goes on without its `submit`: nothing that it earned or lost depends on it."""
-    gone = "its `submit` process exited before the job ended"
-    if told.job is None:
-        return Explanation(f"{gone}, before the job was announced: nothing is owed", advice=("submit it again",))
-    fetch = f"resume it and download its result: cyxnode job result {told.name}"
+def _explain_detached(job_log: JobLog, chain: OnChain | None) -> Explanation:
+    """Explain a job whose `submit` process has exited. Its contract and payments continue without that process."""
+    preamble = "its `submit` process exited before the job ended"
+    if job_log.job is None:
+        return Explanation(f"{preamble}, before the job was announced: nothing is owed", advice=("submit it again",))
+    resume_advice = f"resume it and download its result: cyxnode job result {job_log.name}"
     if chain is None or chain.fault:
-        why = f"{gone}; the job continues, and its state is read from the chain"
+        why = f"{preamble}; the job continues, and its state is read from the chain"
         why += f", but the chain could not be reached: {chain.fault}" if chain is not None else ""
-        return Explanation(why, "the chain's answer", advice=(fetch,))
-    if chain.contract is None and told.bound is None:
-        why = f"{gone}, while it was waiting for a worker; it has no contract on the chain, and {_cost(told)}"
-        return Explanation(why, advice=(f"announce it again: cyxnode job result {told.name}",))
+        return Explanation(why, "the chain's answer", advice=(resume_advice,))
+    if chain.contract is None and job_log.bound is None:
+        why = (
+            f"{preamble}, while it was waiting for a worker; it has no contract on the chain, and {_cost_text(job_log)}"
+        )
+        return Explanation(why, advice=(f"announce it again: cyxnode job result {job_log.name}",))
     contract = chain.contract
     if contract is None:
-        return Explanation(f"{gone}; its contract has ended", advice=(fetch,))
-    paid = f"{contract.paid_units} of {contract.terms.units} units are paid"
+        return Explanation(f"{preamble}; its contract has ended", advice=(resume_advice,))
+    payment_text = f"{contract.paid_units} of {contract.terms.units} units are paid"
     if contract.closed:
-        return Explanation(f"{gone}; its contract is closed, and {paid}", advice=(fetch,))
-    what = "the worker is computing"
+        return Explanation(f"{preamble}; its contract is closed, and {payment_text}", advice=(resume_advice,))
+    activity = "the worker is computing"
     waits_for = "the worker's next claim"
     if contract.claim is not None:
-        what = "jurors are verifying an instalment"
+        activity = "jurors are verifying an instalment"
         waits_for = "a majority of jurors"
     then = "the worker is paid for each approved instalment without you, and closes the contract after the last"
     if contract.notice_slot:
-        what = f"{what}, and you have given notice"
+        activity = f"{activity}, and you have given notice"
         then = "the contract can be closed, which refunds the rest"
-    advice = (fetch, *(_checkpoint_advice(told) if contract.paid_units else ()))
-    return Explanation(f"{gone}; {what}; {paid}", waits_for, then=then, advice=advice)
+    advice = (resume_advice, *(_checkpoint_advice(job_log) if contract.paid_units else ()))
+    return Explanation(f"{preamble}; {activity}; {payment_text}", waits_for, then=then, advice=advice)

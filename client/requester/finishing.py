@@ -1,4 +1,4 @@
-"""What is done on the buyer's machine with a result that is paid for, whoever has ordered it."""
+"""Post-processes a paid result on the buyer's machine: adapter export, final metrics and pinning."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from .pinning import ANSWERS_FIX, pin_result
 from .result import Result
 from .saved_checkpoints import write_checkpoint
 
-SAVED = "saved"  # the stage after which `JobSession.checkpoints` has one more
+SAVED = "saved"  # the stage that announces a new entry in `JobSession.checkpoints`
 MeasureWeights = Callable[[bytes | memoryview], Mapping[str, float]]
 
 
@@ -31,11 +31,12 @@ def finish(
     pin: bool = False,
     encoded_answers: bytes | memoryview | None = None,
 ) -> Result:
-    """Export the adapter that `adapter` plans (by default into `folder`), compute final metrics, and pin. What fails
-    is put into `Result.errors`, so that it never costs the result.
+    """Export the adapter, compute final metrics and pin the result, as requested.
 
-    `measure` runs the user's model, so pass it only from the user's own thread. Only `encoded_answers`, and not their
-    file, have the CID that the receipt names."""
+    Failures are added to `Result.errors`, so that they never lose the result. `adapter` is an encoded `AdapterPlan`,
+    and `folder` is its default location. `measure` runs the user's model, so pass it only from the user's own thread.
+    Pinning an inference result needs `encoded_answers`, because the saved JSON file does not have the receipt's CID.
+    """
     files = dict(result.files)
     errors = list(result.errors)
     metrics = dict(result.validation_metrics)
@@ -49,7 +50,7 @@ def finish(
         metrics |= measure(result.weights)
     if pin and result.is_there:
         try:
-            blob = next((one for one in (result.weights, result.outputs, encoded_answers) if one is not None), None)
+            blob = next((data for data in (result.weights, result.outputs, encoded_answers) if data is not None), None)
             if blob is None:
                 message = f"{files['answers']} does not match the content that the receipt names"
                 raise LocalError(message, field="pin", fix=ANSWERS_FIX)
@@ -59,11 +60,13 @@ def finish(
     return replace(result, files=files, errors=tuple(errors), validation_metrics=metrics)
 
 
-async def keep_checkpoint(record: JobRecorder, results: Path, step: int, program: Blob, checkpoint: Blob) -> None:
-    """Write a checkpoint of a job that is still running, and of a fine-tuning its adapter. A failure is only noted,
-    since all are written again when the job ends."""
-    job = record.told.name
-    plan = record.told.placed.adapter if record.told.placed is not None else ""
+async def keep_checkpoint(recorder: JobRecorder, results: Path, step: int, program: Blob, checkpoint: Blob) -> None:
+    """Write a checkpoint of a running job, and also its adapter if the job is a fine-tuning.
+
+    A failure is only logged, because all checkpoints are written again when the job ends.
+    """
+    job = recorder.told.name
+    plan = recorder.told.placed.adapter if recorder.told.placed is not None else ""
 
     def write() -> None:
         weights = write_checkpoint(program, checkpoint, step, results, job)
@@ -73,13 +76,13 @@ async def keep_checkpoint(record: JobRecorder, results: Path, step: int, program
     try:
         await trio.to_thread.run_sync(write)
     except OSError as error:
-        record.trouble(f"the checkpoint of step {step} is not written yet: {error}")
+        recorder.trouble(f"the checkpoint of step {step} is not written yet: {error}")
     else:
-        record.observe(Stage(SAVED, record.clock.unix_ms(), f"the checkpoint of step {step}"))
+        recorder.observe(Stage(SAVED, recorder.clock.unix_ms(), f"the checkpoint of step {step}"))
 
 
 def warn_of_errors(result: Result) -> Result:
-    """For programs, which get the result all the same."""
+    """Issue a warning for each of the result's errors, and return the result without them."""
     for error in result.errors:
         warnings.warn_explicit(str(error), UserWarning, "cyxnode", 0)
     return replace(result, errors=())

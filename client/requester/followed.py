@@ -1,4 +1,4 @@
-"""A job that this process follows: its news so far, and whether it has ended, for as many as want to know."""
+"""Buffers the events and outcome of a job that this process runs, for any number of readers."""
 
 from __future__ import annotations
 
@@ -13,53 +13,59 @@ from ..limits import NEWS_KEPT_MAX
 
 
 @dataclass(slots=True)
-class Followed:
-    """`run` leads it, until `scope` is cancelled; `failure` is what kept it from an end."""
+class FollowedJob:
+    """A job that this process follows.
+
+    `run` drives the job until `scope` is cancelled. `failure` is the exception that stopped it early, if any.
+    """
 
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     run: JobRun | None = None
-    resumed: int = 0  # the number of the job log that it takes up, known before `run` is
+    resumed_number: int = 0  # number of the resumed job log, which is known before `run` is set
     ended: bool = False
     failure: Exception | None = None
-    encoded_answers: bytes | memoryview | None = None  # of prompts: what the receipt's CID names
-    heard: int = 0  # how many news there were
-    _news: deque[News] = field(default_factory=lambda: deque(maxlen=NEWS_KEPT_MAX))
+    encoded_answers: bytes | memoryview | None = None  # an inference result, as the bytes behind the receipt's CID
+    event_count: int = 0  # includes events that the buffer has dropped
+    _events: deque[News] = field(default_factory=lambda: deque(maxlen=NEWS_KEPT_MAX))
     _changed: trio.Event = field(default_factory=trio.Event)
 
     @property
     def name(self) -> str:
-        """Its present id; empty while it has none."""
+        """The job's current id, or an empty string before it has one."""
         return self.run.record.told.name if self.run is not None and self.run.record.told.jobs else ""
 
-    def hear(self, news: News) -> None:
-        """The next one."""
-        self._news.append(news)
-        self.heard += 1
+    def add_event(self, event: News) -> None:
+        """Append an event and wake the readers."""
+        self._events.append(event)
+        self.event_count += 1
         self._wake()
 
     def end(self, failure: Exception | None) -> None:
-        """There will be no more news."""
+        """Mark the job as ended and wake the readers."""
         self.ended = True
         self.failure = failure
         self._wake()
 
-    async def announced(self) -> str:
-        """The id, once there is one. Raises what kept it from that."""
+    async def wait_announced(self) -> str:
+        """Wait until the job has an id, and return it. Raises the job's failure, if any."""
         while not self.name and not self.ended:
             await self._changed.wait()
         if self.failure is not None:
             raise self.failure
         return self.name
 
-    async def news(self, heard: int) -> tuple[int, list[News]]:
-        """How many there were, and those after the first `heard` as far as they are kept: none at the end."""
-        while self.heard <= heard and not self.ended:
-            await self._changed.wait()
-        new = min(self.heard - heard, len(self._news))
-        return self.heard, list(self._news)[len(self._news) - new :]
+    async def events_after(self, cursor: int) -> tuple[int, list[News]]:
+        """Wait for events after the first `cursor`, and return the total count and the new events still buffered.
 
-    async def finished(self) -> None:
-        """Wait for the end. Raises the failure."""
+        An empty list means that the job has ended.
+        """
+        while self.event_count <= cursor and not self.ended:
+            await self._changed.wait()
+        new_count = min(self.event_count - cursor, len(self._events))
+        return self.event_count, list(self._events)[len(self._events) - new_count :]
+
+    async def wait_finished(self) -> None:
+        """Wait until the job has ended. Raises the job's failure, if any."""
         while not self.ended:
             await self._changed.wait()
         if self.failure is not None:

@@ -18,21 +18,22 @@ _HEADER_MAX_BYTES = 100_000_000  # the limit of the safetensors format
 
 
 def set_aside_damaged(files: Mapping[str, str]) -> list[str]:
-    """Rename each damaged one of a job's files, and say what was wrong with it. Nothing is deleted."""
+    """Rename a job's damaged files, and return a description of each problem. Nothing is deleted."""
     receipt = _json_object(Path(files["receipt"])) if "receipt" in files else None
     result = (receipt or {}).get("result")
     notes = []
-    for what, name in files.items():
+    for kind, name in files.items():
         path = Path(name)
         try:
-            if what in ("receipt", "answers"):
+            if kind in ("receipt", "answers"):
                 problem = "" if _json_object(path) is not None else "is not complete JSON"
             else:
                 best = read_index(path.parent, path.name.partition(".")[0]).best
                 problem = _tensors_problem(path, best or (result if isinstance(result, dict) else {}))
             if problem:
-                path.replace(aside := path.with_name(path.name + DAMAGED_SUFFIX))
-                notes.append(f"{path} {problem}; it was renamed to {aside.name}")
+                new_path = path.with_name(path.name + DAMAGED_SUFFIX)
+                path.replace(new_path)
+                notes.append(f"{path} {problem}; it was renamed to {new_path.name}")
         except OSError as error:
             raise LocalError(f"{path}: {error.strerror}", field="output", fix="check owner and mode") from None
     return notes
@@ -47,7 +48,10 @@ def _json_object(path: Path) -> dict[str, Any] | None:
 
 
 def _tensors_problem(path: Path, result: Mapping[str, Any]) -> str:
-    """By the size and hash in the receipt; without one, by the size that the safetensors header gives."""
+    """Describe the damage to a safetensors file, or return "" if it is intact.
+
+    The file is checked against the size and hash in the receipt, or without one against the size in its own header.
+    """
     size = path.stat().st_size
     expected = result.get("bytes")
     if not isinstance(expected, int):

@@ -1,4 +1,4 @@
-"""A buyer's jobs as its journal has them: read from a snapshot, so that a running `submit` is not in the way."""
+"""Looks up a buyer's jobs in a snapshot of its journal, which works while `submit` is running."""
 
 from __future__ import annotations
 
@@ -31,52 +31,58 @@ class JobIndex:
     folder: Path
     journal: Journal | None
 
-    def running(self, told: JobLog) -> bool:
-        """Whether a program is following the job."""
-        return ProgramFiles(self.folder).follows_elsewhere(told.number)
+    def running(self, job_log: JobLog) -> bool:
+        """Return whether another process is following the job."""
+        return ProgramFiles(self.folder).follows_elsewhere(job_log.number)
 
     def latest(self, limit: int) -> list[JobLog]:
-        """Newest first."""
+        """Return up to `limit` job logs, newest first."""
         return list(read_job_logs(self.journal, limit)) if self.journal is not None else []
 
     def find(self, text: str) -> JobLog:
-        """The job whose id begins with `text`, or the order of that number; LocalError names the candidates."""
-        named = numbers_named(self.journal, text) if self.journal is not None and text else {}
-        if len(set(named.values())) > 1:
-            shown = sorted(named)[:CANDIDATES_SHOWN_MAX]
-            more = f" and {len(named) - len(shown)} more" if len(named) > len(shown) else ""
-            fix = f"give a longer prefix of one of {', '.join(shown)}{more}"
-            raise LocalError(f"{plain(text)!r} matches {len(named)} jobs", field="job_id", fix=fix)
-        told = None
-        if self.journal is not None and named:
-            told = read_job_log(self.journal, next(iter(named.values())))
-        if told is None:
+        """Return the job whose id begins with `text`, or that has this number.
+
+        Raises LocalError if no job or several jobs match.
+        """
+        matches = numbers_named(self.journal, text) if self.journal is not None and text else {}
+        if len(set(matches.values())) > 1:
+            candidates = sorted(matches)[:CANDIDATES_SHOWN_MAX]
+            suffix = f" and {len(matches) - len(candidates)} more" if len(matches) > len(candidates) else ""
+            fix = f"give a longer prefix of one of {', '.join(candidates)}{suffix}"
+            raise LocalError(f"{plain(text)!r} matches {len(matches)} jobs", field="job_id", fix=fix)
+        job_log = None
+        if self.journal is not None and matches:
+            job_log = read_job_log(self.journal, next(iter(matches.values())))
+        if job_log is None:
             raise LocalError(f"no job of this buyer begins with {plain(text)[:80]!r}", field="job_id", fix=FIX_ID)
-        return told
+        return job_log
 
-    def results_folder(self, told: JobLog) -> Path:
-        """Where the files of a job are put."""
-        named = told.placed.results if told.placed is not None else ""
-        return resolve_location(named, self.folder, lambda folder: bool(_files_in(folder, told.name)))
+    def results_folder(self, job_log: JobLog) -> Path:
+        """Return the folder that holds a job's result files."""
+        location = job_log.placed.results if job_log.placed is not None else ""
+        return resolve_location(location, self.folder, lambda folder: bool(_files_in(folder, job_log.name)))
 
-    def results(self, told: JobLog) -> dict[str, str]:
-        """The files that a job has left, by what they are."""
-        return _files_in(self.results_folder(told), told.name)
+    def results(self, job_log: JobLog) -> dict[str, str]:
+        """Return the paths of a job's existing files, keyed as in RESULT_FILES."""
+        return _files_in(self.results_folder(job_log), job_log.name)
 
 
 def _files_in(folder: Path, job: str) -> dict[str, str]:
-    paths = {what: folder / f"{job}.{suffix}" for what, suffix in RESULT_FILES.items()}
-    return {what: str(path) for what, path in paths.items() if os.path.isfile(path)}
+    paths = {kind: folder / f"{job}.{suffix}" for kind, suffix in RESULT_FILES.items()}
+    return {kind: str(path) for kind, path in paths.items() if os.path.isfile(path)}
 
 
 RESULTS = {"weights": "safetensors", "outputs": "outputs.safetensors", "answers": "answers.json"}
-"""What a job may bring, one of them, and how the names of their files end."""
+"""The file name suffix of each kind of result. A job produces one kind."""
 RESULT_FILES = {**RESULTS, "receipt": "receipt.json"}
 
 
 @contextmanager
 def open_job_index(home: Path, name: str) -> Iterator[JobIndex]:
-    """A LevelDB that holds jobs is moved to SQLite on the way. LocalError when the journal is damaged."""
+    """Open an identity's jobs for reading.
+
+    A LevelDB journal with jobs is converted to SQLite if possible. Raises LocalError if the journal is damaged.
+    """
     folder = identity_folder(home, name)
     path = folder / "journal"
     if not path.is_dir():
@@ -89,19 +95,21 @@ def open_job_index(home: Path, name: str) -> Iterator[JobIndex]:
         yield JobIndex(folder, journal)
 
 
-async def ask_chain(rpc: str, program: str | None, told: JobLog) -> OnChain | None:
-    """What the chain says of a job that its `submit` left; None of one that never had an id."""
-    if told.job is None:
+async def ask_chain(rpc: str, program: str | None, job_log: JobLog) -> OnChain | None:
+    """Read a detached job's contract from the chain. Returns None if the job never had an id."""
+    if job_log.job is None:
         return None
     from ...ledger.client.http import open_http_rpc
     from ...ledger.client.ledger import LedgerClient
 
-    named = told.jobs[-1]
+    announcement = job_log.jobs[-1]
     async with open_http_rpc(rpc) as client:
-        ledger = LedgerClient(client, KeyPair.generate(), named.program if program is None else program_id(program))
+        ledger = LedgerClient(
+            client, KeyPair.generate(), announcement.program if program is None else program_id(program)
+        )
         try:
-            if (await ledger.config()).genesis != named.genesis:
+            if (await ledger.config()).genesis != announcement.genesis:
                 return OnChain(fault="--rpc belongs to another network")
-            return OnChain(await ledger.contract(told.job))
+            return OnChain(await ledger.contract(job_log.job))
         except CyxError as error:
             return OnChain(fault=str(error))

@@ -10,14 +10,18 @@ RESULTS_FOLDER = "results"
 
 
 def stored_location(results: Path, identity: Path) -> str:
-    """Relative to the identity's folder if `results` is inside its home. A folder elsewhere does not move with it."""
+    """Return the path to store in the journal for a results folder.
+
+    A folder inside the home is stored relative to the identity's folder, so that it moves with the home. Any other is
+    stored as an absolute path.
+    """
     results = Path(os.path.abspath(results))
     identity = Path(os.path.abspath(identity))
     return os.path.relpath(results, identity) if results.is_relative_to(identity.parent) else str(results)
 
 
 def resolve_location(stored: str, identity: Path, has_files: Callable[[Path], bool]) -> Path:
-    """Where that folder is now. `has_files` tells whether a folder holds files of the job.
+    """Return the current path of a stored results folder. `has_files` tests a folder for the job's files.
 
     Releases 0.1.0 and 0.2.0 stored absolute paths without saying where the home was. Each tail of such a path is tried
     in this home, before the path itself: a copy must not depend on the original.
@@ -27,8 +31,8 @@ def resolve_location(stored: str, identity: Path, has_files: Callable[[Path], bo
     if not path.is_absolute():
         return Path(os.path.abspath(identity / path))
     tails = [identity.parent.joinpath(*path.parts[first:]).absolute() for first in range(1, len(path.parts))]
-    if found := next(filter(has_files, (*tails, default.absolute(), path)), None):
-        return found
+    if folder := next(filter(has_files, (*tails, default.absolute(), path)), None):
+        return folder
     if path.parts[-2:] == default.parts[-2:] and (os.path.isdir(path.parent / "journal") or not os.path.isdir(path)):
         return default.absolute()
     return path if os.path.isdir(path) else next(filter(os.path.isdir, tails), path)

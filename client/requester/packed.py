@@ -1,7 +1,8 @@
-"""A training that is captured, as one file of plain data: who orders it needs no torch, and runs nobody's code.
+"""Stores a captured training job as one data file, which can be submitted without torch and without running code.
 
-The line `cyx/order/VERSION`, the head's length (four bytes, little-endian), the head in MessagePack, then the blobs.
-What the head says of the work is believed here; the winner finds it out before it is bound, as of any order.
+The file holds the line `cyx/order/VERSION`, the header's length (four bytes, little-endian), the header in MessagePack,
+and the blobs. The header's work estimates are trusted here. As with any order, the winning node checks them before it
+signs a contract.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from ...protocol.stored import refuse_newer
 from ...scheduler.buyer.request import JobRequest
 from ..limits import PACKED_HEAD_MAX_BYTES
 
-PACKED_VERSION = 3  # for a token stream
+PACKED_VERSION = 3  # version 3 added token streams
 _MAGIC = b"cyx/order/%d\n"
 _ANY_MAGIC = re.compile(rb"cyx/order/([0-9]{1,9})\n")
 _FIELDS_OF_VERSION_1 = frozenset([
@@ -37,11 +38,11 @@ _FIELDS_OF_VERSION_1 = frozenset([
     "epochs", "steps", "first_step", "first_state", "seed", "secret", "mixed_precision", "hub", "optimizer_table",
     "gpus", "optimizer_steps", "also_deliver", "beta1_micro", "beta2_micro",
 ])  # fmt: skip
-"""Of head, terms and order. A job that uses no other is written as version 1, which earlier releases read."""
+"""A job whose header, terms and order use only these fields is written as version 1, which earlier releases read."""
 
 
 class _Terms(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """Of `JobRequest.flat`, within what an announce can say."""
+    """The fields of `JobRequest.flat`, limited to the ranges that an announce allows."""
 
     work_mflop: UInt53
     state_bytes: Annotated[int, Meta(ge=0, le=STORED_MAX_BYTES)]
@@ -69,18 +70,23 @@ class _PackedHeader(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
 
 
 def write_packed(request: JobRequest, path: Path) -> None:
-    """With its model and all of its data. Raises LocalError when the file cannot be written."""
+    """Write a request with its model and data to `path`. Raises LocalError if the file cannot be written."""
     blobs = [request.blobs[cid] for cid in request.order.blobs]
     flat = request.flat()
     terms = _Terms(*map(flat.__getitem__, _Terms.__struct_fields__))
     intervals = flat["evaluation_mflop"], flat["checkpoint_bytes"]
     fields = _PackedHeader(encode_order(request.order), tuple(map(len, blobs)), terms, *intervals)
-    used = {name for part in (fields, terms, request.order) for name in msgspec.to_builtins(part)}
-    head = codec.encode(fields)
-    version = 1 if used <= _FIELDS_OF_VERSION_1 else 3 if "data_format" in used else 2
+    field_names = {name for part in (fields, terms, request.order) for name in msgspec.to_builtins(part)}
+    header = codec.encode(fields)
+    if field_names <= _FIELDS_OF_VERSION_1:
+        version = 1
+    elif "data_format" in field_names:
+        version = 3
+    else:
+        version = 2
     try:
         with path.open("wb") as file:
-            file.writelines([_MAGIC % version, len(head).to_bytes(4, "little"), head, *blobs])
+            file.writelines([_MAGIC % version, len(header).to_bytes(4, "little"), header, *blobs])
     except OSError as error:
         raise LocalError(
             f"{path}: {error.strerror}", field="pack", fix="free some disk space, or choose another file"
@@ -88,16 +94,19 @@ def write_packed(request: JobRequest, path: Path) -> None:
 
 
 def read_packed(path: Path) -> JobRequest:
-    """Of hostile bytes; hashes all of them. The blobs stay on the disk: the file may be removed, but not written over.
-    Raises LocalError."""
+    """Read an untrusted packed job and verify the hashes of its blobs.
+
+    The blobs are memory-mapped, so the file may be deleted but must not be overwritten. Raises LocalError if the file
+    is unreadable or invalid.
+    """
     try:
         with path.open("rb") as file:
             first_line = file.readline(32)
-            if named := _ANY_MAGIC.fullmatch(first_line):
-                refuse_newer("the packed order", int(named[1]), PACKED_VERSION, field="file")
+            if magic := _ANY_MAGIC.fullmatch(first_line):
+                refuse_newer("the packed order", int(magic[1]), PACKED_VERSION, field="file")
             if first_line not in [_MAGIC % version for version in range(1, PACKED_VERSION + 1)]:
                 raise RemoteError("it has an unknown header")
-            return _unpacked(memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))[len(first_line) :])
+            return _unpack(memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))[len(first_line) :])
     except OSError as error:
         raise LocalError(f"cannot be read: {error.strerror}", field="file", fix="send it again") from None
     except RemoteError as error:
@@ -105,15 +114,15 @@ def read_packed(path: Path) -> JobRequest:
         raise LocalError(f"is not a packed training job: {error}", field="file", fix=fix) from None
 
 
-def _unpacked(data: memoryview) -> JobRequest:
+def _unpack(data: memoryview) -> JobRequest:
     end = 4 + min(int.from_bytes(data[:4], "little"), PACKED_HEAD_MAX_BYTES + 1)
-    head = codec.decode(bytes(data[4:end]), _PackedHeader, max_bytes=PACKED_HEAD_MAX_BYTES)
-    order = decode_order(head.order)
-    ends = list(accumulate(head.sizes, initial=end))
-    if not isinstance(order, TrainOrder) or len(order.blobs) != len(head.sizes):
+    header = codec.decode(bytes(data[4:end]), _PackedHeader, max_bytes=PACKED_HEAD_MAX_BYTES)
+    order = decode_order(header.order)
+    ends = list(accumulate(header.sizes, initial=end))
+    if not isinstance(order, TrainOrder) or len(order.blobs) != len(header.sizes):
         raise RemoteError("it holds another kind of job")
     blobs = {cid: data[ends[index] : ends[index + 1]] for index, cid in enumerate(order.blobs)}
     if ends[-1] != len(data) or any(cid_of(blob) != cid for cid, blob in blobs.items()):
         raise RemoteError("it is truncated or damaged")
-    intervals = {"evaluation_mflop": head.evaluation_mflop, "checkpoint_bytes": head.checkpoint_bytes}
-    return JobRequest.of_flat(order, blobs, **msgspec.structs.asdict(head.terms) | intervals)
+    intervals = {"evaluation_mflop": header.evaluation_mflop, "checkpoint_bytes": header.checkpoint_bytes}
+    return JobRequest.of_flat(order, blobs, **msgspec.structs.asdict(header.terms) | intervals)

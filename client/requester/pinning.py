@@ -1,4 +1,4 @@
-"""`--pin`: a job's result goes into the user's own Kubo."""
+"""Pins a job's result in the user's own Kubo (IPFS) node, for `--pin`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ ANSWERS_FIX = "inference results are pinned as they arrive, by `cyxnode submit i
 
 
 def check_pin(pin: bool) -> None:
-    """Before money moves: raises LocalError if a result is to be pinned and Kubo does not answer."""
+    """Raise LocalError if pinning is requested and Kubo does not answer. Call this before paying."""
     if pin:
         from ...frontend.ipfs.servers import reachable_kubo
 
@@ -16,7 +16,7 @@ def check_pin(pin: bool) -> None:
 
 
 def pin_result(job: str, result: bytes | memoryview) -> str:
-    """Returns its `ipfs://` URI. Raises LocalError."""
+    """Pin a result and return its `ipfs://` URI. Raises LocalError if Kubo fails."""
     from ...frontend.ipfs.servers import reachable_kubo
 
     try:

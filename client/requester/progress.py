@@ -16,11 +16,11 @@ from ...scheduler.buyer.log.phases import stage_label
 from ...scheduler.buyer.recorder import evaluation_text
 from ...scheduler.buyer.request import JobRequest, Measured, News, Stage
 
-TICK_S = 1.0  # between two calls of `due_lines`
-FIRST_LINES_S = 10.0  # between the lines of a log at the start of a stage; the interval then grows
+TICK_S = 1.0  # interval between calls of `due_lines`
+FIRST_LINES_S = 10.0  # interval between log lines at the start of a stage; it then grows
 LINES_S = 50.0  # the longest interval
-LATE_STEPS = 3  # a worker is late after so many of its own steps, or of its signs of life if those take longer
-EVALUATIONS_IN_FULL = 200  # after so many lines, a log gets at most one evaluation a second
+LATE_STEPS = 3  # a worker is late after this many step times, or keepalive intervals if those are longer
+EVALUATIONS_IN_FULL = 200  # after this many evaluation lines, at most one is logged per second
 
 WORKING = "working"
 ACTIVITIES = {
@@ -42,7 +42,7 @@ ACTIVITIES = {
     "failed": "done",
     "unsold": "done",
 }
-"""What goes on after each stage."""
+"""The activity to display after each stage."""
 _UNDER_CONTRACT = ("started", "claimed", "seated", "carried", "fetched", "checkpoint")
 
 Line = tuple[str, str]
@@ -118,7 +118,7 @@ class JobProgress:
 
     @property
     def is_working(self) -> bool:
-        """Whether a worker has steps left to do. It goes on while an instalment is verified."""
+        """Whether a worker has steps left to do. It keeps working while an instalment is verified."""
         return self.stage in _UNDER_CONTRACT and self._report is not None and self.share < 1
 
     @property
@@ -210,7 +210,7 @@ class JobProgress:
         metrics = list(report.batch.items())
         parts = [f"step {count}" if metrics else f"{count} {self.units}", metrics_text(dict(metrics[:1]))]
         if report.step < total and report.step_s:
-            parts.append(f"{duration_text(self._left_s(report, total))} left")
+            parts.append(f"{duration_text(self._remaining_s(report, total))} left")
         return "  ".join(filter(None, [*parts, remark, metrics_text(dict(metrics[1:]))]))
 
     def _total_of(self, report: Measured) -> tuple[int, bool]:
@@ -220,7 +220,7 @@ class JobProgress:
         total = round(report.step / max(report.share, 1 / MICRO))
         return total, 2 * total < report.share * MICRO
 
-    def _left_s(self, report: Measured, total: int) -> float:
+    def _remaining_s(self, report: Measured, total: int) -> float:
         steps = total - report.step
         if self.is_verified:
             steps += verification_steps(total, math.ceil(steps * report.step_s / self.instalment_s))

@@ -1,4 +1,4 @@
-"""What a program gets of a job that has ended: the files that it has left in the folder of its identity."""
+"""`Result`, which is read from a finished job's log and files."""
 
 from __future__ import annotations
 
@@ -26,32 +26,39 @@ class Result:
     job: str
     status: str
     reason: str
-    cost_micro_cyx: int | None  # what the buyer has paid in all; None if the chain no longer tells
-    weights: bytes | memoryview | None  # of a training: safetensors; above 512 MiB a memory map of its file
+    cost_micro_cyx: int | None
+    """The total that the buyer has paid, or None if the chain's history no longer shows it."""
+    weights: bytes | memoryview | None
+    """The trained weights in safetensors format. Above 512 MiB, this is a memory map of the file."""
     answers: tuple[Mapping[str, Any], ...]
-    """To prompts, in their order: text, prompt_tokens, tokens_generated, stop_reason."""
-    receipt: Mapping[str, Any] | None  # what anybody can check with `cyxnode receipt verify`
+    """The completions of an inference job in prompt order: text, prompt_tokens, tokens_generated and stop_reason."""
+    receipt: Mapping[str, Any] | None
+    """The job's signed evidence, which anybody can check with `cyxnode receipt verify`."""
     outputs: bytes | memoryview | None = None
-    """Of predictions: safetensors with one tensor, `outputs`, which has a row for each example."""
+    """The result of a prediction job in safetensors format: one tensor, `outputs`, with a row per example."""
     money: Money = Money()  # noqa: RUF009 - frozen
-    """What the cost consists of, and what is still locked."""
+    """The cost breakdown, including funds that are still locked."""
     files: Mapping[str, str] = field(default_factory=dict)
-    """Paths of its weights, outputs, answers, receipt and adapter, as far as it has them."""
-    training_metrics: Mapping[str, float] = field(default_factory=dict)  # see `TrainingMetrics.named`
-    validation_metrics: Mapping[str, float] = field(
-        default_factory=dict
-    )  # computed on this machine, or of the best step
-    errors: tuple[LocalError, ...] = ()  # why its adapter is not exported, or it is not pinned
-    checkpoints: Mapping[int, Path] = field(default_factory=dict)  # with `save_steps`: a weights file by step
-    validation_loss: Mapping[int, float] = field(default_factory=dict)  # with `eval_steps`: by step; not verified
-    best_step: int | None = None  # with `best`: the step whose checkpoint `weights` is
+    """The paths of the job's files by kind: weights, outputs, answers, receipt or adapter."""
+    training_metrics: Mapping[str, float] = field(default_factory=dict)
+    """The last metrics that the worker reported, such as final_loss. They are not verified."""
+    validation_metrics: Mapping[str, float] = field(default_factory=dict)
+    """The validation metrics that were computed on this machine, or those of the best step."""
+    errors: tuple[LocalError, ...] = ()
+    """Failures to export the adapter or to pin the result."""
+    checkpoints: Mapping[int, Path] = field(default_factory=dict)
+    """The weights file of each saved step. It is empty without `save_steps`."""
+    validation_loss: Mapping[int, float] = field(default_factory=dict)
+    """The unverified validation loss by step, for a job with `eval_steps`."""
+    best_step: int | None = None
+    """The step that `weights` come from, if the job was submitted with `best`."""
     training_loss: Mapping[str, float] = field(default_factory=dict)
     """The first step's loss as `before`, and the mean of the last `after_steps` steps as `after`."""
     unsold_reasons: tuple[str, ...] = ()
     """If no node took the job, the codes with which nodes declined it, such as "PRICE" or "GATED"."""
 
     def __post_init__(self) -> None:
-        if self.cost_micro_cyx and self.money == Money():  # made by a program that does not know `money`
+        if self.cost_micro_cyx and self.money == Money():  # callers from before `money` existed pass only the cost
             object.__setattr__(self, "money", Money.of_sum(self.cost_micro_cyx))
 
     @property
@@ -72,29 +79,46 @@ class Result:
         return pin_result(self.job, data)
 
 
-def read_result(told: JobLog, files: Mapping[str, str], *, exact: bool = True) -> Result:
-    """`files` are paths by what they are. LocalError when one of them cannot be read, or the cost is not `exact`."""
-    if exact and (damaged := told.damaged + told.costs.damaged):
-        fix = f"restore the journal from a backup; cyxnode job status {told.name} lists the job's files"
-        raise DamagedRecord(f"the cost of job {told.name}", f"{damaged} of its records are damaged", fix=fix)
+def read_result(job_log: JobLog, files: Mapping[str, str], *, exact: bool = True) -> Result:
+    """Build a job's result from its log and its `files`, which are keyed by kind.
+
+    Raises LocalError if a file is unreadable or, with `exact`, if damaged records make the cost uncertain.
+    """
+    if exact and (damaged_count := job_log.damaged + job_log.costs.damaged):
+        fix = f"restore the journal from a backup; cyxnode job status {job_log.name} lists the job's files"
+        raise DamagedRecord(f"the cost of job {job_log.name}", f"{damaged_count} of its records are damaged", fix=fix)
     try:
-        blobs = {what: read_or_map(Path(files[what])) for what in ("weights", "outputs") if what in files}
+        blobs = {kind: read_or_map(Path(files[kind])) for kind in ("weights", "outputs") if kind in files}
         answers = json.loads(Path(files["answers"]).read_bytes())["answers"] if "answers" in files else ()
         receipt = json.loads(Path(files["receipt"]).read_bytes()) if "receipt" in files else None
     except (OSError, ValueError) as error:
         raise LocalError(f"its files cannot be read: {error}", field="job", fix="restore them") from None
-    why = plain(told.shortcoming)  # a worker's words, which programs print
-    metrics = {} if told.worked is None else told.worked[1].metrics.named(ended=True)
+    reason = plain(job_log.shortcoming)  # a worker may have written this text, and callers print it
+    metrics = {} if job_log.worked is None else job_log.worked[1].metrics.named(ended=True)
     result = Result(
-        told.name, told.phase.value, why, told.cost, blobs.get("weights"), tuple(answers), receipt,
-        blobs.get("outputs"), told.account.money, files, metrics, unsold_reasons=told.unsold_reasons,
-    )  # fmt: skip
+        job_log.name,
+        job_log.phase.value,
+        reason,
+        job_log.cost,
+        blobs.get("weights"),
+        tuple(answers),
+        receipt,
+        blobs.get("outputs"),
+        job_log.account.money,
+        files,
+        metrics,
+        unsold_reasons=job_log.unsold_reasons,
+    )
     if "weights" not in files:
         return result
-    index = read_index(folder := Path(files["weights"]).parent, told.name)
-    of_best = told.worked[1].metrics.result_micro if told.worked is not None and index.best_step else {}
+    folder = Path(files["weights"]).parent
+    index = read_index(folder, job_log.name)
+    best_metrics = job_log.worked[1].metrics.result_micro if job_log.worked is not None and index.best_step else {}
     return replace(
-        result, checkpoints=checkpoint_files(folder, told.name), validation_loss=index.validation_loss,
-        best_step=index.best_step, validation_metrics={name: micro / MICRO for name, micro in of_best.items()},
-        training_loss={} if told.worked is None else told.worked[1].metrics.training_loss(),
-    )  # fmt: skip
+        result,
+        checkpoints=checkpoint_files(folder, job_log.name),
+        validation_loss=index.validation_loss,
+        best_step=index.best_step,
+        validation_metrics={name: micro / MICRO for name, micro in best_metrics.items()},
+        training_loss={} if job_log.worked is None else job_log.worked[1].metrics.training_loss(),
+    )

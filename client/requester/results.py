@@ -1,4 +1,4 @@
-"""What a job left behind: its files, and how it ended, as JSON and as lines."""
+"""Saves a job's result and receipt as files, and summarises its outcome as JSON."""
 
 from __future__ import annotations
 
@@ -26,13 +26,18 @@ from .job_index import RESULT_FILES, RESULTS
 from .result import Result
 from .saved_checkpoints import checkpoints_json, write_checkpoints
 
-BRINGS: Mapping[JobKind, str] = {"train": "weights", "predict": "outputs", "infer": "answers", "converse": "answers"}
-"""Which of RESULTS a job of each kind leads to."""
+RESULT_KINDS: Mapping[JobKind, str] = {
+    "train": "weights",
+    "predict": "outputs",
+    "infer": "answers",
+    "converse": "answers",
+}
+"""The key in RESULTS that each kind of job produces."""
 
 
 def writable(folder: Path) -> Path:
-    """The folder, made if it is missing. LocalError when nothing can be written there: said before money moves."""
-    with _told(folder):
+    """Create `folder` if needed and return it. Raises LocalError if it is not writable; call this before paying."""
+    with _translate_os_errors(folder):
         folder.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryFile(dir=folder) as probe:
             probe.write(b"?")
@@ -40,46 +45,51 @@ def writable(folder: Path) -> Path:
 
 
 def check_free_space(folder: Path, needed_bytes: int) -> None:
-    """LocalError when a result of this size would not fit: said before money moves."""
-    free = shutil.disk_usage(folder).free
-    if free < needed_bytes:
-        said = f"{folder}: the result takes {size_text(needed_bytes)}, and {size_text(free)} are free"
-        raise LocalError(said, field="output", fix="free some disk space, or choose another folder")
+    """Raise LocalError if the disk has no space for the result. Call this before paying."""
+    free_bytes = shutil.disk_usage(folder).free
+    if free_bytes < needed_bytes:
+        message = f"{folder}: the result takes {size_text(needed_bytes)}, and {size_text(free_bytes)} are free"
+        raise LocalError(message, field="output", fix="free some disk space, or choose another folder")
 
 
 def saver(folder: Path) -> Callable[[bytes | memoryview], Awaitable[None]]:
-    """Puts a result into `folder` before anything is signed for it. LocalError when that is impossible."""
+    """Return a callback that stores a result in `folder` before the buyer signs anything for it.
+
+    The callback raises LocalError if it cannot write.
+    """
 
     async def save(result: bytes | memoryview) -> None:
-        with _told(folder):
+        with _translate_os_errors(folder):
             await trio.Path(folder).mkdir(parents=True, exist_ok=True)
-            await trio.to_thread.run_sync(lambda: write_atomically(_held(folder, result), result))
+            await trio.to_thread.run_sync(lambda: write_atomically(_staging_path(folder, result), result))
 
     return save
 
 
 def save_result(result: JobResult, folder: Path) -> dict[str, str]:
-    """Put result and receipt, as far as they are there, into `folder`; returns the paths by what they are."""
+    """Write a job's result and receipt, where present, into `folder`, and return their paths by kind."""
     files = {}
-    with _told(folder, f"free some disk space, then download them with: cyxnode job result {result.name}"):
+    with _translate_os_errors(
+        folder, f"free some disk space, then download them with: cyxnode job result {result.name}"
+    ):
         folder.mkdir(parents=True, exist_ok=True)
         if result.result is not None:
-            held = _held(folder, result.result)
-            what = BRINGS[result.kind]
-            path = folder / f"{result.name}.{RESULT_FILES[what]}"
-            if what == "answers":
+            staging_path = _staging_path(folder, result.result)
+            kind = RESULT_KINDS[result.kind]
+            path = folder / f"{result.name}.{RESULT_FILES[kind]}"
+            if kind == "answers":
                 _write_json(path, {"answers": replies_of(result)})
-                held.unlink(missing_ok=True)
+                staging_path.unlink(missing_ok=True)
             else:
                 data = result.result
                 if result.saved is not None:
                     data = write_checkpoints(result.saved, data, folder, result.name)
-                if data is result.result and held.exists() and held.stat().st_size == len(data):
-                    held.replace(path)
+                if data is result.result and staging_path.exists() and staging_path.stat().st_size == len(data):
+                    staging_path.replace(path)
                 else:
                     write_atomically(path, data)
-                    held.unlink(missing_ok=True)
-            files[what] = str(path)
+                    staging_path.unlink(missing_ok=True)
+            files[kind] = str(path)
         if result.receipt is not None:
             files["receipt"] = _write_receipt(folder, result.name, result.receipt)
     return files
@@ -88,31 +98,32 @@ def save_result(result: JobResult, folder: Path) -> dict[str, str]:
 def save_combined(
     job: str, weights: bytes | memoryview, receipts: Mapping[str, Any], folder: Path
 ) -> tuple[str, list[str]]:
-    """The same for a training on several nodes, with `receipts` by job; returns the paths of weights and receipts."""
+    """Write a multi-node run's combined weights and its `receipts` by job id, and return the paths of both."""
     path = folder / f"{job}.combined.safetensors"
-    with _told(folder):
+    with _translate_os_errors(folder):
         folder.mkdir(parents=True, exist_ok=True)
         write_atomically(path, weights)
         return str(path), [_write_receipt(folder, name, receipt) for name, receipt in receipts.items()]
 
 
 def _write_receipt(folder: Path, job: str, receipt: Any) -> str:
-    _write_json(path := folder / f"{job}.receipt.json", receipt)
+    path = folder / f"{job}.receipt.json"
+    _write_json(path, receipt)
     return str(path)
 
 
 def _write_json(path: Path, value: Any) -> None:
-    """In UTF-8, whatever the terminal speaks: what is paid for is not lost for its letters."""
+    """Write JSON as UTF-8 regardless of the locale, so that an encoding error cannot lose a paid result."""
     write_atomically(path, json.dumps(value, indent=1, ensure_ascii=False).encode())
 
 
-def _held(folder: Path, result: bytes | memoryview) -> Path:
-    """Where a result lies until its job has ended: no second copy need fit on the disk."""
+def _staging_path(folder: Path, result: bytes | memoryview) -> Path:
+    """Return the path that holds a result until its job ends. Renaming it then avoids a second copy on disk."""
     return folder / f"{sha256(result).hexdigest()[:16]}.result"
 
 
 @contextmanager
-def _told(folder: Path, fix: str = "free some disk space, or choose another folder") -> Iterator[None]:
+def _translate_os_errors(folder: Path, fix: str = "free some disk space, or choose another folder") -> Iterator[None]:
     try:
         yield
     except OSError as error:
@@ -120,8 +131,8 @@ def _told(folder: Path, fix: str = "free some disk space, or choose another fold
 
 
 def replies_of(result: JobResult) -> list[dict[str, Any]]:
-    """The answers in the order of their prompts; none of a job without prompts."""
-    if BRINGS[result.kind] != "answers" or result.result is None:
+    """Return an inference job's completions in prompt order, or an empty list for other jobs."""
+    if RESULT_KINDS[result.kind] != "answers" or result.result is None:
         return []
     return [
         {
@@ -135,12 +146,12 @@ def replies_of(result: JobResult) -> list[dict[str, Any]]:
 
 
 def money_json(money: Money) -> dict[str, Any]:
-    """A job's account, as every command's JSON has it."""
+    """Return the cost fields that all commands include in a job's JSON."""
     return {"cost_micro_cyx": money.cost_micro_cyx, "locked_micro_cyx": money.locked_micro_cyx, "money": asdict(money)}
 
 
 def summary(result: Result) -> dict[str, Any]:
-    """A job's end as JSON."""
+    """Return the JSON that commands print for a finished job."""
     receipt = result.receipt or {}
     files = result.files
     fields = {
@@ -148,7 +159,7 @@ def summary(result: Result) -> dict[str, Any]:
         "status": result.status,
         "reason": result.reason,
         "result_cid": receipt.get("result", {}).get("uri", "").removeprefix("ipfs://"),
-        **{what: files.get(what, "") for what in RESULTS},
+        **{kind: files.get(kind, "") for kind in RESULTS},
         "results": list(result.answers),
         "receipt": files.get("receipt", ""),
         **checkpoints_json(files, result.job),
@@ -161,6 +172,6 @@ def summary(result: Result) -> dict[str, Any]:
         "training_loss": dict(result.training_loss),
         **result.worker_figures,
         "timeline_ms": receipt.get("timeline_ms", {}),
-        **{what: files[what] for what in ("adapter", "pinned") if what in files},
+        **{kind: files[kind] for kind in ("adapter", "pinned") if kind in files},
     }
     return with_standard_keys(fields)

@@ -19,13 +19,13 @@ INDEX = "index.json"
 
 
 class CheckpointIndex(msgspec.Struct, frozen=True):
-    """What a job with `eval_steps` or `save_steps` has left. Empty for any other job."""
+    """The checkpoints and evaluations of a job with `eval_steps` or `save_steps`. It is empty for other jobs."""
 
-    steps: tuple[int, ...] = ()  # that have a file
-    missing: tuple[int, ...] = ()  # that were ordered, and that nobody has provided
-    validation_loss: dict[int, float] = {}  # by step, as the workers say
-    best_step: int | None = None  # whose weights are the job's result, if it was ordered with `best`
-    best: dict[str, str | int] = {}  # their `uri` and `bytes`. The receipt has those of the last step.
+    steps: tuple[int, ...] = ()  # steps that have a weights file
+    missing: tuple[int, ...] = ()  # requested steps that no worker delivered
+    validation_loss: dict[int, float] = {}  # by step, as reported by the workers
+    best_step: int | None = None  # the step that supplied the result, for a job with `best`
+    best: dict[str, str | int] = {}  # `uri` and `bytes` of the best weights; the receipt describes the last ones
 
 
 def checkpoints_folder(results: Path, job: str) -> Path:
@@ -33,19 +33,19 @@ def checkpoints_folder(results: Path, job: str) -> Path:
 
 
 def checkpoint_files(results: Path, job: str) -> dict[int, Path]:
-    """By step, as far as they are still there."""
+    """Return the indexed checkpoint files that still exist, by step."""
     paths = {step: _file(checkpoints_folder(results, job), step) for step in read_index(results, job).steps}
     return {step: path for step, path in paths.items() if path.is_file()}
 
 
 def written_checkpoints(results: Path, job: str) -> dict[int, Path]:
-    """By step, of a job that may still run and so have no index."""
+    """Return the checkpoint files on disk by step. This also works for a running job, which has no index yet."""
     paths = checkpoints_folder(results, job).glob("checkpoint-*.safetensors")
     return {int(step): path for path in paths if (step := path.stem.removeprefix("checkpoint-")).isdecimal()}
 
 
 def read_index(results: Path, job: str) -> CheckpointIndex:
-    """Raises LocalError if it is damaged."""
+    """Read a job's checkpoint index, which is empty if the file is missing. Raises LocalError if it is damaged."""
     path = checkpoints_folder(results, job) / INDEX
     try:
         return msgspec.json.decode(path.read_bytes(), type=CheckpointIndex) if path.exists() else CheckpointIndex()
@@ -54,39 +54,50 @@ def read_index(results: Path, job: str) -> CheckpointIndex:
 
 
 def checkpoints_json(files: Mapping[str, str], job: str) -> dict[str, Any]:
-    """For a command's output, given a job's files: `checkpoints`, the folder, and `best_step`, where it has them."""
-    if "weights" not in files or not (index := read_index(results := Path(files["weights"]).parent, job)).steps:
+    """Return the JSON fields `checkpoints` (the folder) and `best_step`, if the job with these files has them."""
+    if "weights" not in files:
+        return {}
+    results = Path(files["weights"]).parent
+    index = read_index(results, job)
+    if not index.steps:
         return {}
     best = {} if index.best_step is None else {"best_step": index.best_step}
     return {"checkpoints": str(checkpoints_folder(results, job)), **best}
 
 
 def write_checkpoint(program: Blob, checkpoint: Blob, step: int, results: Path, job: str) -> bytes | memoryview:
-    """One weights file, without the index; returns its content. Raises OSError."""
+    """Write one weights file without updating the index, and return its content. Raises OSError."""
     from ...executor.program.document import decode_document  # numpy takes 11 MB, and few jobs save checkpoints
     from ...executor.steps.delivery import saved_weights
 
-    (folder := checkpoints_folder(results, job)).mkdir(exist_ok=True)
-    write_atomically(_file(folder, step), weights := saved_weights(decode_document(_read(program)), _read(checkpoint)))
+    folder = checkpoints_folder(results, job)
+    folder.mkdir(exist_ok=True)
+    weights = saved_weights(decode_document(_read(program)), _read(checkpoint))
+    write_atomically(_file(folder, step), weights)
     return weights
 
 
-def write_checkpoints(saved: SavedStates, last: bytes | memoryview, results: Path, job: str) -> bytes | memoryview:
-    """Returns the job's result: the best weights if they were ordered, else the `last`. Raises OSError."""
+def write_checkpoints(
+    states: SavedStates, last_weights: bytes | memoryview, results: Path, job: str
+) -> bytes | memoryview:
+    """Write all checkpoints and their index.
+
+    Returns the best weights if the job asked for them, and otherwise `last_weights`. Raises OSError.
+    """
     folder = checkpoints_folder(results, job)
-    result = last
-    best_step = saved.best_step
+    result = last_weights
+    best_step = states.best_step
     folder.mkdir(exist_ok=True)
-    steps = sorted({*saved.checkpoints, saved.last_step}) if saved.order.save_steps else []
+    steps = sorted({*states.checkpoints, states.last_step}) if states.order.save_steps else []
     for step in steps:
-        if step == saved.last_step:
-            write_atomically(_file(folder, step), last)
+        if step == states.last_step:
+            write_atomically(_file(folder, step), last_weights)
         else:
-            weights = write_checkpoint(saved.program, saved.checkpoints[step], step, results, job)
+            weights = write_checkpoint(states.program, states.checkpoints[step], step, results, job)
             result = weights if step == best_step else result
-    losses = {step: metrics[0] / MICRO for step, metrics in sorted(saved.evaluations.items())}
+    losses = {step: metrics[0] / MICRO for step, metrics in sorted(states.evaluations.items())}
     best = dict[str, str | int](uri=f"ipfs://{cid_of(result)}", bytes=len(result)) if best_step else {}
-    index = CheckpointIndex(tuple(steps), tuple(saved.missing), losses, best_step, best)
+    index = CheckpointIndex(tuple(steps), tuple(states.missing), losses, best_step, best)
     write_atomically(folder / INDEX, msgspec.json.format(msgspec.json.encode(index), indent=1))
     return result
 

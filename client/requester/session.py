@@ -1,4 +1,4 @@
-"""The one path of a job for Python, the command line and the gateway: estimate, submit, events, cancel, result."""
+"""`JobSession`, through which Python, the command line and the gateway estimate, submit and follow all jobs."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from ..compose import connection
 from ..limits import ACCOUNTS_READ_S, FOLLOWED_MAX, JOBS_LISTED_MAX, STATUS_KEPT_S
 from .estimate import Estimate, estimate_of
 from .finishing import finish, keep_checkpoint
-from .followed import Followed
+from .followed import FollowedJob
 from .integrity import set_aside_damaged
 from .job_index import RESULTS, JobIndex
 from .locations import RESULTS_FOLDER, stored_location
@@ -40,7 +40,7 @@ from .results import check_free_space, save_result, saver, writable
 from .saved_checkpoints import written_checkpoints
 from .summary import JobSummary, summarise
 
-OTHER_PROGRAM_POLL_S = 0.2  # for the end of a job that another program of the identity follows
+OTHER_PROGRAM_POLL_S = 0.2  # poll interval while another process of the identity follows a job
 ESTIMATE_WAIT_S = 5.0
 ESTIMATE_QUIET_S = 0.5
 log = structlog.get_logger()
@@ -48,11 +48,11 @@ log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class Balance:
-    """What an identity can spend: in its wallet, and in the purse that pays for jobs."""
+    """The funds that an identity can spend. `micro_cyx` is the sum of its wallet and its escrow balance."""
 
     micro_cyx: int
     lamports: int
-    locked_micro_cyx: int = 0  # beside that, in open contracts of its jobs
+    locked_micro_cyx: int = 0  # additional funds that are locked in open contracts
 
     def __str__(self) -> str:
         locked = f", and {format_cyx(self.locked_micro_cyx)} CYX locked" if self.locked_micro_cyx else ""
@@ -63,26 +63,27 @@ class Balance:
 class JobSession:
     """Runs the jobs of one identity concurrently, over one connection and in one trio loop.
 
-    `observe` gets the events of all of them as they come. `jobs` are those that this process follows. By their numbers,
-    `statuses` are kept of jobs that have ended, and `metrics` are the latest that a worker has told."""
+    `observe` is called with every event of every job. `jobs` lists the jobs that this process follows. `statuses`
+    caches the summaries of finished jobs and `metrics` the workers' latest reports, both by job number.
+    """
 
     service: BuyerService
     nursery: trio.Nursery
     folder: Path
     observe: Callable[[News], None] | None = None
     opened_s: float = field(default_factory=trio.current_time)
-    jobs: list[Followed] = field(default_factory=list)
+    jobs: list[FollowedJob] = field(default_factory=list)
     statuses: Cache[int, JobSummary] = field(default_factory=lambda: Cache(JOBS_LISTED_MAX, STATUS_KEPT_S))
     metrics: Cache[int, Measured] = field(default_factory=lambda: Cache(JOBS_LISTED_MAX, math.inf))
 
     async def estimate(self, request: JobRequest) -> Estimate:
-        """Waits until no new node has appeared for a moment. Nothing is ordered or paid."""
+        """Estimate a job once no new node has appeared for a moment. Nothing is ordered or paid."""
         service = self.service
         is_program = isinstance(request.order, ProgramOrder)
         exchange = service.presence.exchange
         execution_class = FLOAT32 if is_program else b""
         with trio.move_on_after(ESTIMATE_WAIT_S):
-            # after joining, a buyer hears of nodes only now and then
+            # After joining, a buyer gets only occasional updates about nodes, so its view may be stale.
             if trio.current_time() > self.opened_s + ESTIMATE_WAIT_S and not exchange.is_fresh(execution_class):
                 await exchange.survey(execution_class)
             while True:
@@ -101,96 +102,106 @@ class JobSession:
         return self.service.shortfall((await self.service.with_jury(Quote.of(request))).request)
 
     async def submit(self, job: JobRequest | Quote, results: Path | None = None, *, detach: bool = False) -> str:
-        """Place an order; returns the job's id when it is about to be announced. Raises what keeps it from that.
-        Its files go to `results`. With `detach` it is followed only until a worker is bound."""
+        """Submit a job, and return its id just before it is announced.
+
+        Any error up to that point is raised here. The job's files go to `results`. With `detach`, the job is followed
+        only until a worker has a contract.
+        """
         folder = writable(results or self.folder / RESULTS_FOLDER)
         check_free_space(folder, Quote.of(job).request.result_bytes)
 
         async def work(run: JobRun) -> JobResult:
             return await run.run(await self.service.priced(job), stored_location(folder, self.folder), detach=detach)
 
-        followed = self._follow(work, folder)
+        followed_job = self._follow(work, folder)
         try:
-            return await followed.announced()
+            return await followed_job.wait_announced()
         except trio.Cancelled:
-            followed.scope.cancel()  # nobody knows its id
+            followed_job.scope.cancel()  # the caller never gets the id, so it could not cancel the job later
             raise
 
     async def summaries(self, limit: int) -> tuple[JobSummary, ...]:
-        """The newest first. Accounts are as the chain had them when this program joined, or later."""
+        """Return up to `limit` jobs, newest first, with costs read from the chain when this process joined or later."""
         with trio.move_on_after(ACCOUNTS_READ_S):
             await self.service.funds.books.looked.wait()
-        found = [await self._summary(number) for number in numbers_kept(self.service.party.journal)[:limit]]
-        return tuple(one for one in found if one is not None)
+        summaries = [await self._summary(number) for number in numbers_kept(self.service.party.journal)[:limit]]
+        return tuple(summary for summary in summaries if summary is not None)
 
     async def summary(self, name: str) -> JobSummary | None:
-        """Of the one job that has, or had, an id which begins with `name`."""
+        """Summarise the job with a current or earlier id that begins with `name`. Returns None unless it is unique."""
         numbers = set(numbers_named(self.service.party.journal, name).values())
         return await self._summary(numbers.pop()) if len(numbers) == 1 else None
 
     async def _summary(self, number: int) -> JobSummary | None:
-        if (kept := self.statuses.get(number)) is not None:
-            return kept
-        await trio.lowlevel.checkpoint()  # a long list holds up nothing else
-        if (told := read_job_log(self.service.party.journal, number)) is None:
+        if (cached_summary := self.statuses.get(number)) is not None:
+            return cached_summary
+        await trio.lowlevel.checkpoint()  # a long listing must not starve other tasks
+        if (job_log := read_job_log(self.service.party.journal, number)) is None:
             return None
-        running = self._is_running(told)
-        summary = summarise(told, running=running)
-        # of any other job it would tell the next step late
-        if told.ended and not running and not summary.locked_micro_cyx:
+        running = self._is_running(job_log)
+        summary = summarise(job_log, running=running)
+        # Cache only summaries that can no longer change.
+        if job_log.ended and not running and not summary.locked_micro_cyx:
             self.statuses.put(number, summary)
         return summary
 
-    async def events(self, name: str, heard: int) -> tuple[int, list[News]]:
-        """See `Followed.news`. Of a job that had ended before this life, and of a conversation, there are none. One
-        that another program follows is waited for."""
+    async def events(self, name: str, cursor: int) -> tuple[int, list[News]]:
+        """Wait for a job's events after the first `cursor`, and return the next cursor and those events.
+
+        Conversations, and jobs that ended before this process started, have no events. If another process follows the
+        job, this first waits until it stops doing so.
+        """
         await self._wait_for_other_program(name)
-        job = self._found(name)
-        return await job.news(heard) if job is not None else (heard, [])
+        job = self._find_or_resume(name)
+        return await job.events_after(cursor) if job is not None else (cursor, [])
 
     def checkpoints(self, name: str) -> dict[int, Path]:
-        """The weights files of the saved steps that are paid so far, under all ids that the job has had."""
-        told = self.book.find(name)
-        results = self.book.results_folder(told)
-        ids = (base58(named.job) for named in told.jobs)
+        """Return the files of the checkpoints paid so far by step, including those under the job's earlier ids."""
+        job_log = self.book.find(name)
+        results = self.book.results_folder(job_log)
+        ids = (base58(announcement.job) for announcement in job_log.jobs)
         return {step: path for job in ids for step, path in written_checkpoints(results, job).items()}
 
     async def cancel(self, name: str) -> None:
-        """Buy no more of it. What is done already is claimed and paid."""
-        if self._is_elsewhere(told := self.book.find(name)):
-            return self.service.party.programs.request_cancel(told.number)
-        job = self._found(name, cancel=True)
+        """Cancel a job. Work that is already done is still claimed and paid."""
+        job_log = self.book.find(name)
+        if self._is_followed_elsewhere(job_log):
+            return self.service.party.programs.request_cancel(job_log.number)
+        job = self._find_or_resume(name, cancel=True)
         if job is not None and job.run is not None and not job.ended:
             await job.run.cancel()
 
     async def ended(self, name: str) -> JobLog:
-        """Wait for the end of a job, and for its files. Raises why nobody could follow it to its end."""
+        """Wait until a job has ended and its files are saved, and return its log. Raises any error that stopped it."""
         await self._wait_for_other_program(name)
-        job = self._found(name)
+        job = self._find_or_resume(name)
         if job is not None:
-            await job.finished()
+            await job.wait_finished()
         return self.book.find(name)
 
     async def result(self, name: str, *, adapter: str = "", pin: bool = False, fetch_again: bool = False) -> Result:
-        """The same, with what it brings, after `finish`. `adapter` replaces the job's own plan. With `fetch_again`,
-        the files of a job that had ended before are downloaded again."""
+        """Wait for a job to end, and return its result after exporting and pinning it as requested.
+
+        `adapter` replaces the job's own `AdapterPlan`. With `fetch_again`, the files of an already finished job are
+        downloaded again.
+        """
         fetch_again = fetch_again and self.book.find(name).ended
-        told = await self.ended(name)
-        talks = told.placed is not None and told.placed.kind == "converse"
-        damage = await trio.to_thread.run_sync(set_aside_damaged, self.book.results(told))
+        job_log = await self.ended(name)
+        is_conversation = job_log.placed is not None and job_log.placed.kind == "converse"
+        damage = await trio.to_thread.run_sync(set_aside_damaged, self.book.results(job_log))
         for note in damage:
             log.warning("a result is fetched again", cause=note)
-        files = self.book.results(told)
-        lost = RESULTS.keys().isdisjoint(files) and (told.phase is JobPhase.SETTLED or "receipt" in files)
-        if not talks and told.archived is None and (damage or lost or fetch_again):
-            await self._resume(told).finished()
-        if not told.account.is_final:
-            await self.service.funds.books.try_update(told.number)
-            told.read_costs()
-        answers = next((job.encoded_answers for job in self.jobs if job.name == told.name), None)
-        adapter = adapter or (told.placed.adapter if told.placed is not None else "")
-        result = read_result(told, self.book.results(told))
-        folder = self.book.results_folder(told)
+        files = self.book.results(job_log)
+        is_missing = RESULTS.keys().isdisjoint(files) and (job_log.phase is JobPhase.SETTLED or "receipt" in files)
+        if not is_conversation and job_log.archived is None and (damage or is_missing or fetch_again):
+            await self._resume(job_log).wait_finished()
+        if not job_log.account.is_final:
+            await self.service.funds.books.try_update(job_log.number)
+            job_log.read_costs()
+        answers = next((job.encoded_answers for job in self.jobs if job.name == job_log.name), None)
+        adapter = adapter or (job_log.placed.adapter if job_log.placed is not None else "")
+        result = read_result(job_log, self.book.results(job_log))
+        folder = self.book.results_folder(job_log)
         if not adapter and not pin:
             return result
         return await trio.to_thread.run_sync(
@@ -198,80 +209,85 @@ class JobSession:
         )
 
     async def balance(self) -> Balance:
-        """As the chain has it."""
+        """Read the identity's funds from the chain."""
         ledger = self.service.party.ledger
         wallet = await ledger.wallet(ledger.signer)
         purse = await ledger.purse(ledger.signer)
-        locked = sum(told.account.money.locked_micro_cyx for told in self.service.funds.books.pending())
+        locked = sum(job_log.account.money.locked_micro_cyx for job_log in self.service.funds.books.pending())
         return Balance(wallet.micro_cyx + (purse.balance if purse is not None else 0), wallet.lamports, locked)
 
     @property
     def book(self) -> JobIndex:
-        """All jobs, as the journal has them."""
+        """The index of all jobs in the journal."""
         return JobIndex(self.folder, self.service.party.journal)
 
-    def _found(self, name: str, *, cancel: bool = False) -> Followed | None:
-        """A job of this life, or an earlier one that is taken up again; None when that had ended, and for a
-        conversation, which is led by whoever talks. LocalError when there is no such job."""
-        told = self.book.find(name)
-        for job in self.jobs:
-            number = job.resumed or (job.run.record.told.number if job.run is not None else 0)
-            if number == told.number and (told.ended or job.failure is None):
-                return job
-        if told.ended or (told.placed is not None and told.placed.kind == "converse"):
-            return None
-        if told.job is None:
-            raise LocalError("was never announced", field="job", fix="submit it again")
-        return self._resume(told, cancel=cancel)
+    def _find_or_resume(self, name: str, *, cancel: bool = False) -> FollowedJob | None:
+        """Return a job that this process follows, resuming it first if it is detached.
 
-    def _resume(self, told: JobLog, *, cancel: bool = False) -> Followed:
+        Returns None for a job that ended earlier, and for a conversation, which only its own process drives. Raises
+        LocalError if there is no such job.
+        """
+        job_log = self.book.find(name)
+        for job in self.jobs:
+            number = job.resumed_number or (job.run.record.told.number if job.run is not None else 0)
+            if number == job_log.number and (job_log.ended or job.failure is None):
+                return job
+        if job_log.ended or (job_log.placed is not None and job_log.placed.kind == "converse"):
+            return None
+        if job_log.job is None:
+            raise LocalError("was never announced", field="job", fix="submit it again")
+        return self._resume(job_log, cancel=cancel)
+
+    def _resume(self, job_log: JobLog, *, cancel: bool = False) -> FollowedJob:
         async def work(run: JobRun) -> JobResult:
             if cancel:
                 await run.cancel()
-            return await run.resume(told)
+            return await run.resume(job_log)
 
-        job = self._follow(work, self.book.results_folder(told))
-        job.resumed = told.number
+        job = self._follow(work, self.book.results_folder(job_log))
+        job.resumed_number = job_log.number
         return job
 
-    def _is_running(self, told: JobLog) -> bool:
-        return any(run.record.told.number == told.number for run in self.service.runs) or self._is_elsewhere(told)
+    def _is_running(self, job_log: JobLog) -> bool:
+        return any(
+            run.record.told.number == job_log.number for run in self.service.runs
+        ) or self._is_followed_elsewhere(job_log)
 
-    def _is_elsewhere(self, told: JobLog) -> bool:
-        return self.service.party.programs.follows_elsewhere(told.number)
+    def _is_followed_elsewhere(self, job_log: JobLog) -> bool:
+        return self.service.party.programs.follows_elsewhere(job_log.number)
 
     async def _wait_for_other_program(self, name: str) -> None:
-        """While another program follows a job, that one fetches its result."""
-        told = self.book.find(name)
-        if told.placed is None or told.placed.kind != "converse":
-            while self._is_elsewhere(told):  # noqa: ASYNC110 -- a lock file has no event
+        """Wait while another process follows the job, because that process downloads the result."""
+        job_log = self.book.find(name)
+        if job_log.placed is None or job_log.placed.kind != "converse":
+            while self._is_followed_elsewhere(job_log):  # noqa: ASYNC110 -- a lock file has no event
                 await trio.sleep(OTHER_PROGRAM_POLL_S)
 
-    def _follow(self, work: Callable[[JobRun], Awaitable[JobResult]], results: Path) -> Followed:
-        for old in [job for job in self.jobs if job.ended][:-FOLLOWED_MAX]:
-            self.jobs.remove(old)
-        job = Followed()
+    def _follow(self, work: Callable[[JobRun], Awaitable[JobResult]], results: Path) -> FollowedJob:
+        for ended_job in [job for job in self.jobs if job.ended][:-FOLLOWED_MAX]:
+            self.jobs.remove(ended_job)
+        job = FollowedJob()
         self.jobs.append(job)
-        self.nursery.start_soon(self._lead, job, work, results)
+        self.nursery.start_soon(self._run_job, job, work, results)
         return job
 
-    async def _lead(self, job: Followed, work: Callable[[JobRun], Awaitable[JobResult]], results: Path) -> None:
-        """Bring a job to its end, whatever that is: whoever asks for it is told."""
+    async def _run_job(self, job: FollowedJob, work: Callable[[JobRun], Awaitable[JobResult]], results: Path) -> None:
+        """Run a job to its end, and store its events and any failure in `job` for the readers."""
 
-        def hear(news: News) -> None:
-            if isinstance(news, Measured) and job.run is not None:
-                self.metrics.put(job.run.record.told.number, news)
-            job.hear(news)
+        def on_event(event: News) -> None:
+            if isinstance(event, Measured) and job.run is not None:
+                self.metrics.put(job.run.record.told.number, event)
+            job.add_event(event)
             if self.observe is not None:
-                self.observe(news)
+                self.observe(event)
 
         failure: Exception | None = LocalError("is detached", field="job", fix="request its result to resume it")
         try:
-            with job.scope, self.service.running(saver(results), hear) as job.run:
+            with job.scope, self.service.running(saver(results), on_event) as job.run:
                 job.run.keep_checkpoint = partial(keep_checkpoint, job.run.record, results)
-                ended = await work(job.run)
-                save_result(ended, results)
-                job.encoded_answers = ended.result if ended.kind == "infer" else None
+                result = await work(job.run)
+                save_result(result, results)
+                job.encoded_answers = result.result if result.kind == "infer" else None
                 failure = None
         except Exception as error:
             failure = error
@@ -282,7 +298,7 @@ class JobSession:
 @asynccontextmanager
 async def open_session(account: Account, observe: Callable[[News], None] | None = None) -> AsyncIterator[JobSession]:
     """Join the network as `account`."""
-    opened, folder = connection(account)
-    async with opened(lambda news: None) as service, plain_nursery() as nursery:
+    open_service, folder = connection(account)
+    async with open_service(lambda event: None) as service, plain_nursery() as nursery:
         yield JobSession(service, nursery, folder, observe)
         nursery.cancel_scope.cancel()

@@ -1,4 +1,4 @@
-"""One job in a few figures: what it is, how it stands, what it cost, and how long each part of its way took."""
+"""Summarises a job from its log: its state, its cost, and the duration of each phase."""
 
 from __future__ import annotations
 
@@ -16,35 +16,38 @@ from ...scheduler.buyer.log.phases import JobPhase
 from ...scheduler.contract.decline_text import counted, decline_text
 from ...scheduler.legacy.first_release import JobEvidence, OldJob
 
-ID_SHOWN = 10  # characters of an id that are shown where space is short: enough to find the job by
+ID_SHOWN = 10  # length of an abbreviated job id, which is still enough to look the job up
 PARTS = (("purse", "submitted"), ("sale", "named"), ("work", "started"), ("judging", "claimed"), ("payment", "carried"))
-"""Each part of a job's way begins at a stage and ends where the next one begins, or the job."""
+"""The parts of a job's timeline, each with its first stage. A part lasts until the next begins or the job ends."""
 
 
 @dataclass(frozen=True, slots=True)
 class JobSummary:
-    """As `cyxnode job list --json` prints it. `left` says that its `submit` ended before it did. `completed_in_ms` is
-    None before the end; `result` is empty unless a claim is known here. A job gets another id whenever another
-    worker goes on with it; `earlier_ids` still name it."""
+    """A job's state and cost, as `cyxnode job list --json` prints them."""
 
     job_id: str
     earlier_ids: tuple[str, ...]
+    """Previous ids, which still find the job. A job gets a new id whenever another worker takes it over."""
     number: int
     kind: str
     what: str
+    """A short description of the job."""
     status: str
     left: bool
+    """Whether the job is detached: it has not ended, and no process is following it."""
     reason: str
     submitted_at_ms: int
     since_ms: int
     completed_at_ms: int | None
     completed_in_ms: int | None
+    """The time from submission to the end, or None before the job ends."""
     budget_micro_cyx: int
     cost_micro_cyx: int | None  # None when it cannot be known, or records of the job are unreadable
     price_micro_cyx: int | None
     worker: str
     verified_by: tuple[str, ...]
     result: str
+    """The `ipfs://` URI of the result, or an empty string if the journal has no claim for it."""
     transactions: dict[str, str]
     progress: dict[str, int]
     notes: tuple[str, ...]
@@ -55,85 +58,90 @@ class JobSummary:
     name: str = ""  # the job's `run_name`
 
 
-def summarise(told: JobLog, *, running: bool) -> JobSummary:
-    """`running` as for `explain`."""
-    placed = told.placed
-    bound = told.bound
-    money = told.account.money
-    left = not told.ended and not running
-    damaged = told.damaged + told.costs.damaged
+def summarise(job_log: JobLog, *, running: bool) -> JobSummary:
+    """Summarise a job log. `running` is whether a process is following the job."""
+    submission = job_log.placed
+    contract = job_log.bound
+    money = job_log.account.money
+    is_detached = not job_log.ended and not running
+    damaged_count = job_log.damaged + job_log.costs.damaged
     summary = JobSummary(
-        job_id=told.name,
-        earlier_ids=tuple(base58(named.job) for named in told.jobs[:-1]),
-        number=told.number,
-        kind=placed.kind if placed is not None else "",
-        what=placed.what if placed is not None else "its order cannot be read",
-        status=told.phase.value,
-        left=left,
-        reason=_reason(told, left=left),
-        submitted_at_ms=told.placed_at_ms,
-        since_ms=told.since_ms,
-        completed_at_ms=told.ended_at_ms or None,
-        completed_in_ms=told.ended_at_ms - told.placed_at_ms if told.ended else None,
-        budget_micro_cyx=told.limits.budget,
+        job_id=job_log.name,
+        earlier_ids=tuple(base58(announcement.job) for announcement in job_log.jobs[:-1]),
+        number=job_log.number,
+        kind=submission.kind if submission is not None else "",
+        what=submission.what if submission is not None else "its order cannot be read",
+        status=job_log.phase.value,
+        left=is_detached,
+        reason=_reason(job_log, is_detached=is_detached),
+        submitted_at_ms=job_log.placed_at_ms,
+        since_ms=job_log.since_ms,
+        completed_at_ms=job_log.ended_at_ms or None,
+        completed_in_ms=job_log.ended_at_ms - job_log.placed_at_ms if job_log.ended else None,
+        budget_micro_cyx=job_log.limits.budget,
         cost_micro_cyx=money.cost_micro_cyx,
-        price_micro_cyx=bound.price if bound is not None else None,
-        worker=base58(bound.worker) if bound is not None else "",
-        verified_by=tuple(base58(juror) for juror in sorted(told.opinions)),
-        result=_result(told),
-        transactions=dict(told.transactions),
-        progress=_progress(told),
-        training_metrics={} if told.worked is None else told.worked[1].metrics.named(ended=told.ended),
-        notes=(f"{damaged} records of this job cannot be read",) if damaged else (),
-        max_cost_micro_cyx=told.limits.max_cost or None,
+        price_micro_cyx=contract.price if contract is not None else None,
+        worker=base58(contract.worker) if contract is not None else "",
+        verified_by=tuple(base58(juror) for juror in sorted(job_log.opinions)),
+        result=_result_uri(job_log),
+        transactions=dict(job_log.transactions),
+        progress=_progress(job_log),
+        training_metrics={} if job_log.worked is None else job_log.worked[1].metrics.named(ended=job_log.ended),
+        notes=(f"{damaged_count} records of this job cannot be read",) if damaged_count else (),
+        max_cost_micro_cyx=job_log.limits.max_cost or None,
         locked_micro_cyx=money.locked_micro_cyx,
         money=money,
-        name=placed.name if placed is not None else "",
+        name=submission.name if submission is not None else "",
     )
-    if told.archived is not None:
-        return _complete_summary(summary, told)
+    if job_log.archived is not None:
+        return _add_archived_details(summary, job_log)
     return summary
 
 
-def _reason(told: JobLog, *, left: bool) -> str:
-    """One line: the cause of an end, else what a job waits for in its state."""
-    if left:
-        return f"`submit` exited or was detached: cyxnode job explain {told.name[:ID_SHOWN]}"
-    if told.ended:
-        return told.shortcoming
-    if told.trouble is not None:
-        return told.trouble[1]
-    labels = Counter(decline_text(one.code or one.reason, one.hint).label for one in told.declines.values())
-    declined = ", ".join(counted(count, label) for label, count in labels.most_common())
-    return declined if told.phase is JobPhase.QUEUED else ""
+def _reason(job_log: JobLog, *, is_detached: bool) -> str:
+    """Return one line that says why the job ended early or is not progressing, or an empty string."""
+    if is_detached:
+        return f"`submit` exited or was detached: cyxnode job explain {job_log.name[:ID_SHOWN]}"
+    if job_log.ended:
+        return job_log.shortcoming
+    if job_log.trouble is not None:
+        return job_log.trouble[1]
+    labels = Counter(
+        decline_text(decline.code or decline.reason, decline.hint).label for decline in job_log.declines.values()
+    )
+    declines_text = ", ".join(counted(count, label) for label, count in labels.most_common())
+    return declines_text if job_log.phase is JobPhase.QUEUED else ""
 
 
-def _result(told: JobLog) -> str:
-    """Where a result can be had that its buyer has accepted."""
-    if told.phase is not JobPhase.SETTLED or "claim" not in told.evidence:
+def _result_uri(job_log: JobLog) -> str:
+    """Return the `ipfs://` URI of a settled job's result, or an empty string."""
+    if job_log.phase is not JobPhase.SETTLED or "claim" not in job_log.evidence:
         return ""
     try:
-        claim = codec.decode(told.evidence["claim"], ClaimFile, max_bytes=CLAIM_MAX_BYTES)
+        claim = codec.decode(job_log.evidence["claim"], ClaimFile, max_bytes=CLAIM_MAX_BYTES)
     except RemoteError:
         return ""
     return f"ipfs://{claim.result}"
 
 
-def _progress(told: JobLog) -> dict[str, int]:
-    if told.worked is None or told.ended:
+def _progress(job_log: JobLog) -> dict[str, int]:
+    if job_log.worked is None or job_log.ended:
         return {}
-    at_ms, news = told.worked
+    at_ms, report = job_log.worked
     return {
         "at_ms": at_ms,
-        "progress_ppm": news.progress_ppm,
-        "current_epoch": news.epoch,
-        "batch_loss_micro": news.loss_micro,
+        "progress_ppm": report.progress_ppm,
+        "current_epoch": report.epoch,
+        "batch_loss_micro": report.loss_micro,
     }
 
 
 @dataclass(frozen=True, slots=True)
 class PhaseSpan:
-    """A job in one phase: `id` names the record that led to it. `lasted_ms` is None for the last state."""
+    """The time that a job spent in one phase.
+
+    `id` identifies the record that began the phase. `lasted_ms` is None for the final state.
+    """
 
     id: str
     at_ms: int
@@ -144,49 +152,51 @@ class PhaseSpan:
 
 @dataclass(frozen=True, slots=True)
 class JobPart:
-    """A part of a job's way; it began at a Unix time."""
+    """A part of a job's timeline. `began_ms` is in Unix milliseconds."""
 
     name: str
     began_ms: int
     lasted_ms: int
 
 
-def phase_spans(told: JobLog, now_ms: int) -> list[PhaseSpan]:
-    """Each phase with its cause, and how long the job stayed: in its present one, until `now_ms`."""
-    steps = [(f"{told.number}.1", told.placed_at_ms, JobPhase.DRAFT.value, "the order was placed")]
-    steps += [(f"{told.number}.{place}", at_ms, phase.value, cause) for place, at_ms, phase, cause in told.moves]
+def phase_spans(job_log: JobLog, now_ms: int) -> list[PhaseSpan]:
+    """Return the job's phases with their causes and durations. The current phase is measured up to `now_ms`."""
+    steps = [(f"{job_log.number}.1", job_log.placed_at_ms, JobPhase.DRAFT.value, "the order was placed")]
+    steps += [(f"{job_log.number}.{index}", at_ms, phase.value, cause) for index, at_ms, phase, cause in job_log.moves]
     ends: list[int | None] = [at_ms for _, at_ms, _, _ in steps[1:]]
-    ends.append(None if told.ended else now_ms)
+    ends.append(None if job_log.ended else now_ms)
     return [
         PhaseSpan(name, at_ms, state, cause, max(0, end - at_ms) if end is not None else None)
         for (name, at_ms, state, cause), end in zip(steps, ends, strict=True)
     ]
 
 
-def parts(told: JobLog, now_ms: int) -> list[JobPart]:
-    """The parts of its way that a job has begun. The worker computes on while an instalment is verified, so the work
-    lasts until the last claim."""
-    times = dict(told.stages)
+def parts(job_log: JobLog, now_ms: int) -> list[JobPart]:
+    """Return the parts of the timeline that the job has begun.
+
+    The worker keeps computing while an instalment is verified, so "work" lasts until the last claim.
+    """
+    times = dict(job_log.stages)
     if "signed" in times:  # before release 0.4.0, the buyer's signature paid
         times["carried"] = times["signed"]
     else:
-        for _, at_ms, phase, _ in told.moves:
+        for _, at_ms, phase, _ in job_log.moves:
             if phase in (JobPhase.RUNNING, JobPhase.CLAIMED):
                 times = {stage: ms for stage, ms in times.items() if stage not in ("claimed", "carried")}
             if phase in (JobPhase.CLAIMED, JobPhase.CARRIED):
                 times[phase.value] = at_ms
-    begun = [(name, times[stage]) for name, stage in PARTS if stage in times]
-    last_ms = max([told.ended_at_ms, *told.stages.values()]) if told.ended else now_ms
-    ends = [at_ms for _, at_ms in begun[1:]] + [last_ms]
-    return [JobPart(name, at_ms, max(0, end - at_ms)) for (name, at_ms), end in zip(begun, ends, strict=False)]
+    starts = [(name, times[stage]) for name, stage in PARTS if stage in times]
+    last_ms = max([job_log.ended_at_ms, *job_log.stages.values()]) if job_log.ended else now_ms
+    ends = [at_ms for _, at_ms in starts[1:]] + [last_ms]
+    return [JobPart(name, at_ms, max(0, end - at_ms)) for (name, at_ms), end in zip(starts, ends, strict=False)]
 
 
-def _complete_summary(summary: JobSummary, told: JobLog) -> JobSummary:
-    """Add what only the records of release 0.1.0 say."""
-    assert told.archived is not None
-    job = OldJob.read(told.archived.records)
+def _add_archived_details(summary: JobSummary, job_log: JobLog) -> JobSummary:
+    """Add the details from the archived records of a job of release 0.1.0."""
+    assert job_log.archived is not None
+    job = OldJob.read(job_log.archived.records)
     evidence = JobEvidence(job)
-    damaged = (f"{job.damaged} records of this job cannot be read",) if job.damaged else ()
+    damage_notes = (f"{job.damaged} records of this job cannot be read",) if job.damaged else ()
     return replace(
         summary,
         status=job.state,
@@ -199,18 +209,18 @@ def _complete_summary(summary: JobSummary, told: JobLog) -> JobSummary:
         result=evidence.result_uri,
         transactions=job.transactions,
         progress={} if job.ended else _old_progress(job),
-        notes=(*summary.notes, *damaged, *evidence.notes),
+        notes=(*summary.notes, *damage_notes, *evidence.notes),
     )
 
 
 def _old_progress(job: OldJob) -> dict[str, int]:
     if job.worked is None:
         return {}
-    at_ms, news = job.worked
+    at_ms, report = job.worked
     return {
         "at_ms": at_ms,
-        "progress_ppm": news.progress_ppm,
-        "current_epoch": news.epoch,
-        "batch_loss_micro": news.loss_micro,
-        "batch_accuracy_micro": news.accuracy_micro,
-    } | ({"characters": news.characters} if news.characters else {})
+        "progress_ppm": report.progress_ppm,
+        "current_epoch": report.epoch,
+        "batch_loss_micro": report.loss_micro,
+        "batch_accuracy_micro": report.accuracy_micro,
+    } | ({"characters": report.characters} if report.characters else {})

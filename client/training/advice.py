@@ -15,7 +15,8 @@ from ...scheduler.buyer.capacity import NoNodeFits, shortfall
 from ...scheduler.buyer.request import JobRequest
 
 CAPTURES_MAX = 8
-USUAL_LENGTH = 2_048  # examples are cut below so many tokens only after the batch has been made smaller
+USUAL_LENGTH = 2_048
+"""Examples are truncated below this number of tokens only after the batch size has been reduced."""
 LENGTH_MIN = 64
 
 Changes = Mapping[str, Any]

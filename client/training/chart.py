@@ -1,6 +1,6 @@
-"""How a training went, as a picture: one panel a metric, a line for what was trained on, dots for what was held out.
+"""Plots training metrics: one panel per metric, with a line for training values and dots for validation values.
 
-matplotlib draws it for those who have it. All others get an SVG, which a notebook shows as well.
+It uses matplotlib if that is installed. Otherwise it produces an SVG, which notebooks also display.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ from ...scheduler.contract.training_metrics import STANDARD
 
 Row = Mapping[str, float]
 Points = list[tuple[float, float]]
-HELD_OUT = "validation_"  # begins the names of metrics on held-out data
+HELD_OUT = "validation_"
 DERIVED = "batch_time_ms", "total_time_ms", *(f"{kind}_{name}" for kind in ("batch", "epoch") for name in STANDARD)
-"""Times, and other views of metrics that a row has anyway."""
-NO_METRIC = ("step", "epoch", "learning_rate", *DERIVED)
+"""Timings, and variants of metrics that a row already has under their plain names."""
+NOT_PLOTTED = ("step", "epoch", "learning_rate", *DERIVED)
 WIDTH = 420
 HEIGHT = 260
 MARGIN = 48
@@ -28,16 +28,16 @@ MARGIN = 48
 
 @dataclass(frozen=True, slots=True)
 class Panel:
-    """One metric over the steps."""
+    """The (step, value) points of one metric."""
 
     name: str
-    trained: Points
-    held_out: Points
+    training: Points
+    validation: Points
 
 
 def panels(rows: Sequence[Row]) -> list[Panel]:
-    """One for each metric, in the order in which they first came."""
-    names = dict.fromkeys(name.removeprefix(HELD_OUT) for row in rows for name in row if name not in NO_METRIC)
+    """Return one panel per metric, in order of first appearance."""
+    names = dict.fromkeys(name.removeprefix(HELD_OUT) for row in rows for name in row if name not in NOT_PLOTTED)
     return [Panel(name, _points(rows, name), _points(rows, HELD_OUT + name)) for name in names]
 
 
@@ -46,19 +46,21 @@ def _points(rows: Sequence[Row], name: str) -> Points:
 
 
 def draw(rows: Sequence[Row]) -> Any:
-    """A figure of matplotlib's, or a Drawing; both have `savefig`."""
-    found = panels(rows)
-    return _figure(found) if find_spec("matplotlib") else Drawing(svg(found))
+    """Return a matplotlib figure, or a `Drawing` if matplotlib is missing. Both have `savefig`."""
+    metric_panels = panels(rows)
+    return _figure(metric_panels) if find_spec("matplotlib") else Drawing(svg(metric_panels))
 
 
-def _figure(found: Sequence[Panel]) -> Any:
+def _figure(metric_panels: Sequence[Panel]) -> Any:
     from matplotlib import pyplot
 
-    figure, axes = pyplot.subplots(1, max(1, len(found)), figsize=(4.8 * max(1, len(found)), 3.2), squeeze=False)
-    for panel, axis in zip(found, axes[0], strict=False):
-        axis.plot(*zip(*panel.trained, strict=True) if panel.trained else ((), ()), label="training")
-        if panel.held_out:
-            axis.plot(*zip(*panel.held_out, strict=True), "o", label="validation")
+    figure, axes = pyplot.subplots(
+        1, max(1, len(metric_panels)), figsize=(4.8 * max(1, len(metric_panels)), 3.2), squeeze=False
+    )
+    for panel, axis in zip(metric_panels, axes[0], strict=False):
+        axis.plot(*zip(*panel.training, strict=True) if panel.training else ((), ()), label="training")
+        if panel.validation:
+            axis.plot(*zip(*panel.validation, strict=True), "o", label="validation")
         axis.set_title(plain(panel.name))
         axis.set_xlabel("step")
         axis.legend()
@@ -69,52 +71,58 @@ def _figure(found: Sequence[Panel]) -> Any:
 
 @dataclass(frozen=True, slots=True)
 class Drawing:
-    """A picture as SVG."""
+    """An SVG plot that can be saved, or displayed in a notebook."""
 
     svg: str
 
     def savefig(self, path: str | PathLike[str]) -> None:
-        """Write it to a file."""
+        """Write the SVG to `path`."""
         Path(path).write_text(self.svg, encoding="utf-8")
 
     def _repr_svg_(self) -> str:
         return self.svg
 
 
-def svg(found: Sequence[Panel]) -> str:
-    """All panels side by side."""
-    drawn = [f'<g transform="translate({number * WIDTH} 0)">{_panel(one)}</g>' for number, one in enumerate(found)]
-    width = WIDTH * max(1, len(found))
+def svg(metric_panels: Sequence[Panel]) -> str:
+    """Render the panels in one row of an SVG document."""
+    groups = [
+        f'<g transform="translate({number * WIDTH} 0)">{_render_panel(panel)}</g>'
+        for number, panel in enumerate(metric_panels)
+    ]
+    width = WIDTH * max(1, len(metric_panels))
     head = f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{HEIGHT}" font-family="sans-serif"'
-    return f'{head} font-size="12"><rect width="100%" height="100%" fill="white"/>{"".join(drawn)}</svg>'
+    return f'{head} font-size="12"><rect width="100%" height="100%" fill="white"/>{"".join(groups)}</svg>'
 
 
-def _panel(panel: Panel) -> str:
-    points = [*panel.trained, *panel.held_out]
-    (left, right), (low, high) = (_range([point[side] for point in points]) for side in (0, 1))
-    across = (WIDTH - 2 * MARGIN) / (right - left)
-    up = (HEIGHT - 2 * MARGIN) / (high - low)
+def _render_panel(panel: Panel) -> str:
+    points = [*panel.training, *panel.validation]
+    left, right = _range([step for step, _ in points])
+    low, high = _range([value for _, value in points])
+    x_scale = (WIDTH - 2 * MARGIN) / (right - left)
+    y_scale = (HEIGHT - 2 * MARGIN) / (high - low)
 
-    def place(point: tuple[float, float]) -> tuple[float, float]:
-        return MARGIN + across * (point[0] - left), HEIGHT - MARGIN - up * (point[1] - low)
+    def to_pixels(point: tuple[float, float]) -> tuple[float, float]:
+        return MARGIN + x_scale * (point[0] - left), HEIGHT - MARGIN - y_scale * (point[1] - low)
 
-    line = " ".join(f"{x:.1f},{y:.1f}" for x, y in map(place, panel.trained))
-    dots = "".join(f'<circle cx="{x:.1f}" cy="{y:.1f}" r="3" fill="#d9480f"/>' for x, y in map(place, panel.held_out))
+    line = " ".join(f"{x:.1f},{y:.1f}" for x, y in map(to_pixels, panel.training))
+    dots = "".join(
+        f'<circle cx="{x:.1f}" cy="{y:.1f}" r="3" fill="#d9480f"/>' for x, y in map(to_pixels, panel.validation)
+    )
     end = WIDTH - MARGIN
-    floor = HEIGHT - MARGIN
+    bottom = HEIGHT - MARGIN
     return (
-        f'<path d="M{MARGIN} {MARGIN}V{floor}H{end}" fill="none" stroke="#888"/>'
+        f'<path d="M{MARGIN} {MARGIN}V{bottom}H{end}" fill="none" stroke="#888"/>'
         f'<text x="{MARGIN}" y="{MARGIN - 16}" font-weight="bold">{svg_text(panel.name)}</text>'
         f'<text x="{MARGIN - 6}" y="{MARGIN + 4}" text-anchor="end">{high:.3g}</text>'
-        f'<text x="{MARGIN - 6}" y="{floor}" text-anchor="end">{low:.3g}</text>'
-        f'<text x="{MARGIN}" y="{floor + 18}">{left:.0f}</text>'
-        f'<text x="{end}" y="{floor + 18}" text-anchor="end">step {right:.0f}</text>'
+        f'<text x="{MARGIN - 6}" y="{bottom}" text-anchor="end">{low:.3g}</text>'
+        f'<text x="{MARGIN}" y="{bottom + 18}">{left:.0f}</text>'
+        f'<text x="{end}" y="{bottom + 18}" text-anchor="end">step {right:.0f}</text>'
         f'<polyline points="{line}" fill="none" stroke="#1864ab" stroke-width="1.5"/>{dots}'
     )
 
 
 def _range(values: list[float]) -> tuple[float, float]:
-    """Lowest and highest, never equal."""
+    """Return the lower and upper limit of an axis. They always differ, even if all values are equal."""
     low = min(values, default=0.0)
     high = max(values, default=1.0)
     return (low, high) if high > low else (low - 0.5, low + 0.5)

@@ -1,4 +1,4 @@
-"""`estimate`: the price and time of a training or fine-tuning, before anything is paid."""
+"""Estimates the price and duration of a training or fine-tuning job before anything is paid."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from .finetuning import Finetuning
     from .training import Training
 
-_ABOUT_THE_RESULT = ("output", "pin", "report_to", "tensorboard", "watch")
+_OUTPUT_SETTINGS = ("output", "pin", "report_to", "tensorboard", "watch")
 
 
 def estimate(
@@ -34,12 +34,12 @@ def estimate(
 
     `Client.estimate` does the same for a `Job`, a `PredictJob` or a job file. Raises LocalError for invalid input.
     """
-    settings = {name: value for name, value in settings.items() if name not in _ABOUT_THE_RESULT}
+    settings = {name: value for name, value in settings.items() if name not in _OUTPUT_SETTINGS}
     with showing_phases():
         try:
             training, finetuning = _prepare(model, data, settings, client or Client())
         except LocalError as error:
-            raise error.with_traceback(None) from None  # it names the user's own line, and ours would hide it
+            raise error.with_traceback(None) from None  # the message cites the user's line; our frames hide it
         with Client() if client is None else nullcontext(client) as network:
             result = training.estimate(network)
             if finetuning is None or not result.reason:
@@ -53,14 +53,18 @@ def _prepare(
 ) -> tuple[Training, Finetuning | None]:
     if not isinstance(model, str | PathLike):
         return _prepare_module(model, data, settings, client), None
-    own = {field.name: settings.pop(field.name) for field in fields(FinetuneSettings) if field.name in settings}
-    own = {name: fspath(value) if isinstance(value, PathLike) else value for name, value in own.items()}
-    own["target_modules"] = module_names(own.get("target_modules"))
-    adapter_settings = FinetuneSettings(**own)
+    adapter_options = {
+        field.name: settings.pop(field.name) for field in fields(FinetuneSettings) if field.name in settings
+    }
+    adapter_options = {
+        name: fspath(value) if isinstance(value, PathLike) else value for name, value in adapter_options.items()
+    }
+    adapter_options["target_modules"] = module_names(adapter_options.get("target_modules"))
+    adapter_settings = FinetuneSettings(**adapter_options)
     check_finetuning(model, data, adapter_settings, settings)
     check_reachable(client)
     begin_phase("loading PyTorch and transformers")
-    from .finetuning import Finetuning  # says what to install if peft is missing
+    from .finetuning import Finetuning  # the import error says how to install peft
     from .training import Training
 
     finetuning = Finetuning(model, data, adapter_settings, settings, client)

@@ -1,4 +1,4 @@
-"""`finetune`: from a language model's name and conversations to a PEFT adapter."""
+"""The `finetune` function, which trains a PEFT adapter for a language model on the network."""
 
 from __future__ import annotations
 
@@ -57,14 +57,20 @@ def finetune(
     """Train a LoRA adapter on the network and return a `Run`. `run.adapter` is the folder that PEFT loads.
 
     `model` is OWNER/NAME on Hugging Face, or a folder. `data` is a JSONL, JSON, Parquet or CSV file, a list, or a
-    `datasets.Dataset`. Conversations and texts are trained by SFT, and preference pairs by DPO with `beta` (0.1).
-    `output` is the adapter's folder; by default it is created beside the job's result. The adapter has `rank` 8 on all
-    linear layers, unless training continues from the PEFT folder `adapter`, which may also be given as `model`.
+    `datasets.Dataset`. Conversations and texts are trained by SFT, and preference pairs by DPO with `beta` (default
+    0.1). `output` is the adapter's folder; by default it is created beside the job's result.
+
+    `rank`, `alpha`, `dropout` and `target_modules` configure LoRA. The default is rank 8 on all linear layers, with an
+    alpha of twice the rank. To continue training an existing adapter, pass its PEFT folder as `adapter` or as `model`.
     `quantize="nf4"` trains on a 4-bit base model (QLoRA).
-    All other settings are those of `train`, such as `epochs` (3), `learning_rate` (0.0002, or 0.00001 for DPO),
-    `validation` (none), `budget` and `max_cost`. Examples are packed into rows of up to 2,048 tokens, unless
-    `batch_size` says how many a batch has.
-    Without `precision`, a job for the large GPU pools is bf16 if the network's GPUs support it, and any other float32.
+
+    `revision` selects a branch or commit on Hugging Face. Nodes download the base weights from there, unless
+    `upload_base` sends them from this machine. `chat_template` replaces the model's Jinja template, and `max_length`
+    truncates examples. Examples are packed into rows of up to 2,048 tokens, unless you set `batch_size`.
+
+    All other settings, such as `budget` and `max_cost`, are those of `train`. Some defaults differ: 3 `epochs`, a
+    `learning_rate` of 0.0002 (0.00001 for DPO), and no `validation` set. Without `precision`, a job for the large GPU
+    pools uses bf16 if the network's GPUs support it, and any other job uses float32.
 
     Raises LocalError for invalid input, and ExecutionFailed if the job produced no result.
     """
@@ -93,7 +99,7 @@ def finetune(
         check_reporters(terms_of({"report_to": training.get("report_to")}).report_to, tensorboard)
         check_reachable(network)
         begin_phase("loading PyTorch and transformers")
-        from .finetuning import Finetuning  # says what to install if peft is missing
+        from .finetuning import Finetuning  # the import error says how to install peft
         from .train import run_training
         from .training import Training, checked_terms
 

@@ -1,4 +1,4 @@
-"""A program waits for its job: hears how it goes, and what becomes of it when the waiting is broken off."""
+"""Waits for a job, displays its progress, collects its metrics, and cancels it if the wait is interrupted."""
 
 from __future__ import annotations
 
@@ -20,20 +20,23 @@ from .chart import HELD_OUT
 from .reporters import Record
 
 
-def follow(client: Client, job: str, diary: ProgressTracker) -> Result:
-    """Hear all news of a job until it has ended. Whatever breaks that off cancels the job, and is raised when that is
-    done; but an interruption that brings a result has got what it wanted. Raises ExecutionFailed when nothing came."""
-    heard = 0
+def follow(client: Client, job: str, tracker: ProgressTracker) -> Result:
+    """Pass a job's events to `tracker` until the job ends, and return its result.
+
+    Any exception cancels the job and is re-raised once the job has ended, except that Ctrl-C returns the partial result
+    if there is one. Raises ExecutionFailed if the job failed or produced no result.
+    """
+    event_count = 0
     try:
-        for news in client.watch(job):
-            heard += 1
-            diary.hear(news)
+        for event in client.watch(job):
+            event_count += 1
+            tracker.hear(event)
     except BaseException as error:
         client.cancel(job)
         tell(["cancelling: completed work is paid; press Ctrl-C again to detach from the job"])
-        for news in client.watch(job, after=heard):
+        for event in client.watch(job, after=event_count):
             if isinstance(error, KeyboardInterrupt):
-                diary.hear(news)
+                tracker.hear(event)
         result = client.result(job)
         if not isinstance(error, KeyboardInterrupt) or not result.is_there:
             raise
@@ -47,27 +50,31 @@ def follow(client: Client, job: str, diary: ProgressTracker) -> Result:
 
 
 def end_metrics(rows: Sequence[Mapping[str, float]], best_step: int | None = None) -> dict[str, float]:
-    """From a tracker's rows, by the rules of `TrainingMetrics.named`; also of several nodes' averaged weights."""
+    """Compute the final metrics from a tracker's rows, by the rules of `TrainingMetrics.named`.
+
+    The rows may also describe the averaged weights of a multi-node run.
+    """
     times = [row["total_time_ms"] for row in rows if "total_time_ms" in row]
-    found = {"total_time_ms": times[-1]} if times else {}
+    metrics = {"total_time_ms": times[-1]} if times else {}
     prefix = HELD_OUT if any(f"{HELD_OUT}loss" in row for row in rows) else "epoch_"
-    if ends := [row for row in rows if f"{prefix}loss" in row]:
-        final = next((row for row in ends if best_step and row["step"] == best_step), ends[-1])
-        found |= {f"final_{name}": final[prefix + name] for name in STANDARD if prefix + name in final}
-        found["best_epoch"] = min(ends, key=lambda row: row[f"{prefix}loss"]).get("epoch", 0)
-    return found | ({} if best_step is None else {"best_step": best_step})
+    if epoch_rows := [row for row in rows if f"{prefix}loss" in row]:
+        final = next((row for row in epoch_rows if best_step and row["step"] == best_step), epoch_rows[-1])
+        metrics |= {f"final_{name}": final[prefix + name] for name in STANDARD if prefix + name in final}
+        metrics["best_epoch"] = min(epoch_rows, key=lambda row: row[f"{prefix}loss"]).get("epoch", 0)
+    return metrics | ({} if best_step is None else {"best_step": best_step})
 
 
 @dataclass(slots=True)
 class ProgressTracker:
-    """How a job goes: on a bar, and the metrics of a training as rows, told to all who want them."""
+    """Displays a job's progress and collects its metrics. It passes metric rows to `record` and events to `watch`."""
 
     show: Show
     record: Record
     watch: Callable[[News], None] | None = None
-    warns: bool = True  # of a job that is not verified, which a progress bar would not keep
+    warns: bool = True
+    """Whether to warn that the job is not verified. A note on the progress bar would be overwritten."""
     rows: list[dict[str, float]] = field(default_factory=list)
-    share: float = 0.0  # of the work that is done, from 0 to 1
+    share: float = 0.0  # fraction of the work that is done, from 0 to 1
     progress: JobProgress = field(default_factory=JobProgress)
     writes_log: bool = False
     _start_s: float = field(default_factory=lambda: time.monotonic() - elapsed_s())
@@ -86,56 +93,63 @@ class ProgressTracker:
         for label, text in lines if self.writes_log else ():
             log_line(self._now_s(), label, text)
 
-    def hear(self, news: News) -> None:
-        """Take the job's next event."""
+    def hear(self, event: News) -> None:
+        """Update the display and the metrics with the job's next event."""
         lines = []
-        match news:
+        match event:
             case Stage():
-                if news.name == "not verified" and self.warns:
-                    self.warns = False  # once for all jobs of a training
-                    warnings.warn_explicit(f"this job is not verified: {news.detail}", UserWarning, "cyxnode", 0)
-                self.share = 1.0 if news.name in ("completed", "cancelled") else self.share
-                if news.name not in ("evaluated", "not verified"):
-                    lines.append(self.progress.stage_line(news))
+                if event.name == "not verified" and self.warns:
+                    self.warns = False  # warn only once in a multi-node run
+                    warnings.warn_explicit(f"this job is not verified: {event.detail}", UserWarning, "cyxnode", 0)
+                self.share = 1.0 if event.name in ("completed", "cancelled") else self.share
+                if event.name not in ("evaluated", "not verified"):
+                    lines.append(self.progress.stage_line(event))
             case Measured():
-                self._measured(news)
+                self._record_metrics(event)
         with self._lock:
-            self._display(lines + self.progress.update(news, self._now_s()))
+            self._display(lines + self.progress.update(event, self._now_s()))
         if self.watch is not None:
-            self.watch(news)
+            self.watch(event)
 
     def conclude(self, result: Result, steps: int) -> None:
-        """Add what only the result of a job of so many `steps` tells, such as evaluations that no report has."""
+        """Add the evaluations that appear only in the result, for a job of `steps` steps."""
         for step, loss in result.validation_loss.items():
             self._merge(step, {"loss": loss})
         if result.best_step is None:
             return self.add(result.validation_metrics, steps)
         self._merge(result.best_step, result.validation_metrics)
 
-    def add(self, figures: Mapping[str, float], step: int) -> None:
-        """Held-out metrics of the result itself, which belong to its last row."""
-        if figures:
-            self._merge(self.rows[-1]["step"] if self.rows else step, figures)
+    def add(self, metrics: Mapping[str, float], step: int) -> None:
+        """Add the final weights' validation metrics to the last row, or to a new row for `step` if there is none."""
+        if metrics:
+            self._merge(self.rows[-1]["step"] if self.rows else step, metrics)
 
-    def _merge(self, step: float, held_out: Mapping[str, float]) -> None:
-        at = sum(row["step"] < step for row in self.rows)
-        if at == len(self.rows) or self.rows[at]["step"] != step:
-            self.rows.insert(at, {"step": step})
-        if (row := self.rows[at] | {HELD_OUT + name: value for name, value in held_out.items()}) != self.rows[at]:
-            self.rows[at] = row
+    def _merge(self, step: float, validation: Mapping[str, float]) -> None:
+        index = sum(row["step"] < step for row in self.rows)
+        if index == len(self.rows) or self.rows[index]["step"] != step:
+            self.rows.insert(index, {"step": step})
+        row = self.rows[index] | {HELD_OUT + name: value for name, value in validation.items()}
+        if row != self.rows[index]:
+            self.rows[index] = row
             self.record(row)
 
-    def _measured(self, news: Measured) -> None:
-        self.share = news.share
-        if not news.batch and not news.validation:
+    def _record_metrics(self, event: Measured) -> None:
+        self.share = event.share
+        if not event.batch and not event.validation:
             return
-        held_out = {HELD_OUT + name: value for name, value in news.validation.items()}
-        row = {"step": news.step, "epoch": news.epoch, "learning_rate": news.learning_rate, **news.batch, **held_out}
-        row |= {name: value for name, value in news.metrics.items() if name.startswith(("batch_", "total_"))}
-        row |= {f"epoch_{name}": news.epoch_means[name] for name in STANDARD if name in news.epoch_means}
-        while self.rows and self.rows[-1]["step"] > news.step:  # another worker went on from an earlier state
+        validation = {HELD_OUT + name: value for name, value in event.validation.items()}
+        row = {
+            "step": event.step,
+            "epoch": event.epoch,
+            "learning_rate": event.learning_rate,
+            **event.batch,
+            **validation,
+        }
+        row |= {name: value for name, value in event.metrics.items() if name.startswith(("batch_", "total_"))}
+        row |= {f"epoch_{name}": event.epoch_means[name] for name in STANDARD if name in event.epoch_means}
+        while self.rows and self.rows[-1]["step"] > event.step:  # a new worker resumed from an earlier checkpoint
             self.rows.pop()
-        if not self.rows or self.rows[-1]["step"] < news.step:
+        if not self.rows or self.rows[-1]["step"] < event.step:
             self.rows.append({})
         if self.rows[-1] != self.rows[-1] | row:
             self.rows[-1] |= row

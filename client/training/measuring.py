@@ -1,4 +1,4 @@
-"""Metrics that need all held-out examples together: computed here, once the trained weights are."""
+"""Computes validation metrics on the buyer's machine, such as those that need the whole validation set at once."""
 
 from __future__ import annotations
 
@@ -26,33 +26,39 @@ from .predict import outputs
 
 
 def measured_whole(prepared: PreparedJob, weights: bytes | memoryview) -> dict[str, float]:
-    """By name; `weights` are what came back. Empty when nothing was held out, and with a warning when the module fails:
-    a result that is paid is not lost for its metrics."""
+    """Return the whole-dataset metrics of the trained `weights` by name, or none without a validation set.
+
+    If the model raises an exception, this only warns, so that a failing metric never loses a paid result.
+    """
     if prepared.held_out is None or not prepared.whole_metrics:
         return {}
     try:
-        return _measured(prepared, prepared.held_out, weights)
-    except Exception as error:  # whatever the user's own code raises
+        return _compute_metrics(prepared, prepared.held_out, weights)
+    except Exception as error:  # the user's code may raise anything
         warnings.warn(f"{', '.join(prepared.whole_metrics)} could not be computed: {error}", stacklevel=2)
         return {}
 
 
-def _measured(prepared: PreparedJob, held_out: Columns, weights: bytes | memoryview) -> dict[str, float]:
-    found = dict[str, float]()
+def _compute_metrics(prepared: PreparedJob, validation: Columns, weights: bytes | memoryview) -> dict[str, float]:
+    metrics = dict[str, float]()
     module = prepared.model
     with using_weights(module, read_tensors(weights)):
         if PERPLEXITY in prepared.whole_metrics:
-            found[PERPLEXITY] = math.exp(mean_metrics(prepared.step, module, _validation_set(prepared))["loss"])
-        if compared := {name: measure for name, measure in prepared.whole_metrics.items() if measure is not None}:
-            output = outputs(module, model_inputs(module, held_out))
-            target = tensors_of(held_out, slice(None))["y"]
-            found |= {name: float(measure(output, target)) for name, measure in compared.items()}
-    return found
+            metrics[PERPLEXITY] = math.exp(mean_metrics(prepared.step, module, _validation_set(prepared))["loss"])
+        if metric_functions := {
+            name: measure for name, measure in prepared.whole_metrics.items() if measure is not None
+        }:
+            output = outputs(module, model_inputs(module, validation))
+            target = tensors_of(validation, slice(None))["y"]
+            metrics |= {name: float(measure(output, target)) for name, measure in metric_functions.items()}
+    return metrics
 
 
 def measured_means(prepared: PreparedJob, weights: Mapping[str, Array]) -> dict[str, float]:
-    """Loss and metrics of a step with these weights, as means over all held-out examples; empty without any, and
-    where the model cannot run on this machine."""
+    """Return the mean validation loss and step metrics of `weights`.
+
+    The result is empty if there is no validation set or the model cannot run on this machine.
+    """
     if prepared.held_out is None or is_shapes_only(prepared.model):
         return {}
     with using_weights(prepared.model, weights):
@@ -72,18 +78,21 @@ def _batches_of(data: Columns | TokenBatches) -> Iterator[dict[str, Tensor]]:
 
 
 def mean_metrics(step: Step, module: nn.Module, data: Columns | TokenBatches) -> dict[str, float]:
-    """Over all examples, the loss first. A loss for classes and its metrics are means over the labelled targets."""
+    """Average the loss and the step's metrics over `data`, with the loss as the first entry.
+
+    A classification loss and its metrics are averaged over the labelled targets only.
+    """
     total = dict[str, float]()
     items = 0.0
-    counted = counting_items(step, lambda _: True)
+    counting_step = counting_items(step, lambda _: True)
     with untouched(module), mixing_types(module), torch.no_grad():
         module.eval()
         for batch in _batches_of(data):
-            found = counted(module, on_model_device(module, batch))
-            figures = {"loss": found} if isinstance(found, Tensor) else dict(found)
-            weight = float(figures.pop(LOSS_ITEMS, len(next(iter(batch.values())))))
+            output = counting_step(module, on_model_device(module, batch))
+            metrics = {"loss": output} if isinstance(output, Tensor) else dict(output)
+            weight = float(metrics.pop(LOSS_ITEMS, len(next(iter(batch.values())))))
             items += weight
-            for name, value in figures.items():
+            for name, value in metrics.items():
                 if value.dim() == 0 and name != METRIC_ITEMS:
                     total[name] = total.get(name, 0.0) + weight * float(value)
     return {name: value / (items or 1) for name, value in total.items()}

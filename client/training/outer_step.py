@@ -16,7 +16,7 @@ from ...executor.data.tensors import Array
 
 LEARNING_RATE = 0.7
 MOMENTUM = 0.9
-STEP_SCALES = (2.0, 1.0, 0.5, 0.25)  # of the distance from the mean to the Nesterov step, longest first
+STEP_SCALES = (2.0, 1.0, 0.5, 0.25)  # fractions of the distance from the mean to the Nesterov step
 
 Weights = dict[str, Array]
 TryWeights = Callable[[Weights], tuple[float, Weights]]
@@ -26,40 +26,46 @@ TryWeights = Callable[[Weights], tuple[float, Weights]]
 class OuterOptimizer:
     """Turns the nodes' results of one round into the weights that the next one begins with."""
 
-    def __init__(self, first: Mapping[str, Array], try_weights: TryWeights | None = None) -> None:
-        """`first` has the trained tensors only. Buffers are averaged."""
-        self._weights = dict(first)
-        self._try = try_weights
-        self._momentum = {name: np.zeros_like(value) for name, value in first.items()}
+    def __init__(self, initial_weights: Mapping[str, Array], try_weights: TryWeights | None = None) -> None:
+        """Start from `initial_weights`, which holds only the trained tensors. Buffers are simply averaged."""
+        self._weights = dict(initial_weights)
+        self._evaluate = try_weights
+        self._momentum = {name: np.zeros_like(value) for name, value in initial_weights.items()}
 
     def step(self, results: Sequence[Mapping[str, Array]], *, last: bool) -> Weights:
-        """An unchecked last step returns the mean, since no round follows that could correct an overshoot."""
+        """Combine the nodes' results into new weights.
+
+        Without `try_weights`, the `last` step returns the plain mean, because no later round could correct an
+        overshoot.
+        """
         mean = mean_of(results)
-        beyond = Weights()
+        offsets = Weights()
         for name, before in self._weights.items():
             gradient = before - mean[name]
             self._momentum[name] = MOMENTUM * self._momentum[name] + gradient
-            beyond[name] = gradient - LEARNING_RATE * (gradient + MOMENTUM * self._momentum[name])
-        chosen = self._choose(mean, beyond, last=last)
-        self._weights = {name: chosen[name] for name in self._weights}
-        return chosen
+            offsets[name] = gradient - LEARNING_RATE * (gradient + MOMENTUM * self._momentum[name])
+        weights = self._choose(mean, offsets, last=last)
+        self._weights = {name: weights[name] for name in self._weights}
+        return weights
 
-    def _choose(self, mean: Weights, beyond: Weights, *, last: bool) -> Weights:
-        def moved(scale: float) -> Weights:
-            return mean | {name: np.asarray(mean[name] + np.float32(scale) * one) for name, one in beyond.items()}
+    def _choose(self, mean: Weights, offsets: Weights, *, last: bool) -> Weights:
+        def apply_offsets(scale: float) -> Weights:
+            return mean | {
+                name: np.asarray(mean[name] + np.float32(scale) * offset) for name, offset in offsets.items()
+            }
 
-        if self._try is None:
-            return mean if last else moved(1.0)
-        loss_of_mean, fallback = self._try(mean)
+        if self._evaluate is None:
+            return mean if last else apply_offsets(1.0)
+        loss_of_mean, fallback = self._evaluate(mean)
         for scale in STEP_SCALES:
-            loss, weights = self._try(moved(scale))
+            loss, weights = self._evaluate(apply_offsets(scale))
             if loss <= loss_of_mean:  # false for NaN
                 return weights
         return fallback
 
 
 def mean_of(parts: Sequence[Mapping[str, Array]]) -> Weights:
-    """The mean of several nodes' tensors. Integers, such as a batch norm's count, are those of the first."""
+    """Average the nodes' tensors. Integer tensors, such as a batch norm's count, come from the first node."""
     return {
         name: (sum(part[name].astype(np.float64) for part in parts) / np.float64(len(parts))).astype(value.dtype)[...]
         if value.dtype.kind == "f"

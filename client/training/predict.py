@@ -1,6 +1,4 @@
-"""`predict`: what a module gives for examples, on this machine, in batches that any memory has room for; or on the
-network, for a budget, where jurors look at what comes out.
-"""
+"""Batch prediction, either on this machine or as a paid job on the network that jurors verify."""
 
 from __future__ import annotations
 
@@ -34,11 +32,11 @@ from .preflight import check_data, check_settings
 
 
 class Buying(TermKeywords, total=False):
-    """What few need who buy predictions."""
+    """Optional keywords of `predict` for jobs on the network."""
 
-    batch_size: int  # examples that are computed, judged and paid together: 32
+    batch_size: int  # examples that are computed, verified and paid together (default 32)
     precision: Precision  # see `train`
-    watch: Callable[[News], None]  # hears all news
+    watch: Callable[[News], None]  # called with each event
     client: Client
     pin: bool  # see `train`
 
@@ -49,11 +47,14 @@ class Predictions:
     def __init__(self, result: Result) -> None:
         assert result.outputs is not None
         self.outputs = aligned_copy(read_tensors(result.outputs)[OUTPUTS], torch.device("cpu"))
-        """A row for each example, in their order; of a job that was cancelled, of the first ones."""
-        self.job, self.status, self.reason = result.job, result.status, result.reason
-        """'settled', or 'cancelled'; and why there are fewer outputs than examples, if so."""
+        """One row per example, in input order. A cancelled job has rows for the first examples only."""
+        self.job = result.job
+        self.status = result.status
+        """Either 'settled' or 'cancelled'."""
+        self.reason = result.reason
+        """Why there are fewer outputs than examples. It is empty if the job completed."""
         self.receipt = result.receipt
-        """None when some of its evidence could not be had."""
+        """The job's signed evidence, or None if part of it could not be fetched."""
         self.cost_micro_cyx = result.cost_micro_cyx
         self.money = result.money
 
@@ -92,52 +93,54 @@ def predict(
     return buy(wanted(module, examples, budget, more), examples.columns.rows, more)
 
 
-def check_prediction(data: Any, budget: str | float | None, more: Buying) -> None:
+def check_prediction(data: Any, budget: str | float | None, options: Buying) -> None:
     """Raise for a missing file or network, and for settings that a prediction on this machine would ignore."""
     if budget is not None:
-        check_settings({**more, "budget": budget})
+        check_settings({**options, "budget": budget})
         check_data(data)
-        check_pin(more.get("pin", False))
-        check_reachable(more.get("client") or Client())
+        check_pin(options.get("pin", False))
+        check_reachable(options.get("client") or Client())
     for name in ("precision", "max_cost", "instalment", "min_jurors", "pin"):
-        if budget is None and more.get(name) is not None:
+        if budget is None and options.get(name) is not None:
             raise LocalError("applies only to predictions on the network", field=name, fix="give a budget too")
 
 
 def outputs(module: nn.Module, examples: ModelInputs) -> Tensor:
-    """On this machine."""
-    found = []
+    """Run `module` on this machine, in batches that bound memory use, and return the concatenated outputs."""
+    batch_outputs = []
     with untouched(module), mixing_types(module), torch.no_grad():
         module.eval()
         for first in range(0, examples.columns.rows, EVALUATION_BATCH):
             batch = tensors_of(examples.columns, slice(first, first + EVALUATION_BATCH))
-            found.append(examples.try_out(module, on_model_device(module, batch)).cpu())
-    return torch.cat(found)
+            batch_outputs.append(examples.try_out(module, on_model_device(module, batch)).cpu())
+    return torch.cat(batch_outputs)
 
 
-def wanted(module: nn.Module, examples: ModelInputs, budget: str | float, more: Buying) -> JobRequest:
-    """The order for the same. Raises LocalError for what no node would take."""
+def wanted(module: nn.Module, examples: ModelInputs, budget: str | float, options: Buying) -> JobRequest:
+    """Capture a prediction job. Raises LocalError if no node would accept it."""
     try:
         return prediction_request(
             module,
             examples,
-            more.get("batch_size", BATCH),
-            terms_of({**more, "budget": budget}),
-            more.get("precision"),
+            options.get("batch_size", BATCH),
+            terms_of({**options, "budget": budget}),
+            options.get("precision"),
         )
     except LocalError as error:
-        raise error.with_traceback(None) from None  # it names the user's own line, and ours would hide it
+        raise error.with_traceback(None) from None  # the message cites the user's line; our frames hide it
 
 
-def buy(request: JobRequest, rows: int, more: Buying) -> Predictions:
-    """Have it done for so many examples, and wait. Raises ExecutionFailed when nothing came of it, and warns when there
-    are outputs for some of them only."""
+def buy(request: JobRequest, rows: int, options: Buying) -> Predictions:
+    """Submit a prediction job with `rows` examples and wait for its outputs.
+
+    Warns if some outputs are missing, and raises ExecutionFailed if there are none.
+    """
     with ExitStack() as stack:
-        network = more.get("client") or stack.enter_context(Client())
-        tracker = stack.enter_context(tracking(request, lambda row: None, more.get("watch")))
+        network = options.get("client") or stack.enter_context(Client())
+        tracker = stack.enter_context(tracking(request, lambda row: None, options.get("watch")))
         result = follow(network, network.submit(request, wait=False), tracker)
-    found = Predictions(warn_of_errors(finish(result, pin=more.get("pin", False))))
-    if len(found.outputs) < rows:
-        message = f"there are outputs for the first {len(found.outputs)} of {rows} examples: {found.reason}"
+    predictions = Predictions(warn_of_errors(finish(result, pin=options.get("pin", False))))
+    if len(predictions.outputs) < rows:
+        message = f"there are outputs for the first {len(predictions.outputs)} of {rows} examples: {predictions.reason}"
         warnings.warn(message, stacklevel=3)
-    return found
+    return predictions

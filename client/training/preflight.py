@@ -18,7 +18,7 @@ from ...protocol.limits.compute import ACCUMULATION_MAX, GPUS_MAX, LEARNING_RATE
 from ...protocol.precision import parse_precision
 from ...scheduler.buyer.terms import EPOCHS_MAX, terms_of
 
-_WHOLE_RANGES = {
+_INTEGER_RANGES = {
     "epochs": (1, EPOCHS_MAX),
     "max_steps": (1, STEPS_MAX),
     "batch_size": (1, 2**31),
@@ -36,8 +36,8 @@ def check_settings(settings: Mapping[str, Any]) -> None:
     """Raise LocalError for a training setting or a term of the job that is out of range."""
     for name, value in settings.items():
         is_unset = name == "max_steps" and value == -1  # as in transformers
-        if name in _WHOLE_RANGES and type(value) is int and not is_unset:
-            whole(name, value, *_WHOLE_RANGES[name])
+        if name in _INTEGER_RANGES and type(value) is int and not is_unset:
+            whole(name, value, *_INTEGER_RANGES[name])
         if name in _NUMBER_RANGES and type(value) in (int, float):
             number(name, value, *_NUMBER_RANGES[name])
     parse_precision(settings.get("precision") or "float32")

@@ -26,29 +26,32 @@ from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import REPORTERS
 from .chart import DERIVED, HELD_OUT
 
-Record = Callable[[Mapping[str, float]], None]  # takes the metrics of one moment, with their step
+Record = Callable[[Mapping[str, float]], None]  # takes one row of metrics, including its step
 Reporter = Callable[[Mapping[str, float], int], None]
 Folder = str | PathLike[str] | None
-UPLOAD_TIMEOUT_S = 60.0  # for what Weights & Biases has not sent when the job ends
+UPLOAD_TIMEOUT_S = 60.0  # how long Weights & Biases may keep uploading after the job ends
 
 
 def check_reporters(report_to: Collection[str] | None, tensorboard: Folder = None) -> None:
-    """Raises LocalError for a missing library or login. It asks no server."""
-    wanted = _resolved(report_to)
-    if "tensorboard" in wanted or tensorboard is not None:
+    """Raise LocalError if a reporter's library or login is missing. This contacts no server."""
+    selection = _select_reporters(report_to)
+    if "tensorboard" in selection or tensorboard is not None:
         begin_phase("loading TensorBoard")
         _summary_writer()
-    if "wandb" in wanted:
-        _wandb()
+    if "wandb" in selection:
+        _import_wandb()
 
 
 @contextmanager
 def open_reporters(
     report_to: Collection[str] | None, tensorboard: Folder = None, *, name: str = "", output: Folder = None
 ) -> Iterator[Record]:
-    """Yields what writes to all of them. Raises LocalError for one that cannot start, so open it before paying.
-    TensorBoard's default folder is inside `output`."""
-    wanted = _resolved(report_to)
+    """Yield a function that writes a row of metrics to all selected reporters.
+
+    Raises LocalError if a reporter cannot start, so call this before paying. TensorBoard's default folder is inside
+    `output`.
+    """
+    selection = _select_reporters(report_to)
     reporters = dict[str, Reporter]()
 
     def record(row: Mapping[str, float]) -> None:
@@ -58,29 +61,29 @@ def open_reporters(
                 del reporters[label]
 
     with ExitStack() as stack:
-        if "tensorboard" in wanted:
+        if "tensorboard" in selection:
             default = Path(output or "", "runs", f"{time.strftime('%b%d_%H-%M-%S')}_{socket.gethostname()}")
             folder = tensorboard or os.environ.get("TENSORBOARD_LOGGING_DIR") or default
             reporters["TensorBoard"] = _with_trainer_names(_open_tensorboard(stack, folder))
             tell([f"metrics go to TensorBoard: tensorboard --logdir {os.fspath(folder)}"])
         elif tensorboard is not None:
             reporters["TensorBoard"] = _open_tensorboard(stack, tensorboard)
-        if "wandb" in wanted:
+        if "wandb" in selection:
             reporters["Weights & Biases"] = _with_trainer_names(_open_wandb(stack, name))
         if report_to is None:
-            reporters |= _open_runs()
+            reporters |= _active_run_reporters()
         yield record
 
 
-def _resolved(report_to: Collection[str] | None) -> Collection[str]:
-    wanted = report_to or ()
-    return [name for name in REPORTERS if name in wanted or ("all" in wanted and find_spec(name))]
+def _select_reporters(report_to: Collection[str] | None) -> Collection[str]:
+    selection = report_to or ()
+    return [name for name in REPORTERS if name in selection or ("all" in selection and find_spec(name))]
 
 
 def _attempt(label: str, action: Callable[..., object], *arguments: Any) -> bool:
     try:
         action(*arguments)
-    except Exception as error:  # whatever somebody else's client raises
+    except Exception as error:  # a third-party client may raise anything
         message = f"metrics no longer go to {label}: {error}"
         try:
             warnings.warn_explicit(message, UserWarning, "cyxnode", 0)
@@ -91,20 +94,24 @@ def _attempt(label: str, action: Callable[..., object], *arguments: Any) -> bool
 
 
 def _with_trainer_names(report: Reporter) -> Reporter:
-    """Trainer's `epoch` is a fraction and ours an index, so it is left out. A step's metrics may come in parts."""
-    reported: dict[str, tuple[int, float]] = {}
+    """Wrap `report` so that it uses the metric names of transformers' Trainer.
 
-    def renamed(metrics: Mapping[str, float], step: int) -> None:
-        named = {
+    `epoch` is omitted, because Trainer's is a fraction and ours is an index. A step's metrics may arrive in parts, so
+    values that were already reported are skipped.
+    """
+    last_values: dict[str, tuple[int, float]] = {}
+
+    def report_renamed(metrics: Mapping[str, float], step: int) -> None:
+        trainer_metrics = {
             f"eval/{key.removeprefix(HELD_OUT)}" if key.startswith(HELD_OUT) else f"train/{key}": value
             for key, value in metrics.items()
             if key not in ("epoch", *DERIVED)
         }
-        if new := {key: value for key, value in named.items() if reported.get(key) != (step, value)}:
-            reported.update({key: (step, value) for key, value in new.items()})
+        if new := {key: value for key, value in trainer_metrics.items() if last_values.get(key) != (step, value)}:
+            last_values.update({key: (step, value) for key, value in new.items()})
             report(new, step)
 
-    return renamed
+    return report_renamed
 
 
 def _summary_writer() -> Any:
@@ -129,7 +136,7 @@ def _open_tensorboard(stack: ExitStack, folder: str | PathLike[str]) -> Reporter
     return report
 
 
-def _wandb() -> Any:
+def _import_wandb() -> Any:
     try:
         import wandb
         from wandb.sdk.wandb_setup import singleton  # `wandb.setup` would start its service, which calls home
@@ -152,8 +159,11 @@ def _starting_wandb() -> Iterator[None]:
 
 
 def _open_wandb(stack: ExitStack, name: str) -> Reporter:
-    """A run that the program has open stays open. Steps repeat after a failover, so they are an axis of their own."""
-    wandb = _wandb()
+    """Return a reporter for the caller's open run, which stays open, or for a new run that ends with `stack`.
+
+    Step numbers can repeat after a failover, so they are logged as a custom axis.
+    """
+    wandb = _import_wandb()
     with _starting_wandb():
         if (run := wandb.run) is None:
             settings = wandb.Settings(console="off", finish_timeout=UPLOAD_TIMEOUT_S)
@@ -170,12 +180,12 @@ def _open_wandb(stack: ExitStack, name: str) -> Reporter:
     return lambda metrics, step: run.log({**metrics, "train/global_step": step})
 
 
-def _open_runs() -> dict[str, Reporter]:
+def _active_run_reporters() -> dict[str, Reporter]:
     mlflow: Any = sys.modules.get("mlflow")
     run: Any = getattr(sys.modules.get("wandb"), "run", None)
-    found: dict[str, Reporter] = {}
+    reporters: dict[str, Reporter] = {}
     if mlflow is not None and mlflow.active_run() is not None:
-        found["MLflow"] = lambda metrics, step: mlflow.log_metrics(dict(metrics), step=step)
+        reporters["MLflow"] = lambda metrics, step: mlflow.log_metrics(dict(metrics), step=step)
     if run is not None:
-        found["Weights & Biases"] = lambda metrics, step: run.log(dict(metrics), step=step)
-    return found
+        reporters["Weights & Biases"] = lambda metrics, step: run.log(dict(metrics), step=step)
+    return reporters

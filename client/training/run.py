@@ -1,4 +1,4 @@
-"""What came of a training: weights, metrics, and a receipt that anybody can verify."""
+"""`Run`, the weights, metrics and receipts that `train` and `finetune` return."""
 
 from __future__ import annotations
 
@@ -40,45 +40,55 @@ class Run:
         jobs: Sequence[Result] = (),
         parameters: Mapping[str, nn.Parameter] | None = None,
     ) -> None:
-        """Created by `train`. `module` is the submitted module, which supplies the tensors that were not trained,
-        and `learnt` is its training set. `jobs` lists all jobs of a multi-node run. `parameters` has those of module
-        and loss, by their names in the result."""
+        """Wrap a job's result.
+
+        Only `train` and `finetune` create a `Run`. `module` is the submitted module, which supplies the tensors that
+        were not trained, and `learnt` is its training set. `jobs` lists all jobs of a multi-node run. `parameters`
+        holds the parameters of the module and the loss, by their names in the result.
+        """
         self.job = result.job
-        """Its id, for `cyxnode job` and `Client`."""
-        self.status, self.reason = result.status, result.reason
-        """'settled'; or 'cancelled', with what was done until then."""
+        """The job's id, which `cyxnode job` and `Client` accept."""
+        self.status = result.status
+        """Either 'settled', or 'cancelled' if the weights are those of a partial run."""
+        self.reason = result.reason
+        """Why the job ended early. It is empty if the job completed."""
         self.receipt = result.receipt
-        """None when some of its evidence could not be had."""
-        self.jobs = tuple(one.job for one in jobs or (result,))
-        """The same as `job`, or the jobs of all nodes in all rounds: each has its receipt among `receipts`."""
-        self.receipts = tuple(one.receipt for one in jobs or (result,))
+        """The job's signed evidence, or None if part of it could not be fetched."""
+        self.jobs = tuple(job.job for job in jobs or (result,))
+        """The ids of all jobs: one per node and round in a multi-node run. `receipts` has the same order."""
+        self.receipts = tuple(job.receipt for job in jobs or (result,))
         self.cost_micro_cyx = result.cost_micro_cyx
         self.money = result.money
-        """What the cost consists of over all `jobs`, and what is still locked."""
+        """The cost breakdown over all `jobs`, including funds that are still locked."""
         self.metrics = list(metrics)
-        """A row for each evaluation, and for some steps between: step, epoch, learning_rate, batch_time_ms,
-        total_time_ms, and the metrics of a batch; loss and accuracy also as batch_loss and batch_accuracy. The former
-        also have epoch_loss, epoch_accuracy, and the metrics of held-out data, which begin with `validation_`."""
+        """One row per evaluation, and rows for some of the steps in between.
+
+        A row has step, epoch, learning_rate, batch_time_ms, total_time_ms and the metrics of one batch; loss and
+        accuracy are repeated as batch_loss and batch_accuracy. Evaluation rows add epoch_loss, epoch_accuracy and the
+        validation metrics, whose names begin with `validation_`.
+        """
         self.final_metrics = end_metrics(self.metrics, result.best_step)
-        """total_time_ms, final_loss, final_accuracy, best_epoch and best_step, as far as they exist."""
+        """total_time_ms, final_loss, final_accuracy, best_epoch and best_step, where available."""
         self.training_loss = dict(result.training_loss)
         """The first step's loss as `before`, and the mean of the last `after_steps` steps as `after`."""
         self.checkpoints = dict(result.checkpoints)
-        """With `save_steps`: the weights file of each saved step."""
+        """The weights file of each saved step. It is empty without `save_steps`."""
         self.classes = learnt.classes.get("y", ()) if learnt is not None else ()
-        """Names of the classes, by their numbers, where the targets were texts or folders."""
+        """The class names in index order, if the targets were strings or folder names."""
         self.adapter = Path(result.files["adapter"]) if "adapter" in result.files else None
-        """Of `finetune`: the folder that PEFT loads."""
+        """The adapter folder that PEFT loads, or None unless the run came from `finetune`."""
         self._encoding = None if learnt is None else encoding_of(learnt)
         assert result.weights is not None
         self.weights = result.weights
         """The tensors that nodes have changed, as a safetensors file."""
         self._module = module
-        self._sent = module.state_dict(keep_vars=True)
+        self._submitted_state = module.state_dict(keep_vars=True)
         self._trained = read_tensors(result.weights)
-        sent = set(map(id, self._sent.values()))
-        self._of_loss = {
-            name: one for name, one in (parameters or {}).items() if name in self._trained and id(one) not in sent
+        module_tensor_ids = set(map(id, self._submitted_state.values()))
+        self._loss_parameters = {
+            name: parameter
+            for name, parameter in (parameters or {}).items()
+            if name in self._trained and id(parameter) not in module_tensor_ids
         }
 
     def state_dict(self) -> dict[str, Tensor]:
@@ -86,25 +96,27 @@ class Run:
         return {name: value.detach().to("cpu", copy=True) for name, value in self._tensors().items()}
 
     def _tensors(self) -> dict[str, Tensor]:
-        """No copies: what was trained is a read-only view of the result, all else is the module's own."""
+        """Return the state dict without copying: read-only views of the trained tensors, and the module's others."""
         first_names: dict[int, str] = {}
-        found = {}
-        for name, sent in self._sent.items():
-            first = first_names.setdefault(id(sent), name)  # tied weights are one tensor with several names
-            array = self._trained.get(first)
-            if has_numbers(sent):
-                found[name] = sent.detach() if array is None else shared_tensor(array)
-        return found
+        tensors = {}
+        for name, tensor in self._submitted_state.items():
+            canonical_name = first_names.setdefault(id(tensor), name)  # tied weights are one tensor with several names
+            array = self._trained.get(canonical_name)
+            if has_numbers(tensor):
+                tensors[name] = tensor.detach() if array is None else shared_tensor(array)
+        return tensors
 
     def load_into(self, module: Module) -> Module:
         """Load the trained weights into `module` and return it. It may also be a loss module that was trained too."""
-        names = {id(one): name for name, one in self._of_loss.items()}
-        of_loss = {key: names[id(one)] for key, one in module.named_parameters() if id(one) in names}
-        if of_loss:
-            module.load_state_dict({key: shared_tensor(self._trained[name]) for key, name in of_loss.items()}, False)
+        names = {id(parameter): name for name, parameter in self._loss_parameters.items()}
+        loss_names = {
+            key: names[id(parameter)] for key, parameter in module.named_parameters() if id(parameter) in names
+        }
+        if loss_names:
+            module.load_state_dict({key: shared_tensor(self._trained[name]) for key, name in loss_names.items()}, False)
             return module
         # weights that stayed on a hub may be missing, but only from a module that has the same names
-        module.load_state_dict(self._tensors(), strict=module.state_dict().keys() != self._sent.keys())
+        module.load_state_dict(self._tensors(), strict=module.state_dict().keys() != self._submitted_state.keys())
         unsaved = unsaved_tensors(self._module)
         set_unsaved(
             module, unsaved | {name: shared_tensor(self._trained[name]) for name in unsaved.keys() & self._trained}
@@ -137,7 +149,7 @@ class Run:
 
     @contextmanager
     def trained(self) -> Iterator[nn.Module]:
-        """A context manager that yields the submitted module with the trained weights temporarily loaded."""
+        """Load the trained weights into the submitted module for the duration of a `with` block, and yield it."""
         with using_weights(self._module, self._trained):
             yield self._module
 
@@ -162,5 +174,5 @@ class Run:
 
     def __repr__(self) -> str:
         last = self.metrics[-1] if self.metrics else {}
-        figures = ", ".join(f"{name} {value:.4g}" for name, value in last.items() if name not in DERIVED)
-        return f"<Run {self.job} {self.status} for {self.money}: {figures}>"
+        metrics_text = ", ".join(f"{name} {value:.4g}" for name, value in last.items() if name not in DERIVED)
+        return f"<Run {self.job} {self.status} for {self.money}: {metrics_text}>"

@@ -22,13 +22,17 @@ from ...frontend.jobs.module import mixing_types, on_model_device, using_weights
 from .measuring import mean_metrics
 from .outer_step import TryWeights, Weights
 
-SAMPLE_MFLOP = 10_000  # of one forward pass over the sample: about two seconds of a CPU core
+SAMPLE_MFLOP = 10_000  # budget for one forward pass over the sample: about two seconds on a CPU core
 SAMPLE_ROWS_MIN = 64
 SAMPLE_ROWS_MAX = 512
 
 
 def sample_loss(prepared: PreparedJob, training: CheckedGraph) -> TryWeights | None:
-    """None if the model cannot run here, or a useful sample would take too long."""
+    """Return a function that evaluates weights on a fixed sample of the training data.
+
+    Returns None if the model cannot run on this machine, the stored examples are padded, or a useful sample would take
+    too long.
+    """
     rows = min(SAMPLE_ROWS_MAX, int(SAMPLE_MFLOP * training.rows / pass_mflop(training)))
     if rows < SAMPLE_ROWS_MIN or is_shapes_only(prepared.model) or _is_padded(prepared):
         return None
@@ -52,24 +56,24 @@ def _sample(prepared: PreparedJob, rows: int, batch_rows: int) -> Columns | Toke
     if prepared.tokens is not None:
         batches = prepared.tokens.train
         return batches.share(range(1), np.arange(min(batches.batches_per_epoch, math.ceil(rows / batch_rows))))
-    drawn = np.random.default_rng(prepared.order.seed).permutation(prepared.train.rows)[:rows]
-    return prepared.train.take(np.sort(drawn))
+    indices = np.random.default_rng(prepared.order.seed).permutation(prepared.train.rows)[:rows]
+    return prepared.train.take(np.sort(indices))
 
 
 def _is_padded(prepared: PreparedJob) -> bool:
-    """Whether stored examples are longer than their batches take them."""
+    """Return whether some stored examples have padding that their batches trim."""
     shapes = () if prepared.plan is None else prepared.plan.shapes
     return len({tuple(column[1:] for column in shape) for shape in shapes}) > 1
 
 
 def _norm_statistics(prepared: PreparedJob, sample: Columns, weights: Weights) -> Weights:
-    """Running means and variances for the loaded weights, of those batch norms that the training updates."""
+    """Recompute, from `sample`, the running mean and variance of each batch norm that training updates."""
     model = prepared.model
-    norms = {
-        prefix: module
-        for name, module in model.named_modules()
-        if isinstance(module, _BatchNorm) and f"{(prefix := f'{name}.' if name else '')}running_mean" in weights
-    }
+    norms = {}
+    for name, module in model.named_modules():
+        prefix = f"{name}." if name else ""
+        if isinstance(module, _BatchNorm) and f"{prefix}running_mean" in weights:
+            norms[prefix] = module
     if not norms:
         return {}
     with untouched(model), mixing_types(model), torch.no_grad():

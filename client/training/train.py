@@ -1,7 +1,7 @@
-"""`train`: a module goes out to the market and comes back trained.
+"""The `train` function, which trains a PyTorch module on the network.
 
-All that could go wrong with module, data and recipe is found before any money moves. After that only three things can
-happen: it is done, it is cancelled and what was done is paid, or nobody took it and it costs nothing.
+The module, data and recipe are validated before anything is paid. A cancelled job pays for its completed work, and a
+job that no node accepts costs nothing.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from .training import Training, checked_terms
 
 
 class More(TrainerNames, TermKeywords, total=False):
-    """What few need: the rest of `Recipe` and `Job`, and terms of the job."""
+    """Less common keywords of `train`: the remaining fields of `Recipe` and `Job`, and the job's terms."""
 
     schedule: Literal["constant", "linear", "cosine"]
     warmup: int | float
@@ -55,7 +55,7 @@ class More(TrainerNames, TermKeywords, total=False):
     stop_on_dead_gradient: bool
     accumulation: int
     gpus: int
-    """GPUs of one node that share each batch. `batch_size` is that of all together, and must be a multiple of it."""
+    """Number of GPUs of one node that share each batch. `batch_size` is the global size, a multiple of `gpus`."""
     seed: int
     eval_steps: int | float | Literal["epoch"]
     save_steps: int | float | Literal["epoch"]
@@ -70,10 +70,11 @@ class More(TrainerNames, TermKeywords, total=False):
     drawn_epochs: int
     run_name: str
     report_to: str | Sequence[str]
-    """For curves: "tensorboard", "wandb" or both, as in transformers' TrainingArguments."""
+    """Where metrics are logged: "tensorboard", "wandb" or both, as in transformers' TrainingArguments."""
     nodes: int
     """Number of nodes that train concurrently, each on its share of the examples, by DiLoCo."""
-    rounds: int  # as many as there are epochs, unless it is given
+    rounds: int
+    """How often the weights of the `nodes` are combined. The default is once per epoch."""
     pin: bool
     """Pin the weights in your own Kubo, under the CID that the receipt names."""
 
@@ -104,17 +105,21 @@ def train(
     See `Job` for `data`, `tokenizer`, `loss`, `metrics` and `validation`, and `Recipe` for the hyperparameters.
     `optimizer` and `scheduler` may be `torch.optim` objects, and the argument names of Hugging Face's Trainer also
     work. `precision="bf16"` trains in mixed precision, as does `torch.autocast` in the step. Jurors verify that the
-    work was done, but in no precision can they exclude a small deliberate change, so evaluate the result. `patience`
-    stops early after that many epochs without a better validation loss, and returns the last weights.
+    work was done, but in no precision can they exclude a small deliberate change, so evaluate the result.
+
+    `patience` stops training after that many evaluations without a better validation loss. The model is evaluated
+    after each epoch by default, every `eval_steps` steps if you set that, and after each round with `nodes`. The result
+    has the last weights, unless you set `best`.
 
     `budget` limits the total price of the job's contracts in CYX, and `max_cost` also covers juror fees; without them
     the job pays live prices. `value_of_time` is what you would pay to finish one second sooner, in CYX; without it the
-    cheapest node wins. `watch` is called with each progress event.
+    cheapest node wins. `watch` is called with each progress event, and `tensorboard` is a folder for metric logs.
+    `client` selects the identity and network; by default a new `Client` is used.
 
     Ctrl-C cancels the job: completed work is paid and returned. A second Ctrl-C detaches from it. Raises LocalError for
     invalid input, and ExecutionFailed if the job produced no result.
     """
-    given = only_given(epochs=epochs, batch_size=batch_size, optimizer=optimizer, learning_rate=learning_rate)
+    settings = only_given(epochs=epochs, batch_size=batch_size, optimizer=optimizer, learning_rate=learning_rate)
     optional: dict[str, Any] = {
         "loss": loss,
         "target": target,
@@ -123,18 +128,18 @@ def train(
         "precision": precision,
     }
     optional |= {"budget": budget, "patience": patience}
-    given |= {name: value for name, value in optional.items() if value is not None}
-    given |= only_given(model=module, data=data, validation=validation)
+    settings |= {name: value for name, value in optional.items() if value is not None}
+    settings |= only_given(model=module, data=data, validation=validation)
     with showing_phases():
         try:
-            job, rest = job_and_rest({**given, **more}, OTHER_NAMES)
-            check_settings(resolve_aliases({**given, **more}))
+            job, rest = job_and_rest({**settings, **more}, OTHER_NAMES)
+            check_settings(resolve_aliases({**settings, **more}))
             check_data(data)
             terms = checked_terms(rest)
             check_reachable(client or Client())
             training = Training(prepare(job), terms)
         except LocalError as error:
-            raise error.with_traceback(None) from None  # it names the user's own line, and ours would hide it
+            raise error.with_traceback(None) from None  # the message cites the user's line; our frames hide it
         return run_training(training, terms, watch, tensorboard, client, pin=rest.get("pin", False))
 
 
@@ -153,8 +158,8 @@ def run_training(
     with ExitStack() as stack:
         record = stack.enter_context(open_reporters(terms.report_to, tensorboard, name=terms.name, output=output))
         network = client or stack.enter_context(Client())
-        diary = stack.enter_context(tracking(training.request, record, watch))
-        result, jobs = training.run(network, diary, pin=pin)
+        tracker = stack.enter_context(tracking(training.request, record, watch))
+        result, jobs = training.run(network, tracker, pin=pin)
     if training.request.adapter and "adapter" not in result.files:
         raise result.errors[0]
-    return Run(prepared.model, warn_of_errors(result), diary.rows, prepared.train, jobs, prepared.captured.parameters)
+    return Run(prepared.model, warn_of_errors(result), tracker.rows, prepared.train, jobs, prepared.captured.parameters)

@@ -1,4 +1,4 @@
-"""A captured training on one node or on several, as Python and the command line estimate and run it."""
+"""Estimates and runs a captured training job on one node or several, for both Python and the command line."""
 
 from __future__ import annotations
 
@@ -30,14 +30,17 @@ from .measuring import measured_whole
 from .reporters import check_reporters
 from .team import Team
 
-_NARROWEST_BYTES = 2  # of an uploaded weight
+_NARROWEST_BYTES = 2  # the smallest element size of an uploaded weight
 
 
 class Training:
-    """`request` is for all of it. With `nodes` among its terms, `team` divides it into many jobs."""
+    """A captured training run.
+
+    `request` describes the whole run. If the terms set `nodes`, `team` divides it into one job per node and round.
+    """
 
     def __init__(self, prepared: PreparedJob, terms: JobTerms, adapter: str = "", *, quiet: bool = False) -> None:
-        """Raises LocalError for whatever no node would take. `adapter`: see `JobRequest`."""
+        """Build the request, or raise LocalError if no node would accept it. `adapter` is an encoded `AdapterPlan`."""
         if terms.rounds and not terms.nodes and not quiet:
             warn("rounds has no effect without nodes")
         self.prepared = prepared
@@ -50,32 +53,36 @@ class Training:
             return client.estimate(self.request)
         return repeated(client.estimate(self.team.first_round[0]), self.team.jobs, self.team.rounds)
 
-    def run(self, client: Client, diary: ProgressTracker, *, pin: bool = False) -> tuple[Result, list[Result]]:
-        """The finished result, and the jobs that it was made of. See `follow`."""
+    def run(self, client: Client, tracker: ProgressTracker, *, pin: bool = False) -> tuple[Result, list[Result]]:
+        """Train, and return the overall result and the result of each job. See `follow` for interruptions."""
         if self.team is None:
-            jobs = [result := self._run_one(client, diary)]
+            result = self._run_one(client, tracker)
+            jobs = [result]
         else:
-            result, jobs = self.team.run(client, diary)
+            result, jobs = self.team.run(client, tracker)
         adapter = self.request.adapter
         folder = client.account.folder / RESULTS_FOLDER if adapter else None
         result = finish(result, adapter=adapter, folder=folder, measure=self.measure, pin=pin)
-        diary.conclude(result, self.prepared.order.steps)
+        tracker.conclude(result, self.prepared.order.steps)
         return result, jobs
 
-    def _run_one(self, client: Client, diary: ProgressTracker) -> Result:
+    def _run_one(self, client: Client, tracker: ProgressTracker) -> Result:
         job = client.submit(self.request, wait=False)
         try:
-            return follow(client, job, diary)
+            return follow(client, job, tracker)
         except ExecutionFailed:
-            if (other := upload_instead(self.request, client.result(job).unsold_reasons)) is None:
+            if (upload_request := upload_instead(self.request, client.result(job).unsold_reasons)) is None:
                 raise
-        return follow(client, client.submit(other, wait=False), diary)
+        return follow(client, client.submit(upload_request, wait=False), tracker)
 
 
-def checked_terms(rest: Mapping[str, Any]) -> JobTerms:
-    """Of the settings in OTHER_NAMES. Raises LocalError also if the result could not be pinned or reported."""
-    terms = terms_of(rest)
-    if (pin := flag("pin", rest.get("pin", False))) and terms.nodes:
+def checked_terms(settings: Mapping[str, Any]) -> JobTerms:
+    """Parse the job's terms from the settings named in OTHER_NAMES.
+
+    Raises LocalError if they are invalid, or if the requested pinning or reporting is unavailable.
+    """
+    terms = terms_of(settings)
+    if (pin := flag("pin", settings.get("pin", False))) and terms.nodes:
         fix = "leave it out, and add the folder of run.save to IPFS"
         raise LocalError("does not work with nodes: no receipt covers the combined weights", field="pin", fix=fix)
     check_pin(pin)
@@ -83,13 +90,15 @@ def checked_terms(rest: Mapping[str, Any]) -> JobTerms:
     return terms
 
 
-def check_by_shapes(job: Job, rest: Mapping[str, Any]) -> None:
-    """Order a fine-tuning with placeholders, before its weights are downloaded to be uploaded. Raises the LocalError
-    that the real weights would, unless only numbers can show it."""
-    terms = checked_terms(rest)
-    # as in a trace, libraries skip the checks for which they would read numbers
+def check_by_shapes(job: Job, settings: Mapping[str, Any]) -> None:
+    """Validate a fine-tuning with placeholder weights, before the real ones are downloaded for upload.
+
+    It raises the same LocalError as the real weights would, except for problems that depend on their values.
+    """
+    terms = checked_terms(settings)
+    # During an export, libraries skip the checks that would read tensor values.
     with weights_follow(), quietly_exporting():
         prepared = prepare(with_chunked_loss(job))
         frozen = check_order(prepared.order, prepared.blobs).frozen.tensors
-        check_upload_size(_NARROWEST_BYTES * sum(math.prod(one.held.shape) for one in frozen if one.on_hub))
+        check_upload_size(_NARROWEST_BYTES * sum(math.prod(tensor.held.shape) for tensor in frozen if tensor.on_hub))
         Training(prepared, terms, quiet=True)

@@ -1,5 +1,7 @@
-"""Solana's JSON-RPC as types: what is asked, and what a cluster answers. Whoever reads an answer as one of them refuses
-what is none; fields that nobody here needs are left out."""
+"""Typed requests and responses of Solana's JSON-RPC.
+
+Decoding into these types validates a response. Fields that the client does not need are omitted.
+"""
 
 from __future__ import annotations
 

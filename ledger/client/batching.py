@@ -23,9 +23,10 @@ class _Batch(Generic[K, V]):
 
 
 class Batcher(Generic[K, V]):
-    """The first caller runs `fetch` for all who join before the request leaves: no answer predates its question.
+    """Batches concurrent reads. The first caller runs `fetch` for all callers that join before the request is sent.
 
     `fetch` gets a function that closes the batch and returns its keys, and returns one value for each of them.
+    Later callers start a new batch, so no caller gets a value that was read before it asked.
     """
 
     def __init__(self, fetch: Callable[[Callable[[], list[K]]], Awaitable[Sequence[V]]], keys_max: int) -> None:
@@ -34,7 +35,7 @@ class Batcher(Generic[K, V]):
         self._open: _Batch[K, V] | None = None
 
     async def get(self, keys: Sequence[K]) -> list[V]:
-        """The values of `keys`, all from one call."""
+        """Return the values of `keys`, all from the same RPC call."""
         while True:
             batch = self._open
             if batch is None or len(batch.keys) + len(keys) > self._keys_max:

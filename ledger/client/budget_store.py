@@ -1,4 +1,4 @@
-"""Where the calls to one endpoint are counted: in memory, or in a file that all processes of a user share.
+"""Counts the calls to an RPC endpoint, in memory, or in a file that all processes of a user share.
 
 An endpoint limits an IP address, so a buyer, workers and jurors on one machine spend one budget. The file holds method
 names and times, never a URL. It is only a cache: when it is damaged or cannot be used, a process counts alone.
@@ -26,15 +26,15 @@ _USER = os.getuid() if hasattr(os, "getuid") else None  # on Windows each user h
 
 
 class Budget(msgspec.Struct):
-    """Times are seconds on the store's clock."""
+    """The state of one endpoint's rate limit. Times are seconds on the store's clock."""
 
     calls: list[tuple[float, str]] = []
-    """Until when each recent call counts, and its method."""
+    """The expiry time and method of each call in the sliding window."""
     paced_until: dict[str, float] = {}
-    """When the calls admitted so far would have been sent at an even pace, by method; "" for all methods."""
-    paused_until: float = 0.0  # by a Retry-After
+    """When the admitted calls would all have been sent at an even rate, by method. The key "" covers all methods."""
+    paused_until: float = 0.0  # set by a Retry-After header
     limits: dict[str, int] = {}
-    """What the endpoint has shown of its limits, by method; "" for all methods."""
+    """The limits that the endpoint has advertised, by method. The key "" covers all methods."""
     limits_until: float = 0.0
     written_at: float = 0.0
 
@@ -44,14 +44,14 @@ class BudgetStore:
 
     def __init__(self) -> None:
         self.budget = Budget()
-        """As last read."""
+        """The budget as it was last read."""
 
     def now(self) -> float:
         return trio.current_time()
 
     @contextmanager
     def locked(self) -> Iterator[bool]:
-        """Brings `budget` up to date and keeps what is done to it. Yields False when another process holds it."""
+        """Lock and reload `budget`, and save its changes on exit. Yields False if another process holds the lock."""
         yield True
 
 
@@ -71,7 +71,7 @@ class SharedBudgetStore(BudgetStore):
 
     @contextmanager
     def locked(self) -> Iterator[bool]:
-        """See BudgetStore. Never blocks: the holder may be a stopped process."""
+        """Lock, reload and save the file. This never blocks, because the lock's holder may be a stopped process."""
         lock = FileLock(self._path)
         try:
             self._folder.mkdir(mode=0o700, exist_ok=True)
@@ -92,9 +92,9 @@ class SharedBudgetStore(BudgetStore):
             lock.release()
 
     def _check_folder(self) -> None:
-        found = self._folder.lstat()
-        is_shared = _USER is not None and (found.st_uid != _USER or found.st_mode & 0o022)
-        if is_shared or not stat.S_ISDIR(found.st_mode):
+        status = self._folder.lstat()
+        is_shared = _USER is not None and (status.st_uid != _USER or status.st_mode & 0o022)
+        if is_shared or not stat.S_ISDIR(status.st_mode):
             raise PermissionError(f"{self._folder} is not a folder owned by this user")
 
     def _read(self) -> None:
@@ -103,6 +103,6 @@ class SharedBudgetStore(BudgetStore):
 
     def _load(self, raw: bytes) -> None:
         with suppress(msgspec.MsgspecError, ValueError):
-            found = msgspec.msgpack.decode(raw, type=Budget)
-            if found.written_at <= self.now():  # else it is from before a reboot
-                self.budget = found
+            budget = msgspec.msgpack.decode(raw, type=Budget)
+            if budget.written_at <= self.now():  # else it is from before a reboot
+                self.budget = budget

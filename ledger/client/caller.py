@@ -1,4 +1,4 @@
-"""One JSON-RPC call: its turn in the rate limit, retries after a 429 or an outage, and failures as our errors."""
+"""Makes JSON-RPC calls within the rate limit, retries after a 429 or an outage, and translates failures."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ _PREFLIGHT_FAILURE = -32002
 _BEHIND = (-32004, -32014, -32016)
 _UNHEALTHY = (-32603, -32005, -32019)
 _RATE_LIMITED = (429, -32429)  # some providers say it inside an HTTP 200
-_GIFTS = ("cyx_requestTokens", "cyx_fundPurse")
-_WRITES = ("sendTransaction", "requestAirdrop", *_GIFTS)
+_CYX_FAUCET_METHODS = ("cyx_requestTokens", "cyx_fundPurse")
+_WRITES = ("sendTransaction", "requestAirdrop", *_CYX_FAUCET_METHODS)
 _HTTP_REFUSALS = (400, 401, 402, 403, 405, 410, 413, 501)
 _HTTP_OUTAGES = (502, 503, 504)
 _HTTP_HINTS = {
@@ -49,36 +49,37 @@ _MESSAGE_MAX_CHARS = 300
 
 
 class RpcCaller:
-    """`name` stands for the endpoint in messages, and `secrets` are removed from them."""
+    """Calls one endpoint. Error messages refer to it by `name`, and have `secrets` redacted."""
 
     def __init__(self, transport: RpcTransport, name: str, limiter: RateLimiter, secrets: tuple[str, ...] = ()) -> None:
         self._transport = transport
         self._name = name
         self._limiter = limiter
         self._secrets = secrets
-        self._is_there = False  # until then the URL may be wrong, and a failure is reported at once
+        self._has_responded = False  # before the first response the URL may be wrong, so failures are not retried
 
     async def call(self, build: Callable[[], RpcCall], kind: type[T], *, urgent: bool = False) -> T:
-        """The result, which is of this kind. `build` is called when it is the call's turn, so batches grow till then.
+        """Make a call and decode its result as `kind`.
 
-        Raises ChainUnreachable or one of its kinds; ChainRejected only for a transaction or the faucet.
+        `build` runs only when the rate limiter admits the call, so a batch can grow until then. Raises ChainUnreachable
+        or a subclass, or ChainRejected if a transaction or faucet request is refused.
         """
         tries = 0
         pause_s = 0.0
-        patient_until = math.inf
+        retry_deadline = math.inf
         while True:
             await self._limiter.wait_turn(urgent=urgent)
-            question = build()
+            request = build()
             try:
-                reply = await self._post(question)
-                await self._limiter.observe(question.method, reply.headers)
-                return self._result(question.method, reply, kind)
-            except _Down as down:
-                # A server that has answered before is restarting, or has closed a kept-alive connection. What writes is
-                # never repeated behind its sender's back: the first copy may have arrived.
-                patient_until = min(patient_until, trio.current_time() + RESTART_PATIENCE_S)
-                if question.method in _WRITES or not self._is_there or trio.current_time() >= patient_until:
-                    raise ChainUnreachable(self._clean(str(down))) from None
+                reply = await self._post(request)
+                await self._limiter.observe(request.method, reply.headers)
+                return self._decode_result(request.method, reply, kind)
+            except _ServerDown as outage:
+                # A server that has answered before is restarting, or has closed an idle connection. Writes are never
+                # retried here, because the first copy may have arrived.
+                retry_deadline = min(retry_deadline, trio.current_time() + RESTART_PATIENCE_S)
+                if request.method in _WRITES or not self._has_responded or trio.current_time() >= retry_deadline:
+                    raise ChainUnreachable(self._redact(str(outage))) from None
                 await trio.sleep(pause_s)
                 pause_s = min(CHAIN_RETRY_MAX_S, max(CONFIRM_POLL_S, 2 * pause_s))
             except _RateLimited:
@@ -88,48 +89,48 @@ class RpcCaller:
                 if tries == RATE_LIMITED_TRIES or wait_s > RETRY_AFTER_MAX_S:
                     raise ChainUnreachable(self._http_text(429)) from None
 
-    def strange(self) -> ChainUnreachable:
+    def malformed_response(self) -> ChainUnreachable:
         return ChainUnreachable(f"the response of {self._name} is not Solana JSON-RPC")
 
-    async def _post(self, question: RpcCall) -> HttpResponse:
-        async with self._limiter.counted(question.method):
+    async def _post(self, request: RpcCall) -> HttpResponse:
+        async with self._limiter.counted(request.method):
             with trio.move_on_after(CHAIN_REQUEST_TIMEOUT_S):
                 try:
-                    return await self._transport.post(msgspec.json.encode(question))
+                    return await self._transport.post(msgspec.json.encode(request))
                 except ChainUnreachable as error:
-                    raise _Down(f"{self._name} {error}") from None
+                    raise _ServerDown(f"{self._name} {error}") from None
         raise ChainUnreachable(f"timeout: no answer from {self._name} within {CHAIN_REQUEST_TIMEOUT_S:.0f} s")
 
-    def _result(self, method: str, reply: HttpResponse, kind: type[T]) -> T:
+    def _decode_result(self, method: str, reply: HttpResponse, kind: type[T]) -> T:
         if reply.status == 429:
-            if reply.headers.get(METHOD_CALLS_HEADER) == "0":  # how public endpoints close a method
+            if reply.headers.get(METHOD_CALLS_HEADER) == "0":  # this is how public endpoints disable a method
                 raise RpcRefused(f"{self._name} does not serve {method}")
             raise _RateLimited
         if reply.status in _HTTP_REFUSALS:
             raise RpcRefused(self._http_text(reply.status), code=reply.status)
-        self._is_there |= reply.status in (200, 503)
+        self._has_responded |= reply.status in (200, 503)
         if reply.status in _HTTP_OUTAGES:
-            raise _Down(self._http_text(reply.status))
+            raise _ServerDown(self._http_text(reply.status))
         if reply.status != 200:
             raise ChainUnreachable(self._http_text(reply.status))
         try:
-            answer = msgspec.json.decode(reply.body, type=RpcResponse)
-            if answer.error is None:
-                return msgspec.json.decode(answer.result, type=kind)
-            refusal = self._refusal(answer.error, method)
+            response = msgspec.json.decode(reply.body, type=RpcResponse)
+            if response.error is None:
+                return msgspec.json.decode(response.result, type=kind)
+            refusal = self._translate_error(response.error, method)
         except (msgspec.MsgspecError, RecursionError, TypeError, ValueError):
-            raise self.strange() from None
+            raise self.malformed_response() from None
         raise refusal
 
-    def _refusal(self, error: Error, method: str) -> Exception:
-        message = shortened(self._clean(error.message), _MESSAGE_MAX_CHARS)
+    def _translate_error(self, error: Error, method: str) -> Exception:
+        message = shortened(self._redact(error.message), _MESSAGE_MAX_CHARS)
         if error.code in _RATE_LIMITED:
             return _RateLimited()
         if error.code in _BEHIND:
             return RpcBehind(f"{self._name} is behind: {message}")
         if error.code in _UNHEALTHY:
-            return _Down(f"{self._name} is unhealthy: {message}")
-        if error.code == _METHOD_NOT_FOUND and method in _GIFTS:
+            return _ServerDown(f"{self._name} is unhealthy: {message}")
+        if error.code == _METHOD_NOT_FOUND and method in _CYX_FAUCET_METHODS:
             text = f"{self._name} has no CYX faucet: only a local chain does"
             return LocalError(text, field="cyx", fix="request only SOL: --cyx 0")
         if method not in _WRITES:
@@ -143,22 +144,22 @@ class RpcCaller:
         hint = _HTTP_HINTS.get(status, "")
         return f"{self._name} answered HTTP {status}{hint and ': ' + hint}"
 
-    def _clean(self, text: str) -> str:
+    def _redact(self, text: str) -> str:
         for secret in self._secrets:
             text = text.replace(secret, REDACTED)
         return text
 
 
 class _RateLimited(Exception):
-    """The endpoint did not look at the request."""
+    """The endpoint refused the request because of its rate limit, without processing it."""
 
 
-class _Down(Exception):
-    """No response, or one from a proxy whose server is not there."""
+class _ServerDown(Exception):
+    """The server did not respond, is unhealthy, or is unreachable behind its proxy."""
 
 
 def _retry_after_s(headers: Mapping[str, str], default_s: float) -> float:
-    """Retry-After is seconds or a date. A date is compared with the response's own, since clocks differ."""
+    """Parse Retry-After as seconds or a date. A date is compared with the Date header, since clocks differ."""
     text = headers.get("retry-after", "")
     with suppress(ValueError):
         if (seconds := float(text)) >= 0:

@@ -15,12 +15,12 @@ PREFIX = b"chain/"
 
 
 def network_prefix(network: bytes) -> bytes:
-    """The start of the journal keys of one network, which is named by its genesis hash and program."""
+    """Return the journal key prefix of a network, which is identified by its genesis hash and program."""
     return PREFIX + sha256(network).digest()[:8]
 
 
 class ChainMemory:
-    """Without a journal it lasts as long as the process."""
+    """The newest slot and open contracts of one signer. Without a journal, they are kept in memory only."""
 
     def __init__(self, journal: Journal | None = None, network: bytes = b"") -> None:
         prefix = network_prefix(network)
@@ -29,7 +29,7 @@ class ChainMemory:
         self._jobs_prefix = prefix + b"/open/"
         self.slot = 0
         self.jobs: dict[JobId, int] = {}
-        """Contracts that may be open, each with the slot from which its absence means that it is gone for good."""
+        """Contracts that may be open, each with the slot from which a missing account proves that it is gone."""
         if journal is not None:
             self.slot = int.from_bytes(journal.get(self._slot_key) or b"", "big")
             for key, value in journal.items(self._jobs_prefix):
@@ -43,14 +43,14 @@ class ChainMemory:
                 self._journal.note(self._slot_key, slot.to_bytes(8, "big"))
 
     def keep(self, job: JobId, slot: int) -> None:
-        """On disk when this returns, and the newest slot with it."""
+        """Record that a contract may be open. A new record is synced to disk, together with the newest slot."""
         if job not in self.jobs or slot < self.jobs[job]:
             self.jobs[job] = slot
             if self._journal is not None:
                 self._journal.put(self._jobs_prefix + job, slot.to_bytes(8, "big"))
 
     def missing(self, job: JobId, slot: int) -> None:
-        """The chain had no such contract in `slot` or later."""
+        """Forget a contract whose account was absent in `slot` or later, unless it may still be created."""
         if self.jobs.get(job, slot) <= slot:
             self.forget(job)
 

@@ -1,8 +1,8 @@
-"""The compute limit and the priority fee of a transaction.
+"""Chooses the compute unit limit and the priority fee of a transaction.
 
-The limit follows a simulation of the very transaction: leaders rank by fee over requested units, so the default of
-200,000 an instruction loses even where nobody pays. The price follows what landed lately on the same accounts, rises
-after each transaction that expired, and never exceeds the policy's maximum.
+The limit comes from simulating the transaction. Leaders rank by fee per requested unit, so the default of 200,000 units
+per instruction is a disadvantage even when nobody pays priority fees. The price follows recent fees on the same
+accounts, rises after each expired attempt, and never exceeds the policy's maximum.
 """
 
 from __future__ import annotations
@@ -27,48 +27,50 @@ from .rpc import Rpc
 
 COMPUTE_BUDGET_PROGRAM = Pubkey.from_string("ComputeBudget111111111111111111111111111111")
 LAMPORTS_PER_SIGNATURE = 5_000  # the base fee of Solana
-BUDGET_UNITS = 300  # what two instructions of the compute-budget program cost themselves
+BUDGET_UNITS = 300  # the cost of the two compute budget instructions themselves
 _SET_UNIT_LIMIT = 2
 _SET_UNIT_PRICE = 3
 _MICRO = 1_000_000
 
 
 def set_budget(units: int, price: int) -> list[Instruction]:
-    """Limit in compute units, price in micro-lamports for each of them."""
+    """Return the instructions that set a limit of `units` compute units, at `price` micro-lamports per unit."""
     limit = Instruction(COMPUTE_BUDGET_PROGRAM, struct.pack("<BI", _SET_UNIT_LIMIT, units), [])
     priority = Instruction(COMPUTE_BUDGET_PROGRAM, struct.pack("<BQ", _SET_UNIT_PRICE, price), [])
     return [limit, priority] if price else [limit]
 
 
 def fee_of(instructions: Sequence[Instruction], signers: int) -> int:
-    """The lamports that a transaction of ours costs. Signatures that the precompile checks are paid for too."""
-    checked = sum(one.data[0] for one in instructions if one.program_id == ED25519_PRECOMPILE)
+    """Return a transaction's fee in lamports. Signatures that the precompile checks are charged too."""
+    precompile_signatures = sum(
+        instruction.data[0] for instruction in instructions if instruction.program_id == ED25519_PRECOMPILE
+    )
     budget = {
-        one.data[0]: int.from_bytes(one.data[1:], "little")
-        for one in instructions
-        if one.program_id == COMPUTE_BUDGET_PROGRAM
+        instruction.data[0]: int.from_bytes(instruction.data[1:], "little")
+        for instruction in instructions
+        if instruction.program_id == COMPUTE_BUDGET_PROGRAM
     }
     priority = -(-budget.get(_SET_UNIT_LIMIT, 0) * budget.get(_SET_UNIT_PRICE, 0) // _MICRO)
-    return LAMPORTS_PER_SIGNATURE * (signers + checked) + priority
+    return LAMPORTS_PER_SIGNATURE * (signers + precompile_signatures) + priority
 
 
 async def going_price(rpc: Rpc, instructions: Sequence[Instruction]) -> int:
-    """Micro-lamports a unit that three quarters of the recent slots were below, on the accounts that are written.
+    """Return the 75th percentile of recent priority fees on the writable accounts, in micro-lamports per unit.
 
-    0 where the policy allows no priority fee, where nobody pays one, or where the cluster does not say.
+    It is 0 if the policy disables priority fees or the cluster reports none.
     """
     if rpc.policy.priority_fee_max_lamports == 0:
         return 0
-    written = {bytes(meta.pubkey) for one in instructions for meta in one.accounts if meta.is_writable}
+    writable = {bytes(meta.pubkey) for instruction in instructions for meta in instruction.accounts if meta.is_writable}
     try:
-        fees = sorted(await rpc.prioritization_fees(sorted(written)[:PRIORITY_FEE_ACCOUNTS_MAX]))
+        fees = sorted(await rpc.prioritization_fees(sorted(writable)[:PRIORITY_FEE_ACCOUNTS_MAX]))
     except ChainUnreachable:
         return 0
     return fees[len(fees) * 3 // 4] if fees else 0
 
 
 def raised(price: int, misses: int) -> int:
-    """The price after so many transactions have expired."""
+    """Return the unit price to offer after `misses` attempts have expired."""
     if not misses:
         return price
     factor: int = PRICE_RAISE_FACTOR ** (misses - 1)
@@ -76,7 +78,7 @@ def raised(price: int, misses: int) -> int:
 
 
 def out_of_units(error: Any) -> bool:
-    """Whether Solana's error can mean that the compute limit was too low."""
+    """Return whether Solana's error can mean that the compute limit was too low."""
     match error:
         case {"InstructionError": [_, "ComputationalBudgetExceeded" | "ProgramFailedToComplete"]}:
             return True
@@ -84,13 +86,13 @@ def out_of_units(error: Any) -> bool:
 
 
 def priced(units: int, price: int, fee_max_lamports: int) -> list[Instruction]:
-    """The budget for a transaction that took `units` in simulation, its fee within `fee_max_lamports`."""
+    """Return the budget instructions for a transaction that used `units` in simulation, with a capped priority fee."""
     limit = min(COMPUTE_UNITS_MAX, units * COMPUTE_UNITS_MARGIN_PERCENT // 100 + BUDGET_UNITS)
     return set_budget(limit, min(price, fee_max_lamports * _MICRO // limit))
 
 
 def without_budget(error: Any, count: int) -> Any:
-    """Solana's error with the index of an instruction as if the first `count` had not been there."""
+    """Shift the instruction index in a Solana error so that it ignores the `count` leading budget instructions."""
     match error:
         case {"InstructionError": [int(index), detail]}:
             return {"InstructionError": [index - count, detail]}

@@ -1,4 +1,4 @@
-"""What an RPC URL tells about its endpoint, and how to name it without the API key that it may hold.
+"""Validates and classifies RPC URLs, and redacts the API keys that they may hold.
 
 Providers put keys into the user part, the path or the query, so all three count as secret.
 """
@@ -14,15 +14,15 @@ from ...protocol.errors import LocalError
 
 REDACTED = "[redacted]"
 PRIVATE_CHAIN_PATH = "/invite/"  # followed by the access token
-_SECRET_MIN_CHARS = 8  # shorter parts of a URL, such as "v2" or "api-key", are words and may stand in any message
+_SECRET_MIN_CHARS = 8  # shorter parts, such as "v2" or "api-key", are ordinary words and are not redacted
 
 
 def check_url(url: str) -> None:
-    """LocalError unless `url` can name an RPC endpoint."""
+    """Raise LocalError unless `url` can name an RPC endpoint."""
     try:
         parts = urlsplit(url)
         valid = parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0
-    except ValueError:  # a port that is none, or half an IPv6 address
+    except ValueError:  # an invalid port, or an incomplete IPv6 address
         valid = False
     if not valid or not url.isprintable():
         text = f"{redact_url(url)!r} is not a URL of an RPC server"
@@ -30,7 +30,7 @@ def check_url(url: str) -> None:
 
 
 def redact_url(url: str) -> str:
-    """`url` without anything that may be a key. It need not be a valid URL."""
+    """Return `url` with every part that may be a key redacted. It need not be a valid URL."""
     scheme, user, host, rest = _split(url)
     hidden_user = f"{REDACTED}@" if user else ""
     hidden_rest = rest if rest in ("", "/") else f"/{REDACTED}"
@@ -38,23 +38,23 @@ def redact_url(url: str) -> str:
 
 
 def origin(url: str) -> str:
-    """Scheme, host and port."""
+    """Return the scheme, host and port of `url`."""
     scheme, _, host, _ = _split(url)
     return scheme + host
 
 
 def secrets_in(url: str) -> tuple[str, ...]:
-    """The parts of `url` that must not be repeated, longest first: some servers quote the request in their errors."""
+    """Return the parts of `url` to redact, longest first. Some servers quote the request in their errors."""
     _, user, _, rest = _split(url)
     parts = {form for part in re.split(r"[/?&=:#;]", f"{user}/{rest}") for form in (part, unquote(part))}
     return tuple(sorted((part for part in parts if len(part) >= _SECRET_MIN_CHARS), key=len, reverse=True))
 
 
 def is_own_validator(url: str) -> bool:
-    """Whether `url` names a validator or local chain on this machine or a private network, which has no rate limit.
+    """Return whether `url` names a validator on this machine or a private network, which has no rate limit.
 
-    A validator serves at the root. A path, a query or a user means that a provider or a proxy stands before it. A
-    private chain counts wherever it runs: its limit is far above a public endpoint's, and it says when that is reached.
+    A validator serves at the root, so a path, query or user indicates a provider or proxy. A private chain qualifies
+    wherever it runs, because its limit is far above a public endpoint's and it reports when that is reached.
     """
     _, user, _, rest = _split(url)
     host = urlsplit(url).hostname or ""
@@ -69,8 +69,8 @@ def is_own_validator(url: str) -> bool:
 
 
 def _split(url: str) -> tuple[str, str, str, str]:
-    """Scheme with its "://", user part, host with port, and the rest."""
+    """Split a URL into its scheme with "://", its user part, its host with port, and the rest."""
     host = r"(?:\[[^\]/]*\]|[^/?#&:\s]*)(?::[0-9]{1,5}(?![^/?#]))?"
-    found = re.fullmatch(rf"([A-Za-z+]*://)?(?:([^/?#]*)@)?({host})(.*)", url, re.DOTALL)
-    assert found is not None, "every text matches"
-    return found[1] or "", found[2] or "", found[3], found[4]
+    match = re.fullmatch(rf"([A-Za-z+]*://)?(?:([^/?#]*)@)?({host})(.*)", url, re.DOTALL)
+    assert match is not None, "every text matches"
+    return match[1] or "", match[2] or "", match[3], match[4]

@@ -19,59 +19,60 @@ from .transport import HttpResponse, RpcTransport
 
 PROBE_STAGGER_S = 0.25
 PROBE_TIMEOUT_S = 10.0
-LOCATE_AFTER_S = 2.0  # of silence at a chain's known addresses
-_CHAINS_STATUSES = (200, 401, 429)  # any other is a proxy's, or that of a stranger who has the address now
+LOCATE_AFTER_S = 2.0  # search for a chain after its known addresses have been silent this long
+_CHAINS_STATUSES = (200, 401, 429)  # any other status comes from a proxy, or from the address's new owner
 _PROBE = b'{"jsonrpc":"2.0","id":0,"method":"getGenesisHash"}'
 
-Connect = Callable[
-    [httpx2.AsyncBaseTransport, str, bool], RpcTransport
-]  # takes a pool, a URL, and whether it is pinned
+Connect = Callable[[httpx2.AsyncBaseTransport, str, bool], RpcTransport]
+"""Builds a transport from a connection pool, a URL, and whether the certificate is pinned."""
 
 
 class FailoverTransport:
-    """See RpcTransport. An address is kept until a request to it fails or times out.
+    """An `RpcTransport` that uses one address until a request to it fails or times out.
 
     The next one is chosen by a race of harmless probes, so a transaction is never sent twice.
     """
 
     def __init__(self, url: str, connect: Connect) -> None:
-        """Raises LocalError for a URL or a proxy that cannot be used."""
-        self._given = url
+        """Prepare a connection pool per address. Raises LocalError for a URL or a proxy that cannot be used."""
+        self._original_url = url
         self._connect = connect
         self._pools: list[httpx2.AsyncBaseTransport] = []
-        self._chosen: tuple[str, RpcTransport] | None = None
-        self._choosing = trio.Lock()
+        self._current_route: tuple[str, RpcTransport] | None = None
+        self._route_lock = trio.Lock()
         self._use(current_url(url))
 
     async def post(self, body: bytes) -> HttpResponse:
-        """See RpcTransport."""
-        name, transport = chosen = await self._choose()
+        """Send a request to the current address, choosing one first if necessary."""
+        route = await self._choose()
+        name, transport = route
         try:
             return await transport.post(body)
         except BaseException as error:  # a timeout arrives as a cancellation
-            if self._chosen is chosen and len(self._routes) > 1:
-                self._chosen = None
-            if isinstance(error, ChainUnreachable) and name != origin(self._given):
+            if self._current_route is route and len(self._routes) > 1:
+                self._current_route = None
+            if isinstance(error, ChainUnreachable) and name != origin(self._original_url):
                 raise ChainUnreachable(f"at its address {name} {error}") from None
             raise
 
     async def locate(self) -> None:
-        """Have a chain that does not answer searched for, if it has a locator. The next request reports a failure."""
-        if (search := locator_of(self._given)) is None:
+        """Run the chain's locator if the chain does not answer. If that fails too, the next request reports it."""
+        if (search := locator_of(self._original_url)) is None:
             return
 
-        async def probe(failed: trio.Event) -> None:
+        async def probe(failure_event: trio.Event) -> None:
             with suppress(ChainUnreachable):
                 if (await self.post(_PROBE)).status in _CHAINS_STATUSES:
                     return nursery.cancel_scope.cancel()
-            failed.set()
+            failure_event.set()
 
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(probe, failed := trio.Event())
+            failure_event = trio.Event()
+            nursery.start_soon(probe, failure_event)
             with trio.move_on_after(LOCATE_AFTER_S):
-                await failed.wait()
+                await failure_event.wait()
             with suppress(CyxError):
-                await search(self._given)
+                await search(self._original_url)
             nursery.cancel_scope.cancel()
 
     async def aclose(self) -> None:
@@ -83,49 +84,53 @@ class FailoverTransport:
         # Connections are kept alive, since public endpoints limit new ones too.
         options = {"limits": httpx2.Limits(keepalive_expiry=RPC_KEEPALIVE_S)}
         pin: ssl.SSLContext | None = pinned_context(routes.certificate) if routes.certificate else None
-        self._pools = [async_transport(one, **options, **({"verify": pin} if pin else {})) for one in routes.urls]
+        self._pools = [
+            async_transport(route_url, **options, **({"verify": pin} if pin else {})) for route_url in routes.urls
+        ]
         pairs = zip(routes.urls, self._pools, strict=True)
-        self._url, self._routes = url, [(origin(one), self._connect(pool, one, bool(pin))) for one, pool in pairs]
-        self._chosen = self._routes[0] if len(self._routes) == 1 else None
+        self._routes = [(origin(route_url), self._connect(pool, route_url, bool(pin))) for route_url, pool in pairs]
+        self._url = url
+        self._current_route = self._routes[0] if len(self._routes) == 1 else None
 
     async def _choose(self) -> tuple[str, RpcTransport]:
-        if self._chosen is not None and self._url == current_url(self._given):
-            return self._chosen
-        async with self._choosing:
-            if self._url != (url := current_url(self._given)):
-                former = self._pools
+        if self._current_route is not None and self._url == current_url(self._original_url):
+            return self._current_route
+        async with self._route_lock:
+            if self._url != (url := current_url(self._original_url)):
+                old_pools = self._pools
                 try:
                     self._use(url)
                 except LocalError as error:
                     raise ChainUnreachable(f"has moved to an address that cannot be used: {error}") from None
-                await _close(former)
-            self._chosen = self._chosen or await self._race()
-            return self._chosen
+                await _close(old_pools)
+            self._current_route = self._current_route or await self._race()
+            return self._current_route
 
     async def _race(self) -> tuple[str, RpcTransport]:
         causes = {name: "did not answer in time" for name, _ in self._routes}
-        answered: list[tuple[str, RpcTransport]] = []
+        live_routes: list[tuple[str, RpcTransport]] = []
 
-        async def probe(route: tuple[str, RpcTransport], failed: trio.Event) -> None:
+        async def probe(route: tuple[str, RpcTransport], failure_event: trio.Event) -> None:
             try:
                 await route[1].post(_PROBE)
             except ChainUnreachable as error:
                 causes[route[0]] = str(error)
-                failed.set()
+                failure_event.set()
             else:
-                answered.append(route)
+                live_routes.append(route)
                 nursery.cancel_scope.cancel()
 
         with trio.move_on_after(PROBE_TIMEOUT_S):
             async with trio.open_nursery() as nursery:
                 for route in self._routes:
-                    nursery.start_soon(probe, route, failed := trio.Event())
+                    failure_event = trio.Event()
+                    nursery.start_soon(probe, route, failure_event)
                     with trio.move_on_after(PROBE_STAGGER_S):
-                        await failed.wait()
-        if answered:
-            return answered[0]
-        listed = "; ".join(f"{name} {cause}" for name, cause in causes.items())
-        raise ChainUnreachable(f"cannot be reached at any of its {len(causes)} addresses: {listed}")
+                        await failure_event.wait()
+        if live_routes:
+            return live_routes[0]
+        details = "; ".join(f"{name} {cause}" for name, cause in causes.items())
+        raise ChainUnreachable(f"cannot be reached at any of its {len(causes)} addresses: {details}")
 
 
 async def _close(pools: list[httpx2.AsyncBaseTransport]) -> None:

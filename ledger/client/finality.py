@@ -1,4 +1,4 @@
-"""Waiting for `finalized`, some 32 slots after `confirmed`. Only what calls money final does that."""
+"""Waits for the `finalized` commitment, about 32 slots after `confirmed`, before a payment is reported as final."""
 
 from __future__ import annotations
 
@@ -20,18 +20,18 @@ async def wait_until_final(rpc: Rpc, signature: str = "", *, waiting: Callable[[
     if rpc.policy.commitment != "finalized":
         return
     slot = rpc.seen_slot
-    told = False
+    has_notified = False
     with trio.move_on_after(FINALIZE_TIMEOUT_S):
         while True:
             with suppress(ChainUnreachable):
                 if await _is_final(rpc, signature) if signature else await rpc.finalized_slot() >= slot:
                     return
-            if not told:
-                told = True
+            if not has_notified:
+                has_notified = True
                 waiting()
             await trio.sleep(FINALIZE_POLL_S)
-    what = f"transaction {signature}" if signature else f"slot {slot}"
-    raise NotFinalYet(f"{what} is confirmed but not final yet, after {FINALIZE_TIMEOUT_S:.0f} s: do not pay again")
+    subject = f"transaction {signature}" if signature else f"slot {slot}"
+    raise NotFinalYet(f"{subject} is confirmed but not final yet, after {FINALIZE_TIMEOUT_S:.0f} s: do not pay again")
 
 
 async def _is_final(rpc: Rpc, signature: str) -> bool:

@@ -27,12 +27,14 @@ with postponed(("pydantic", "solana._pydantic", "solana.rpc.jsonrpc", "solana.rp
     from solana.rpc.types import URI
 
 _HEADERS = {"content-type": "application/json", "accept-encoding": "gzip", "user-agent": "cyxnode"}
-_FORGED = "is not this network's server: its TLS certificate is not the one in the invite, so nothing was sent to it"
+_WRONG_CERTIFICATE = (
+    "is not this network's server: its TLS certificate is not the one in the invite, so nothing was sent to it"
+)
 
 
 @asynccontextmanager
 async def open_http_rpc(url: str, policy: SendPolicy | None = None) -> AsyncIterator[JsonRpc]:
-    """A client whose connections close with the context. LocalError for a URL or a proxy that cannot be used."""
+    """Open an RPC client whose connections close on exit. Raises LocalError for an unusable URL or proxy."""
     check_url(url)
     policy = policy or SendPolicy()
     setting = policy.rate_limit or parse_rate_limit(os.environ.get(RATE_LIMIT_VARIABLE) or "auto")
@@ -43,7 +45,7 @@ async def open_http_rpc(url: str, policy: SendPolicy | None = None) -> AsyncIter
 
 
 class HttpTransport(AsyncHTTPProvider):
-    """See RpcTransport: solana-py's provider on our connection pool.
+    """An `RpcTransport` that runs solana-py's provider on our connection pool.
 
     It knows only the URL's origin, since httpx logs every URL and this one may hold an API key. It repeats no request
     on its own, because only `JsonRpc` knows which calls are safe to repeat.
@@ -58,25 +60,27 @@ class HttpTransport(AsyncHTTPProvider):
         self.session = httpx2.AsyncClient(transport=_Endpoint(pool, url), timeout=None, trust_env=False)
 
     async def post(self, body: bytes) -> HttpResponse:
-        """See RpcTransport. The provider's public methods drop the headers, which carry the rate limits."""
+        """Send a request through the provider's private method, since its public ones drop the rate limit headers."""
         try:
             response = await self._post_request(body.decode(), _HEADERS)
         except (httpx2.HTTPError, httpx2.InvalidURL, OSError, UnicodeError) as error:
             cause = _root_cause(error)
             if self._pinned and isinstance(cause, ssl.SSLCertVerificationError):
-                raise ChainUnreachable(_FORGED) from None
-            raise ChainUnreachable(f"did not answer: {_in_words(cause)}") from None
+                raise ChainUnreachable(_WRONG_CERTIFICATE) from None
+            raise ChainUnreachable(f"did not answer: {_describe_error(cause)}") from None
         return HttpResponse(response.status_code, response.content, dict(response.headers))
 
 
 def _root_cause(error: BaseException) -> BaseException:
-    """httpcore keeps the cause of a failed TLS handshake only as an argument, and trio groups failed connections."""
+    """Return the innermost exception behind `error`. httpcore keeps the cause of a failed TLS handshake only as an
+    argument, and trio groups failed connections.
+    """
     inner = [error.__cause__, *(error.exceptions if isinstance(error, BaseExceptionGroup) else error.args)]
-    return next((_root_cause(one) for one in inner if isinstance(one, BaseException)), error)
+    return next((_root_cause(cause) for cause in inner if isinstance(cause, BaseException)), error)
 
 
-def _in_words(error: BaseException) -> str:
-    """Without the error's number and the socket's address. DNS and TLS have their own numbers."""
+def _describe_error(error: BaseException) -> str:
+    """Describe an error without its errno and socket address. DNS and TLS errors have their own numbering."""
     if isinstance(error, OSError) and error.errno and not isinstance(error, socket.gaierror | ssl.SSLError):
         return os.strerror(error.errno)
     return getattr(error, "strerror", None) or str(error) or type(error).__name__
@@ -90,17 +94,19 @@ class _Endpoint(httpx2.AsyncBaseTransport):
         self._url = url
 
     async def handle_async_request(self, request: httpx2.Request) -> httpx2.Response:
-        sent = httpx2.Request("POST", self._url, content=request.content, headers=_HEADERS)
-        if sent.url.userinfo:
-            sent = next(httpx2.BasicAuth(sent.url.username, sent.url.password).auth_flow(sent))
-        response = await self._pool.handle_async_request(sent)
-        received = bytearray()
+        full_request = httpx2.Request("POST", self._url, content=request.content, headers=_HEADERS)
+        if full_request.url.userinfo:
+            full_request = next(
+                httpx2.BasicAuth(full_request.url.username, full_request.url.password).auth_flow(full_request)
+            )
+        response = await self._pool.handle_async_request(full_request)
+        body = bytearray()
         try:
-            async for piece in response.aiter_bytes():
-                received += piece
-                if len(received) > RPC_ANSWER_MAX_BYTES:
+            async for chunk in response.aiter_bytes():
+                body += chunk
+                if len(body) > RPC_ANSWER_MAX_BYTES:
                     raise ChainUnreachable(f"answered with more than {RPC_ANSWER_MAX_BYTES} bytes")
         finally:
             await response.aclose()
         headers = [(name, value) for name, value in response.headers.raw if name.lower() != b"content-encoding"]
-        return httpx2.Response(response.status_code, headers=headers, content=bytes(received))
+        return httpx2.Response(response.status_code, headers=headers, content=bytes(body))

@@ -1,4 +1,4 @@
-"""The port `Ledger` on any Solana cluster: accounts decoded, instructions turned into confirmed transactions."""
+"""Implements the `Ledger` port on any Solana cluster, by decoding accounts and sending confirmed transactions."""
 
 from __future__ import annotations
 
@@ -80,7 +80,10 @@ log = structlog.get_logger()
 
 
 class LedgerClient:
-    """The program `program` (32 bytes) as seen and signed by `key`, through `rpc`."""
+    """A client of the escrow program at the address `program`, which signs with `key`.
+
+    The `Ledger` port documents its methods.
+    """
 
     def __init__(self, rpc: HistoryRpc, key: KeyPair, program: bytes) -> None:
         self._rpc = rpc
@@ -88,10 +91,11 @@ class LedgerClient:
         self._signer = key.node_id
         self._program = Pubkey.from_bytes(program)
         self._config: Config | None = None
-        self._signed = BoundedDict[str, int](SIGNED_KNOWN_MAX)
+        self._sent_fees = BoundedDict[str, int](SIGNED_KNOWN_MAX)
         self._slot_ms = SLOT_MS_UNMEASURED
         self._memory = ChainMemory()
-        self._strangers = BoundedDict[JobId, None](RPC_ACCOUNTS_MAX)  # other parties' contracts that were read lately
+        # Other parties' contracts that were read recently.
+        self._foreign_jobs = BoundedDict[JobId, None](RPC_ACCOUNTS_MAX)
         self._listing_refused = False
 
     @property
@@ -101,27 +105,27 @@ class LedgerClient:
 
     @property
     def signer(self) -> NodeId:
-        """Whose key signs."""
+        """The public key that signs this client's transactions."""
         return self._signer
 
     @property
     def slot_ms(self) -> int:
-        """See the port."""
         return self._slot_ms
 
     @property
     def poll_s(self) -> float:
-        """See the port."""
         return self._rpc.poll_s
 
     async def resume(self, journal: Journal) -> None:
-        """See the port."""
-        self._memory = memory = ChainMemory(journal, (await self.config()).genesis + self.program)
-        behind = memory.slot - self._rpc.seen_slot
-        if behind <= 0 or (behind > ROLLBACK_SLOTS and not memory.jobs):
+        memory = ChainMemory(journal, (await self.config()).genesis + self.program)
+        self._memory = memory
+        slots_behind = memory.slot - self._rpc.seen_slot
+        if slots_behind <= 0 or (slots_behind > ROLLBACK_SLOTS and not memory.jobs):
             return
         self._rpc.require_slot(memory.slot)
-        log.warning("waiting for the RPC server to reach a slot that was seen before", slot=memory.slot, behind=behind)
+        log.warning(
+            "waiting for the RPC server to reach a slot that was seen before", slot=memory.slot, behind=slots_behind
+        )
         with trio.move_on_after(CATCH_UP_TIMEOUT_S):
             while True:
                 with suppress(RpcBehind):
@@ -131,59 +135,54 @@ class LedgerClient:
         await self._rpc.slot()
 
     async def finalized(self, waiting: Callable[[], None] = lambda: None) -> None:
-        """See the port."""
         await wait_until_final(self._rpc, waiting=waiting)
 
     async def config(self) -> Config:
-        """The Config account, read once: it does not change. LocalError when the program is not initialised there."""
+        """Return the immutable Config account, cached. Raises LocalError if the program is not initialised."""
         if self._config is None:
             account = await self._rpc.get_account(bytes(config_address(self._program)))
             if account is None:
                 text = f"no initialised program {base58(self.program)} on this cluster"
                 raise LocalError(text, field="program", fix="check the program id and the RPC address")
-            self._config, self._slot_ms = decode_config(self._owned(account)), await self._rpc.slot_ms()
+            config = decode_config(self._program_data(account))
+            self._slot_ms = await self._rpc.slot_ms()
+            self._config = config
         return self._config
 
     async def genesis(self) -> bytes:
-        """See the port. Empty where the program is not initialised."""
+        """Read the genesis hash from Config without caching. Returns empty bytes if the program is not initialised."""
         account = await self._rpc.get_account(bytes(config_address(self._program)))
-        return b"" if account is None else decode_config(self._owned(account)).genesis
+        return b"" if account is None else decode_config(self._program_data(account)).genesis
 
     async def slot(self) -> int:
-        """See the port."""
         self._slot_ms = await self._rpc.slot_ms()
         return await self._rpc.slot()
 
     async def purse(self, owner: NodeId, *, finalized: bool = False) -> Purse | None:
-        """See the port."""
         config = await self.config()
         address = bytes(purse_address(self._program, owner))
         [account] = await self._read([address], finalized)
-        if account is None or account.owner != self.program:  # strangers may have sent lamports to its address
+        if account is None or account.owner != self.program:  # anybody can send lamports to the address
             return None
         slot = self._rpc.seen_slot
         rent = await self._rpc.rent(PURSE_BYTES)
         return decode_purse(account.data, config, slot=slot, lamports=max(0, account.lamports - rent))
 
     async def roll(self, pool: bytes) -> JurorRegistry:
-        """See the port."""
         account = await self._rpc.get_account(bytes(registry_address(self._program, pool)))
         if account is None or account.owner != self.program:
             return JurorRegistry(pool, ())
         return decode_registry(account.data)
 
     async def contract(self, job: JobId) -> Contract | None:
-        """See the port."""
         return (await self._contracts([job])).get(job)
 
     async def contracts(self, party: NodeId) -> tuple[Contract, ...]:
-        """See the port."""
         if party == self._signer:
             await self._settle_starts()
-        return (*await self._holding(REQUESTER_AT, party), *await self._holding(WORKER_AT, party))
+        return (*await self._contracts_with_key(REQUESTER_AT, party), *await self._contracts_with_key(WORKER_AT, party))
 
     async def former_contract(self, job: JobId) -> Contract | None:
-        """See the port."""
         treasury = (await self.config()).treasury
         calls = ContractCalls(self._rpc, self.program, bytes(contract_address(self._program, job)))
         with suppress(RpcRefused):
@@ -197,54 +196,68 @@ class LedgerClient:
         return None
 
     async def fee(self, signature: str) -> int | None:
-        """See the port. That of a transaction which this client has sent is known without asking."""
-        if signature in self._signed:
-            return self._signed[signature]
+        """Return a transaction's fee in lamports, or None. This client's recent transactions need no RPC call."""
+        if signature in self._sent_fees:
+            return self._sent_fees[signature]
         with suppress(RpcRefused):
-            past = await read_transaction(self._rpc, signature)
-            return past.fee if past is not None else None
+            transaction = await read_transaction(self._rpc, signature)
+            return transaction.fee if transaction is not None else None
         return None
 
-    async def _holding(self, at: int, key: bytes) -> tuple[Contract, ...]:
-        """Contracts with these 32 bytes at this place. Where the endpoint refuses to list accounts, those among the
-        contracts that this client knows of."""
+    async def _contracts_with_key(self, offset: int, key: bytes) -> tuple[Contract, ...]:
+        """Return the contracts whose account has `key` at byte `offset`.
+
+        If the endpoint refuses to list accounts, only the contracts that this client knows of are searched.
+        """
         try:
-            found = await self._rpc.get_program_accounts(
-                self.program, tag=CONTRACT_TAG, size=CONTRACT_BYTES, holding=(at, key)
+            accounts = await self._rpc.get_program_accounts(
+                self.program, tag=CONTRACT_TAG, size=CONTRACT_BYTES, holding=(offset, key)
             )
         except RpcRefused as refusal:
             if not self._listing_refused:
                 log.warning("contracts cannot be listed: falling back to the journal and peers", cause=str(refusal))
             self._listing_refused = True
-            known = (await self._contracts(await self._known_jobs(key if at == REQUESTER_AT else None))).values()
-            return tuple(one for one in known if key == (one.requester if at == REQUESTER_AT else one.worker))
-        contracts = tuple(_decode(self._owned(account)) for _, account in found)
+            candidates = (
+                await self._contracts(await self._known_jobs(key if offset == REQUESTER_AT else None))
+            ).values()
+            return tuple(
+                contract
+                for contract in candidates
+                if key == (contract.requester if offset == REQUESTER_AT else contract.worker)
+            )
+        contracts = tuple(_decode(self._program_data(account)) for _, account in accounts)
         for contract in contracts:
             self._remember(contract)
         return contracts
 
     async def _known_jobs(self, buyer: bytes | None) -> list[JobId]:
-        """A buyer's jobs are numbered, so its purse names also those whose start it has never seen."""
+        """Return the ids of remembered contracts, and of the most recent jobs of `buyer`.
+
+        A buyer's jobs are numbered, so its escrow account also reveals contracts whose start this client never saw.
+        """
         purse = await self.purse(NodeId(buyer)) if buyer is not None else None
         numbers = range(purse.newest_number, 0, -1)[:RPC_ACCOUNTS_MAX] if purse is not None else ()
-        numbered = (job_id(purse.owner, number) for number in numbers) if purse is not None else ()
-        return sorted({*self._memory.jobs, *self._strangers, *numbered})
+        recent_jobs = (job_id(purse.owner, number) for number in numbers) if purse is not None else ()
+        return sorted({*self._memory.jobs, *self._foreign_jobs, *recent_jobs})
 
     async def _settle_starts(self) -> None:
         """Wait for each `Start` that may still land, such as one sent before a crash, and forget what has ended."""
         if not self._memory.jobs:
             return
-        last = await self.slot() + BLOCKHASHES_MAX
+        last_slot = await self.slot() + BLOCKHASHES_MAX
         with trio.move_on_after(SEND_TIMEOUT_S):
             while True:
                 slot = await self.slot()
-                found = await self._contracts(sorted(self._memory.jobs))
-                if slot > last or self._memory.jobs.keys() <= found.keys():
+                contracts = await self._contracts(sorted(self._memory.jobs))
+                if slot > last_slot or self._memory.jobs.keys() <= contracts.keys():
                     return
                 await trio.sleep(CHAIN_RETRY_MAX_S)
 
     def _remember(self, contract: Contract) -> None:
-        """A closed contract stays on the chain until its buyer releases it, so only the buyer has to remember it."""
+        """Update the set of tracked contracts.
+
+        A closed contract stays on the chain until its buyer releases it, so the worker can forget it.
+        """
         if self._signer == contract.worker and contract.closed:
             self._memory.saw_slot(self._rpc.seen_slot)
             self._memory.forget(contract.job)
@@ -253,33 +266,36 @@ class LedgerClient:
             self._memory.keep(contract.job, self._rpc.seen_slot)
         else:
             self._memory.forget(contract.job)
-            self._strangers[contract.job] = None
+            self._foreign_jobs[contract.job] = None
 
     async def slot_hash(self, slot: int) -> bytes | None:
-        """See the port."""
         account = await self._rpc.get_account(bytes(SLOT_HASHES_SYSVAR))
         return find_slot_hash(account.data, slot) if account else None
 
     async def wallet(self, owner: bytes, *, finalized: bool = False) -> Wallet:
-        """Lamports, and micro-CYX in the associated token account."""
+        """Return the owner's lamports, and the micro-CYX in its associated token account."""
         mint = Pubkey.from_bytes((await self.config()).mint)
         tokens = associated_token_address(Pubkey.from_bytes(owner), mint)
         wallet, account = await self._read([owner, bytes(tokens)], finalized)
-        held = read_token_account(account.data) if account and account.owner == bytes(TOKEN_PROGRAM) else None
-        return Wallet(wallet.lamports if wallet else 0, MicroCyx(held.amount if held else 0))
+        token_account = read_token_account(account.data) if account and account.owner == bytes(TOKEN_PROGRAM) else None
+        return Wallet(wallet.lamports if wallet else 0, MicroCyx(token_account.amount if token_account else 0))
 
     async def submit(self, *actions: Instruction) -> str:
-        """See the port. Reads first what the actions name. Who checks in may lose a free place to somebody faster, and
-        then takes another."""
-        starts = {job_id(one.requester, one.terms.number): one for one in actions if isinstance(one, Start)}
-        fresh = starts.keys() - self._memory.jobs.keys()
+        """Send the actions in one transaction, after reading the accounts they need, and return its signature.
+
+        If another juror takes the chosen registry entry first, a check-in is retried with a different entry.
+        """
+        starts = {
+            job_id(action.requester, action.terms.number): action for action in actions if isinstance(action, Start)
+        }
+        new_jobs = starts.keys() - self._memory.jobs.keys()
         for job, start in starts.items():
             self._memory.saw_slot(self._rpc.seen_slot)
             self._memory.keep(job, start.terms.last_slot + 1)
         try:
             signature = await self._submit(actions)
         except ChainRejected:
-            for job in fresh:
+            for job in new_jobs:
                 self._memory.forget(job)
             raise
         self._memory.saw_slot(self._rpc.seen_slot)
@@ -290,11 +306,11 @@ class LedgerClient:
             encoder = await self._encoder(actions)
             instructions = encoder.encode(actions)
             try:
-                signature = await send_and_confirm(self._rpc, instructions, [self._keypair], self._signed)
+                signature = await send_and_confirm(self._rpc, instructions, [self._keypair], self._sent_fees)
             except TransactionFault as fault:
-                rejected = self._explained(fault, instructions)
-                if rejected.code != PLACE_TAKEN or attempt == CHECK_IN_ATTEMPTS_MAX - 1:
-                    raise rejected from fault
+                rejection = self._explain_fault(fault, instructions)
+                if rejection.code != PLACE_TAKEN or attempt == CHECK_IN_ATTEMPTS_MAX - 1:
+                    raise rejection from fault
             else:
                 for job, contract in encoder.contracts.items():
                     if Release(job) in actions or (Close(job) in actions and contract.worker == self._signer):
@@ -319,40 +335,40 @@ class LedgerClient:
         return InstructionEncoder(self._program, self._signer, config, contracts, places)
 
     async def _contracts(self, jobs: Sequence[JobId]) -> dict[JobId, Contract]:
-        """Those that are on the chain; each RPC_ACCOUNTS_MAX of them are read in one slot."""
+        """Return the contracts of `jobs` that exist. Each batch of RPC_ACCOUNTS_MAX is read from a single slot."""
         contracts = {}
         since_slot = self._rpc.seen_slot
         for first in range(0, len(jobs), RPC_ACCOUNTS_MAX):
-            some = jobs[first : first + RPC_ACCOUNTS_MAX]
-            found = await self._rpc.get_accounts([bytes(contract_address(self._program, job)) for job in some])
-            for job, account in zip(some, found, strict=True):
+            batch = jobs[first : first + RPC_ACCOUNTS_MAX]
+            accounts = await self._rpc.get_accounts([bytes(contract_address(self._program, job)) for job in batch])
+            for job, account in zip(batch, accounts, strict=True):
                 if account is not None and account.owner == self.program:
                     contracts[job] = _decode(account.data)
                     self._remember(contracts[job])
                 else:
                     self._memory.missing(job, since_slot)
-                    self._strangers.pop(job, None)
+                    self._foreign_jobs.pop(job, None)
         return contracts
 
     async def _read(self, addresses: Sequence[bytes], finalized: bool) -> list[AccountData | None]:
         return await (self._rpc.get_finalized_accounts if finalized else self._rpc.get_accounts)(addresses)
 
-    def _owned(self, account: AccountData) -> bytes:
+    def _program_data(self, account: AccountData) -> bytes:
         if account.owner != self.program:
             raise RemoteError("an account of the Solana program has an unexpected owner")
         return account.data
 
-    def _explained(self, fault: TransactionFault, instructions: Sequence[SolanaInstruction]) -> ChainRejected:
+    def _explain_fault(self, fault: TransactionFault, instructions: Sequence[SolanaInstruction]) -> ChainRejected:
         if fault.error in ("AccountNotFound", "InsufficientFundsForFee"):
             address = base58(self._signer)
             fix = (
                 f"send SOL to {address} with `cyxnode network grant`, or on a local chain `cyxnode chain airdrop --to`"
             )
             return ChainRejected(f"the wallet has too little SOL for the fee (fix: {fix})", logs=fault.logs)
-        found = instruction_error(fault.error)
-        if found is None or not 0 <= found[0] < len(instructions):
+        failure = instruction_error(fault.error)
+        if failure is None or not 0 <= failure[0] < len(instructions):
             return fault
-        index, code = found
+        index, code = failure
         program = instructions[index].program_id
         if program == ED25519_PRECOMPILE:
             return ChainRejected("a signature does not verify (fix: collect the signatures again)", logs=fault.logs)

@@ -1,5 +1,7 @@
-"""What searches for a private chain that does not answer. Commands register one at their start, so this module imports
-no HTTP client."""
+"""Registers the callbacks that search for a private chain's new address when the chain does not answer.
+
+Commands import this module at startup, so it imports no HTTP client.
+"""
 
 from __future__ import annotations
 
@@ -14,13 +16,13 @@ _locators: dict[str, Locator] = {}  # by the URL's path, which holds the access 
 
 
 def set_locator(url: str, locator: Locator) -> None:
-    """For this process's clients of `url`."""
-    with suppress(ValueError):  # whoever uses a malformed URL reports it
+    """Register the locator that this process's clients of `url` use."""
+    with suppress(ValueError):  # a malformed URL is reported when it is first used
         _locators[urlsplit(url).path] = locator
 
 
 def locator_of(url: str) -> Locator | None:
-    """None for a Solana cluster, which does not move."""
+    """Return the locator of a private chain's URL, or None. A public Solana cluster never has one."""
     from .routes import token_of
 
     return _locators.get(urlsplit(url).path) if token_of(url) else None

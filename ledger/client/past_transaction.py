@@ -1,6 +1,6 @@
-"""Transactions of the past, decoded from what an RPC server says of them (getTransaction, encoding base64).
+"""Decodes the base64 responses of getTransaction.
 
-The answer is hostile until it is decoded: anything but a transaction with its balances raises RemoteError.
+A response is untrusted: anything other than a transaction with its balances raises RemoteError.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from .transaction import parse_transaction
 
 @dataclass(frozen=True, slots=True)
 class TokenChange:
-    """What a token account held before and after, in base units."""
+    """A token account's balance before and after a transaction, in base units."""
 
     mint: bytes
     owner: bytes
@@ -82,47 +82,47 @@ class _TransactionResponse(msgspec.Struct, rename="camel"):
 
 
 async def read_transaction(rpc: HistoryRpc, signature: str) -> PastTransaction | None:
-    """One transaction; None when the server has forgotten it."""
-    answer = await rpc.transaction(signature)
-    return decode_transaction(signature, answer) if answer is not None else None
+    """Fetch and decode a transaction. Returns None if the server does not have it."""
+    response = await rpc.transaction(signature)
+    return decode_transaction(signature, response) if response is not None else None
 
 
 def signatures_and_slots(answers: list[dict[str, object]]) -> list[tuple[str, int]]:
-    """Signatures and slots of what `HistoryRpc.signatures` answers."""
-    found = []
-    for answer in answers:
-        signature = answer.get("signature")
-        slot = answer.get("slot")
+    """Extract (signature, slot) pairs from the response of `HistoryRpc.signatures`."""
+    pairs = []
+    for response in answers:
+        signature = response.get("signature")
+        slot = response.get("slot")
         if not isinstance(signature, str) or not isinstance(slot, int):
             raise RemoteError("the RPC server lists a transaction without signature or slot")
-        found.append((signature, slot))
-    return found
+        pairs.append((signature, slot))
+    return pairs
 
 
-def decode_transaction(signature: str, answer: dict[str, Any]) -> PastTransaction:
-    """The transaction called `signature`; RemoteError when the answer is about another one, or about none."""
+def decode_transaction(signature: str, response: dict[str, Any]) -> PastTransaction:
+    """Decode a getTransaction response. Raises RemoteError if it is malformed or has another signature."""
     try:
-        return _decode(signature, msgspec.convert(answer, _TransactionResponse))
+        return _decode(signature, msgspec.convert(response, _TransactionResponse))
     except (msgspec.ValidationError, CyxError, Base64Error, ValueError, IndexError) as error:
         raise RemoteError(f"the RPC server returned a malformed transaction {signature}: {error}") from None
 
 
-def _decode(signature: str, answer: _TransactionResponse) -> PastTransaction:
-    written, encoding = answer.transaction
+def _decode(signature: str, response: _TransactionResponse) -> PastTransaction:
+    payload, encoding = response.transaction
     if encoding != "base64":
         raise RemoteError(f"encoded as {encoding}")
-    transaction = parse_transaction(b64decode(written, validate=True))
-    meta = answer.meta
+    transaction = parse_transaction(b64decode(payload, validate=True))
+    meta = response.meta
     if str(transaction.signatures[0]) != signature:
         raise RemoteError("its signature does not match")
     keys = [bytes(key) for key in transaction.message.account_keys]
     if meta.loaded_addresses is not None:
-        loaded = meta.loaded_addresses.writable + meta.loaded_addresses.readonly
-        keys += [parse_id(text, field="loadedAddresses") for text in loaded]
+        lookup_addresses = meta.loaded_addresses.writable + meta.loaded_addresses.readonly
+        keys += [parse_id(text, field="loadedAddresses") for text in lookup_addresses]
     return PastTransaction(
         signature=signature,
-        slot=answer.slot,
-        unix_s=answer.block_time,
+        slot=response.slot,
+        unix_s=response.block_time,
         error=meta.err,
         fee=meta.fee,
         payer=keys[0],
@@ -135,19 +135,21 @@ def _decode(signature: str, answer: _TransactionResponse) -> PastTransaction:
 def _instructions(transaction: VersionedTransaction, keys: list[bytes]) -> tuple[PastInstruction, ...]:
     return tuple(
         PastInstruction(
-            keys[one.program_id_index], tuple(keys[index] for index in bytes(one.accounts)), bytes(one.data)
+            keys[instruction.program_id_index],
+            tuple(keys[index] for index in bytes(instruction.accounts)),
+            bytes(instruction.data),
         )
-        for one in transaction.message.instructions
+        for instruction in transaction.message.instructions
     )
 
 
 def _tokens(keys: list[bytes], meta: _Meta) -> dict[bytes, TokenChange]:
-    before = {one.account_index: one for one in meta.pre_token_balances or ()}
-    after = {one.account_index: one for one in meta.post_token_balances or ()}
+    before = {entry.account_index: entry for entry in meta.pre_token_balances or ()}
+    after = {entry.account_index: entry for entry in meta.post_token_balances or ()}
     changes = {}
     for index in before.keys() | after.keys():
-        known = after.get(index) or before[index]
-        held = [int(side[index].ui_token_amount.amount) if index in side else 0 for side in (before, after)]
-        owner = parse_id(known.owner, field="owner") if known.owner else b""
-        changes[keys[index]] = TokenChange(parse_id(known.mint, field="mint"), owner, held[0], held[1])
+        balance = after.get(index) or before[index]
+        amounts = [int(side[index].ui_token_amount.amount) if index in side else 0 for side in (before, after)]
+        owner = parse_id(balance.owner, field="owner") if balance.owner else b""
+        changes[keys[index]] = TokenChange(parse_id(balance.mint, field="mint"), owner, amounts[0], amounts[1])
     return changes

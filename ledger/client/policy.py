@@ -12,7 +12,7 @@ from ..limits import PRIORITY_FEE_MAX_LAMPORTS, PUBLIC_CALLS_MAX, PUBLIC_METHOD_
 
 Level = Literal["processed", "confirmed", "finalized"]
 LEVELS: Final[tuple[Level, ...]] = ("processed", "confirmed", "finalized")
-"""Solana's commitment levels, each including those before it. What is only processed can be undone."""
+"""Solana's commitment levels, each including those before it. A `processed` transaction can be rolled back."""
 WaitedFor = Literal["confirmed", "finalized"]
 PRIORITY_FEE_LIMIT_LAMPORTS = 1_000_000_000
 RATE_LIMIT_VARIABLE = "CYXNODE_RPC_RATE_LIMIT"
@@ -20,7 +20,7 @@ RATE_LIMIT_VARIABLE = "CYXNODE_RPC_RATE_LIMIT"
 
 @dataclass(frozen=True, slots=True)
 class RateLimit:
-    """Calls that an endpoint takes within RATE_WINDOW_S: in all, and of one method."""
+    """The number of calls that an endpoint accepts per RATE_WINDOW_S, in total and per method."""
 
     calls: int
     method_calls: int
@@ -32,9 +32,9 @@ RateSetting = RateLimit | Literal["auto", "off"]
 
 @dataclass(frozen=True, slots=True)
 class SendPolicy:
-    """Part of an `Rpc`.
+    """How an `Rpc` prices, confirms and rate-limits its transactions and calls.
 
-    Reads and transactions always go by `confirmed`; `commitment` is what `finality.wait_until_final` waits for.
+    Reads and transactions always use `confirmed`; `commitment` is what `finality.wait_until_final` waits for.
     `priority_fee_max_lamports` bounds what one transaction offers beside its base fee. `compute_limit` is off only for
     a chain in this process, which schedules nothing. A `rate_limit` of None is taken from RATE_LIMIT_VARIABLE.
     """
@@ -46,7 +46,7 @@ class SendPolicy:
 
 
 def parse_policy(commitment: object, priority_fee_max: object, rate_limit: object) -> SendPolicy:
-    """From settings as a user writes them; None stands for the default. Raises LocalError."""
+    """Build a policy from the user's settings, where None means the default. Raises LocalError for a bad value."""
     if commitment not in (None, "confirmed", "finalized"):
         raise LocalError(f"{commitment!r} is not allowed", field="commitment", fix="write confirmed or finalized")
     fee = f"{priority_fee_max:.9f}" if isinstance(priority_fee_max, float) else priority_fee_max
@@ -58,7 +58,7 @@ def parse_policy(commitment: object, priority_fee_max: object, rate_limit: objec
 
 
 def parse_priority_fee(text: str) -> int:
-    """SOL as lamports. LocalError for more than PRIORITY_FEE_LIMIT_LAMPORTS."""
+    """Convert a fee in SOL to lamports. Raises LocalError above PRIORITY_FEE_LIMIT_LAMPORTS."""
     lamports = parse_sol(text, field="priority-fee-max")
     if lamports > PRIORITY_FEE_LIMIT_LAMPORTS:
         fix = "give at most 1 SOL: the fee is added to every transaction"
@@ -67,14 +67,14 @@ def parse_priority_fee(text: str) -> int:
 
 
 def parse_rate_limit(text: str) -> RateSetting:
-    """`auto`, `off`, `CALLS` or `CALLS,METHOD_CALLS`, per 10 seconds. LocalError for anything else."""
+    """Parse `auto`, `off`, `CALLS` or `CALLS,METHOD_CALLS` (per 10 seconds). Raises LocalError for anything else."""
     word = text.strip().lower()
     if word == "auto":
         return "auto"
     if word == "off":
         return "off"
-    found = re.fullmatch(r"([1-9][0-9]{0,6})(?:\s*,\s*([1-9][0-9]{0,6}))?", word)
-    if found is None or int(found[2] or 0) > int(found[1]):
+    match = re.fullmatch(r"([1-9][0-9]{0,6})(?:\s*,\s*([1-9][0-9]{0,6}))?", word)
+    if match is None or int(match[2] or 0) > int(match[1]):
         fix = "write auto, off, the calls allowed in 10 s (500), or that and the lower limit per method (100,40)"
         raise LocalError(f"{text!r} is not a rate limit", field="rpc-rate-limit", fix=fix)
-    return RateLimit(int(found[1]), int(found[2] or found[1]))
+    return RateLimit(int(match[1]), int(match[2] or match[1]))

@@ -28,14 +28,18 @@ from .budget_store import Budget, BudgetStore
 from .policy import PUBLIC_RATE_LIMIT, RateLimit, RateSetting
 
 T = TypeVar("T")
-ALL = ""  # in place of a method
+ALL = ""  # the key for the limit across all methods
 CALLS_HEADER = "x-ratelimit-rps-limit"
 METHOD_CALLS_HEADER = "x-ratelimit-method-limit"
 
 
 class RateLimiter:
-    """`setting` is the user's. With `auto`, the limit is what the endpoint's response headers say, else the public one
-    when `assume_public` is set or after a 429, else none. Without a limit nothing is counted and no file is touched."""
+    """Delays calls so that they stay within the limit that `setting` selects.
+
+    With `auto`, the limit comes from the endpoint's response headers. Without such headers, Solana's public limit
+    applies if `assume_public` is set or after a 429. While there is no limit, nothing is counted and no file is
+    written.
+    """
 
     def __init__(
         self, setting: RateSetting = "auto", store: BudgetStore | None = None, *, assume_public: bool = False
@@ -46,35 +50,35 @@ class RateLimiter:
 
     @property
     def limited(self) -> bool:
-        """Whether calls are scarce."""
+        """Whether a rate limit currently applies."""
         return self._limit(ALL) is not None
 
     @property
     def queued_s(self) -> float:
-        """For how long the calls that were admitted lately use up the budget."""
+        """The time until the calls admitted so far have been paced out."""
         return max(0.0, self._store.budget.paced_until.get(ALL, 0.0) - self._store.now())
 
     def least_busy(self, *methods: str) -> str:
-        """Of methods that would do the same, the one that waits least; the first where nothing waits."""
+        """Return which of several equivalent methods has the shortest wait, preferring the first."""
         now = self._store.now()
         return min(methods, key=lambda method: max(now, self._store.budget.paced_until.get(method, now)))
 
     async def wait_turn(self, *, urgent: bool = False) -> None:
         """Queue behind the other calls. An urgent call goes at once, and the others wait longer for it."""
-        wait_s = await self._change(lambda budget, now: self._pace(budget, now, ALL)) if self.limited else 0
+        wait_s = await self._update_budget(lambda budget, now: self._pace(budget, now, ALL)) if self.limited else 0
         await trio.sleep(0 if urgent else wait_s)
 
     @asynccontextmanager
     async def counted(self, method: str) -> AsyncIterator[None]:
-        """Around one request, after `wait_turn`. Entering waits until the endpoint takes it."""
+        """Count one request, waiting on entry until the sliding window allows it. Call `wait_turn` first."""
         if not self.limited:
             if (paused_s := self._store.budget.paused_until - self._store.now()) > 0:
                 await trio.sleep(paused_s)
             yield
             return
-        await trio.sleep(await self._change(lambda budget, now: self._pace(budget, now, method)))
+        await trio.sleep(await self._update_budget(lambda budget, now: self._pace(budget, now, method)))
         while True:
-            entry = await self._change(lambda budget, now: self._admit(budget, now, method))
+            entry = await self._update_budget(lambda budget, now: self._admit(budget, now, method))
             if isinstance(entry, tuple):
                 break
             await trio.sleep(entry)
@@ -82,36 +86,41 @@ class RateLimiter:
             yield
         finally:
             with trio.CancelScope(shield=True):
-                await self._change(lambda budget, now: _answered(budget, now, entry))
+                await self._update_budget(lambda budget, now: _record_response(budget, now, entry))
 
     async def observe(self, method: str, headers: Mapping[str, str]) -> None:
         """Learn the limits from the headers of a response, as Solana's public endpoints send them."""
-        named = {ALL: headers.get(CALLS_HEADER, ""), method: headers.get(METHOD_CALLS_HEADER, "")}
-        limits = {key: int(text) for key, text in named.items() if text.isdecimal() and len(text) < 9 and int(text)}
+        header_values = {ALL: headers.get(CALLS_HEADER, ""), method: headers.get(METHOD_CALLS_HEADER, "")}
+        limits = {
+            key: int(text) for key, text in header_values.items() if text.isdecimal() and len(text) < 9 and int(text)
+        }
         if not limits or self._setting != "auto":
             return
-        uncounted = not self.limited
-        known = self._store.budget
-        if limits.items() <= known.limits.items() and known.limits_until > self._store.now() + RATE_WINDOW_S:
+        was_unlimited = not self.limited
+        current_budget = self._store.budget
+        if (
+            limits.items() <= current_budget.limits.items()
+            and current_budget.limits_until > self._store.now() + RATE_WINDOW_S
+        ):
             return
 
         def learn(budget: Budget, now: float) -> None:
             budget.limits = (budget.limits if budget.limits_until > now else {}) | limits
             budget.limits_until = max(budget.limits_until, now + ADVERTISED_LIMIT_KEPT_S)
-            if uncounted:
+            if was_unlimited:
                 budget.calls.append((now + RATE_WINDOW_S, method))
 
-        await self._change(learn)
+        await self._update_budget(learn)
 
     async def back_off(self, seconds: float) -> None:
-        """After a 429: no client of this budget calls for so long, and the endpoint counts as limited."""
+        """Handle a 429: pause all clients of this budget for `seconds`, and treat the endpoint as limited."""
 
         def pause(budget: Budget, now: float) -> None:
             budget.paused_until = max(budget.paused_until, now + seconds)
             budget.limits_until = max(budget.limits_until, now + INFERRED_LIMIT_KEPT_S)
 
         self._assume_public = True
-        await self._change(pause)
+        await self._update_budget(pause)
 
     def _limit(self, method: str) -> int | None:
         if self._setting == "off":
@@ -141,23 +150,23 @@ class RateLimiter:
         for key in (ALL, method):
             limit = self._limit(key)
             ends = sorted(until for until, name in budget.calls if key in (ALL, name))
-            if limit is not None and len(ends) >= (allowed := max(1, int(RATE_USED_SHARE * limit))):
-                free_at = max(free_at, min(ends[-allowed], now + RATE_WINDOW_S))
+            if limit is not None and len(ends) >= (calls_max := max(1, int(RATE_USED_SHARE * limit))):
+                free_at = max(free_at, min(ends[-calls_max], now + RATE_WINDOW_S))
         if free_at > now:
             return free_at - now + BUDGET_LOCK_RETRY_S
         budget.calls.append((now + CHAIN_REQUEST_TIMEOUT_S + RATE_WINDOW_S, method))
         return budget.calls[-1]
 
-    async def _change(self, change: Callable[[Budget, float], T]) -> T:
+    async def _update_budget(self, change: Callable[[Budget, float], T]) -> T:
         for _ in range(BUDGET_LOCK_TRIES):
-            with self._store.locked() as ours:
-                if ours:
+            with self._store.locked() as is_locked:
+                if is_locked:
                     return change(self._store.budget, self._store.now())
             await trio.sleep(BUDGET_LOCK_RETRY_S)
-        return change(self._store.budget, self._store.now())  # the holder is stopped: go by what was last read
+        return change(self._store.budget, self._store.now())  # the lock's holder is stuck, so use the last state
 
 
-def _answered(budget: Budget, now: float, entry: tuple[float, str]) -> None:
+def _record_response(budget: Budget, now: float, entry: tuple[float, str]) -> None:
     with suppress(ValueError):
         budget.calls.remove(entry)
     budget.calls.append((now + RATE_WINDOW_S, entry[1]))

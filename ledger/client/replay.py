@@ -1,4 +1,4 @@
-"""What each instruction did to a contract, and whom it paid: the program's arithmetic over a contract's history."""
+"""Replays a contract's history with the program's arithmetic, to find each instruction's effect and payments."""
 
 from __future__ import annotations
 
@@ -13,22 +13,25 @@ from ...protocol.contract.money import claim_price, deposit, payments, worker_pa
 from ...protocol.contract.statements import TERMS, job_id
 from ...protocol.errors import RemoteError
 from ...protocol.units import MicroCyx, NodeId
-from ..contracts import instructions as ours
+from ..contracts import instructions as opcodes
 from ..contracts.layout import decode_terms
 from ..legacy import former_history
 from ..runtime.calls import ProgramCall
 
-TERMS_AT = 4  # in the data of `start`
+TERMS_AT = 4  # offset of the terms in the data of `start`
 CLAIM_DATA = struct.Struct("<8xII32s")
 ACCEPT_DATA = struct.Struct("<4xI")
-_SEATED = b"?"  # in place of the seed: no transaction tells it, nor the jury
+_SEATED = b"?"  # a placeholder, because transactions reveal neither the seed nor the jury
 
 
 @dataclass(frozen=True, slots=True)
 class ReplayedInstruction:
-    """One instruction. `paid` says who got what of `price`; a worker's negative share comes out of its stake."""
+    """The effect of one instruction.
 
-    contract: Contract  # afterwards, without the open claim's jury
+    `paid` maps each recipient to its share of `price`. A worker's negative share is taken from its stake.
+    """
+
+    contract: Contract  # the state after the instruction, without the open claim's jury
     price: int = 0
     paid: Counter[NodeId] = field(default_factory=Counter)
     lost_deposit: int = 0
@@ -37,9 +40,9 @@ class ReplayedInstruction:
 
 
 def started_by(call: ProgramCall) -> Contract | None:
-    """The contract that a `start` of any release made; None for another instruction."""
+    """Return the contract that a `start` instruction of any release created, or None for other instructions."""
     data = call.instruction.data
-    if call.tag != ours.START or len(data) != TERMS_AT + TERMS.size or not call.signers:
+    if call.tag != opcodes.START or len(data) != TERMS_AT + TERMS.size or not call.signers:
         return former_history.started_by(call)
     terms = decode_terms(data[TERMS_AT:])
     buyer = call.signers[0]
@@ -50,10 +53,13 @@ def started_by(call: ProgramCall) -> Contract | None:
 
 
 def replay(calls: Sequence[ProgramCall], config: Config) -> list[ReplayedInstruction]:
-    """One step for each call; none unless the first is today's `start`. RemoteError if they cannot have succeeded."""
-    if not calls or calls[0].tag != ours.START or (started := started_by(calls[0])) is None:
+    """Return the effect of each call, or an empty list unless the first call is the current program's `start`.
+
+    Raises RemoteError if a call is malformed and so cannot have succeeded.
+    """
+    if not calls or calls[0].tag != opcodes.START or (contract := started_by(calls[0])) is None:
         return []
-    steps = [ReplayedInstruction(started)]
+    steps = [ReplayedInstruction(contract)]
     for call in calls[1:]:
         try:
             steps.append(_step(steps[-1].contract, call, config))
@@ -66,33 +72,37 @@ def replay(calls: Sequence[ProgramCall], config: Config) -> list[ReplayedInstruc
 
 def _step(contract: Contract, call: ProgramCall, config: Config) -> ReplayedInstruction:
     claim = contract.claim
-    if call.tag == ours.CLAIM:
+    if call.tag == opcodes.CLAIM:
         return _claim(contract, call, config)
-    if call.tag == ours.SEAT and claim is not None:
+    if call.tag == opcodes.SEAT and claim is not None:
         return ReplayedInstruction(replace(contract, claim=replace(claim, seed=_SEATED)))
-    if call.tag == ours.JUDGE and claim is not None:
+    if call.tag == opcodes.JUDGE and claim is not None:
         approved = replace(contract, result=claim.digest, signers=call.signers, paid_slot=call.slot)
         return _pay(approved, claim.units, call.signers, config)
-    if call.tag == ours.ACCEPT:
+    if call.tag == opcodes.ACCEPT:
         return _accept(contract, call, config)
-    if call.tag == ours.NOTICE:
+    if call.tag == opcodes.NOTICE:
         return ReplayedInstruction(replace(contract, notice_slot=call.slot))
-    if call.tag == ours.CLOSE:
+    if call.tag == opcodes.CLOSE:
         return ReplayedInstruction(replace(contract, claim=None, closed=True), lost_deposit=_deposit(contract, config))
     return ReplayedInstruction(contract)
 
 
 def _claim(contract: Contract, call: ProgramCall, config: Config) -> ReplayedInstruction:
     number, units, digest = CLAIM_DATA.unpack(call.instruction.data)
-    after = replace(contract, claims=number, late_claims=contract.late_claims + bool(contract.notice_slot))
+    next_state = replace(contract, claims=number, late_claims=contract.late_claims + bool(contract.notice_slot))
     if not contract.terms.min_jury:
-        return _pay(replace(after, result=digest, paid_slot=call.slot), units, (), config)
-    after = replace(after, claim=OpenClaim(number=number, units=units, digest=digest, slot=call.slot, roll_length=0))
-    return ReplayedInstruction(after, lost_deposit=_deposit(contract, config), new_deposit=_deposit(after, config))
+        return _pay(replace(next_state, result=digest, paid_slot=call.slot), units, (), config)
+    next_state = replace(
+        next_state, claim=OpenClaim(number=number, units=units, digest=digest, slot=call.slot, roll_length=0)
+    )
+    return ReplayedInstruction(
+        next_state, lost_deposit=_deposit(contract, config), new_deposit=_deposit(next_state, config)
+    )
 
 
 def _accept(contract: Contract, call: ProgramCall, config: Config) -> ReplayedInstruction:
-    """The treasury gets the fees of an open claim in place of its jurors."""
+    """Replay a buyer's acceptance. The jurors' fees for an open claim go to the treasury instead."""
     claim = contract.claim
     terms = contract.terms
     units = ACCEPT_DATA.unpack(call.instruction.data)[0] - contract.paid_units
@@ -101,17 +111,17 @@ def _accept(contract: Contract, call: ProgramCall, config: Config) -> ReplayedIn
     if units == claim.units:
         contract = replace(contract, result=claim.digest, signers=())
     step = _pay(replace(contract, paid_slot=call.slot), units, (config.treasury,) * SIGNERS_MAX, config)
-    fewest = majority(terms.min_jury) if claim.seed else SIGNERS_MAX
-    return replace(step, known=worker_pay(step.price, fewest * terms.fee) == step.paid[contract.worker])
+    min_signers = majority(terms.min_jury) if claim.seed else SIGNERS_MAX
+    return replace(step, known=worker_pay(step.price, min_signers * terms.fee) == step.paid[contract.worker])
 
 
 def _pay(contract: Contract, units: int, signers: Sequence[NodeId], config: Config) -> ReplayedInstruction:
     price = claim_price(contract.terms, contract.paid_units, units)
-    after = replace(
+    next_state = replace(
         contract, paid_units=contract.paid_units + units, spent=MicroCyx(contract.spent + price), claim=None
     )
     return ReplayedInstruction(
-        after, price, payments(price, contract.terms.fee, contract.worker, signers, config.treasury)
+        next_state, price, payments(price, contract.terms.fee, contract.worker, signers, config.treasury)
     )
 
 

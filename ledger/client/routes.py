@@ -1,8 +1,8 @@
-"""The ways to a private chain, which its URL lists in the fragment:
+"""Parses a private chain's URL, whose fragment holds its certificate and further addresses:
 
     https://HOST:PORT/invite/TOKEN#certificate=BASE64&also=HOST:PORT,HOST:PORT
 
-So whatever is given the URL uses the pinned certificate and every address. A fragment is never sent to a server.
+Any client with the URL can thus pin the certificate and try every address. A fragment is never sent to a server.
 """
 
 from __future__ import annotations
@@ -37,27 +37,34 @@ class Routes:
 
 
 def routes_of(url: str) -> Routes:
-    """Raises LocalError for a bad URL. A fragment that cannot be read is an error, so the pin is never dropped."""
+    """Return the addresses and certificate in a URL.
+
+    Raises LocalError if the URL or its fragment is malformed, so that a pin is never silently dropped.
+    """
     check_url(url)
     first, _, fragment = url.partition("#")
     parts = urlsplit(first)
     if not fragment or not parts.path.startswith(PRIVATE_CHAIN_PATH):
         return Routes((url,))
     try:
-        if parts.scheme != "https" or (found := _FRAGMENT.fullmatch(fragment)) is None:
+        if parts.scheme != "https" or (match := _FRAGMENT.fullmatch(fragment)) is None:
             raise ValueError
-        pinned_context(found[1])
+        pinned_context(match[1])
     except (ValueError, ssl.SSLError):
         fix = "join with the invite file, or copy the whole URL from it"
         raise LocalError("the certificate or the addresses after # are damaged", field="rpc", fix=fix) from None
-    others = [parts._replace(netloc=one).geturl() for one in (found[2].split(",") if found[2] else ())]
+    others = [parts._replace(netloc=address).geturl() for address in (match[2].split(",") if match[2] else ())]
     for other in others:
         check_url(other)
-    return Routes((first, *others), found[1])
+    return Routes((first, *others), match[1])
 
 
 def private_chain_url(addresses: Sequence[tuple[str, int]], token: str, certificate: str) -> str:
-    """Without a certificate only the first address is used: a stranger may answer at another, and read the token."""
+    """Build a private chain's URL.
+
+    Without a certificate only the first address is included, because an unrelated host might answer at another and
+    learn the token.
+    """
     first, *others = (f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in addresses)
     if not certificate:
         return f"http://{first}{PRIVATE_CHAIN_PATH}{token}"
@@ -66,18 +73,18 @@ def private_chain_url(addresses: Sequence[tuple[str, int]], token: str, certific
 
 
 def token_of(url: str) -> str:
-    """The access token in a private chain's URL; empty for any other URL."""
-    _, found, token = urlsplit(url).path.rpartition(PRIVATE_CHAIN_PATH)
-    return token if found else ""
+    """Return the access token in a private chain's URL, or "" for any other URL."""
+    _, separator, token = urlsplit(url).path.rpartition(PRIVATE_CHAIN_PATH)
+    return token if separator else ""
 
 
 def with_token(url: str, token: str) -> str:
-    """The URL of a private chain with another access token."""
+    """Return a private chain's URL with its access token replaced."""
     return urlsplit(url)._replace(path=PRIVATE_CHAIN_PATH + token).geturl()
 
 
 def pinned_context(certificate: str) -> ssl.SSLContext:
-    """A TLS client that trusts one certificate. It checks no host name, because the server's addresses change."""
+    """Return a TLS client context that trusts one certificate. Host names are unchecked, since addresses change."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False
@@ -91,5 +98,5 @@ def redirect(url: str, target: str) -> None:
 
 
 def current_url(url: str) -> str:
-    """See `redirect`."""
+    """Return the target to which `url` has been redirected, or `url` itself."""
     return _moved.get(url, url)

@@ -1,4 +1,4 @@
-"""The seam between the chain client and a cluster: a small part of Solana's JSON-RPC, as typed calls.
+"""The interface between the chain client and a cluster: a small part of Solana's JSON-RPC, as typed calls.
 
 Two adapters: `JsonRpc` speaks to any cluster, `DirectRpc` to a `LocalChain` in this process without any encoding.
 Addresses, hashes and owners are 32 raw bytes; signatures are base58 text.
@@ -26,7 +26,7 @@ class ChainTime:
 
 @dataclass(frozen=True, slots=True)
 class AccountData:
-    """An account as read."""
+    """The contents of an account."""
 
     data: bytes
     owner: bytes
@@ -34,7 +34,7 @@ class AccountData:
 
 
 def time_of(clock: AccountData | None) -> ChainTime:
-    """What the Clock sysvar says."""
+    """Decode the Clock sysvar."""
     return ChainTime(*read_clock(clock.data if clock is not None else b""))
 
 
@@ -48,7 +48,7 @@ class TransactionStatus:
 
     @property
     def confirmed(self) -> bool:
-        """Whether it may be relied on."""
+        """Whether the transaction has reached at least the `confirmed` commitment."""
         return self.level != "processed"
 
 
@@ -62,7 +62,7 @@ class Blockhash:
 
 @dataclass(frozen=True, slots=True)
 class Simulation:
-    """What a transaction would do now. `error` as in TransactionStatus; `units` of computation."""
+    """The outcome of a simulated transaction: Solana's error as JSON or None, the compute units used, and the logs."""
 
     error: Any
     units: int
@@ -89,103 +89,109 @@ class Rpc(Protocol):
 
     @property
     def poll_s(self) -> float:
-        """The shortest pause between two looks at the same thing: 0 unless the endpoint has a rate limit."""
+        """The minimum polling interval. It is 0 unless the endpoint has a rate limit."""
 
     @property
     def seen_slot(self) -> int:
         """The newest slot of any answer or confirmed transaction."""
 
     def require_slot(self, slot: int) -> None:
-        """The chain is known to have reached `slot`: take no answer from before it."""
+        """Reject responses from before `slot`, which the chain is known to have reached."""
 
     @property
     def policy(self) -> SendPolicy:
         """How transactions are confirmed and priced on this cluster."""
 
     async def get_account(self, address: bytes) -> AccountData | None:
-        """One account; None where there is none."""
+        """Return an account, or None if it does not exist."""
 
     async def get_accounts(self, addresses: Sequence[bytes]) -> list[AccountData | None]:
-        """At most RPC_ACCOUNTS_MAX accounts, read in one slot."""
+        """Return up to RPC_ACCOUNTS_MAX accounts, all read from the same slot."""
 
     async def get_finalized_accounts(self, addresses: Sequence[bytes]) -> list[AccountData | None]:
-        """The same at `finalized`, which is older than what other reads have shown."""
+        """Return accounts at the `finalized` commitment, which lags behind all other reads."""
 
     async def get_program_accounts(
         self, program: bytes, *, tag: int, size: int, holding: tuple[int, bytes] | None = None
     ) -> list[tuple[bytes, AccountData]]:
-        """Accounts of `program` whose first byte is `tag` and whose length is `size` bytes; with `holding` only those
-        that hold these bytes from this offset on."""
+        """Return the accounts of `program` that have `size` bytes and begin with the byte `tag`.
+
+        `holding` is a further filter of (offset, expected bytes).
+        """
 
     async def time(self) -> ChainTime:
-        """Slot and Unix seconds of the Clock sysvar, as a program would read them."""
+        """Return the slot and Unix time of the Clock sysvar, as a program would read them."""
 
     async def slot(self) -> int:
-        """The present slot. Every later read is from this slot or a later one."""
+        """Return the current slot. Every later read is from this slot or a newer one."""
 
     async def finalized_slot(self) -> int:
-        """The newest slot that is final."""
+        """Return the newest finalized slot."""
 
     @property
     def slot_ms_measured(self) -> bool:
         """False while `slot_ms` is only assumed."""
 
     async def slot_ms(self) -> int:
-        """How long a slot takes, as measured lately. Never raises."""
+        """Return the recently measured slot time. This never raises."""
 
     async def genesis_hash(self) -> bytes:
-        """Names the cluster."""
+        """Return the genesis hash, which identifies the cluster."""
 
     async def rent(self, size: int) -> int:
-        """Lamports that exempt an account of `size` bytes from rent."""
+        """Return the lamports that make an account of `size` bytes rent-exempt."""
 
     async def latest_blockhash(self) -> Blockhash:
-        """A blockhash to sign on."""
+        """Return a recent blockhash for signing a transaction."""
 
     async def blockhash_expired(self, blockhash: Blockhash) -> int | None:
-        """The slot by which no transaction on `blockhash` could land any more; None while one can.
+        """Return a slot in which `blockhash` had expired, or None while a transaction that uses it can still land.
 
         Raises ChainUnreachable when the server is behind the slot of `blockhash`, and may not know it yet.
         """
 
     async def send(self, transaction: bytes, *, since_slot: int = 0) -> str:
-        """Check and forward; returns the signature. Raises TransactionFault when the preflight fails.
+        """Submit a transaction and return its signature. Raises TransactionFault when the preflight fails.
 
         Raises ChainUnreachable when the server is behind `since_slot`: its preflight would see an old chain.
         """
 
     async def simulate(self, transaction: bytes) -> Simulation:
-        """Execute without keeping anything."""
+        """Execute a transaction without committing its changes."""
 
     async def status(self, signature: str, *, since_slot: int = 0, signed_slot: int = 0) -> TransactionStatus | None:
-        """The outcome of a transaction at whatever level; None while it is unknown.
+        """Return a transaction's status at any commitment level, or None while it is unknown.
 
         With `since_slot`, None is certain: the transaction, signed in `signed_slot` or later, had not landed by then.
         Raises ChainUnreachable when the server is behind that slot, or would need a history that it lacks.
         """
 
     async def prioritization_fees(self, addresses: Sequence[bytes]) -> list[int]:
-        """Micro-lamports a compute unit, the least that landed in each recent slot that wrote all `addresses`."""
+        """Return each recent slot's lowest fee for writing all `addresses`, in micro-lamports per compute unit."""
 
 
 class HistoryRpc(Rpc, Protocol):
-    """A cluster that remembers transactions. Answers are JSON as the server wrote it: hostile until decoded."""
+    """A cluster that serves transaction history. Responses are the server's raw JSON, which is untrusted."""
 
     async def signatures(self, address: bytes, *, limit: int, before: str | None = None) -> list[dict[str, Any]]:
-        """At most `limit` transactions that name `address`, newest first, older than `before`."""
+        """List up to `limit` transactions that mention `address` and precede `before`, newest first."""
 
     async def transaction(self, signature: str) -> dict[str, Any] | None:
-        """A confirmed transaction as getTransaction writes it with encoding `base64`; None where it is not known."""
+        """Return the base64 response of getTransaction for a confirmed transaction, or None if it is unknown."""
 
 
 class FaucetRpc(HistoryRpc, Protocol):
-    """A cluster that gives play money away: the local chain. The signature returned has landed or is about to."""
+    """A cluster that gives away test funds, such as the local chain.
+
+    Each method returns the signature of a transaction that has landed or is about to, and raises ChainRejected if the
+    faucet refuses.
+    """
 
     async def request_airdrop(self, address: bytes, lamports: int) -> str:
-        """SOL for fees. Raises ChainRejected when the faucet refuses the amount."""
+        """Request SOL for transaction fees."""
 
     async def request_tokens(self, address: bytes, micro_cyx: int) -> str:
-        """CYX into the associated account, which is created. Raises ChainRejected when the faucet refuses."""
+        """Request CYX for the address's associated token account, which is created if needed."""
 
     async def fund_purse(self, owner: bytes, micro_cyx: int, lamports: int) -> str:
-        """CYX and SOL into a key's purse, which is made. Raises ChainRejected when the faucet refuses."""
+        """Request CYX and SOL for a key's escrow account, which is created if needed."""

@@ -1,4 +1,4 @@
-"""A process belongs to the chain that it found at its start: what it has staked and signed counts on no other one."""
+"""Stops a process when its chain is reset, because its stake and signatures are invalid on the new chain."""
 
 from __future__ import annotations
 
@@ -14,16 +14,18 @@ from .ledger import LedgerClient
 
 @asynccontextmanager
 async def on_one_chain(ledger: LedgerClient) -> AsyncIterator[bytes]:
-    """Yields the genesis. Raises ChainReset as soon as another chain has answered GENESIS_LOOKS times in a row; one
-    that does not answer is waited for."""
+    """Yield the genesis hash, and raise ChainReset if several consecutive checks return a different one.
+
+    A chain that does not answer is not treated as reset.
+    """
     genesis = (await ledger.config()).genesis
 
     async def watch() -> None:
-        others = 0
-        while others < GENESIS_LOOKS:
+        mismatches = 0
+        while mismatches < GENESIS_LOOKS:
             await trio.sleep(GENESIS_READ_S)
             with suppress(TransientError):
-                others = others + 1 if await ledger.genesis() != genesis else 0
+                mismatches = mismatches + 1 if await ledger.genesis() != genesis else 0
         raise ChainReset
 
     async with trio.open_nursery() as nursery:

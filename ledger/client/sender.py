@@ -1,13 +1,12 @@
-"""Sign, send, confirm: one instruction list becomes at most one transaction that lands.
+"""Signs, sends and confirms a list of instructions, so that it lands at most once.
 
-The same signed bytes are sent again for as long as they can land. New bytes are signed only when the old blockhash
-has expired *and* the old signature has no status, asked in this order and of a server that has seen the slot of the
-expiry: only then is it certain that they never land, also when several servers stand behind one URL.
+The same signed bytes are resent for as long as they can land. A new transaction is signed only after the old blockhash
+has expired and, after that, a server that has seen the expiry slot reports no status for the old signature. Only then
+is it certain that the old transaction never lands, even with several servers behind one URL. Until then, any failure
+after sending is reported as TransactionUnknown.
 
-Until then, no error says that the transaction failed: once it may have left, every failure is TransactionUnknown.
-
-Who pays the same twice on one blockhash signs the same bytes, and the cluster takes the second for the first. So the
-second waits for the next blockhash.
+Two identical payments on one blockhash have identical bytes, and the cluster would drop the second as a duplicate. The
+second therefore waits for a new blockhash.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ from .rpc import Blockhash, Rpc, RpcBehind, TransactionFault, TransactionStatus
 
 
 def sign(instructions: Sequence[Instruction], signers: Sequence[Keypair], blockhash: bytes) -> bytes:
-    """A signed legacy transaction, paid by the first signer. LocalError when it exceeds TRANSACTION_MAX_BYTES."""
+    """Return a signed legacy transaction, paid by the first signer. Raises LocalError if it is too large."""
     message = Message.new_with_blockhash(list(instructions), signers[0].pubkey(), Hash(blockhash))
     raw = bytes(VersionedTransaction(message, list(signers)))
     if len(raw) > TRANSACTION_MAX_BYTES:
@@ -52,16 +51,16 @@ def sign(instructions: Sequence[Instruction], signers: Sequence[Keypair], blockh
 
 
 def signature_of(raw: bytes) -> str:
-    """The first signature of a signed transaction, base58: its name on the chain."""
+    """Return a transaction's first signature in base58, which is its id on the chain."""
     return str(VersionedTransaction.from_bytes(raw).signatures[0])
 
 
 @dataclass(frozen=True, slots=True)
-class _Signed:
+class _SignedTransaction:
     raw: bytes
     signature: str
     blockhash: Blockhash
-    budgeted: int  # instructions of the compute budget, which stand before the wished ones
+    budget_count: int  # number of compute budget instructions before the caller's
     fee: int
 
 
@@ -69,10 +68,12 @@ async def send_and_confirm(
     rpc: Rpc,
     instructions: Sequence[Instruction],
     signers: Sequence[Keypair],
-    before: BoundedDict[str, int] | None = None,
+    sent_fees: BoundedDict[str, int] | None = None,
 ) -> str:
-    """Land one transaction at `confirmed`; returns its signature. It is another one than those `before`, and joins
-    them with its fee in lamports.
+    """Send a transaction, wait until it is `confirmed`, and return its signature.
+
+    `sent_fees` maps the signatures of earlier transactions to their fees in lamports. The new transaction is guaranteed
+    to differ from them, and is added.
 
     Raises TransactionFault when it was executed, or simulated, and failed; TransactionUnknown when it may have landed
     or may still land; any other ChainUnreachable only when it is certain that nothing lands.
@@ -81,18 +82,18 @@ async def send_and_confirm(
     misses = 0
     headroom = 1
     while misses < SUBMIT_ATTEMPTS_MAX and trio.current_time() < deadline:
-        signed = await _prepare(rpc, instructions, signers, misses, headroom)
-        if before is not None:
-            if signed.signature in before:
+        transaction = await _prepare(rpc, instructions, signers, misses, headroom)
+        if sent_fees is not None:
+            if transaction.signature in sent_fees:
                 await trio.sleep(max(CONFIRM_POLL_S, rpc.poll_s))
                 continue
-            before[signed.signature] = signed.fee
+            sent_fees[transaction.signature] = transaction.fee
         try:
-            if await _Landing(rpc, signed, deadline).run():
-                return signed.signature
+            if await _Submission(rpc, transaction, deadline).run():
+                return transaction.signature
             misses += 1
         except TransactionFault as fault:
-            if not (signed.budgeted and headroom == 1 and out_of_units(fault.error)):
+            if not (transaction.budget_count and headroom == 1 and out_of_units(fault.error)):
                 raise
             headroom = 4  # the accounts have changed since the simulation
     raise ChainUnreachable(f"{misses} blockhashes expired before the transaction landed; nothing was paid")
@@ -100,8 +101,8 @@ async def send_and_confirm(
 
 async def _prepare(
     rpc: Rpc, instructions: Sequence[Instruction], signers: Sequence[Keypair], misses: int, headroom: int
-) -> _Signed:
-    """Sign on a new blockhash, with as much of the compute budget as there is room for."""
+) -> _SignedTransaction:
+    """Sign with a new blockhash, adding as many compute budget instructions as fit into the transaction."""
     blockhash = await rpc.latest_blockhash()
     raw = sign(instructions, signers, blockhash.value)
     budget = await _budget(rpc, instructions, raw, misses, headroom)
@@ -109,9 +110,11 @@ async def _prepare(
         try:
             raw = sign([*budget, *instructions], signers, blockhash.value)
             break
-        except LocalError:  # a large settlement goes without the price, or without the limit too
+        except LocalError:  # too large: drop the price first, then the limit
             budget.pop()
-    return _Signed(raw, signature_of(raw), blockhash, len(budget), fee_of([*budget, *instructions], len(signers)))
+    return _SignedTransaction(
+        raw, signature_of(raw), blockhash, len(budget), fee_of([*budget, *instructions], len(signers))
+    )
 
 
 async def _budget(
@@ -131,104 +134,109 @@ async def _budget(
     return priced(headroom * simulation.units, price, rpc.policy.priority_fee_max_lamports)
 
 
-class _Landing:
-    """Sends the same bytes until they are confirmed or can never be. Lost answers are asked for again."""
+class _Submission:
+    """Resends one signed transaction until it is confirmed or has expired. Failed RPC calls are retried."""
 
-    def __init__(self, rpc: Rpc, signed: _Signed, deadline: float) -> None:
+    def __init__(self, rpc: Rpc, transaction: _SignedTransaction, deadline: float) -> None:
         self._rpc = rpc
-        self._signed = signed
+        self._transaction = transaction
         self._deadline = deadline
-        self._patience = trio.CancelScope()
+        self._timeout_scope = trio.CancelScope()
         self._may_land = False  # whether a copy may have been forwarded
-        self._refusal: ChainRejected | None = None  # counts only once no earlier copy can land
-        self._trouble = ""
+        self._refusal: ChainRejected | None = None  # raised only once no earlier copy can land
+        self._last_error = ""
         self._began_s = trio.current_time()
-        self._processed = False  # at the last look, so it need not be offered again
+        self._processed = False  # whether the last poll found a status, so that resending is unnecessary
 
     async def run(self) -> bool:
-        """Whether it has landed; False when it never can. Raises as `send_and_confirm`."""
+        """Return True once the transaction has landed, or False once it cannot. See `send_and_confirm` for errors."""
         retry_s = CONFIRM_POLL_S
-        self._answered()
-        with self._patience:
+        self._extend_timeout()
+        with self._timeout_scope:
             while True:
                 try:
-                    if (landed := await self._round()) is not None:
-                        return landed
+                    if (has_landed := await self._send_and_poll()) is not None:
+                        return has_landed
                     retry_s = CONFIRM_POLL_S
                 except ChainUnreachable as error:
                     if isinstance(error, RpcRefused) and not self._may_land:
                         raise
-                    self._trouble = str(error)
+                    self._last_error = str(error)
                     await trio.sleep(retry_s)
                     retry_s = min(2 * retry_s, CHAIN_RETRY_MAX_S)
         if not self._may_land:
-            raise ChainUnreachable(f"{self._trouble}; nothing was sent")
-        raise TransactionUnknown(self._signed.signature, self._trouble or "it was not confirmed in time")
+            raise ChainUnreachable(f"{self._last_error}; nothing was sent")
+        raise TransactionUnknown(self._transaction.signature, self._last_error or "it was not confirmed in time")
 
     @property
     def _polls(self) -> int:
         return LIMITED_RESEND_POLLS if self._rpc.poll_s else RESEND_POLLS
 
-    async def _round(self) -> bool | None:
-        """Offer it and watch for a while. None while it may still land."""
+    async def _send_and_poll(self) -> bool | None:
+        """Send the transaction and poll its status. Returns whether it landed, or None while it still may."""
         rpc = self._rpc
-        signed = self._signed
-        status = await self._watch(self._polls if self._processed else await self._offer())
+        transaction = self._transaction
+        status = await self._poll_status(self._polls if self._processed else await self._send())
         self._processed = status is not None
         if status is None:
             is_young = rpc.poll_s and trio.current_time() - self._began_s < EXPIRY_ASKED_AFTER_S
-            expired = None if is_young else await rpc.blockhash_expired(signed.blockhash)
-            if expired is None:
-                self._answered()
+            expiry_slot = None if is_young else await rpc.blockhash_expired(transaction.blockhash)
+            if expiry_slot is None:
+                self._extend_timeout()
                 return None
-            status = await rpc.status(signed.signature, since_slot=expired, signed_slot=signed.blockhash.slot)
+            status = await rpc.status(
+                transaction.signature, since_slot=expiry_slot, signed_slot=transaction.blockhash.slot
+            )
             if status is None:
                 if self._refusal is not None:
                     raise self._refusal
                 return False
-        self._answered()
+        self._extend_timeout()
         if not status.confirmed:
             return None
         if status.error is not None:
-            raise TransactionFault(without_budget(status.error, signed.budgeted))
+            raise TransactionFault(without_budget(status.error, transaction.budget_count))
         return True
 
-    async def _offer(self) -> int:
-        """Hand it to the endpoint; returns how often to look for its status then."""
-        earlier = self._may_land
+    async def _send(self) -> int:
+        """Send the transaction to the endpoint, and return how many times to poll its status."""
+        was_sent = self._may_land
         self._may_land = True
         try:
-            await self._rpc.send(self._signed.raw, since_slot=self._signed.blockhash.slot)
+            await self._rpc.send(self._transaction.raw, since_slot=self._transaction.blockhash.slot)
         except ChainUnreachable as error:
             if isinstance(error, RpcBehind | RpcRefused):
-                self._may_land = earlier
-            if not earlier:
+                self._may_land = was_sent
+            if not was_sent:
                 raise
-            self._trouble = str(error)  # an earlier copy may have landed, so look all the same
+            self._last_error = str(error)  # an earlier copy may have landed, so poll anyway
         except TransactionFault as fault:
             if fault.error == "BlockhashNotFound":
                 return 1
             if fault.error != "AlreadyProcessed":
-                self._refusal = TransactionFault(without_budget(fault.error, self._signed.budgeted), logs=fault.logs)
-                if not earlier:
+                self._refusal = TransactionFault(
+                    without_budget(fault.error, self._transaction.budget_count), logs=fault.logs
+                )
+                if not was_sent:
                     raise self._refusal from fault
-        except ChainRejected as refusal:  # no failed preflight, so it does not prove that nothing was forwarded
-            self._refusal, self._trouble = refusal, str(refusal)
+        except ChainRejected as refusal:  # not a preflight failure, so it may still have been forwarded
+            self._refusal = refusal
+            self._last_error = str(refusal)
         return self._polls
 
-    async def _watch(self, polls: int) -> TransactionStatus | None:
-        """The status after `polls` looks, or as soon as it is confirmed."""
+    async def _poll_status(self, polls: int) -> TransactionStatus | None:
+        """Poll up to `polls` times until the transaction is confirmed, and return its last status."""
         pause_s = CONFIRM_POLL_S
         status = None
         if self._rpc.poll_s:
-            await trio.sleep(LIMITED_POLL_S)  # nothing is confirmed sooner, and the rpc paces the other looks
+            await trio.sleep(LIMITED_POLL_S)  # nothing confirms sooner; the client paces later polls
         for _ in range(polls):
-            status = await self._rpc.status(self._signed.signature)
+            status = await self._rpc.status(self._transaction.signature)
             if status is not None and status.confirmed:
                 break
             await trio.sleep(pause_s)
             pause_s = min(1.25 * pause_s, CONFIRM_POLL_MAX_S)
         return status
 
-    def _answered(self) -> None:
-        self._patience.deadline = min(self._deadline, trio.current_time() + CONFIRM_TIMEOUT_S)
+    def _extend_timeout(self) -> None:
+        self._timeout_scope.deadline = min(self._deadline, trio.current_time() + CONFIRM_TIMEOUT_S)

@@ -1,7 +1,7 @@
-"""Measures how long a slot takes.
+"""Measures the cluster's slot time.
 
-The cluster's performance samples say so at once. Where an endpoint has none, the slots in its answers are timed. Taking
-slots for shorter than they are is the safe error: deadlines get more slots, and waits look at the chain earlier.
+Performance samples give it immediately. If an endpoint has none, the slots in its responses are timed. Underestimating
+is the safe error, because deadlines then get more slots and waits poll the chain earlier.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from .answers import PerformanceSample
 
 
 class SlotTimer:
-    """Slot time in milliseconds, from SLOT_MS_MIN to SLOT_MS. Medians hide a stall, a replay and a suspend."""
+    """Estimates the slot time, between SLOT_MS_MIN and SLOT_MS. Medians filter out stalls, replays and suspends."""
 
     def __init__(self) -> None:
         self._sampled_ms: float | None = None
@@ -25,8 +25,8 @@ class SlotTimer:
 
     @property
     def slot_ms(self) -> int:
-        measured = self._sampled_ms or (median_low(self._timed_ms) if self._timed_ms else SLOT_MS_UNMEASURED)
-        return max(SLOT_MS_MIN, min(SLOT_MS, SLOT_MS_STEP * round(measured / SLOT_MS_STEP)))
+        estimate_ms = self._sampled_ms or (median_low(self._timed_ms) if self._timed_ms else SLOT_MS_UNMEASURED)
+        return max(SLOT_MS_MIN, min(SLOT_MS, SLOT_MS_STEP * round(estimate_ms / SLOT_MS_STEP)))
 
     @property
     def measured(self) -> bool:
@@ -34,12 +34,12 @@ class SlotTimer:
         return bool(self._sampled_ms or self._timed_ms)
 
     def take_samples(self, samples: Sequence[PerformanceSample]) -> None:
-        """What getRecentPerformanceSamples answered."""
-        each_ms = [1_000 * one.sample_period_secs / one.num_slots for one in samples if one.num_slots]
-        self._sampled_ms = median_low(each_ms) if each_ms else None
+        """Update the estimate from the response of getRecentPerformanceSamples."""
+        slot_times_ms = [1_000 * sample.sample_period_secs / sample.num_slots for sample in samples if sample.num_slots]
+        self._sampled_ms = median_low(slot_times_ms) if slot_times_ms else None
 
     def see(self, now_s: float, slot: int) -> None:
-        """An answer came from this slot."""
+        """Record that a response from `slot` arrived at `now_s`."""
         if self._since is not None:
             seconds = now_s - self._since[0]
             slots = slot - self._since[1]

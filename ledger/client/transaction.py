@@ -1,4 +1,4 @@
-"""Transactions as bytes: parsing hostile ones, the accounts that they name, and Solana's errors as JSON and as text."""
+"""Parses untrusted transactions, resolves their accounts, and describes Solana's transaction errors."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _STANDARD_ERRORS = {
     1: "the account that pays holds too little SOL or CYX",
     17: "the token account is frozen",
 }
-"""Of the System and the Token program, which share their numbers. Ours begin at 100: see `contracts/errors.py`."""
+"""Error codes that the System and Token programs share. The escrow program's codes begin at 100."""
 
 
 class TransactionRefused(CyxError):
@@ -38,7 +38,7 @@ class TransactionRefused(CyxError):
 
 
 def parse_transaction(raw: bytes) -> VersionedTransaction:
-    """Decode hostile bytes; TransactionRefused unless they are exactly one transaction with enough signatures."""
+    """Decode untrusted bytes. Raises TransactionRefused unless they are one transaction with enough signatures."""
     try:
         transaction = VersionedTransaction.from_bytes(raw)
         transaction.sanitize()
@@ -52,7 +52,7 @@ def parse_transaction(raw: bytes) -> VersionedTransaction:
 def transaction_addresses(
     transaction: VersionedTransaction, account: Callable[[bytes], Account | None]
 ) -> tuple[list[Pubkey], list[Pubkey]]:
-    """(all addresses in the order of the message's indexes, those that it may write), lookup tables resolved."""
+    """Return all of a transaction's addresses in index order, and the writable ones, with lookup tables resolved."""
     message = transaction.message
     header = message.header
     static = list(message.account_keys)
@@ -75,7 +75,7 @@ def _entries(table: bytes, indexes: bytes) -> list[Pubkey]:
 
 
 def instruction_error(error: Any) -> tuple[int, int | None] | None:
-    """(instruction index, custom code or None) when `error` is an InstructionError."""
+    """Return (instruction index, custom code or None) for an InstructionError, and None for other errors."""
     match error:
         case {"InstructionError": [int(index), {"Custom": int(code)}]}:
             return index, code
@@ -85,24 +85,24 @@ def instruction_error(error: Any) -> tuple[int, int | None] | None:
 
 
 def error_text(error: Any) -> str:
-    """One line for a person, worded like Solana's."""
-    found = instruction_error(error)
-    if found is None:
-        known = {
+    """Describe a transaction error in one line, in Solana's wording."""
+    failure = instruction_error(error)
+    if failure is None:
+        messages = {
             "BlockhashNotFound": "Blockhash not found",
             "AlreadyProcessed": "This transaction has already been processed",
             "AccountNotFound": "Attempt to debit an account but found no record of a prior credit.",
             "InsufficientFundsForFee": "Insufficient funds for fee",
             "SignatureFailure": "Transaction signature verification failure",
         }
-        return known.get(error, str(error)) if isinstance(error, str) else f"transaction failed: {error}"
-    index, code = found
+        return messages.get(error, str(error)) if isinstance(error, str) else f"transaction failed: {error}"
+    index, code = failure
     detail = f"custom program error: {code:#x}" if code is not None else str(error["InstructionError"][1])
     return f"Error processing Instruction {index}: {detail}"
 
 
 def cause_text(error: Any) -> str:
-    """`error_text`, after the meaning of what Solana only gives a code for."""
+    """Describe a transaction error for a user, explaining the common errors for which Solana gives only a code."""
     match error:
         case {"InstructionError": [_, {"Custom": int(code)}]} if code in _STANDARD_ERRORS:
             return f"{_STANDARD_ERRORS[code]} ({error_text(error)})"

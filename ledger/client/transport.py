@@ -17,7 +17,7 @@ class HttpResponse:
 
 
 class RpcTransport(Protocol):
-    """Carries one request, once."""
+    """Sends requests to an endpoint without retrying them."""
 
     async def post(self, body: bytes) -> HttpResponse:
-        """Raises ChainUnreachable when there is no response."""
+        """Send one request and return its response. Raises ChainUnreachable if there is none."""

@@ -1,7 +1,7 @@
-"""The program's accounts: where they are and what their bytes mean (`ledger/program/contracts/layout.h`).
+"""The addresses and byte layouts of the program's accounts (`ledger/program/contracts/layout.h`).
 
-What is read here comes from an RPC server and is hostile until it is decoded: a wrong length, tag, version or
-count raises RemoteError.
+The program calls a key's escrow account a Purse, a juror registry a Roll, and a registry entry a place. Account data
+comes from an untrusted RPC server, so a wrong length, tag, version or count raises RemoteError.
 """
 
 from __future__ import annotations
@@ -30,16 +30,22 @@ from ...protocol.units import Lamports, MicroCyx, NodeId
 from ..runtime.addresses import local_keypair
 
 PROGRAM_PATH = Path(__file__).parents[1] / "program" / "contracts.so"  # the built program (sBPF v3)
-LOCAL_PROGRAM_ID: Final[bytes] = bytes(local_keypair("contracts").pubkey())  # where it lies on the local chain
-FIRST_LOCAL_PROGRAM_ID: Final[bytes] = bytes(local_keypair("program").pubkey())  # where that of release 0.1.0 lay
+LOCAL_PROGRAM_ID: Final[bytes] = bytes(local_keypair("contracts").pubkey())  # its address on the local chain
+FIRST_LOCAL_PROGRAM_ID: Final[bytes] = bytes(local_keypair("program").pubkey())  # its address in release 0.1.0
 
-CONFIG_TAG, PURSE_TAG, ROLL_TAG, CONTRACT_TAG = 0xD1, 0xD2, 0xD3, 0xD4
-"""First byte of each kind of account, for memcmp filters at offset 0."""
-LAYOUT_VERSION, CONTRACT_VERSION = 1, 2
-"""Second byte of an account. Contracts of version 1 are in `former.py`."""
+# The first byte of an account is its tag, which memcmp filters match.
+CONFIG_TAG = 0xD1
+PURSE_TAG = 0xD2
+ROLL_TAG = 0xD3
+CONTRACT_TAG = 0xD4
+# The second byte is its layout version. `legacy/former.py` reads contracts of version 1.
+LAYOUT_VERSION = 1
+CONTRACT_VERSION = 2
 LOCKS_MAX = 8
-SEED_BYTES = 16  # that a seated claim keeps of its slot's hash
-FORMER_DIVISOR, FORMER_CHECK_INS = 3, 24  # for a Config of an earlier release, whose registrations lasted a day
+SEED_BYTES = 16  # prefix of the slot hash that a claim stores when its jury is selected
+# These apply to a Config of an earlier release, which has no deposit divisor and whose registrations lasted a day.
+FORMER_DIVISOR = 3
+FORMER_CHECK_INS = 24
 
 _CONFIG = struct.Struct("<3xB4x32s32s32s32sQII4x3I")
 _PURSE = struct.Struct("<8x32s5QQQ8Q")
@@ -51,7 +57,10 @@ PURSE_BYTES = _PURSE.size
 CONTRACT_BYTES = _CONTRACT.size
 ROLL_HEAD_BYTES = _ROLL.size
 PLACE_BYTES = _PLACE.size
-REQUESTER_AT, WORKER_AT, POOL_AT = 40, 72, 112  # of a contract, for memcmp filters
+# Offsets within a contract account, for memcmp filters.
+REQUESTER_AT = 40
+WORKER_AT = 72
+POOL_AT = 112
 
 
 def _address(program: Pubkey, *seeds: bytes) -> Pubkey:
@@ -59,32 +68,32 @@ def _address(program: Pubkey, *seeds: bytes) -> Pubkey:
 
 
 def config_address(program: Pubkey) -> Pubkey:
-    """The one Config account."""
+    """Return the address of the program's single Config account."""
     return _address(program, b"config")
 
 
 def vault_address(program: Pubkey) -> Pubkey:
-    """The token account that holds what all purses and contracts say."""
+    """Return the address of the token account that holds the CYX of all escrow accounts and contracts."""
     return _address(program, b"vault")
 
 
 def purse_address(program: Pubkey, owner: bytes) -> Pubkey:
-    """Purse of a key."""
+    """Return the address of a key's escrow account."""
     return _address(program, b"purse", owner)
 
 
 def registry_address(program: Pubkey, pool: bytes) -> Pubkey:
-    """Roll of a pool's id."""
+    """Return the address of a pool's juror registry."""
     return _address(program, b"roll", pool)
 
 
 def contract_address(program: Pubkey, job: bytes) -> Pubkey:
-    """Contract of a job's id."""
+    """Return the address of a job's contract."""
     return _address(program, b"contract", job)
 
 
 def check_header(name: str, data: bytes, size: int, tag: int, version: int = LAYOUT_VERSION) -> None:
-    """RemoteError unless an account has this size, tag and version."""
+    """Raise RemoteError unless an account has this size, tag and version."""
     if len(data) != size:
         raise RemoteError(f"{name} account has {len(data)} bytes, not {size}")
     if data[0] != tag or data[1] != version:
@@ -92,12 +101,12 @@ def check_header(name: str, data: bytes, size: int, tag: int, version: int = LAY
 
 
 def first_keys(data: bytes, count: int) -> tuple[NodeId, ...]:
-    """The used part of an array of keys."""
-    return tuple(NodeId(data[32 * at : 32 * at + 32]) for at in range(count))
+    """Return the first `count` keys of a packed array."""
+    return tuple(NodeId(data[32 * index : 32 * index + 32]) for index in range(count))
 
 
 def decode_config(data: bytes) -> Config:
-    """Read Config; RemoteError when it is not one."""
+    """Decode the Config account. Raises RemoteError if it is malformed, and LocalError if it is from release 0.1.0."""
     if (len(data), data[:2]) == (192, b"\xc1\x02"):
         text = "is the program of release 0.1.0; today's code cannot use it, and an upgrade would strand its funds"
         fix = "deploy with a new --program-key and the same --mint; withdraw from the old program with release 0.1.0"
@@ -112,40 +121,67 @@ def decode_config(data: bytes) -> Config:
 
 
 def decode_purse(data: bytes, config: Config, *, slot: int, lamports: int) -> Purse:
-    """Read a purse as it is in `slot`; `lamports` are those beyond its rent. RemoteError when it is not one."""
+    """Decode an escrow account as of `slot`, with `lamports` above its rent. Raises RemoteError if malformed."""
     check_header("Purse", data, PURSE_BYTES, PURSE_TAG)
     owner, balance, stake, at_risk, done, failed, newest, used, *locks = _PURSE.unpack(data)
-    held = sum(end > 0 and end + config.waits.place_kept >= slot for end in locks)
+    active_locks = sum(end > 0 and end + config.waits.place_kept >= slot for end in locks)
     return Purse(
-        owner=NodeId(owner), balance=MicroCyx(balance), stake=MicroCyx(stake), at_risk=MicroCyx(at_risk),
-        free_stake=MicroCyx(stake - at_risk - held * config.place_stake), done=MicroCyx(done), failed=MicroCyx(failed),
-        newest_number=newest, lamports=Lamports(lamports), used=used,
-    )  # fmt: skip
+        owner=NodeId(owner),
+        balance=MicroCyx(balance),
+        stake=MicroCyx(stake),
+        at_risk=MicroCyx(at_risk),
+        free_stake=MicroCyx(stake - at_risk - active_locks * config.place_stake),
+        done=MicroCyx(done),
+        failed=MicroCyx(failed),
+        newest_number=newest,
+        lamports=Lamports(lamports),
+        used=used,
+    )
 
 
 def decode_registry(data: bytes) -> JurorRegistry:
-    """Read a Roll; RemoteError when it is not one."""
+    """Decode a juror registry. Raises RemoteError if it is malformed."""
     length = (len(data) - ROLL_HEAD_BYTES) // PLACE_BYTES
     check_header("Roll", data, ROLL_HEAD_BYTES + max(0, length) * PLACE_BYTES, ROLL_TAG)
-    said, pool = _ROLL.unpack_from(data)
-    if said != length:
-        raise RemoteError(f"the juror registry (Roll) account has {length} entries, but declares {said}")
-    places = (Registration(NodeId(key), *rest) for key, *rest in _PLACE.iter_unpack(data[ROLL_HEAD_BYTES:]))
-    return JurorRegistry(pool, tuple(places))
+    declared_length, pool = _ROLL.unpack_from(data)
+    if declared_length != length:
+        raise RemoteError(f"the juror registry account has {length} entries, but declares {declared_length}")
+    entries = (Registration(NodeId(key), *rest) for key, *rest in _PLACE.iter_unpack(data[ROLL_HEAD_BYTES:]))
+    return JurorRegistry(pool, tuple(entries))
 
 
 def decode_terms(data: bytes) -> Terms:
-    """Read the bytes that an award covers."""
+    """Decode a contract's terms from the bytes that an award signs."""
     return Terms(**{field.name: value for field, value in zip(fields(Terms), TERMS.unpack(data), strict=True)})
 
 
 def decode_contract(data: bytes) -> Contract:
-    """Read a contract; RemoteError when it is not one."""
+    """Decode a contract account. Raises RemoteError if it is malformed or inconsistent."""
     check_header("Contract", data, CONTRACT_BYTES, CONTRACT_TAG, CONTRACT_VERSION)
-    (closed, late_claims, jurors, signer_count, roll_length, result, requester, worker, packed, paid_units, spent,
-     started_slot, paid_slot, notice_slot, claims, units, slot, digest, seed, jury,
-     signers) = _CONTRACT.unpack(data)  # fmt: skip
-    terms = decode_terms(packed)
+    (
+        closed,
+        late_claims,
+        jurors,
+        signer_count,
+        roll_length,
+        result,
+        requester,
+        worker,
+        terms_data,
+        paid_units,
+        spent,
+        started_slot,
+        paid_slot,
+        notice_slot,
+        claims,
+        units,
+        slot,
+        digest,
+        seed,
+        jury,
+        signers,
+    ) = _CONTRACT.unpack(data)
+    terms = decode_terms(terms_data)
     if closed > 1 or jurors > JURORS_MAX or signer_count > SIGNERS_MAX or (closed and units) or (jurors and not units):
         raise RemoteError("Contract account is in an unknown state")
     if not 0 < terms.units >= paid_units + units or not units <= terms.instalment <= terms.units:
@@ -153,12 +189,28 @@ def decode_contract(data: bytes) -> Contract:
     if spent > terms.price:
         raise RemoteError(f"Contract account has spent {spent} of a price of {terms.price}")
     claim = OpenClaim(
-        number=claims, units=units, digest=digest, slot=slot, roll_length=roll_length, seed=seed if jurors else b"",
+        number=claims,
+        units=units,
+        digest=digest,
+        slot=slot,
+        roll_length=roll_length,
+        seed=seed if jurors else b"",
         jury=first_keys(jury, jurors),
-    )  # fmt: skip
+    )
     return Contract(
-        job=job_id(requester, terms.number), requester=NodeId(requester), worker=NodeId(worker), terms=terms,
-        started_slot=started_slot, paid_units=paid_units, spent=MicroCyx(spent), result=result,
-        signers=first_keys(signers, signer_count), paid_slot=paid_slot, claims=claims, claim=claim if units else None,
-        notice_slot=notice_slot, late_claims=late_claims, closed=bool(closed),
-    )  # fmt: skip
+        job=job_id(requester, terms.number),
+        requester=NodeId(requester),
+        worker=NodeId(worker),
+        terms=terms,
+        started_slot=started_slot,
+        paid_units=paid_units,
+        spent=MicroCyx(spent),
+        result=result,
+        signers=first_keys(signers, signer_count),
+        paid_slot=paid_slot,
+        claims=claims,
+        claim=claim if units else None,
+        notice_slot=notice_slot,
+        late_claims=late_claims,
+        closed=bool(closed),
+    )

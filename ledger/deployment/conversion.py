@@ -15,19 +15,20 @@ from ..legacy.former import convert, is_former
 
 
 async def convert_contracts(rpc: Rpc, payer: Keypair, program: Pubkey, config: Config) -> int:
-    """Convert all that are left, one transaction each, and return their number. The chain itself records the progress,
-    so an interrupted run is simply repeated. Raises RpcRefused if the endpoint does not list accounts.
+    """Convert all remaining old contracts, one per transaction, and return their number.
 
-    A converted account has to be released, which its buyer did not agree to pay for. So `payer` adds that fee to the
-    rent that comes back.
+    An interrupted run can simply be repeated. Raises RpcRefused if the endpoint does not list accounts.
+
+    The buyer must later release a converted account, but never agreed to that fee. `payer` therefore adds the fee to
+    the rent that the buyer gets back.
     """
     version = (1, bytes([LAYOUT_VERSION]))
-    found = await rpc.get_program_accounts(bytes(program), tag=CONTRACT_TAG, size=CONTRACT_BYTES, holding=version)
-    for address, account in found:
+    accounts = await rpc.get_program_accounts(bytes(program), tag=CONTRACT_TAG, size=CONTRACT_BYTES, holding=version)
+    for address, account in accounts:
         fee = TransferParams(from_pubkey=payer.pubkey(), to_pubkey=Pubkey(address), lamports=RELEASE_LAMPORTS)
         try:
             await send_and_confirm(rpc, [convert(program, config, account.data), transfer(fee)], [payer])
         except TransactionFault:  # anybody may have converted it meanwhile
-            if (now := await rpc.get_account(address)) is not None and is_former(now.data):
+            if (current_account := await rpc.get_account(address)) is not None and is_former(current_account.data):
                 raise
-    return len(found)
+    return len(accounts)

@@ -1,6 +1,7 @@
-"""The program's Config on any cluster: made once, by whoever may upgrade the program, and never changed.
+"""Initialises the program's Config.
 
-On the local chain the faucet's key does so, after it has deployed the program like anybody else.
+The upgrade authority does this once, and Config never changes afterwards. On the local chain, the faucet's key deploys
+and initialises the program.
 """
 
 from __future__ import annotations
@@ -31,18 +32,18 @@ from .deploy import buffer_key, deploy_program, program_data, upgrade_program
 from .waits import waits_at
 
 PLACE_STAKE: Final = MicroCyx(100 * MICRO)
-_DIVISOR_AT = 3  # in Config
+_DIVISOR_AT = 3  # offset of the deposit divisor in Config
 _log = structlog.get_logger()
 
 
 async def found(rpc: Rpc, authority: Keypair, program: Pubkey, config: Config) -> bool:
-    """Make Config, the vault and the treasury's purse; False when they were there already on the same terms.
+    """Create Config, the vault and the treasury's escrow account, and return whether they are new.
 
-    LocalError when they are there on others. Raises what `send_and_confirm` raises.
+    Raises LocalError if they already exist with different terms, and otherwise the errors of `send_and_confirm`.
     """
-    there = await read_config(rpc, program)
-    if there is not None:
-        require_same_terms(program, there, config)
+    existing = await read_config(rpc, program)
+    if existing is not None:
+        require_same_terms(program, existing, config)
         return False
     try:
         await send_and_confirm(rpc, [initialise(program, authority.pubkey(), config)], [authority])
@@ -52,38 +53,44 @@ async def found(rpc: Rpc, authority: Keypair, program: Pubkey, config: Config) -
     return True
 
 
-def require_same_terms(program: Pubkey, existing: Config, wished: Config) -> None:
-    """LocalError unless the program's Config is the wished one."""
-    if existing != wished:
+def require_same_terms(program: Pubkey, existing: Config, requested: Config) -> None:
+    """Raise LocalError unless the program's existing Config equals the requested one."""
+    if existing != requested:
         text = f"{program} was initialised with different terms, which cannot be changed"
         raise LocalError(text, field="terms", fix="deploy under a new program key, or keep the old terms")
 
 
 async def read_config(rpc: Rpc, program: Pubkey) -> Config | None:
-    """Config of `program`; None before it is founded."""
+    """Return the program's Config, or None if it is not initialised."""
     account = await rpc.get_account(bytes(config_address(program)))
     return decode_config(account.data) if account is not None and account.owner == bytes(program) else None
 
 
 async def require_mint(rpc: Rpc, mint: bytes) -> None:
-    """LocalError unless `mint` is a token of the classic program with six decimals."""
+    """Raise LocalError unless `mint` is a token of the classic program with six decimals."""
     account = await rpc.get_account(mint)
-    found = read_mint(account.data) if account and account.owner == bytes(TOKEN_PROGRAM) else None
-    if found is None or found[1] != CYX_DECIMALS:
-        what = "is not a mint of the SPL Token program on this cluster" if found is None else f"has {found[1]} decimals"
+    mint_info = read_mint(account.data) if account and account.owner == bytes(TOKEN_PROGRAM) else None
+    if mint_info is None or mint_info[1] != CYX_DECIMALS:
+        problem = (
+            "is not a mint of the SPL Token program on this cluster"
+            if mint_info is None
+            else f"has {mint_info[1]} decimals"
+        )
         fix = f"name a mint with {CYX_DECIMALS} decimals"
-        raise LocalError(f"{base58(mint)} {what}", field="mint", fix=fix)
+        raise LocalError(f"{base58(mint)} {problem}", field="mint", fix=fix)
 
 
 async def founding_cost(rpc: Rpc) -> int:
-    """Lamports for Config, the vault and the treasury's purse, and fees."""
+    """Return the lamports that initialising the program costs in rent and fees."""
     rents = [await rpc.rent(size) for size in (CONFIG_BYTES, TOKEN_ACCOUNT_BYTES, PURSE_BYTES)]
     return sum(rents) + LAMPORTS_PER_SIGNATURE + rpc.policy.priority_fee_max_lamports
 
 
 async def found_local(cluster: LocalChain, waits: Waits | None) -> None:
-    """Bring the program and its Config onto a local chain, as far as they are not there, and replace the program of
-    an earlier release. LocalError when the chain has other `waits` than those asked for."""
+    """Deploy and initialise the program on a local chain if needed, or upgrade that of an earlier release.
+
+    Raises LocalError if the chain already has different `waits`.
+    """
     rpc = DirectRpc(cluster)
     faucet = cluster.faucet
     if await rpc.get_account(LOCAL_PROGRAM_ID) is None:
@@ -95,13 +102,16 @@ async def found_local(cluster: LocalChain, waits: Waits | None) -> None:
     if (account := await rpc.get_account(bytes(config_address(Pubkey.from_bytes(LOCAL_PROGRAM_ID))))) is not None:
         if waits is None:
             return
-        if not account.data[_DIVISOR_AT]:  # an earlier release had other values for these two, under the same options
-            kept = decode_config(account.data).waits
-            waits = replace(waits, judging=kept.judging, check_in=kept.check_in)
+        if not account.data[_DIVISOR_AT]:  # earlier releases derived these two differently from the same options
+            existing_waits = decode_config(account.data).waits
+            waits = replace(waits, judging=existing_waits.judging, check_in=existing_waits.check_in)
     config = Config(
-        mint=LOCAL_MINT, treasury=NodeId(bytes(local_keypair("treasury").pubkey())), genesis=cluster.genesis_hash,
-        place_stake=PLACE_STAKE, waits=waits or waits_at(await rpc.slot_ms()),
-    )  # fmt: skip
+        mint=LOCAL_MINT,
+        treasury=NodeId(bytes(local_keypair("treasury").pubkey())),
+        genesis=cluster.genesis_hash,
+        place_stake=PLACE_STAKE,
+        waits=waits or waits_at(await rpc.slot_ms()),
+    )
     await found(rpc, faucet, Pubkey.from_bytes(LOCAL_PROGRAM_ID), config)
 
 
@@ -112,18 +122,18 @@ async def _upgrade_local(cluster: LocalChain) -> None:
     faucet = cluster.faucet
     program = Pubkey.from_bytes(LOCAL_PROGRAM_ID)
     elf = program_elf()
-    installed = await program_data(rpc, program)
+    deployment = await program_data(rpc, program)
 
     async def next_slot(rpc: Rpc, slot: int) -> None:
         cluster.advance(cluster.unix_s)
 
-    if installed is not None and not installed.holds(elf):
-        if installed.authority != bytes(faucet.pubkey()):
+    if deployment is not None and not deployment.holds(elf):
+        if deployment.authority != bytes(faucet.pubkey()):
             fix = "run cyxnode chain deploy --upgrade with the key that deployed it"
             _log.warning("the chain has another version of the Solana program, which it may not replace", fix=fix)
             return
         buffer = buffer_key(faucet, program, elf)
-        await upgrade_program(rpc, faucet, program, buffer, elf, installed, leave_slot=next_slot)
+        await upgrade_program(rpc, faucet, program, buffer, elf, deployment, leave_slot=next_slot)
         cluster.advance(cluster.unix_s)
         _log.info("chain.program_upgraded", program=str(program), slot=cluster.slot)
     if (config := await read_config(rpc, program)) and (count := await convert_contracts(rpc, faucet, program, config)):
@@ -131,7 +141,7 @@ async def _upgrade_local(cluster: LocalChain) -> None:
 
 
 def program_elf() -> bytes:
-    """The program as built; LocalError when it cannot be read."""
+    """Return the program's binary. Raises LocalError if it cannot be read."""
     try:
         return PROGRAM_PATH.read_bytes()
     except OSError as error:

@@ -1,7 +1,7 @@
-"""The first moments of a local chain: the CYX mint, the program by the real loader, its Config.
+"""Sets up a new local chain: it creates the CYX mint, deploys the program through the loader, and initialises it.
 
-Every step looks first whether it has been done, so a chain that was killed in the middle goes on where it stopped,
-and a restarted chain only gets today's program. The faucet's key is mint authority and upgrade authority.
+Each step is skipped if it is already done, so an interrupted setup resumes, and a restart only upgrades the program.
+The faucet's key is both mint authority and upgrade authority.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from .founding import found_local
 async def ensure_genesis(cluster: LocalChain, *, bare: bool = False, waits: Waits | None = None) -> None:
     """Bring a chain to the state in which nodes can stake. May advance the cluster by a few slots.
 
-    A `bare` chain gets the mint alone, for who wants to deploy the program as on any other cluster. `waits` are those
-    of a new chain's contracts, the usual ones unless given.
+    A `bare` chain gets only the mint, so that the user can deploy the program as on any other cluster. `waits`
+    overrides the default contract deadlines of a new chain.
     """
     rpc = DirectRpc(cluster)
     faucet = cluster.faucet

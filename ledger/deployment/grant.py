@@ -22,8 +22,11 @@ def grant_instructions(
     lamports: int = 0,
     payer: Pubkey | None = None,
 ) -> list[Instruction]:
-    """One transaction's instructions. A random memo keeps equal grants from being taken for duplicates. The SOL
-    comes from `payer`, by default the authority."""
+    """Return the instructions of a grant.
+
+    A random memo keeps equal grants from being dropped as duplicates. The SOL comes from `payer`, which defaults to the
+    authority.
+    """
     payer = payer or authority
     instructions = [Instruction(MEMO_PROGRAM, f"grant {os.urandom(8).hex()}".encode(), [])]
     if lamports:

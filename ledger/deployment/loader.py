@@ -34,14 +34,14 @@ _CLOSE = 5
 
 @dataclass(frozen=True, slots=True)
 class ProgramData:
-    """Code as installed, with the zeros behind it; `authority` None: nobody can ever change it."""
+    """A program's installed code, including its zero padding. The program is immutable if `authority` is None."""
 
     slot: int
     authority: bytes | None
     code: bytes
 
     def holds(self, elf: bytes) -> bool:
-        """Whether the code is `elf`, followed by nothing but zeros."""
+        """Return whether the code is `elf`, followed by nothing but zeros."""
         return self.code[: len(elf)] == elf and not any(self.code[len(elf) :])
 
 
@@ -49,35 +49,33 @@ def read_program_data(account: AccountData | None) -> ProgramData | None:
     """Decode a program data account; None when it is something else."""
     if account is None or account.owner != bytes(LOADER_PROGRAM) or len(account.data) < PROGRAM_DATA_HEADER_BYTES:
         return None
-    state, slot, present = struct.unpack_from("<IQB", account.data)
+    state, slot, has_authority = struct.unpack_from("<IQB", account.data)
     if state != _DATA_STATE:
         return None
-    return ProgramData(slot, account.data[13:45] if present else None, account.data[PROGRAM_DATA_HEADER_BYTES:])
+    return ProgramData(slot, account.data[13:45] if has_authority else None, account.data[PROGRAM_DATA_HEADER_BYTES:])
 
 
 def read_buffer(account: AccountData) -> tuple[bytes | None, bytes] | None:
-    """(authority, what has been written so far); None when the account is no buffer."""
+    """Return a buffer's authority and contents, or None if the account is not a buffer."""
     if account.owner != bytes(LOADER_PROGRAM) or len(account.data) < BUFFER_HEADER_BYTES:
         return None
-    state, present = struct.unpack_from("<IB", account.data)
+    state, has_authority = struct.unpack_from("<IB", account.data)
     if state != _BUFFER_STATE:
         return None
-    return account.data[5:37] if present else None, account.data[BUFFER_HEADER_BYTES:]
+    return account.data[5:37] if has_authority else None, account.data[BUFFER_HEADER_BYTES:]
 
 
 def is_program(account: AccountData) -> bool:
-    """Whether an account is a program of the upgradeable loader."""
+    """Return whether an account is a program of the upgradeable loader."""
     return account.owner == bytes(LOADER_PROGRAM) and account.data[:4] == struct.pack("<I", _PROGRAM_STATE)
 
 
 def create_buffer(payer: Pubkey, buffer: Pubkey, size: int, rent: int) -> list[Instruction]:
-    """An empty buffer for `size` bytes, whose authority is `payer`. `payer` and `buffer` sign."""
+    """Create an empty buffer of `size` bytes with `payer` as its authority. `payer` and `buffer` sign."""
     space = BUFFER_HEADER_BYTES + size
-    created = CreateAccountParams(
-        from_pubkey=payer, to_pubkey=buffer, lamports=rent, space=space, owner=LOADER_PROGRAM
-    )  # fmt: skip
+    params = CreateAccountParams(from_pubkey=payer, to_pubkey=buffer, lamports=rent, space=space, owner=LOADER_PROGRAM)
     accounts = [AccountMeta(buffer, False, True), AccountMeta(payer, False, False)]
-    return [create_account(created), Instruction(LOADER_PROGRAM, struct.pack("<I", _INITIALIZE_BUFFER), accounts)]
+    return [create_account(params), Instruction(LOADER_PROGRAM, struct.pack("<I", _INITIALIZE_BUFFER), accounts)]
 
 
 def write(buffer: Pubkey, authority: Pubkey, offset: int, chunk: bytes) -> Instruction:
@@ -88,9 +86,9 @@ def write(buffer: Pubkey, authority: Pubkey, offset: int, chunk: bytes) -> Instr
 
 def install(payer: Pubkey, program: Pubkey, buffer: Pubkey, size: int, rent: int) -> list[Instruction]:
     """Create the program from a buffer, `payer` being its upgrade authority. `payer` and `program` sign."""
-    created = CreateAccountParams(
+    params = CreateAccountParams(
         from_pubkey=payer, to_pubkey=program, lamports=rent, space=PROGRAM_BYTES, owner=LOADER_PROGRAM
-    )  # fmt: skip
+    )
     accounts = [
         AccountMeta(payer, True, True),
         AccountMeta(program_data_address(program), False, True),
@@ -101,11 +99,11 @@ def install(payer: Pubkey, program: Pubkey, buffer: Pubkey, size: int, rent: int
         AccountMeta(SYSTEM_PROGRAM, False, False),
         AccountMeta(payer, True, False),
     ]
-    return [create_account(created), Instruction(LOADER_PROGRAM, struct.pack("<IQ", _DEPLOY, size), accounts)]
+    return [create_account(params), Instruction(LOADER_PROGRAM, struct.pack("<IQ", _DEPLOY, size), accounts)]
 
 
 def upgrade(authority: Pubkey, program: Pubkey, buffer: Pubkey) -> Instruction:
-    """Replace the code by a buffer's; what the buffer held in lamports goes to `authority`."""
+    """Replace the program's code with a buffer's. The buffer's lamports go to `authority`."""
     accounts = [
         AccountMeta(program_data_address(program), False, True),
         AccountMeta(program, False, True),
@@ -118,13 +116,13 @@ def upgrade(authority: Pubkey, program: Pubkey, buffer: Pubkey) -> Instruction:
     return Instruction(LOADER_PROGRAM, struct.pack("<I", _UPGRADE), accounts)
 
 
-def extend(authority: Pubkey, program: Pubkey, more: int, *, checked: bool) -> Instruction:
-    """Make room for `more` bytes of code. Newer clusters want the authority's signature: `checked`."""
+def extend(authority: Pubkey, program: Pubkey, extra_bytes: int, *, checked: bool) -> Instruction:
+    """Grow the program data. Newer clusters require the `checked` form, which the authority signs."""
     data_and_program = [AccountMeta(program_data_address(program), False, True), AccountMeta(program, False, True)]
     signer = [AccountMeta(authority, True, False)] if checked else []
     payer = [AccountMeta(SYSTEM_PROGRAM, False, False), AccountMeta(authority, True, True)]
     number = _EXTEND_CHECKED if checked else _EXTEND
-    return Instruction(LOADER_PROGRAM, struct.pack("<II", number, more), [*data_and_program, *signer, *payer])
+    return Instruction(LOADER_PROGRAM, struct.pack("<II", number, extra_bytes), [*data_and_program, *signer, *payer])
 
 
 def close(account: Pubkey, authority: Pubkey, program: Pubkey | None = None) -> Instruction:
@@ -140,6 +138,6 @@ def close(account: Pubkey, authority: Pubkey, program: Pubkey | None = None) -> 
 
 
 def give_up_authority(authority: Pubkey, program: Pubkey) -> Instruction:
-    """Nobody can change the program any more, ever."""
+    """Revoke the upgrade authority, which makes the program permanently immutable."""
     accounts = [AccountMeta(program_data_address(program), False, True), AccountMeta(authority, True, False)]
     return Instruction(LOADER_PROGRAM, struct.pack("<I", _SET_AUTHORITY), accounts)

@@ -17,12 +17,12 @@ _FREEZE_AUTHORITY_AT = 46  # a u32 that says whether there is one, then its key
 
 
 def mint_key(payer: Keypair, program: Pubkey) -> Keypair:
-    """The mint that one payer creates for one program. A repeated deployment finds it again without a stored key."""
+    """Derive the mint's key from the payer and program, so that a repeated deployment finds the same mint."""
     return Keypair.from_seed(sha256(b"cyxnode deploy mint" + payer.secret() + bytes(program)).digest())
 
 
 async def mint_cost(rpc: Rpc) -> int:
-    """Lamports for the mint, the payer's token account and the fees."""
+    """Return the lamports needed for the mint, the payer's token account and the fees."""
     rent = await rpc.rent(MINT_BYTES) + await rpc.rent(TOKEN_ACCOUNT_BYTES)
     return rent + 2 * LAMPORTS_PER_SIGNATURE + rpc.policy.priority_fee_max_lamports
 
@@ -44,7 +44,7 @@ async def ensure_mint(rpc: Rpc, payer: Keypair, mint: Keypair, supply: int) -> N
 
 
 async def freeze_authority(rpc: Rpc, mint: bytes) -> bytes | None:
-    """The key that can freeze every token account of `mint`, the program's vault included."""
+    """Return the key that can freeze any token account of `mint`, including the program's vault, or None."""
     account = await rpc.get_account(mint)
     option = account.data[_FREEZE_AUTHORITY_AT:MINT_BYTES] if account else b""
     return option[4:] if any(option[:4]) else None

@@ -38,14 +38,14 @@ RETRY_PAUSE_S = 5.0
 
 @dataclass(frozen=True, slots=True)
 class NetworkTerms:
-    """What goes into Config. Without a `mint`, one is created and `supply` goes to the payer."""
+    """The settings for Config. Without a `mint`, one is created and `supply` goes to the payer."""
 
     mint: bytes | None
     treasury: NodeId
     place_stake: MicroCyx
     supply: MicroCyx = MicroCyx(0)  # noqa: RUF009 - an integer
-    waits_s: Mapping[str, int] = field(default_factory=dict)  # by field of Waits, where not the default
-    slot_ms: int | None = None  # by which they become slots; None: as measured
+    waits_s: Mapping[str, int] = field(default_factory=dict)  # overrides, by field name of Waits
+    slot_ms: int | None = None  # converts `waits_s` to slots; None uses the measured slot time
     deposit_divisor: int | None = None  # None: the default, or that of a network that exists
 
 
@@ -73,35 +73,38 @@ class DeploymentResult:
 
 
 async def deploy_network(
-    rpc: Rpc, plan: DeploymentPlan, *, warn: Callable[[str], None], progress: Told = lambda done, of: None
+    rpc: Rpc, plan: DeploymentPlan, *, warn: Callable[[str], None], progress: Told = lambda uploaded, total: None
 ) -> DeploymentResult:
     """Carry `plan` out. A plan that cannot succeed raises LocalError before anything is paid.
 
     An outage is waited out, and raised as ChainUnreachable once no chunk has landed for STALLED_MAX_S.
     """
-    before = await read_config(rpc, plan.program.pubkey())
-    config, freezer = await _check(rpc, plan, before, warn)
-    if freezer is not None:
+    existing = await read_config(rpc, plan.program.pubkey())
+    config, freeze_key = await _check(rpc, plan, existing, warn)
+    if freeze_key is not None:
         warn(
-            f"the mint has the freeze authority {base58(freezer)}, which can freeze the program's vault and with it "
+            f"the mint has the freeze authority {base58(freeze_key)}, which can freeze the program's vault and with it "
             "every balance and stake (fix: use a mint without one, or have its holder remove it)"
         )
-    chunks, progressed_at, rejected_before = 0, trio.current_time(), False
+    chunks = 0
+    progressed_at = trio.current_time()
+    rejected_before = False
 
-    def note_progress(done: int, of: int) -> None:
+    def note_progress(uploaded_count: int, total_count: int) -> None:
         nonlocal chunks, progressed_at
-        if done > chunks:
-            chunks, progressed_at = done, trio.current_time()
-        progress(done, of)
+        if uploaded_count > chunks:
+            chunks = uploaded_count
+            progressed_at = trio.current_time()
+        progress(uploaded_count, total_count)
 
     while True:
         try:
-            sent, authority = await _apply(rpc, plan, config, note_progress, warn)
+            transaction_count, authority = await _apply(rpc, plan, config, note_progress, warn)
         except ChainUnreachable as error:
             if trio.current_time() - progressed_at > STALLED_MAX_S:
                 raise
             rejected_before = False
-            # Not the error's own text for an unknown outcome: it tells the user not to repeat the payment.
+            # TransactionUnknown's own message would tell the user not to repeat the payment.
             cause = "a transaction is not confirmed yet" if isinstance(error, TransactionUnknown) else error
             warn(f"{cause}; resuming from the on-chain state")
         except TransactionFault:
@@ -110,21 +113,23 @@ async def deploy_network(
                 raise
             rejected_before = True
         else:
-            return DeploymentResult(sent, authority, config, config is not None and before is None, freezer)
+            return DeploymentResult(
+                transaction_count, authority, config, config is not None and existing is None, freeze_key
+            )
         await trio.sleep(RETRY_PAUSE_S)
 
 
 async def remaining_cost(rpc: Rpc, plan: DeploymentPlan) -> Cost:
-    """The most that the steps not yet done can take from the payer, and what the payer holds."""
+    """Return the maximum cost of the remaining steps, together with the payer's balance."""
     payer = plan.payer.pubkey()
     program = plan.program.pubkey()
-    installed = await program_data(rpc, program)
+    deployment = await program_data(rpc, program)
     buffer = buffer_key(plan.payer, program, plan.elf).pubkey()
-    upload = await deployment_cost(rpc, payer, buffer, plan.elf, installed)
-    rest = await _cost_after_upload(rpc, plan)
-    if installed is not None and installed.holds(plan.elf):
-        return Cost(rest and rest + await rpc.rent(0), upload.held)
-    return Cost(upload.needed + rest, upload.held)
+    upload = await deployment_cost(rpc, payer, buffer, plan.elf, deployment)
+    later_cost = await _cost_after_upload(rpc, plan)
+    if deployment is not None and deployment.holds(plan.elf):
+        return Cost(later_cost and later_cost + await rpc.rent(0), upload.held)
+    return Cost(upload.needed + later_cost, upload.held)
 
 
 async def _cost_after_upload(rpc: Rpc, plan: DeploymentPlan) -> int:
@@ -136,7 +141,7 @@ async def _cost_after_upload(rpc: Rpc, plan: DeploymentPlan) -> int:
 async def _check(
     rpc: Rpc, plan: DeploymentPlan, existing: Config | None, warn: Callable[[str], None]
 ) -> tuple[Config | None, bytes | None]:
-    """The Config that the program will have, and its mint's freeze authority."""
+    """Validate the plan, and return the Config that the program will have and its mint's freeze authority."""
     terms = plan.terms
     program = plan.program.pubkey()
     config = existing
@@ -162,27 +167,27 @@ async def _check(
 async def _apply(
     rpc: Rpc, plan: DeploymentPlan, config: Config | None, progress: Told, warn: Callable[[str], None]
 ) -> tuple[int, bytes | None]:
-    """One attempt at all steps; returns the number of the program's transactions, and the upgrade authority."""
+    """Attempt all steps once. Returns the number of upload and conversion transactions, and the upgrade authority."""
     payer = plan.payer
     address = plan.program.pubkey()
     terms = plan.terms
     reserve = await _cost_after_upload(rpc, plan)
-    sent = await install_or_upgrade(
-        rpc, payer, plan.program, plan.elf, upgrade=plan.upgrade, reserve=reserve, told=progress
+    transaction_count = await install_or_upgrade(
+        rpc, payer, plan.program, plan.elf, upgrade=plan.upgrade, reserve=reserve, on_progress=progress
     )
-    installed = await verify_program(rpc, address, plan.elf)
-    await wait_for_slot_after(rpc, installed.slot)  # only then can it be called
+    deployment = await verify_program(rpc, address, plan.elf)
+    await wait_for_slot_after(rpc, deployment.slot)  # the program is callable from the next slot on
     if terms is not None and config is not None:
         if terms.mint is None:
             await ensure_mint(rpc, payer, mint_key(payer, address), terms.supply)
         await found(rpc, payer, address, config)
     if plan.upgrade and config is not None:
         try:
-            sent += await convert_contracts(rpc, payer, address, config)
+            transaction_count += await convert_contracts(rpc, payer, address, config)
         except RpcRefused as refusal:
             fix = "run this again with an --rpc that serves getProgramAccounts"
             warn(f"contracts of an earlier release cannot be listed, and stay unsettled: {refusal} (fix: {fix})")
-    if plan.final and installed.authority is not None:
+    if plan.final and deployment.authority is not None:
         await give_up_authority(rpc, payer, address)
-        return sent, None
-    return sent, installed.authority
+        return transaction_count, None
+    return transaction_count, deployment.authority

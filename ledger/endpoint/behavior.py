@@ -10,7 +10,7 @@ from ...protocol.errors import LocalError
 
 @dataclass(frozen=True, slots=True)
 class EndpointBehavior:
-    """Each field is one difference. With the defaults, the endpoint answers as the plain local chain does."""
+    """The traits of a public endpoint to imitate. With the defaults, it answers like the plain local chain."""
 
     commitment: bool = False
     """`confirmed` follows `processed` after one or two slots, and `finalized` after 32."""
@@ -34,7 +34,7 @@ class EndpointBehavior:
     """The faucet gives at most 1 SOL at a time, and answers one address twice in 10 seconds."""
 
 
-# Name: value when none is given, and the range of a value that is given. A switch has no range.
+# Maps each option to its default value and its allowed range. A switch has no range.
 _OPTIONS: Final[dict[str, tuple[Any, tuple[float, float] | None]]] = {
     "commitment": (True, None),
     "lag": (0.25, (0, 1)),
@@ -56,7 +56,7 @@ BEHAVIOR_NAMES: Final = (*_PRESETS, *_OPTIONS)
 
 
 def parse_behavior(text: str, *, field: str = "endpoint") -> EndpointBehavior:
-    """Read a list like `public,drops=0.5,no-history`, in which later entries win. LocalError names `field`."""
+    """Parse a list like `public,drops=0.5,no-history`, in which later entries win. Raises LocalError for `field`."""
     behavior = EndpointBehavior()
     for entry in text.split(","):
         name, has_value, value = (part.strip() for part in entry.partition("="))
@@ -64,8 +64,8 @@ def parse_behavior(text: str, *, field: str = "endpoint") -> EndpointBehavior:
             fix = f"list some of {', '.join(BEHAVIOR_NAMES)}, separated by commas"
             raise LocalError(f"{name!r} is not a behavior of an endpoint", field=field, fix=fix)
         for option in _PRESETS.get(name, (name,)):
-            chosen = _parse_value(name, value, field) if has_value else _OPTIONS[option][0]
-            behavior = replace(behavior, **{option.replace("-", "_"): chosen})
+            option_value = _parse_value(name, value, field) if has_value else _OPTIONS[option][0]
+            behavior = replace(behavior, **{option.replace("-", "_"): option_value})
     return behavior
 
 

@@ -72,7 +72,7 @@ class _Request(msgspec.Struct):
 
 
 class PublicEndpoint:
-    """Serves `cluster` with `behavior`. What the cluster holds now counts as finalized, and a new slot begins."""
+    """Serves `cluster` with `behavior`. Creating it finalizes the cluster's current state and starts a new slot."""
 
     def __init__(self, cluster: LocalChain, behavior: EndpointBehavior, seed: int | str = 0) -> None:
         self.cluster = cluster
@@ -107,13 +107,13 @@ class PublicEndpoint:
         self._replay_behind = replayed_slots
         self.stats.dropped_transactions += len(self._in_flight)
         self._in_flight.clear()
-        restarted = self._restarted
+        restart_event = self._restarted
         self._restarted = trio.Event()
-        restarted.set()
+        restart_event.set()
 
     @property
     def is_down(self) -> bool:
-        """Whether it is restarting and answers nothing."""
+        """Whether the RPC node is restarting and so unavailable."""
         return self.cluster.slot < self._down_until_slot
 
     async def outage(self) -> None:
@@ -122,7 +122,7 @@ class PublicEndpoint:
             await self._restarted.wait()
 
     async def post(self, address: str, body: bytes) -> HttpResponse:
-        """The reply to one HTTP request from a client's address."""
+        """Answer one HTTP request from the client at `address`."""
         await trio.sleep(self.behavior.latency / 2_000)
         reply = self._reply(address, body)
         if self.behavior.latency:
@@ -130,21 +130,21 @@ class PublicEndpoint:
         return reply
 
     def call(self, method: str, params: Any) -> Any:
-        """The result of one call on the node that the load balancer picks. Raises RpcFault."""
+        """Execute one call on the node that the load balancer picks. Raises RpcFault."""
         if method in _CONTROL_METHODS:
             if method == "cyx_restartEndpoint":
                 self.restart()
             return msgspec.to_builtins(self.stats)
         level = "processed" if method in _UNLEVELED_METHODS else commitment_of(method, params)
         self._check_served(method, Params(params), level)
-        behind = self._replay_behind
+        slots_behind = self._replay_behind
         if self.behavior.lag and self._random.random() < self.behavior.lag:
-            behind += self._random.randint(1, LAG_SLOTS_MAX)
-        self._snapshot.move_to(self.cluster.slot - behind, level)
+            slots_behind += self._random.randint(1, LAG_SLOTS_MAX)
+        self._snapshot.move_to(self.cluster.slot - slots_behind, level)
         try:
             result = self._methods.call(method, params)
         finally:
-            self.stats.lagging_answers += behind > 0
+            self.stats.lagging_answers += slots_behind > 0
             self.stats.calls[method if self._methods.serves(method) else "unknown"] += 1
         if method == "getSignatureStatuses" and not _searches_history(Params(params)):
             oldest = self._snapshot.slot - STATUS_CACHE_SLOTS
@@ -154,18 +154,18 @@ class PublicEndpoint:
     # ClusterObserver
 
     def before_transaction(self, writable: Sequence[Pubkey]) -> None:
-        """See ClusterObserver."""
+        """Archive the accounts that the transaction may overwrite."""
         self.archive.save(writable)
 
     def after_transaction(self, record: TransactionRecord) -> None:
-        """See ClusterObserver."""
+        """Randomly pick transactions whose accounts a version 1 transaction will mention in the next slot."""
         share = self.behavior.version_1
         from_faucet = record.addresses[0] == bytes(self.cluster.faucet.pubkey())
         if share and not from_faucet and self._random.random() < share:
             self._to_mention.append(record)
 
     def after_slot(self) -> None:
-        """See ClusterObserver."""
+        """Advance the commitment levels, restart if that is due, and land the delayed transactions."""
         slot = confirmed = finalized = self.cluster.slot
         if self.behavior.commitment:
             previous = self.archive.slots[slot - 1]
@@ -177,9 +177,9 @@ class PublicEndpoint:
         if slot >= self._restart_slot:
             self.restart()
             self._restart_slot = self._draw_restart_slot()
-        mentioned = self._to_mention
+        records = self._to_mention
         self._to_mention = []
-        for record in mentioned:
+        for record in records:
             with suppress(TransactionRefused):
                 send_version_1(self.cluster, record.addresses)
                 self.stats.version_1_transactions += 1
@@ -190,7 +190,7 @@ class PublicEndpoint:
             else:
                 self._land(raw)
 
-    # inside
+    # internals
 
     def _reply(self, address: str, body: bytes) -> HttpResponse:
         requests = _requests(body)
@@ -207,7 +207,7 @@ class PublicEndpoint:
         return HttpResponse(429, msgspec.json.encode(error), {**headers, "retry-after": str(WINDOW_S)})
 
     def _admit(self, address: str, methods: list[str]) -> tuple[str | None, dict[str, str]]:
-        """Why the request is over a rate limit, if it is, and the headers that state the limits."""
+        """Apply the rate limits, and return the refusal message or None, and the rate limit headers."""
         refusal = None
         headers = {}
         limit = self.behavior.rate_limit
@@ -271,12 +271,12 @@ def _searches_history(params: Params) -> bool:
 
 
 def _requests(body: bytes) -> list[_Request]:
-    """The calls of a request body, for the rate limiter. A body that cannot be read counts as one call."""
+    """Parse the calls of a request body for the rate limiter. An unreadable body counts as one call."""
     try:
-        decoded = msgspec.json.decode(body, type=_Request | list[_Request])
+        requests = msgspec.json.decode(body, type=_Request | list[_Request])
     except (ValueError, msgspec.DecodeError, RecursionError):
-        decoded = []
-    return (decoded[:RPC_BATCH_MAX] if isinstance(decoded, list) else [decoded]) or [_Request()]
+        requests = []
+    return (requests[:RPC_BATCH_MAX] if isinstance(requests, list) else [requests]) or [_Request()]
 
 
 @dataclass(frozen=True, slots=True)
@@ -287,5 +287,4 @@ class InMemoryTransport:
     address: str = "127.0.0.1"
 
     async def post(self, body: bytes) -> HttpResponse:
-        """One HTTP exchange."""
         return await self.endpoint.post(self.address, body)

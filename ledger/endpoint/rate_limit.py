@@ -37,7 +37,7 @@ class CallWindow:
         return None
 
     def headers(self, method: str) -> dict[str, str]:
-        """The limits, and what is left of them."""
+        """Return the HTTP headers that state the limits and the remaining calls."""
         return {
             "x-ratelimit-rps-limit": str(self._limit),
             "x-ratelimit-rps-remaining": str(self._limit - len(self._calls)),

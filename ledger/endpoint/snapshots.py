@@ -81,33 +81,33 @@ class SlotArchive:
                 self._writes.setdefault(address, deque()).append(slot)
 
     def written_after(self, slot: int) -> set[bytes]:
-        """Addresses whose accounts may have changed since `slot` ended."""
+        """Return the addresses whose accounts may have changed since `slot` ended."""
         return {address for address, slots in self._writes.items() if slots[-1] > slot}
 
     def account(self, address: bytes, slot: int) -> Account | None:
-        """An account as it was when `slot` ended."""
+        """Return an account as it was when `slot` ended."""
         if address == _CLOCK:
             return self.slots[slot].clock
         if address == _SLOT_HASHES:
             return self._slot_hashes(self.cluster.slot - slot)
-        for written in self._writes.get(address, ()):
-            if written > slot:
-                return self.slots[written].overwritten[address]
+        for write_slot in self._writes.get(address, ()):
+            if write_slot > slot:
+                return self.slots[write_slot].overwritten[address]
         return self.cluster.account(address)
 
     def _slot_hashes(self, newer: int) -> Account | None:
-        """The sysvar without its `newer` newest entries."""
-        now = self.cluster.account(_SLOT_HASHES)
-        if now is None or not newer:
-            return now
-        data = now.data
+        """Return the SlotHashes sysvar without its `newer` most recent entries."""
+        sysvar = self.cluster.account(_SLOT_HASHES)
+        if sysvar is None or not newer:
+            return sysvar
+        data = sysvar.data
         count = max(0, int.from_bytes(data[:8], "little") - newer)
         older = count.to_bytes(8, "little") + data[8 + _SLOT_HASH_BYTES * newer :]
-        return Account(now.lamports, older.ljust(len(data), b"\0"), now.owner, False, now.rent_epoch)
+        return Account(sysvar.lamports, older.ljust(len(data), b"\0"), sysvar.owner, False, sysvar.rent_epoch)
 
 
 class SlotSnapshot:
-    """A `ClusterState` at `slot`, as seen by an RPC node that has processed the slots up to `node_slot`."""
+    """A `ChainState` at `slot`, as seen by an RPC node that has processed the slots up to `node_slot`."""
 
     def __init__(self, archive: SlotArchive) -> None:
         self._archive = archive
@@ -124,39 +124,37 @@ class SlotSnapshot:
         self.slot = max(self._archive.first, slot)
 
     def finality(self, slot: int) -> tuple[Level, int | None]:
-        """See LocalChain."""
         node = self._archive.slots[self.node_slot]
         if slot <= node.finalized:
             return "finalized", None
         return "confirmed" if slot <= node.confirmed else "processed", max(1, self.node_slot - slot)
 
     def latest_blockhash(self) -> tuple[bytes, int]:
-        """See LocalChain."""
         return self._archive.slots[self.slot].blockhash, self.slot + BLOCKHASHES_MAX - 1
 
     def is_blockhash_valid(self, blockhash: bytes) -> bool:
-        """See LocalChain. A blockhash from a later slot is not known yet."""
+        """Return whether a blockhash is valid in this slot. One from a later slot is not known yet."""
         since = self._archive.blockhash_slots.get(blockhash)
         return since is not None and since <= self.slot < since + BLOCKHASHES_MAX
 
     def account(self, address: bytes) -> Account | None:
-        """See LocalChain."""
         return self._archive.account(address, self.slot)
 
     def program_accounts(self, program: bytes) -> list[tuple[Pubkey, Account]]:
-        """See LocalChain."""
-        changed = self._archive.written_after(self.slot)
-        found = [entry for entry in self._cluster.program_accounts(program) if bytes(entry[0]) not in changed]
-        for address in sorted(changed):
+        changed_addresses = self._archive.written_after(self.slot)
+        accounts = [
+            entry for entry in self._cluster.program_accounts(program) if bytes(entry[0]) not in changed_addresses
+        ]
+        for address in sorted(changed_addresses):
             account = self.account(address)
             if account is not None and bytes(account.owner) == program:
-                found.append((Pubkey.from_bytes(address), account))
-        return found
+                accounts.append((Pubkey.from_bytes(address), account))
+        return accounts
 
     def simulate(
         self, raw: bytes, *, verify: bool = True, check_blockhash: bool = True
     ) -> SimulatedTransactionInfo | TransactionRefused:
-        """See LocalChain. A program that was upgraded after the slot runs with its new code."""
+        """Simulate a transaction on this slot's accounts. A program that was upgraded since runs with its new code."""
         try:
             transaction = parse_submitted(raw)
         except TransactionRefused as refusal:
@@ -168,21 +166,21 @@ class SlotSnapshot:
             return TransactionRefused("", "AlreadyProcessed")
         if self.slot == self._cluster.slot:
             return self._cluster.simulate_on(transaction, {}, verify=verify)
-        changed = self._archive.written_after(self.slot)
-        programs = {bytes(message.account_keys[one.program_id_index]) for one in message.instructions}
-        if any(self.account(program) is None for program in programs & changed):
+        changed_addresses = self._archive.written_after(self.slot)
+        programs = {bytes(message.account_keys[instruction.program_id_index]) for instruction in message.instructions}
+        if any(self.account(program) is None for program in programs & changed_addresses):
             return TransactionRefused("", "ProgramAccountNotFound")
-        named = changed.intersection(map(bytes, transaction_addresses(transaction, self.account)[0]))
-        older = {address: self.account(address) for address in (*sorted(named), _CLOCK, _SLOT_HASHES)}
-        return self._cluster.simulate_on(transaction, older, verify=verify)
+        stale_addresses = changed_addresses.intersection(
+            map(bytes, transaction_addresses(transaction, self.account)[0])
+        )
+        old_accounts = {address: self.account(address) for address in (*sorted(stale_addresses), _CLOCK, _SLOT_HASHES)}
+        return self._cluster.simulate_on(transaction, old_accounts, verify=verify)
 
     def transaction(self, signature: str) -> TransactionRecord | None:
-        """See LocalChain."""
         record = self._cluster.transaction(signature)
         return record if record is not None and record.slot <= self.slot else None
 
     def transactions_of(self, address: bytes, *, before: str | None = None) -> list[TransactionRecord]:
-        """See LocalChain."""
         if before is not None and self.transaction(before) is None:
             return []
-        return [one for one in self._cluster.transactions_of(address, before=before) if one.slot <= self.slot]
+        return [record for record in self._cluster.transactions_of(address, before=before) if record.slot <= self.slot]

@@ -29,7 +29,7 @@ class _LevelFeed:
         self.waiting: deque[TransactionRecord] = deque()
 
     def advance(self) -> None:
-        """Notify of all that has reached the level."""
+        """Notify subscribers of the slots and transactions that have reached this commitment level."""
         before = self.snapshot.slot
         self.snapshot.move_to(self._cluster.slot, self._level)
         if self.snapshot.slot > before:
@@ -48,27 +48,23 @@ class LeveledSubscriptions:
         self.cluster.observers.append(self)
 
     def add(
-        self, topic: Topic, deliver: Callable[[bytes], None], options: dict[str, Any], *, tell_received: bool = False
+        self, topic: Topic, deliver: Callable[[bytes], None], options: dict[str, Any], *, notify_received: bool = False
     ) -> Subscription:
-        """See Subscriptions."""
         level = "processed" if topic[0] in ("slot", "root") else commitment_of("subscribe", [options])
-        return self._feeds[level].subscriptions.add(topic, deliver, options, tell_received=tell_received)
+        return self._feeds[level].subscriptions.add(topic, deliver, options, notify_received=notify_received)
 
     def remove(self, subscription: Subscription) -> None:
-        """See Subscriptions."""
         for feed in self._feeds.values():
             feed.subscriptions.remove(subscription)
 
     def before_transaction(self, writable: Sequence[Pubkey]) -> None:
-        """See ClusterObserver."""
+        pass
 
     def after_transaction(self, record: TransactionRecord) -> None:
-        """See ClusterObserver."""
         for feed in self._feeds.values():
             feed.waiting.append(record)
             feed.advance()
 
     def after_slot(self) -> None:
-        """See ClusterObserver."""
         for feed in self._feeds.values():
             feed.advance()

@@ -21,12 +21,12 @@ def send_version_1(cluster: LocalChain, addresses: Sequence[bytes], lamports: in
     """Transfer `lamports` from the faucet to the first address and name the others; returns the signature."""
     payer = cluster.faucet.pubkey()
     first, *others = (Pubkey.from_bytes(address) for address in addresses[:NAMED_ACCOUNTS_MAX])
-    plain = transfer(TransferParams(from_pubkey=payer, to_pubkey=first, lamports=lamports))
-    named = [*plain.accounts, *(AccountMeta(address, False, False) for address in others)]
+    payment = transfer(TransferParams(from_pubkey=payer, to_pubkey=first, lamports=lamports))
+    accounts = [*payment.accounts, *(AccountMeta(address, False, False) for address in others)]
     # The transaction count keeps two such transactions of one slot apart.
     units = 10_000 + cluster.transaction_count % 100_000
     config = TransactionConfig(compute_unit_limit=units, loaded_accounts_data_size_limit=_LOADED_BYTES_MAX)
-    instruction = Instruction(plain.program_id, plain.data, named)
+    instruction = Instruction(payment.program_id, payment.data, accounts)
     blockhash = Hash(cluster.latest_blockhash()[0])
     message = MessageV1.try_compile(payer, [instruction], blockhash, config)
     return cluster.send(bytes(VersionedTransaction(message, [cluster.faucet])), preflight=False)

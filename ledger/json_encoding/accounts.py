@@ -1,6 +1,6 @@
-"""How a client wants accounts: encoding and part of their data, and the filters of program accounts.
+"""Parses the RPC options for accounts: their encoding, a data slice, and filters.
 
-Both getProgramAccounts and programSubscribe, and everything else that hands accounts out, read their options here.
+All methods and subscriptions that return accounts share this code.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from .values import ENCODINGS, Decimals, account_json
 
 @dataclass(frozen=True, slots=True)
 class AccountFormat:
-    """`part` is (offset, length) of the data in bytes; None is all of it."""
+    """The requested encoding of an account. `part` is a slice of its data as (offset, length), or None for all."""
 
     encoding: str
     part: tuple[int, int] | None
@@ -34,12 +34,12 @@ class AccountFormat:
         if encoding == "base64+zstd":
             raise RpcFault(INVALID_PARAMS, "Invalid params: encoding: base64+zstd is not served; use base64")
         if encoding not in ENCODINGS:
-            known = ", ".join(ENCODINGS)
-            raise RpcFault(INVALID_PARAMS, f"Invalid params: encoding: {str(encoding)[:32]!r} is not one of {known}")
+            choices = ", ".join(ENCODINGS)
+            raise RpcFault(INVALID_PARAMS, f"Invalid params: encoding: {str(encoding)[:32]!r} is not one of {choices}")
         return cls(encoding, _data_slice(options))
 
     def write(self, account: Account | None, decimals: Decimals) -> Any:
-        """UiAccount, None for None; RpcFault when it is too large for base58."""
+        """Encode an account as Solana's UiAccount, or None as None. Raises RpcFault if it is too large for base58."""
         return account_json(account, self.encoding, self.part, decimals)
 
 
@@ -74,22 +74,22 @@ class Filters:
         return cls(tuple(sizes), tuple(contents), token_accounts)
 
     def admit(self, account: Account) -> bool:
-        """Whether `account` passes them all."""
+        """Return whether `account` passes all filters."""
         data = bytes(account.data)
         if self.token_accounts and (account.owner != TOKEN_PROGRAM or read_token_account(data) is None):
             return False
         return all(len(data) == size for size in self.sizes) and all(
-            data[offset : offset + len(wanted)] == wanted for offset, wanted in self.contents
+            data[offset : offset + len(pattern)] == pattern for offset, pattern in self.contents
         )
 
 
 def decimals_of(cluster: ChainState) -> Decimals:
-    """Reads decimals from the mints of `cluster`."""
+    """Return a function that looks up a mint's decimals on `cluster`."""
 
     def look_up(mint: bytes) -> int:
         account = cluster.account(mint)
-        minted = read_mint(bytes(account.data)) if account and account.owner == TOKEN_PROGRAM else None
-        return minted[1] if minted else 0
+        mint_info = read_mint(bytes(account.data)) if account and account.owner == TOKEN_PROGRAM else None
+        return mint_info[1] if mint_info else 0
 
     return look_up
 
@@ -99,7 +99,8 @@ def _data_slice(options: dict[str, Any]) -> tuple[int, int] | None:
     if option is None:
         return None
     try:
-        offset, length = option["offset"], option["length"]
+        offset = option["offset"]
+        length = option["length"]
     except (TypeError, KeyError):
         raise RpcFault(INVALID_PARAMS, "Invalid params: dataSlice needs offset and length") from None
     if not all(isinstance(value, int) and 0 <= value < 2**32 for value in (offset, length)):

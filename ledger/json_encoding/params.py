@@ -1,4 +1,4 @@
-"""Hostile JSON-RPC parameters, turned into values or refused with -32602."""
+"""Validates untrusted JSON-RPC parameters. Invalid ones are refused with error -32602."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _BASE64_TEXT_MAX_CHARS = 5464  # a version 1 transaction of 4096 bytes
 
 
 class RpcFault(CyxError):
-    """A JSON-RPC error: what the client gets instead of a result."""
+    """A JSON-RPC error that is returned to the client in place of a result."""
 
     def __init__(self, code: int, message: str, data: Any = None) -> None:
         self.code = code
@@ -50,20 +50,22 @@ def require_context(params: Any, slot: int) -> None:
             if level is not None and level not in COMMITMENTS:
                 text = f"Invalid params: {name}: {str(level)[:32]!r} is not one of {', '.join(COMMITMENTS)}"
                 raise RpcFault(INVALID_PARAMS, text)
-        least = options.get("minContextSlot")
-        if least is None:
+        min_slot = options.get("minContextSlot")
+        if min_slot is None:
             continue
-        if not isinstance(least, int) or isinstance(least, bool):
+        if not isinstance(min_slot, int) or isinstance(min_slot, bool):
             raise RpcFault(INVALID_PARAMS, "Invalid params: minContextSlot must be an unsigned integer")
-        if least > slot:
+        if min_slot > slot:
             raise RpcFault(MIN_CONTEXT_SLOT, "Minimum context slot has not been reached", {"contextSlot": slot})
 
 
 def commitment_of(method: str, params: Any) -> Level:
-    """The commitment level that a call asks for: `finalized` unless it names another, as on Solana."""
+    """Return the commitment level that a call requests. The default is `finalized`, as on Solana."""
     name = "preflightCommitment" if method == "sendTransaction" else "commitment"
-    asked = [options.get(name) for options in (params if isinstance(params, list) else ()) if isinstance(options, dict)]
-    return next((level for level in LEVELS if level in asked), "finalized")
+    requested_levels = [
+        options.get(name) for options in (params if isinstance(params, list) else ()) if isinstance(options, dict)
+    ]
+    return next((level for level in LEVELS if level in requested_levels), "finalized")
 
 
 class Params:
@@ -79,7 +81,10 @@ class Params:
         self._values: list[Any] = values
 
     def at(self, index: int, kind: type[Any], default: Any = None) -> Any:
-        """Parameter `index` of JSON type `kind`; `default` when it is absent or null, unless that is None."""
+        """Return parameter `index`, which must have type `kind`.
+
+        It may be absent or null only if there is a `default`.
+        """
         value = self._values[index] if index < len(self._values) else None
         if value is None and default is not None:
             return default
@@ -88,41 +93,41 @@ class Params:
         return value
 
     def options(self, index: int) -> dict[str, Any]:
-        """The configuration object at `index`, or an empty one."""
+        """Return the configuration object at `index`, or an empty one."""
         value: dict[str, Any] = self.at(index, dict, {})
         return value
 
     def natural(self, index: int) -> int:
-        """An unsigned 64-bit integer."""
+        """Return parameter `index` as an unsigned 64-bit integer."""
         value: int = self.at(index, int)
         if not 0 <= value < 2**64:
             raise RpcFault(INVALID_PARAMS, f"Invalid params: parameter {index} must be an unsigned integer")
         return value
 
     def address(self, index: int) -> bytes:
-        """A base58 address as 32 bytes."""
+        """Decode parameter `index` as a base58 address."""
         return address(self.at(index, str))
 
     def signature(self, index: int) -> str:
-        """A transaction's signature in base58, 64 bytes."""
+        """Return parameter `index`, which must be a transaction signature in base58."""
         try:
             return str(Signature.from_string(self.at(index, str)))
         except ValueError as error:
             raise RpcFault(INVALID_PARAMS, f"Invalid param: {error}") from error
 
     def addresses(self, index: int) -> list[bytes]:
-        """At most RPC_ACCOUNTS_MAX addresses."""
+        """Decode parameter `index` as an array of at most RPC_ACCOUNTS_MAX addresses."""
         return [address(value) for value in self.texts(index)]
 
-    def texts(self, index: int, most: int = RPC_ACCOUNTS_MAX) -> list[Any]:
-        """An array of at most `most` values."""
+    def texts(self, index: int, max_length: int = RPC_ACCOUNTS_MAX) -> list[Any]:
+        """Return parameter `index` as an array of at most `max_length` values."""
         values: list[Any] = self.at(index, list)
-        if len(values) > most:
-            raise RpcFault(INVALID_PARAMS, f"Too many inputs provided; max {most}")
+        if len(values) > max_length:
+            raise RpcFault(INVALID_PARAMS, f"Too many inputs provided; max {max_length}")
         return values
 
     def transaction(self, index: int, encoding: Any) -> bytes:
-        """Bytes of a transaction or message in base64, or base58 when `encoding` says nothing."""
+        """Decode parameter `index` as a transaction or message, in base64 or (by default) base58."""
         text: str = self.at(index, str)
         if encoding not in (None, "base58", "base64"):
             raise RpcFault(INVALID_PARAMS, f"unsupported encoding: {encoding}. Supported encodings: base58, base64")
@@ -137,7 +142,7 @@ class Params:
 
 
 def address(text: Any) -> bytes:
-    """A base58 address as 32 bytes."""
+    """Decode a base58 address into 32 bytes."""
     try:
         return bytes(Pubkey.from_string(text)) if isinstance(text, str) else parse_id("", field="address")
     except (ValueError, LocalError) as error:
@@ -145,7 +150,7 @@ def address(text: Any) -> bytes:
 
 
 def base58_bytes(text: str) -> bytes:
-    """Decode bounded base58 of any length."""
+    """Decode base58 text. The caller must bound its length, because decoding takes quadratic time."""
     number = 0
     for char in text:
         digit = _DIGITS.get(char)

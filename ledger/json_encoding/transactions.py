@@ -1,7 +1,7 @@
-"""How Solana's JSON-RPC writes transactions and blocks (shapes as agave's RPC gives them).
+"""Encodes transactions in the JSON shapes of Agave's RPC.
 
-`jsonParsed` names every account with its role; instructions of programs are given undecoded, which is what a cluster
-does with programs that it does not know.
+`jsonParsed` lists every account with its role, but leaves instructions undecoded, as a cluster does for programs that
+it does not know.
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ TRANSACTION_ENCODINGS = ("json", "jsonParsed", "base58", "base64")
 
 
 def transaction_encoding(option: Any) -> str:
-    """The encoding that an option names; json without one."""
+    """Validate an `encoding` option and return it. The default is json."""
     encoding = "json" if option is None else option
     if encoding not in TRANSACTION_ENCODINGS:
-        known = ", ".join(TRANSACTION_ENCODINGS)
-        raise RpcFault(INVALID_PARAMS, f"Invalid params: encoding: {str(encoding)[:32]!r} is not one of {known}")
+        choices = ", ".join(TRANSACTION_ENCODINGS)
+        raise RpcFault(INVALID_PARAMS, f"Invalid params: encoding: {str(encoding)[:32]!r} is not one of {choices}")
     return str(encoding)
 
 
 def transaction_json(record: TransactionRecord, encoding: str, decimals: Decimals, *, newest_version: Any) -> Json:
-    """Transaction, meta and version. RpcFault: its version is newer than `newest_version`."""
+    """Encode a transaction with its metadata. Raises RpcFault if its version is newer than `newest_version`."""
     transaction = VersionedTransaction.from_bytes(record.raw)
     message = transaction.message
     version = 1 if isinstance(message, MessageV1) else 0
@@ -43,29 +43,29 @@ def transaction_json(record: TransactionRecord, encoding: str, decimals: Decimal
             f"Transaction version ({version}) is not supported by the requesting client. Please try the request again"
             f' with the following configuration parameter: "maxSupportedTransactionVersion": {version}',
         )
-    written: Any
+    body: Any
     if encoding == "base64":
-        written = [b64encode(record.raw).decode(), "base64"]
+        body = [b64encode(record.raw).decode(), "base64"]
     elif encoding == "base58":
-        written = [base58(record.raw), "base58"]
+        body = [base58(record.raw), "base58"]
     else:
-        parsed = _parsed(record, message) if encoding == "jsonParsed" else _message(message)
-        written = {"signatures": [str(signature) for signature in transaction.signatures], "message": parsed}
-    named = "legacy" if isinstance(message, Message) else version
-    return {"transaction": written, "meta": _meta(record, message, decimals), "version": named}
+        message_json = _parsed_message(record, message) if encoding == "jsonParsed" else _message(message)
+        body = {"signatures": [str(signature) for signature in transaction.signatures], "message": message_json}
+    version_label = "legacy" if isinstance(message, Message) else version
+    return {"transaction": body, "meta": _meta(record, message, decimals), "version": version_label}
 
 
 def landed_json(record: TransactionRecord, encoding: str, decimals: Decimals, *, newest_version: Any) -> Json:
-    """The answer of getTransaction: the same with slot and time."""
-    written = transaction_json(record, encoding, decimals, newest_version=newest_version)
-    return {"slot": record.slot, "blockTime": record.unix_s, "transactionIndex": record.index, **written}
+    """Return the result of getTransaction, which adds slot, time and index to `transaction_json`."""
+    body = transaction_json(record, encoding, decimals, newest_version=newest_version)
+    return {"slot": record.slot, "blockTime": record.unix_s, "transactionIndex": record.index, **body}
 
 
 def _meta(record: TransactionRecord, message: Message | MessageV0 | MessageV1, decimals: Decimals) -> Json:
     error = json.loads(record.error) if record.error else None
     static = len(message.account_keys)
     writable = _loaded_writable(message)
-    loaded = [base58(address) for address in record.addresses[static:]]
+    lookup_addresses = [base58(address) for address in record.addresses[static:]]
     return {
         "err": error,
         "status": {"Err": error} if error else {"Ok": None},
@@ -77,7 +77,7 @@ def _meta(record: TransactionRecord, message: Message | MessageV0 | MessageV1, d
         "innerInstructions": [],
         "logMessages": record.logs,
         "rewards": [],
-        "loadedAddresses": {"writable": loaded[:writable], "readonly": loaded[writable:]},
+        "loadedAddresses": {"writable": lookup_addresses[:writable], "readonly": lookup_addresses[writable:]},
         "computeUnitsConsumed": record.units,
     }
 
@@ -89,7 +89,7 @@ def _loaded_writable(message: Message | MessageV0 | MessageV1) -> int:
 
 def _message(message: Message | MessageV0 | MessageV1) -> Json:
     header = message.header
-    written: Json = {
+    body: Json = {
         "header": {
             "numRequiredSignatures": header.num_required_signatures,
             "numReadonlySignedAccounts": header.num_readonly_signed_accounts,
@@ -99,7 +99,7 @@ def _message(message: Message | MessageV0 | MessageV1) -> Json:
         "recentBlockhash": str(message.recent_blockhash),
         "instructions": [_instruction(instruction) for instruction in message.instructions],
     }
-    return {**written, **_lookups(message)}
+    return {**body, **_lookups(message)}
 
 
 def _lookups(message: Message | MessageV0 | MessageV1) -> Json:
@@ -126,7 +126,7 @@ def _instruction(instruction: CompiledInstruction) -> Json:
     }
 
 
-def _parsed(record: TransactionRecord, message: Message | MessageV0 | MessageV1) -> Json:
+def _parsed_message(record: TransactionRecord, message: Message | MessageV0 | MessageV1) -> Json:
     header = message.header
     static = len(message.account_keys)
     signers = header.num_required_signatures
@@ -158,8 +158,8 @@ def _parsed(record: TransactionRecord, message: Message | MessageV0 | MessageV1)
         }
         for instruction in message.instructions
     ]
-    parsed = {"accountKeys": keys, "recentBlockhash": str(message.recent_blockhash), "instructions": instructions}
-    return {**parsed, **_lookups(message)}
+    message_json = {"accountKeys": keys, "recentBlockhash": str(message.recent_blockhash), "instructions": instructions}
+    return {**message_json, **_lookups(message)}
 
 
 def _token_balance(balance: TokenBalance, decimals: Decimals) -> Json:

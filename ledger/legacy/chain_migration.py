@@ -28,7 +28,11 @@ from .first_program import LOCAL_PROGRAM, ConfigAccount, JobAccount, NodeAccount
 
 _TOKEN_AMOUNT_AT = 64
 _TOKEN_STATE_AT = 108
-_BALANCE_AT, _STAKE_AT, _DONE_AT, _FAILED_AT = 40, 48, 64, 72  # of a purse
+# Offsets within an escrow account.
+_BALANCE_AT = 40
+_STAKE_AT = 48
+_DONE_AT = 64
+_FAILED_AT = 72
 _PROGRAM = Pubkey.from_bytes(layout.LOCAL_PROGRAM_ID)
 _STAKE_VAULT = first_program.address(LOCAL_PROGRAM, b"stake_vault")
 _log = structlog.get_logger()
@@ -51,15 +55,17 @@ class _Store(Protocol):
 
 
 def migrate_chain(cluster: _Chain, store: _Store) -> None:
-    """For a chain that has the Config of both programs. Only its store is changed, so load the chain again."""
+    """Migrate a chain on which both programs are initialised. Only `store` changes, so reload the chain afterwards."""
     accounts = _PendingAccounts(cluster)
     config_address = first_program.address(LOCAL_PROGRAM, b"config")
     config = first_program.decode_config(accounts.data(config_address))
-    owned = cluster.program_accounts(LOCAL_PROGRAM)
+    old_accounts = cluster.program_accounts(LOCAL_PROGRAM)
     jobs = {
-        address: first_program.decode_job(one.data) for address, one in owned if one.data.startswith(first_program.JOB)
+        address: first_program.decode_job(account.data)
+        for address, account in old_accounts
+        if account.data.startswith(first_program.JOB)
     }
-    nodes = {address: node for address, one in owned if (node := first_program.decode_node(one.data))}
+    nodes = {address: node for address, account in old_accounts if (node := first_program.decode_node(account.data))}
     for address, job in jobs.items():
         _close_escrow(accounts, config, address, job)
     for address, node in nodes.items():
@@ -89,9 +95,9 @@ def _move_node(accounts: _PendingAccounts, config: ConfigAccount, address: Pubke
     accounts.pay_purse(_STAKE_VAULT, node.node, _BALANCE_AT, node.earned)
     # Today's reputation counts the prices of jobs. The old one counted the treasury's part of them, and failures.
     treasury_part = config.fee_bps * (10_000 - config.share_bps)
-    done = node.fees_generated * 10**8 // treasury_part if treasury_part else 0
-    accounts.add(accounts.purse(node.node), _DONE_AT, done)
-    accounts.add(accounts.purse(node.node), _FAILED_AT, node.failures * done // max(1, node.jobs_ok))
+    paid_total = node.fees_generated * 10**8 // treasury_part if treasury_part else 0
+    accounts.add(accounts.purse(node.node), _DONE_AT, paid_total)
+    accounts.add(accounts.purse(node.node), _FAILED_AT, node.failures * paid_total // max(1, node.jobs_ok))
     data = bytearray(accounts.data(address))
     data[first_program.NODE_MONEY] = bytes(16)
     accounts.update(address, data=bytes(data))
@@ -116,9 +122,10 @@ class _PendingAccounts:
         self.changed[address] = Account(old.lamports + lamports, data, old.owner, False, old.rent_epoch)
 
     def add(self, address: Pubkey, offset: int, amount: int) -> None:
-        """To the u64 at `offset`."""
+        """Add `amount` to the u64 at `offset` in an account's data."""
         data = bytearray(self.data(address))
-        if (total := struct.unpack_from("<Q", data, offset)[0] + amount) < 0:
+        total = struct.unpack_from("<Q", data, offset)[0] + amount
+        if total < 0:
             text = f"the account {address} of release {FIRST_RELEASE} holds less than it owes; no money was moved"
             raise LocalError(text, field="data dir", fix="restore the chain from a backup")
         struct.pack_into("<Q", data, offset, total)
@@ -127,9 +134,9 @@ class _PendingAccounts:
     def tokens(self, address: Pubkey) -> int:
         return int.from_bytes(self.data(address)[_TOKEN_AMOUNT_AT : _TOKEN_AMOUNT_AT + 8], "little")
 
-    def close(self, address: Pubkey, heir: Pubkey) -> None:
+    def close(self, address: Pubkey, recipient: Pubkey) -> None:
         if account := self.get(address):
-            self.update(heir, lamports=account.lamports)
+            self.update(recipient, lamports=account.lamports)
             self.changed[address] = None
 
     def purse(self, owner: bytes) -> Pubkey:

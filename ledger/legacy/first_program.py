@@ -1,4 +1,4 @@
-"""The Solana program of release 0.1.0: the layout of its accounts, and its past instructions for one job."""
+"""The account layouts and instruction formats of the Solana program of release 0.1.0."""
 
 from __future__ import annotations
 
@@ -28,7 +28,10 @@ NodeAccount = namedtuple(
     " failures",
 )
 JobAccount = namedtuple("JobAccount", "job requester slashed seats shares")
-CONFIG, NODE, JOB = b"\xc1\x02", b"\xc2\x02", b"\xc3\x02"  # tag and layout version
+# The first two bytes of each kind of account: its tag and its layout version.
+CONFIG = b"\xc1\x02"
+NODE = b"\xc2\x02"
+JOB = b"\xc3\x02"
 NODE_MONEY = slice(144, 160)  # stake and earned
 _CONFIG = struct.Struct("<4xHH96x32s32xQ16x")
 _NODE = struct.Struct("<3xB4x32s32s32s32x6QII")
@@ -55,5 +58,5 @@ def decode_job(data: bytes) -> JobAccount:
 
 
 def instruction_text(data: bytes) -> str:
-    known = data and data[0] < len(_INSTRUCTIONS)
-    return f"{_INSTRUCTIONS[data[0]] if known else 'called the program'} (release {FIRST_RELEASE})"
+    is_known = data and data[0] < len(_INSTRUCTIONS)
+    return f"{_INSTRUCTIONS[data[0]] if is_known else 'called the program'} (release {FIRST_RELEASE})"

@@ -34,13 +34,13 @@ from ..runtime.parts import meta
 FORMER_PREFIX = bytes([CONTRACT_TAG, LAYOUT_VERSION])
 """The first bytes of a former contract, for a memcmp filter at offset 0."""
 FORMER_TERMS = struct.Struct("<Q32s32sQQIIIQ")
-FORMER_FEES = 5  # that the buyer locked beside the price; the worker locked as much of its stake
+FORMER_FEES = 5  # juror fees that the buyer locked on top of the price; the worker locked equal stake
 FORMER_QUORUM = 3  # approvals that paid a claim
 _CONTRACT = struct.Struct("<2xBxBxBx32x32s32s108sI24xQ32s32s224x160s")
 
 
 class FormerInstruction(IntEnum):
-    """The instructions that are gone. Transaction histories still hold them."""
+    """Retired instructions, which still appear in transaction histories."""
 
     INITIALISE = 0
     START = 5
@@ -57,13 +57,15 @@ class FormerInstruction(IntEnum):
 
 
 FORMER_CONTRACT_AT: dict[int, int] = {
-    one: int(one.name not in ("JUDGE", "FINISH", "EVICT")) for one in FormerInstruction if one.name != "INITIALISE"
+    instruction: int(instruction.name not in ("JUDGE", "FINISH", "EVICT"))
+    for instruction in FormerInstruction
+    if instruction.name != "INITIALISE"
 }
-"""Place of the contract among such an instruction's accounts."""
+"""The index of the contract among each retired instruction's accounts."""
 
 
 class FormerState(IntEnum):
-    """Where a former contract stood."""
+    """The states of a contract in the former program."""
 
     WORKING = 1
     CLAIMED = 2
@@ -82,7 +84,7 @@ class FormerState(IntEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FormerContract:
-    """What conversion needs of a former contract. `terms` are as `decode_former_terms` reads them."""
+    """The fields of a former contract that conversion needs. `terms` are as `decode_former_terms` reads them."""
 
     requester: NodeId
     worker: NodeId
@@ -93,64 +95,93 @@ class FormerContract:
     units: int = 0  # claimed, or accepted
     digest: bytes = NO_DIGEST
     approvers: tuple[NodeId, ...] = ()
-    bond: int = 0  # the buyer's, for an objection; the worker's penalty, for a withdrawn claim
+    bond: int = 0  # the buyer's bond for an objection, or the worker's penalty for a withdrawn claim
 
     @property
     def approved(self) -> bool:
-        """Whether conversion pays it. A buyer could object to fewer approvals than a quorum."""
+        """Whether conversion pays the claim. An objected claim is paid only if it had reached a quorum."""
         if self.state is FormerState.OBJECTED:
             return len(self.approvers) >= FORMER_QUORUM
         return self.state in (FormerState.CARRIED, FormerState.PAID, FormerState.UPHELD, FormerState.DISMISSED)
 
 
 def is_former(data: bytes) -> bool:
-    """Whether an account of the program is a contract that still has to be converted."""
+    """Return whether an account of the program is a contract that still has to be converted."""
     return len(data) == CONTRACT_BYTES and data.startswith(FORMER_PREFIX)
 
 
 def decode_former_terms(data: bytes) -> Terms:
-    """The 108 bytes of former terms as terms of today, without a judging time. The price is all that was locked."""
+    """Decode the 108 bytes of former terms as current `Terms`, without a judging time. The price includes all fees."""
     number, pool, spec_hash, price, fee, units, memory_mb, slots, last_slot = FORMER_TERMS.unpack(data)
     return Terms(
-        number=number, pool=pool, spec_hash=spec_hash, price=price + FORMER_FEES * fee, fee=fee, units=units,
-        instalment=units, memory_mb=memory_mb, min_jury=FORMER_QUORUM, judging_slots=0, last_slot=last_slot,
-        work_price=price, work_slots=slots, judged_mflop=0, fetch_mb=0,
-    )  # fmt: skip
+        number=number,
+        pool=pool,
+        spec_hash=spec_hash,
+        price=price + FORMER_FEES * fee,
+        fee=fee,
+        units=units,
+        instalment=units,
+        memory_mb=memory_mb,
+        min_jury=FORMER_QUORUM,
+        judging_slots=0,
+        last_slot=last_slot,
+        work_price=price,
+        work_slots=slots,
+        judged_mflop=0,
+        fetch_mb=0,
+    )
 
 
 def decode_former(data: bytes) -> FormerContract:
-    """Read a former contract; RemoteError when it is not one."""
+    """Decode a former contract account. Raises RemoteError if it is malformed."""
     check_header("Contract", data, CONTRACT_BYTES, CONTRACT_TAG)
-    state, draw, approvals, requester, worker, packed, units, bond, digest, seed, approvers = _CONTRACT.unpack(data)
-    terms = decode_former_terms(packed)
+    state, draw, approvals, requester, worker, terms_data, units, bond, digest, seed, approvers = _CONTRACT.unpack(data)
+    terms = decode_former_terms(terms_data)
     if state not in tuple(FormerState) or approvals > FORMER_FEES or not 0 < terms.units >= units:
         raise RemoteError("Contract account of an earlier release is in an unknown state")
     return FormerContract(
-        requester=requester, worker=worker, terms=terms, state=FormerState(state), claimed=draw > 0, seated=any(seed),
-        units=units, digest=digest, approvers=first_keys(approvers, approvals), bond=bond,
-    )  # fmt: skip
+        requester=requester,
+        worker=worker,
+        terms=terms,
+        state=FormerState(state),
+        claimed=draw > 0,
+        seated=any(seed),
+        units=units,
+        digest=digest,
+        approvers=first_keys(approvers, approvals),
+        bond=bond,
+    )
 
 
 def as_closed(former: FormerContract, config: Config, slot: int) -> Contract:
-    """The contract that a conversion in `slot` leaves. The former program did not keep the slot of the start."""
+    """Return the contract that a conversion in `slot` must leave. The former program stored no start slot."""
     terms = replace(former.terms, judging_slots=config.waits.judging)
     closed = Contract(
-        job=job_id(former.requester, terms.number), requester=former.requester, worker=former.worker, terms=terms,
-        started_slot=0, claims=int(former.claimed), closed=True,
-    )  # fmt: skip
+        job=job_id(former.requester, terms.number),
+        requester=former.requester,
+        worker=former.worker,
+        terms=terms,
+        started_slot=0,
+        claims=int(former.claimed),
+        closed=True,
+    )
     if not former.approved:
         return closed
     price = terms.work_price * former.units // terms.units
     fees = (len(former.approvers) or FORMER_QUORUM * former.seated) * terms.fee
     shortfall = worker_pay(price, 0) - worker_pay(price, fees)  # which the buyer paid then
     return replace(
-        closed, paid_units=former.units, spent=MicroCyx(price + shortfall), result=former.digest,
-        signers=former.approvers[:SIGNERS_MAX], paid_slot=slot,
-    )  # fmt: skip
+        closed,
+        paid_units=former.units,
+        spent=MicroCyx(price + shortfall),
+        result=former.digest,
+        signers=former.approvers[:SIGNERS_MAX],
+        paid_slot=slot,
+    )
 
 
 def convert(program: Pubkey, config: Config, data: bytes) -> Instruction:
-    """The instruction that settles the former contract with these bytes. It needs no signer."""
+    """Build the instruction that settles the former contract with this account data. It needs no signer."""
     former = decode_former(data)
     owners = (former.requester, former.worker, config.treasury, *(former.approvers if former.approved else ()))
     accounts = [

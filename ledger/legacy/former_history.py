@@ -35,7 +35,7 @@ _VOTES = dict(enumerate(("NONE", "PRESENT", "INCONCLUSIVE", "JUDGING", "WAITING"
 
 
 class FormerOutcome(Enum):
-    """What `finish` would do."""
+    """How the `finish` instruction would settle a contract."""
 
     REFUND = auto()
     PAY = auto()
@@ -47,8 +47,11 @@ class FormerOutcome(Enum):
 
 @dataclass(slots=True)
 class FormerHistory:
-    """`started` is the contract in today's terms, whose price is all that each side locked. `approvers` signed the
-    claim, and `deciders` a verdict that ended the contract."""
+    """The state of a former contract, as replayed from its transactions.
+
+    `started` is the initial contract in today's format; its price is the whole amount that each side locked.
+    `approvers` signed the claim, and `deciders` signed a verdict that ended the contract.
+    """
 
     started: Contract
     outcome: FormerOutcome = FormerOutcome.REFUND
@@ -60,7 +63,7 @@ class FormerHistory:
     approvers: tuple[NodeId, ...] = ()
     deciders: tuple[NodeId, ...] = ()
     voters: list[NodeId] = field(default_factory=list)
-    finished_slot: int | None = None  # or that of its conversion
+    finished_slot: int | None = None  # the slot in which it was finished or converted
     converted: bool = False
 
     @property
@@ -69,13 +72,13 @@ class FormerHistory:
 
     @property
     def bond(self) -> int:
-        """What the buyer has locked by objecting."""
+        """The amount that the buyer locked by objecting."""
         terms = self.started.terms
         return terms.work_price // 5 + FORMER_FEES * terms.fee if self.objected else 0
 
     @property
     def penalty(self) -> int:
-        """What the worker has paid for withdrawing its claim."""
+        """The amount that the worker paid for withdrawing its claim."""
         terms = self.started.terms
         return terms.work_price // 2 + FORMER_FEES * terms.fee if self.withdrawn else 0
 
@@ -84,30 +87,30 @@ class FormerHistory:
         return self.started.terms.work_price * self.units // self.started.terms.units if self.is_paid else 0
 
     def payments(self, treasury: NodeId) -> Counter[NodeId]:
-        """What each key gains when the contract is finished; negative for a worker that is slashed. The fines of jurors
-        depend on their stakes, and are left out."""
+        """Return each key's gain when the contract is finished, which is negative for a slashed worker.
+
+        Jurors' fines are omitted, because they depend on the jurors' stakes.
+        """
         worker = self.started.worker
         terms = self.started.terms
-        paid = Counter(dict.fromkeys(self.deciders, terms.fee))
+        gains = Counter(dict.fromkeys(self.deciders, terms.fee))
         if self.outcome in (FormerOutcome.SLASH, FormerOutcome.FINE):
-            paid[worker] -= terms.price
-        if self.outcome not in (
-            FormerOutcome.REFUND,
-            FormerOutcome.PAY,
-        ):  # the loser pays the deciders, and the rest is forfeit
+            gains[worker] -= terms.price
+        if self.outcome not in (FormerOutcome.REFUND, FormerOutcome.PAY):
+            # The loser pays the deciders, and forfeits the rest to the treasury.
             forfeit = self.bond if self.outcome is FormerOutcome.UPHOLD else self.penalty or terms.price
-            paid[treasury] += forfeit - len(self.deciders) * terms.fee
+            gains[treasury] += forfeit - len(self.deciders) * terms.fee
         if self.is_paid:
             price = self.paid_price
             jurors = self.approvers or (treasury,) * (FORMER_QUORUM * self.seated)
-            paid[worker] += price - price // 10
-            paid[treasury] += price // 10 - min(price // 10 - price // 100, len(jurors) * terms.fee)
+            gains[worker] += price - price // 10
+            gains[treasury] += price // 10 - min(price // 10 - price // 100, len(jurors) * terms.fee)
             for juror in jurors:
-                paid[juror] += terms.fee
-        return paid
+                gains[juror] += terms.fee
+        return gains
 
     def closed(self, treasury: NodeId) -> Contract:
-        """As a closed contract of today."""
+        """Return the equivalent closed contract in today's format."""
         spent = MicroCyx(sum(self.payments(treasury).values()) - (0 if self.converted else self.penalty))
         contract = replace(self.started, spent=spent, claims=int(self.digest != NO_DIGEST), closed=True)
         if not self.is_paid:
@@ -117,7 +120,7 @@ class FormerHistory:
 
 
 def started_by(call: ProgramCall) -> Contract | None:
-    """The contract that a `start` made; None for another instruction. The buyer is who signed the award."""
+    """Return the contract that a former `start` created, or None for other calls. The award's signer is the buyer."""
     data = call.instruction.data
     if call.tag != Former.START or len(data) != _TERMS_AT + FORMER_TERMS.size or not call.signers:
         return None
@@ -130,76 +133,88 @@ def started_by(call: ProgramCall) -> Contract | None:
 
 
 def replay(calls: Sequence[ProgramCall]) -> FormerHistory | None:
-    """The contract after `calls`; None unless they begin with this program's `start`."""
-    if not calls or (started := started_by(calls[0])) is None:
+    """Return the contract's state after `calls`, or None unless they begin with the former program's `start`."""
+    if not calls or (contract := started_by(calls[0])) is None:
         return None
-    former = FormerHistory(started)
+    history = FormerHistory(contract)
     for call in calls[1:]:
         try:
-            _apply(former, call)
+            _apply(history, call)
         except (struct.error, IndexError):
             raise RemoteError(
                 f"the RPC server says that the malformed transaction {call.transaction} succeeded"
             ) from None
-    return former
+    return history
 
 
-def _apply(former: FormerHistory, call: ProgramCall) -> None:
+def _apply(history: FormerHistory, call: ProgramCall) -> None:
     tag = call.tag
     data = call.instruction.data
     if tag == Former.CLAIM:
-        former.units, former.digest = _CLAIM.unpack(data)
+        history.units, history.digest = _CLAIM.unpack(data)
     elif tag == SEAT:
-        former.seated = True
-    elif tag == Former.JUDGE and data[1] == _RIGHT and not former.objected:
-        former.outcome = FormerOutcome.PAY
-        former.approvers = call.signers
+        history.seated = True
+    elif tag == Former.JUDGE and data[1] == _RIGHT and not history.objected:
+        history.outcome = FormerOutcome.PAY
+        history.approvers = call.signers
     elif tag == Former.JUDGE:
-        former.outcome = {_RIGHT: FormerOutcome.UPHOLD, _FALSE: FormerOutcome.SLASH}.get(data[1], FormerOutcome.FINE)
-        former.deciders = call.signers
+        history.outcome = {_RIGHT: FormerOutcome.UPHOLD, _FALSE: FormerOutcome.SLASH}.get(data[1], FormerOutcome.FINE)
+        history.deciders = call.signers
     elif tag == Former.JUDGE_INCONCLUSIVE:
-        former.deciders = call.signers
+        history.deciders = call.signers
     elif tag == Former.ACCEPT:
-        former.outcome, former.units = FormerOutcome.PAY, _UNITS.unpack(data)[0]
+        history.outcome = FormerOutcome.PAY
+        history.units = _UNITS.unpack(data)[0]
     elif tag == Former.OBJECT:
-        former.outcome, former.objected, former.approvers = FormerOutcome.PAY, True, former.approvers or call.signers
+        history.outcome = FormerOutcome.PAY
+        history.objected = True
+        history.approvers = history.approvers or call.signers
     elif tag == Former.WITHDRAW_CLAIM:
-        former.outcome = FormerOutcome.WITHDRAWN
-        former.withdrawn = True
+        history.outcome = FormerOutcome.WITHDRAWN
+        history.withdrawn = True
     elif tag == Former.VOTE:
-        former.voters.append(NodeId(call.instruction.account(0)))
+        history.voters.append(NodeId(call.instruction.account(0)))
     elif tag == Former.FINISH:
-        former.finished_slot = call.slot
-        _count_votes(former, call.instruction)
+        history.finished_slot = call.slot
+        _count_votes(history, call.instruction)
     elif tag == CONVERT:  # pays approved work, and nothing else
-        approved = former.is_paid and (not former.objected or former.deciders or len(former.approvers) >= FORMER_QUORUM)
-        former.outcome = FormerOutcome.PAY if approved else FormerOutcome.REFUND
-        former.deciders = ()
-        former.finished_slot = call.slot
-        former.converted = True
+        is_approved = history.is_paid and (
+            not history.objected or history.deciders or len(history.approvers) >= FORMER_QUORUM
+        )
+        history.outcome = FormerOutcome.PAY if is_approved else FormerOutcome.REFUND
+        history.deciders = ()
+        history.finished_slot = call.slot
+        history.converted = True
 
 
-def _count_votes(former: FormerHistory, finish: PastInstruction) -> None:
-    """No transaction says whether votes were enough. But `finish` names the purses of those who are paid for theirs."""
+def _count_votes(history: FormerHistory, finish: PastInstruction) -> None:
+    """Infer the outcome of a vote.
+
+    No transaction records whether the votes sufficed, but `finish` lists the escrow accounts of the voters whom it
+    pays.
+    """
     program = Pubkey.from_bytes(finish.program)
-    paid = tuple(one for one in dict.fromkeys(former.voters) if bytes(purse_address(program, one)) in finish.accounts)
-    if paid and not former.deciders and not former.is_paid:
-        former.deciders = paid
-        former.outcome = FormerOutcome.SLASH if former.outcome is FormerOutcome.REFUND else former.outcome
+    paid_voters = tuple(
+        voter for voter in dict.fromkeys(history.voters) if bytes(purse_address(program, voter)) in finish.accounts
+    )
+    if paid_voters and not history.deciders and not history.is_paid:
+        history.deciders = paid_voters
+        history.outcome = FormerOutcome.SLASH if history.outcome is FormerOutcome.REFUND else history.outcome
 
 
 def describe(data: bytes, job: str) -> str:
-    """An instruction about a contract, other than `start`, in words. Raises struct.error if it is cut short."""
-    said = data[1] if len(data) > 1 else 0
+    """Describe a contract instruction other than `start`. Raises struct.error if its data is truncated."""
+    code = data[1] if len(data) > 1 else 0
     if data[0] == Former.CLAIM:
-        return f"claimed {units} units of {job}" if (units := _CLAIM.unpack_from(data)[0]) else f"gave up {job}"
+        units = _CLAIM.unpack_from(data)[0]
+        return f"claimed {units} units of {job}" if units else f"gave up {job}"
     texts: dict[int, str] = {
-        Former.JUDGE: f"jurors found {job} {_VERDICTS.get(said, said)}",
+        Former.JUDGE: f"jurors found {job} {_VERDICTS.get(code, code)}",
         Former.ACCEPT: f"the buyer accepted {job}",
         Former.OBJECT: f"objected to {job}",
         Former.FINISH: f"finished {job}: all amounts owed were paid",
         Former.JUDGE_INCONCLUSIVE: f"jurors found {job} INCONCLUSIVE",
-        Former.VOTE: f"a juror voted {_VOTES.get(said, said)} on {job}",
+        Former.VOTE: f"a juror voted {_VOTES.get(code, code)} on {job}",
         Former.WITHDRAW_CLAIM: f"withdrew the claim of {job}",
         Former.EVICT: f"removed the registration of a juror who was absent from {job}",
     }
@@ -207,5 +222,5 @@ def describe(data: bytes, job: str) -> str:
 
 
 def start_price(data: bytes) -> int:
-    """The price that a `start` names. Raises struct.error if it has another length."""
+    """Return the price in the data of a `start`. Raises struct.error if the data has the wrong length."""
     return decode_former_terms(data[_TERMS_AT:]).work_price

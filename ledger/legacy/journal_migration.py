@@ -19,7 +19,7 @@ from ...protocol.units import format_cyx
 from ...scheduler.buyer.log.archived import ArchivedJob
 from ...scheduler.buyer.log.job_log import NUMBER_BYTES, PLACE_BYTES, RECORDS, archive_key
 from ...scheduler.buyer.log.phases import FINAL, JobPhase
-from ...scheduler.contract import events as facts
+from ...scheduler.contract import events
 from ...scheduler.legacy.first_release import JobEvidence, OldJob
 from ...scheduler.peers import known
 from ..contracts.layout import FIRST_LOCAL_PROGRAM_ID
@@ -35,24 +35,27 @@ _PHASES = {phase.value: phase for phase in FINAL}  # every other state counts as
 
 
 def is_of_first_release(key: bytes, value: bytes) -> bool:
-    """Whether only release 0.1.0 writes such a record: an empty one, a key of its own, or a job's order or state."""
+    """Return whether only release 0.1.0 writes such a record: an empty one, an old key, or an old job record."""
     if key.startswith(b"job/") and _FIRST_RELEASE_JOB.match(value):
         return True
     return not value or _FIRST_RELEASE_KEYS.match(key) is not None
 
 
 def migrate_first_release(database: Iterable[tuple[bytes, bytes]]) -> dict[bytes, bytes | None]:
-    """Releases 0.1.0 and 0.2.0 both wrote no version, and may have shared a journal. So the records decide."""
+    """Return the changes that migrate a journal, or none if release 0.1.0 never wrote to it.
+
+    The records themselves are inspected, because 0.1.0 and 0.2.0 both stored no version and may have shared a journal.
+    """
     if not any(is_of_first_release(key, value) for key, value in database):
         return {}
     return _changes(database)
 
 
 def _changes(records: Iterable[tuple[bytes, bytes]]) -> dict[bytes, bytes | None]:
-    """The changes to a journal with these records, for one atomic batch."""
+    """Return all changes to a journal with these records, to be written as one atomic batch."""
     changes: dict[bytes, bytes | None] = {FIRST_RELEASE_KEY: FIRST_RELEASE.encode()}
     jobs = defaultdict[int, dict[int, bytes]](dict)
-    old = set[int]()
+    old_job_numbers = set[int]()
     peers = dict[bytes, known.KnownPeer]()
     for key, value in records:
         if not value:  # how that release deleted a key
@@ -61,21 +64,21 @@ def _changes(records: Iterable[tuple[bytes, bytes]]) -> dict[bytes, bytes | None
             number = int.from_bytes(key[len(RECORDS) : -PLACE_BYTES], "big")
             jobs[number][int.from_bytes(key[-PLACE_BYTES:], "big")] = value
             if is_of_first_release(key, value):
-                old.add(number)
+                old_job_numbers.add(number)
         elif key.startswith(known.PREFIX):
             with suppress(DamagedRecord):  # it stays, and is dropped with a warning when the peers are loaded
                 peer = stored.decode(value, known.KnownPeer, "a known peer")
-                peers[peer.node] = max(peer, peers.get(peer.node, peer), key=lambda one: one.seen_at_ms)
+                peers[peer.node] = max(peer, peers.get(peer.node, peer), key=lambda entry: entry.seen_at_ms)
                 changes[key] = None
     changes |= {known.PREFIX + node: stored.encode(peer) for node, peer in peers.items()}
-    for number in old:
-        changes |= {record_key(number, place): None for place in jobs[number]}
+    for number in old_job_numbers:
+        changes |= {record_key(number, index): None for index in jobs[number]}
         changes |= _todays_records(number, OldJob.read(jobs[number]))
     return changes
 
 
-def record_key(number: int, place: int) -> bytes:
-    return RECORDS + number.to_bytes(NUMBER_BYTES, "big") + place.to_bytes(PLACE_BYTES, "big")
+def record_key(number: int, index: int) -> bytes:
+    return RECORDS + number.to_bytes(NUMBER_BYTES, "big") + index.to_bytes(PLACE_BYTES, "big")
 
 
 def archived_record(job: OldJob) -> bytes:
@@ -87,7 +90,7 @@ def archived_record(job: OldJob) -> bytes:
 
 
 def reason(job: OldJob) -> str:
-    """Why a job ended as it did; empty for an ordinary success."""
+    """Return why a job ended, or an empty string for an ordinary success."""
     if job.ended:
         cause = job.moves[-1][2].cause
         return "" if (job.state, cause) == ("settled", "OK") else cause
@@ -100,12 +103,12 @@ def reason(job: OldJob) -> str:
 def _todays_records(number: int, job: OldJob) -> dict[bytes, bytes]:
     records = {archive_key(number): archived_record(job)}
     if (order := job.placed) is not None:
-        placed = facts.Placed(kind=order.kind, what=order.what, price_limit=job.budget, results=order.results)
-        records[record_key(number, PLACED_AT)] = stored.encode(facts.Record(job.placed_at_ms, placed))
+        placed_event = events.Placed(kind=order.kind, what=order.what, price_limit=job.budget, results=order.results)
+        records[record_key(number, PLACED_AT)] = stored.encode(events.Record(job.placed_at_ms, placed_event))
     if job.job is not None:
         genesis, program = (
             (job.funded.genesis, job.funded.program) if job.funded else (bytes(32), FIRST_LOCAL_PROGRAM_ID)
         )
-        named = facts.Named(genesis=genesis, program=program, job=job.job)
-        records[record_key(number, NAMED_AT)] = stored.encode(facts.Record(job.stages["named"], named))
+        named_event = events.Named(genesis=genesis, program=program, job=job.job)
+        records[record_key(number, NAMED_AT)] = stored.encode(events.Record(job.stages["named"], named_event))
     return records

@@ -1,10 +1,14 @@
-"""The local chain: LiteSVM, the real Solana runtime, with slots, blockhashes, history and a disk around it.
+"""The local chain: the real Solana runtime (LiteSVM), with slots, blockhashes, history and persistence added.
 
-LiteSVM knows one blockhash that moves by hand, no slots and no size limit. This object adds what clients rely on:
-400 ms slots that somebody ticks with `advance`; a blockhash per slot, of which the last BLOCKHASHES_MAX are accepted
-and each accepts a message once (as on Solana, where a message that landed is refused as AlreadyProcessed for as long
-as its blockhash lives); SlotHashes with the last SLOT_HASHES_MAX slots, each hash drawn at the end of its slot so
-that nobody can know it within; the 1232-byte limit. Everything is synchronous; entropy and time are arguments.
+LiteSVM has a single blockhash, no slots and no transaction size limit. `LocalChain` adds what clients rely on:
+
+- Slots, which the owner ends by calling `advance`, normally every 400 ms.
+- One blockhash per slot, of which the last BLOCKHASHES_MAX are valid. As on Solana, a message that has landed is
+  refused as AlreadyProcessed while its blockhash is valid.
+- The SlotHashes sysvar. A slot's hash is drawn when the slot ends, so it cannot be predicted during the slot.
+- The limit of 1232 bytes per transaction.
+
+Everything is synchronous, and entropy and time are arguments.
 """
 
 from __future__ import annotations
@@ -50,17 +54,17 @@ class ChainObserver(Protocol):
     """Follows every change of a cluster, synchronously."""
 
     def before_transaction(self, writable: Sequence[Pubkey]) -> None:
-        """A transaction that may write these accounts is about to be executed."""
+        """Handle a transaction that is about to execute and may write these accounts."""
 
     def after_transaction(self, record: TransactionRecord) -> None:
-        """A transaction has been executed."""
+        """Handle a transaction that has just been executed."""
 
     def after_slot(self) -> None:
-        """A new slot has begun."""
+        """Handle the start of a new slot."""
 
 
 class LocalChain:
-    """One chain in this process. `entropy(n)` gives n random bytes; `path` is where it survives a restart."""
+    """An in-process chain. `entropy(n)` returns n random bytes. With a `path`, the state persists there."""
 
     def __init__(
         self,
@@ -70,13 +74,16 @@ class LocalChain:
         path: Path | None = None,
         faucet: Keypair | None = None,
     ) -> None:
-        """`faucet` holds all SOL of a new chain. The default is a well-known key, so it is only for loopback."""
+        """Create or load a chain.
+
+        `faucet` holds all SOL of a new chain. Its default is a well-known key, which is safe only on loopback.
+        """
         self._entropy = entropy
         self._svm = LiteSVM().with_mainnet_features().with_blockhash_check(False).with_transaction_history(0)
         self.store = ChainStore(path) if path is not None else None
         self._history = TransactionHistory()
         self._sequence = 0
-        # Never on disk: were they good after a restart, yesterday's payments could land twice (docs/adr/0002).
+        # Not persisted: if old blockhashes were valid after a restart, payments could land twice (docs/adr/0002).
         self._blockhashes: OrderedDict[bytes, set[bytes]] = OrderedDict()
         self._slot_hashes: deque[tuple[int, Hash]] = deque(maxlen=SLOT_HASHES_MAX)
         self._slot_times: deque[tuple[int, int]] = deque(maxlen=SLOT_HASHES_MAX)
@@ -88,13 +95,13 @@ class LocalChain:
         """The slot time that it reports, and at which `tick` advances it."""
         self.unix_s = now_unix_s
         self.after_transaction: Callable[[TransactionRecord], None] = lambda record: None
-        """Told of each executed transaction: for whoever audits the chain from within the process."""
+        """Called after each executed transaction."""
         self.after_slot: Callable[[], None] = lambda: None
-        """Told of each new slot."""
+        """Called when a new slot begins."""
         self.observers: list[ChainObserver] = []
         self.faucet: Keypair = faucet or local_keypair("faucet")
         try:
-            self.genesis_hash = self._begin() if self.store is None else self._load(self.store)
+            self.genesis_hash = self._create_genesis() if self.store is None else self._load(self.store)
             self.advance(now_unix_s)
         except BaseException:
             self.close()
@@ -129,11 +136,11 @@ class LocalChain:
 
     @property
     def epoch(self) -> int:
-        """Number of the epoch: counted, but nothing happens at its end."""
+        """The current epoch. Nothing happens at an epoch boundary on this chain."""
         return self.slot // SLOTS_PER_EPOCH
 
     def block_time(self, slot: int) -> int | None:
-        """Unix seconds of one of the last SLOT_HASHES_MAX slots."""
+        """Return a slot's Unix time, or None unless it is the current slot or one of the last SLOT_HASHES_MAX."""
         if slot == self.slot:
             return self.unix_s
         return next((unix_s for number, unix_s in reversed(self._slot_times) if number == slot), None)
@@ -144,40 +151,40 @@ class LocalChain:
         return self._slot_times[0][0]
 
     def blockhash_of(self, slot: int) -> bytes | None:
-        """The blockhash that a slot ended with; None unless it is one of the last SLOT_HASHES_MAX finished ones."""
+        """Return the blockhash of one of the last SLOT_HASHES_MAX finished slots, or None for any other slot."""
         return next((_blockhash(bytes(digest)) for number, digest in self._slot_hashes if number == slot), None)
 
     def latest_blockhash(self) -> tuple[bytes, int]:
-        """The newest blockhash, and the last slot in which it is accepted."""
+        """Return the newest blockhash, and the last slot in which it is valid."""
         return next(reversed(self._blockhashes)), self.slot + BLOCKHASHES_MAX - 1
 
     def recent_blockhashes(self) -> dict[bytes, int]:
-        """The blockhashes that are accepted, oldest first, each with the slot in which it was the latest."""
+        """Map each valid blockhash, oldest first, to the slot in which it was the latest."""
         first = self.slot - len(self._blockhashes) + 1
         return {blockhash: slot for slot, blockhash in enumerate(self._blockhashes, first)}
 
     def finality(self, slot: int) -> tuple[Level, int | None]:
-        """The commitment level of a slot, and its confirmations, None once it is finalized: here, at once."""
+        """Return a slot's commitment level and confirmations (None if finalized). Here every slot is finalized."""
         return "finalized", None
 
     def is_blockhash_valid(self, blockhash: bytes) -> bool:
-        """Whether a transaction on `blockhash` could land now."""
+        """Return whether a transaction on `blockhash` could land now."""
         return blockhash in self._blockhashes
 
     # accounts
 
     def account(self, address: bytes) -> Account | None:
-        """An account, or None where there are no lamports."""
-        found = self._svm.get_account(Pubkey.from_bytes(address))
-        return found if found is not None and found.lamports else None
+        """Return an account, or None if the address has no lamports."""
+        account = self._svm.get_account(Pubkey.from_bytes(address))
+        return account if account is not None and account.lamports else None
 
     def program_accounts(self, program: bytes) -> list[tuple[Pubkey, Account]]:
-        """All accounts that `program` owns."""
-        owned = self._svm.get_program_accounts(Pubkey.from_bytes(program))
-        return [(address, account) for address, account in owned if account.lamports]
+        """Return all accounts that `program` owns."""
+        accounts = self._svm.get_program_accounts(Pubkey.from_bytes(program))
+        return [(address, account) for address, account in accounts if account.lamports]
 
     def rent(self, size: int) -> int:
-        """Lamports that exempt an account of `size` bytes from rent."""
+        """Return the lamports that make an account of `size` bytes rent-exempt."""
         return self._svm.minimum_balance_for_rent_exemption(size)
 
     # transactions
@@ -185,7 +192,7 @@ class LocalChain:
     def simulate(
         self, raw: bytes, *, verify: bool = True, check_blockhash: bool = True
     ) -> SimulatedTransactionInfo | TransactionRefused:
-        """Execute without keeping anything; a transaction that would fail gives the refusal as a value."""
+        """Execute a transaction without committing it. A refusal is returned, not raised."""
         try:
             transaction, _ = self._admit(raw, check_blockhash=check_blockhash)
         except TransactionRefused as refusal:
@@ -196,32 +203,32 @@ class LocalChain:
         self, transaction: VersionedTransaction, accounts: Mapping[bytes, Account | None], *, verify: bool = True
     ) -> SimulatedTransactionInfo | TransactionRefused:
         """Simulate with `accounts` in place of the cluster's own, programs excepted. The blockhash is not checked."""
-        own = {address: self.account(address) or _ABSENT for address in accounts}
-        own = {address: account for address, account in own.items() if not account.executable}
+        originals = {address: self.account(address) or _ABSENT for address in accounts}
+        originals = {address: account for address, account in originals.items() if not account.executable}
         self._svm.with_sigverify(verify)
         try:
-            for address in own:
+            for address in originals:
                 self._svm.set_account(Pubkey.from_bytes(address), accounts[address] or _ABSENT)
             result = self._svm.simulate_transaction(transaction)
         finally:
-            for address, account in own.items():
+            for address, account in originals.items():
                 self._svm.set_account(Pubkey.from_bytes(address), account)
             self._svm.with_sigverify(True)
         return _refusal(result) if isinstance(result, FailedTransactionMetadata) else result
 
     def send(self, raw: bytes, *, preflight: bool = True) -> str:
-        """Execute; the result is on disk when the signature (base58) is returned.
+        """Execute and store a transaction, and return its signature in base58.
 
         Raises TransactionRefused when it is malformed, stale or a duplicate, or when the preflight fails: nothing
         has happened then. Without preflight a failing transaction lands, pays its fee and has a status.
         """
         if self._broken:
             raise LocalError("the last write failed", field="data dir", fix="free some disk space and restart")
-        transaction, seen = self._admit(raw)
+        transaction, message_digests = self._admit(raw)
         if preflight:
-            simulated = self._svm.simulate_transaction(transaction)
-            if isinstance(simulated, FailedTransactionMetadata):
-                raise _refusal(simulated)
+            simulation = self._svm.simulate_transaction(transaction)
+            if isinstance(simulation, FailedTransactionMetadata):
+                raise _refusal(simulation)
         addresses, writable = transaction_addresses(transaction, self.account)
         for observer in self.observers:
             observer.before_transaction(writable)
@@ -230,41 +237,41 @@ class LocalChain:
         after = self._balances(addresses)
         if isinstance(result, FailedTransactionMetadata) and before[0][0] == after[0][0]:
             raise _refusal(result)
-        seen.add(_message_digest(transaction))
+        message_digests.add(_message_digest(transaction))
         index = len(self._slot_signatures)
         self._slot_signatures.append(bytes(transaction.signatures[0]))
         record = record_of(
             raw, transaction, result, addresses, before, after, slot=self.slot, unix_s=self.unix_s, index=index
         )
-        self._keep(record, writable)
+        self._store_transaction(record, writable)
         for observer in self.observers:
             observer.after_transaction(record)
         self.after_transaction(record)
         return record.signature
 
     def transaction(self, signature: str) -> TransactionRecord | None:
-        """An executed transaction of the bounded history."""
+        """Return an executed transaction, or None if it is not in the bounded history."""
         return self._history.get(signature)
 
     def transactions_of(self, address: bytes, *, before: str | None = None) -> list[TransactionRecord]:
-        """Executed transactions that name `address`, newest first; those before another one, which need not name it.
+        """Return the transactions that mention `address` and precede the signature `before`, newest first.
 
-        None at all when the other one is not remembered, as on Solana.
+        `before` need not mention the address. If it is unknown, the list is empty, as on Solana.
         """
         records = list(self._history.of_address(address))
         if before is None:
             return records
-        place = self._history.sequence_of(before)
-        if place is None:
+        sequence = self._history.sequence_of(before)
+        if sequence is None:
             return []
-        return [one for one in records if (self._history.sequence_of(one.signature) or 0) < place]
+        return [record for record in records if (self._history.sequence_of(record.signature) or 0) < sequence]
 
     def transactions_in(self, slot: int) -> list[TransactionRecord]:
-        """Executed transactions of a slot, in their order, as far as the bounded history reaches."""
+        """Return a slot's transactions that are still in the history, in execution order."""
         return [record for record in self._history if record.slot == slot]
 
     def count_transactions_since(self, slot: int) -> int:
-        """Executed transactions of `slot` and later ones, as far as the bounded history reaches."""
+        """Count the transactions in the history from `slot` on."""
         return sum(record.slot >= slot for record in self._history)
 
     @property
@@ -277,9 +284,9 @@ class LocalChain:
         if self.store is not None:
             self.store.close()
 
-    # inside
+    # internals
 
-    def _begin(self) -> bytes:
+    def _create_genesis(self) -> bytes:
         genesis = sha256(b"cyx/genesis" + self._entropy(32)).digest()
         endowment = Account(FAUCET_LAMPORTS, b"", SYSTEM_PROGRAM, False, _RENT_EXEMPT_EPOCH)
         self._svm.set_account(self.faucet.pubkey(), endowment)
@@ -291,7 +298,7 @@ class LocalChain:
     def _load(self, store: ChainStore) -> bytes:
         genesis = store.genesis()
         if genesis is None:
-            return self._begin()
+            return self._create_genesis()
         self._last_digest = genesis
         for slot, digest, unix_s in store.slots():
             self._slot_hashes.appendleft((slot, Hash(digest)))
@@ -310,35 +317,39 @@ class LocalChain:
 
     def _admit(self, raw: bytes, *, check_blockhash: bool = True) -> tuple[VersionedTransaction, set[bytes]]:
         transaction = parse_submitted(raw)
-        seen = self._blockhashes.get(bytes(transaction.message.recent_blockhash))
-        if seen is None:
+        message_digests = self._blockhashes.get(bytes(transaction.message.recent_blockhash))
+        if message_digests is None:
             if check_blockhash:
                 raise TransactionRefused("Blockhash not found", "BlockhashNotFound")
-            seen = set()
-        if _message_digest(transaction) in seen:
+            message_digests = set()
+        if _message_digest(transaction) in message_digests:
             raise TransactionRefused("This transaction has already been processed", "AlreadyProcessed")
-        return transaction, seen
+        return transaction, message_digests
 
     def _balances(self, addresses: list[Pubkey]) -> Balances:
         balances: Balances = []
         for index, address in enumerate(addresses):
             account = self._svm.get_account(address)
-            held = read_token_account(account.data) if account and account.owner == TOKEN_PROGRAM else None
-            token = TokenBalance(index, held.mint, held.owner, held.amount) if held else None
+            token_account = read_token_account(account.data) if account and account.owner == TOKEN_PROGRAM else None
+            token = (
+                TokenBalance(index, token_account.mint, token_account.owner, token_account.amount)
+                if token_account
+                else None
+            )
             balances.append((account.lamports if account else 0, token))
         return balances
 
-    def _keep(self, record: TransactionRecord, writable: list[Pubkey]) -> None:
+    def _store_transaction(self, record: TransactionRecord, writable: list[Pubkey]) -> None:
         sequence = self._sequence
         self._sequence = self._sequence + 1
-        forgotten = self._history.add(sequence, record)
+        evicted_sequence = self._history.add(sequence, record)
         if self.store is None:
             return
         try:
             accounts = {address: self.account(bytes(address)) for address in writable}
             self.store.put_transaction(sequence, record, accounts)
-            if forgotten is not None:
-                self.store.forget_transaction(forgotten)
+            if evicted_sequence is not None:
+                self.store.forget_transaction(evicted_sequence)
         except BaseException:
             self._broken = True
             raise

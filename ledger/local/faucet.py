@@ -1,7 +1,7 @@
-"""The faucet of the local chain: SOL by transfer, CYX by minting, a purse by a deposit.
+"""The local chain's faucet, which transfers SOL, mints CYX and funds escrow accounts.
 
-These are ordinary transactions signed by its fixed key.
-It takes a cluster in this process. A memo with the chain's transaction count keeps equal requests apart.
+Grants are ordinary transactions that the faucet's key signs. A memo with the chain's transaction count keeps equal
+requests from being dropped as duplicates.
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ from .chain import LocalChain
 
 
 def airdrop(cluster: LocalChain, address: bytes, lamports: int) -> str:
-    """Give SOL to an address; returns the signature. LocalError beyond AIRDROP_MAX_LAMPORTS."""
+    """Transfer SOL to an address, and return the signature. Raises LocalError above AIRDROP_MAX_LAMPORTS."""
     if not 0 < lamports <= AIRDROP_MAX_LAMPORTS:
         raise LocalError(f"{lamports} lamports", field="lamports", fix=f"between 1 and {AIRDROP_MAX_LAMPORTS}")
     faucet = cluster.faucet.pubkey()
-    gift = TransferParams(from_pubkey=faucet, to_pubkey=Pubkey.from_bytes(address), lamports=lamports)
-    return _send(cluster, [transfer(gift)])
+    grant = TransferParams(from_pubkey=faucet, to_pubkey=Pubkey.from_bytes(address), lamports=lamports)
+    return _send(cluster, [transfer(grant)])
 
 
 def give_tokens(cluster: LocalChain, address: bytes, micro_cyx: int) -> str:
-    """Mint CYX into an address's associated account, creating it. LocalError beyond FAUCET_MAX_MICRO_CYX."""
+    """Mint CYX into an address's token account, creating it if needed. Raises LocalError above the faucet's limit."""
     if not 0 < micro_cyx <= FAUCET_MAX_MICRO_CYX:
         raise LocalError(f"{micro_cyx} micro-CYX", field="amount", fix=f"between 1 and {FAUCET_MAX_MICRO_CYX}")
     faucet = cluster.faucet.pubkey()
@@ -44,7 +44,7 @@ def give_tokens(cluster: LocalChain, address: bytes, micro_cyx: int) -> str:
 
 
 def fund_purse(cluster: LocalChain, owner: bytes, micro_cyx: int, lamports: int) -> str:
-    """Mint CYX into a key's purse, and give it SOL, making it. LocalError beyond what the faucet gives."""
+    """Deposit new CYX and SOL into a key's escrow account. Raises LocalError above the faucet's limits."""
     if not 0 <= micro_cyx <= FAUCET_MAX_MICRO_CYX:
         raise LocalError(f"{micro_cyx} micro-CYX", field="amount", fix=f"at most {FAUCET_MAX_MICRO_CYX}")
     if not 0 <= lamports <= AIRDROP_MAX_LAMPORTS:
@@ -52,11 +52,11 @@ def fund_purse(cluster: LocalChain, owner: bytes, micro_cyx: int, lamports: int)
     faucet = cluster.faucet.pubkey()
     program = Pubkey.from_bytes(LOCAL_PROGRAM_ID)
     mint = Pubkey.from_bytes(LOCAL_MINT)
-    gift = Deposit(MicroCyx(micro_cyx), Lamports(lamports))
+    grant = Deposit(MicroCyx(micro_cyx), Lamports(lamports))
     instructions = [
         create_associated(faucet, faucet, mint),
         mint_to(mint, associated_token_address(faucet, mint), faucet, micro_cyx),
-        deposit(program, NodeId(bytes(faucet)), owner, LOCAL_MINT, gift),
+        deposit(program, NodeId(bytes(faucet)), owner, LOCAL_MINT, grant),
     ]
     return _send(cluster, instructions)
 

@@ -1,8 +1,8 @@
-"""One disk sync for all transactions that were accepted while the last one was under way.
+"""Group commit: one disk sync covers all transactions that were accepted during the previous sync.
 
-A sync takes milliseconds, and a chain that waited for one per transaction would do little else. Transactions are
-executed at once; what they changed is written in batches by a thread, and nobody is told anything - no signature, no
-status, no notification - before the batch that it may rest on is on disk. So kill -9 loses nothing that was told.
+A sync takes milliseconds, so one per transaction would limit throughput. Transactions execute immediately, and a thread
+writes their changes in batches. No signature, status or notification reaches a client before its batch is on disk, so a
+crash loses nothing that was acknowledged.
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ from .store import ChainStore
 
 
 class GroupCommit:
-    """Makes the transactions of `store` durable; None is a chain without a disk, on which all is durable at once."""
+    """Syncs the transactions of `store` in batches. With None, for an in-memory chain, it never waits."""
 
     def __init__(self, store: ChainStore | None) -> None:
         self._store = store
-        self._written = store.accepted if store is not None else 0
-        self._wanted = trio.Event()
-        self._round = trio.Event()
+        self._written_count = store.accepted if store is not None else 0
+        self._sync_requested = trio.Event()
+        self._sync_done = trio.Event()
         if store is not None:
             store.deferring = True
 
@@ -29,24 +29,24 @@ class GroupCommit:
         await trio.lowlevel.checkpoint()
         if self._store is None:
             return
-        accepted = self._store.accepted
-        while self._written < accepted:
-            self._wanted.set()
-            await self._round.wait()
+        accepted_count = self._store.accepted
+        while self._written_count < accepted_count:
+            self._sync_requested.set()
+            await self._sync_done.wait()
 
     async def run(self) -> None:
-        """Write batches until cancelled. LocalError when the disk refuses: the chain must end then."""
+        """Write batches until cancelled. Raises LocalError if a write fails, after which the chain must stop."""
         while self._store is not None:
-            await self._wanted.wait()
-            self._wanted = trio.Event()
-            accepted = self._store.accepted
+            await self._sync_requested.wait()
+            self._sync_requested = trio.Event()
+            accepted_count = self._store.accepted
             batch = self._store.take_pending()
             try:
                 await trio.to_thread.run_sync(self._store.write, batch)
             except LocalError:
-                self._store.deferring = False  # what is in the batch is lost, and nobody was told of it
+                self._store.deferring = False  # the batch is lost, but it was never acknowledged
                 raise
-            self._written = accepted
-            finished = self._round
-            self._round = trio.Event()
-            finished.set()
+            self._written_count = accepted_count
+            sync_done = self._sync_done
+            self._sync_done = trio.Event()
+            sync_done.set()

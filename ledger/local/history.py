@@ -1,4 +1,4 @@
-"""The local chain's memory of transactions: bounded, by signature and by address, oldest forgotten first."""
+"""The local chain's bounded transaction history, indexed by signature and by address."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ..limits import CHAIN_HISTORY_MAX, SIGNATURES_PAGE_MAX
 
 
 class TokenBalance(msgspec.Struct, frozen=True, array_like=True):
-    """What a token account named by a transaction held: `index` is its place among the transaction's accounts."""
+    """The balance of a token account. `index` is its position among the transaction's accounts."""
 
     index: int
     mint: bytes
@@ -39,11 +39,11 @@ class TransactionRecord(msgspec.Struct, frozen=True, array_like=True):
     lamports_after: list[int]
     tokens_before: list[TokenBalance]
     tokens_after: list[TokenBalance]
-    index: int = 0  # among the transactions of its slot
+    index: int = 0  # position among the transactions of its slot
 
 
 Balances = list[tuple[int, TokenBalance | None]]
-"""Of a transaction's accounts: lamports, and tokens if it holds any."""
+"""The lamports of each account of a transaction, with its token balance if it is a token account."""
 
 
 def record_of(
@@ -58,14 +58,14 @@ def record_of(
     unix_s: int,
     index: int,
 ) -> TransactionRecord:
-    """What became of a transaction."""
-    failed = isinstance(result, FailedTransactionMetadata)
+    """Build the history record of an executed transaction."""
+    has_failed = isinstance(result, FailedTransactionMetadata)
     meta = result.meta() if isinstance(result, FailedTransactionMetadata) else result
     return TransactionRecord(
         signature=str(transaction.signatures[0]),
         slot=slot,
         unix_s=unix_s,
-        error=json.dumps(json.loads(result.to_json())["err"]) if failed else "",
+        error=json.dumps(json.loads(result.to_json())["err"]) if has_failed else "",
         fee=meta.fee(),
         units=meta.compute_units_consumed(),
         raw=raw,
@@ -91,33 +91,33 @@ class TransactionHistory:
         return len(self._records)
 
     def __iter__(self) -> Iterator[TransactionRecord]:
-        """All records, oldest first."""
+        """Iterate over all records, oldest first."""
         return (record for _, record in self._records.values())
 
     def add(self, sequence: int, record: TransactionRecord) -> int | None:
-        """Remember a transaction; returns the sequence number of the one that was forgotten for it."""
+        """Add a transaction, and return the sequence number of the one that it evicts, if any."""
         self._records[record.signature] = (sequence, record)
         for address in set(record.addresses):
             self._by_address.setdefault(address, deque(maxlen=SIGNATURES_PAGE_MAX)).append(record.signature)
         if len(self._records) <= self._capacity:
             return None
-        _, (forgotten, old) = self._records.popitem(last=False)
-        for address in set(old.addresses):
-            self._forget(address, old.signature)
-        return forgotten
+        _, (evicted_sequence, evicted_record) = self._records.popitem(last=False)
+        for address in set(evicted_record.addresses):
+            self._forget(address, evicted_record.signature)
+        return evicted_sequence
 
     def get(self, signature: str) -> TransactionRecord | None:
-        """The record of a signature (base58)."""
-        found = self._records.get(signature)
-        return found[1] if found else None
+        """Return the record with this base58 signature, or None."""
+        entry = self._records.get(signature)
+        return entry[1] if entry else None
 
     def sequence_of(self, signature: str) -> int | None:
-        """The place of a transaction among all that were executed; None when it is not remembered."""
-        found = self._records.get(signature)
-        return found[0] if found else None
+        """Return a transaction's sequence number, or None if it is not in the history."""
+        entry = self._records.get(signature)
+        return entry[0] if entry else None
 
     def of_address(self, address: bytes) -> Iterator[TransactionRecord]:
-        """Transactions that name `address`, newest first, at most SIGNATURES_PAGE_MAX."""
+        """Yield up to SIGNATURES_PAGE_MAX transactions that mention `address`, newest first."""
         for signature in reversed(self._by_address.get(address, ())):
             yield self._records[signature][1]
 

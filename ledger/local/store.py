@@ -1,4 +1,4 @@
-"""What the local chain keeps on disk, so that kill -9 loses no accepted transaction.
+"""Persists the local chain, so that a crash loses no accepted transaction.
 
 The store is a LevelDB where plyvel is installed. Elsewhere it is, or becomes, an SQLite database, and then stays one.
 
@@ -37,9 +37,12 @@ Batch = dict[bytes, bytes | None]  # keys and their new values; None deletes
 
 _HEADER = struct.Struct("<QQ?32s")
 CHAIN_FORMAT = StoreFormat("local chain", (records_unchanged, records_unchanged, records_unchanged))
-"""Raised with each release that changes the Solana program, so that an older release never installs its older program
-over contracts in states that it does not know. The accounts are converted by transactions, when the chain starts.
-From version 4 on, the folder may hold an SQLite database."""
+"""The format version of the chain's folder.
+
+It increases with each release that changes the Solana program, so that an older release never installs its program over
+contracts that it cannot read. Accounts are converted by transactions when the chain starts. From version 4 on, the
+folder may hold an SQLite database.
+"""
 _LOCK_FILE = "owner.lock"
 
 
@@ -61,7 +64,7 @@ class ChainStore:
         """Transactions stored, or waiting, since this store was opened."""
 
     def genesis(self) -> bytes | None:
-        """The genesis hash, or None when the directory is new."""
+        """Return the genesis hash, or None for a new directory."""
         return self._database.get(_GENESIS)
 
     def begin(self, genesis: bytes, accounts: Mapping[Pubkey, Account | None]) -> None:
@@ -77,7 +80,7 @@ class ChainStore:
         self.accepted += 1
 
     def replace_accounts(self, accounts: Mapping[Pubkey, Account | None], *, backup: bytes) -> None:
-        """For a migration: one atomic write, which keeps each replaced record under the key prefix `backup`."""
+        """Replace accounts atomically for a migration, saving each old record under the key prefix `backup`."""
         records = _account_records(accounts)
         self.write({backup + key: self._database.get(key) for key in records} | records)
 
@@ -96,32 +99,32 @@ class ChainStore:
             self._database.write_batch({key: None}, sync=False)
 
     def take_pending(self) -> Batch:
-        """What waits to be written, for `write`; the caller answers for it from now on."""
+        """Remove and return the deferred changes. The caller must pass them to `write`."""
         pending = self._pending
         self._pending = {}
         return pending
 
     def write(self, batch: Batch) -> None:
-        """All or nothing, on disk when this returns; may run in a thread. LocalError when the disk refuses."""
+        """Write a batch atomically and sync it. This may run in a thread. Raises LocalError if the write fails."""
         self._database.write_batch(batch, sync=True)
 
     def accounts(self) -> Iterator[tuple[Pubkey, Account]]:
-        """All stored accounts."""
+        """Yield all stored accounts with their addresses."""
         for key, value in self._items(_ACCOUNT):
             yield Pubkey.from_bytes(key), self._decode(_decode_account, value)
 
     def slots(self) -> Iterator[tuple[int, bytes, int]]:
-        """(slot, hash, Unix seconds), oldest first."""
+        """Yield (slot, hash, Unix seconds) for each stored slot, oldest first."""
         for key, value in self._items(_SLOT):
             yield int.from_bytes(key, "big"), value[:32], int.from_bytes(value[32:40], "little", signed=True)
 
     def transactions(self) -> Iterator[tuple[int, TransactionRecord]]:
-        """(sequence, record), oldest first."""
+        """Yield (sequence number, record) for each stored transaction, oldest first."""
         for key, value in self._items(_TRANSACTION):
             yield int.from_bytes(key, "big"), self._decode(_decode_record, value)
 
     def close(self) -> None:
-        """Write what waits, and release the directory."""
+        """Write any deferred changes, and release the directory."""
         try:
             if self._pending:
                 self.write(self.take_pending())
@@ -143,15 +146,15 @@ class ChainStore:
         try:
             return decode(value)
         except (struct.error, ValueError, msgspec.DecodeError) as error:
-            raise self._damaged(error) from error
+            raise self._damage_error(error) from error
 
-    def _damaged(self, error: Exception) -> LocalError:
+    def _damage_error(self, error: Exception) -> LocalError:
         fix = f"restore it from a backup, or start a new chain: mv {self._path} {self._path}.damaged"
         return LocalError(f"{self._path} is damaged: {error}", field="data dir", fix=fix)
 
 
 def _lock_folder(path: Path) -> FileLock:
-    """Makes this process the only owner of the chain. SQLite by itself would let a second chain write to it."""
+    """Make this process the only owner of the chain. SQLite by itself would let a second chain write to it."""
     CHAIN_FORMAT.check(path)
     try:
         path.mkdir(parents=True, exist_ok=True)

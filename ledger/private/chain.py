@@ -29,7 +29,10 @@ from .quotas import FaucetQuota, JurorQuota, MemberLimits
 CHAIN_FOLDER = "chain"
 QUOTAS_FOLDER = "quotas"
 REGISTRATION_S = 1_200
-"""On a new chain. An absent juror is drawn until then, and this ends before a usual instalment is claimed."""
+"""How long a juror's registration lasts on a new chain.
+
+An absent juror can be selected until it expires, so it is shorter than a usual instalment.
+"""
 _log = structlog.get_logger()
 
 
@@ -67,12 +70,12 @@ async def open_private_chain(
 
 
 async def _deploy(cluster: LocalChain, plan: DeploymentPlan) -> Pubkey:
-    """Returns the mint."""
+    """Deploy or upgrade the program as `plan` says, and return the mint's address."""
     rpc = DirectRpc(cluster)
-    installed = await program_data(rpc, plan.program.pubkey())
-    if installed is not None:
-        frozen = installed.authority != bytes(plan.payer.pubkey())
-        plan = replace(plan, elf=installed.code) if frozen else replace(plan, upgrade=True)
+    deployment = await program_data(rpc, plan.program.pubkey())
+    if deployment is not None:
+        is_immutable = deployment.authority != bytes(plan.payer.pubkey())
+        plan = replace(plan, elf=deployment.code) if is_immutable else replace(plan, upgrade=True)
     elif plan.terms is not None:
         plan = replace(plan, terms=replace(plan.terms, waits_s={"check_in": REGISTRATION_S, **plan.terms.waits_s}))
     result = await deploy_network(rpc, plan, warn=_log.warning)

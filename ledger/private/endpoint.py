@@ -1,7 +1,7 @@
 """The HTTP endpoint of a private chain.
 
-A stranger gets a 401 before the request's body is read. A member pays for each request from a budget of server time
-per IP address, so a cheap request that is costly to answer gains nothing. There are no WebSockets, and thus no
+A client without the access token gets a 401 before its request body is read. Each IP address has a budget of server
+time, so small requests that are expensive to answer cannot overload the chain. There are no WebSockets, and thus no
 subscriptions: nodes and buyers poll.
 """
 
@@ -31,7 +31,8 @@ if TYPE_CHECKING:
 HTTP_LIMITS = HttpLimits(connections=512, connections_per_address=64, idle_s=RPC_KEEPALIVE_S + 5, request_s=15.0)
 BODY_MAX_BYTES = 32 * 1024  # the largest honest request names 256 signatures
 BATCH_MAX = 16
-TIME_SHARE, BURST_S = 0.2, 2.0  # of the server's time, for one address
+TIME_SHARE = 0.2  # fraction of the server's time that one address may use
+BURST_S = 2.0  # server time that one address may use in a burst
 CALL_MIN_S = 0.001  # covers the HTTP work around a call
 SENT_BYTES_PER_S = 10 * 1024**2  # converts an answer's size into time
 ADDRESSES_MAX = 4_096
@@ -48,7 +49,7 @@ class TimeBudget:
         self._full_at = BoundedDict[str, float](ADDRESSES_MAX)
 
     def wait_s(self, address: str, now_s: float) -> float:
-        """How long `address` has to wait; 0 if it may call."""
+        """Return how long `address` must wait, or 0 if it may call now."""
         return max(0.0, self._full_at.get(address, now_s) - now_s - BURST_S / TIME_SHARE)
 
     def charge(self, address: str, cost_s: float, now_s: float) -> None:
@@ -80,13 +81,13 @@ class PrivateEndpoint:
         if scope["method"] != "POST":
             return await _refuse(send, 405, "use POST")
         body = b""
-        more = True
-        while more:
+        has_more = True
+        while has_more:
             message = await receive()
             if message["type"] != "http.request":
                 return None
             body = body + message.get("body", b"")
-            more = message.get("more_body", False)
+            has_more = message.get("more_body", False)
             if len(body) > BODY_MAX_BYTES:
                 return await _refuse(send, 413, f"a request has at most {BODY_MAX_BYTES} bytes")
         address = _client_address(scope)
@@ -103,11 +104,11 @@ class PrivateEndpoint:
     def _answer(self, address: str, body: bytes) -> bytes:
         charged_until = time.thread_time()
 
-        def charge(least_s: float) -> None:
+        def charge(min_s: float) -> None:
             nonlocal charged_until
-            began = charged_until
+            start_s = charged_until
             charged_until = time.thread_time()
-            self._budget.charge(address, max(least_s, charged_until - began), trio.current_time())
+            self._budget.charge(address, max(min_s, charged_until - start_s), trio.current_time())
 
         def call(method: str, params: Any) -> Any:
             if self._budget.wait_s(address, trio.current_time()):  # an earlier call of the batch has used it up
@@ -126,10 +127,10 @@ class PrivateEndpoint:
 
 
 def _client_address(scope: Scope) -> str:
-    """The address group, or empty for the chain's own machine. All clients of a reverse proxy there are one group."""
+    """Return the client's address group, or "" for this machine. A local reverse proxy's clients share one group."""
     client = scope["client"][0]
-    proxied = any(name in _PROXY_HEADERS for name, _ in scope["headers"])
-    return "" if client == scope["server"][0] and not proxied else address_group(client)
+    is_proxied = any(name in _PROXY_HEADERS for name, _ in scope["headers"])
+    return "" if client == scope["server"][0] and not is_proxied else address_group(client)
 
 
 def _batch_size(body: bytes) -> int:
@@ -146,7 +147,7 @@ async def _refuse(send: Send, status: int, text: str, headers: Mapping[str, str]
 
 
 async def _respond(send: Send, status: int, body: bytes, headers: Mapping[str, str]) -> None:
-    named = {**headers, "content-length": str(len(body))} if body else {}
-    encoded = [(name.encode(), value.encode()) for name, value in named.items()]
+    all_headers = {**headers, "content-length": str(len(body))} if body else {}
+    encoded = [(name.encode(), value.encode()) for name, value in all_headers.items()]
     await send({"type": "http.response.start", "status": status, "headers": encoded})
     await send({"type": "http.response.body", "body": body})

@@ -19,7 +19,7 @@ from ..local.chain import LocalChain
 from ..server.methods import RpcMethods
 from .quotas import Currency, FaucetQuota, JurorQuota
 
-ACCOUNT_DATA_MAX_BYTES = 2 * 1024**2  # of one getMultipleAccounts, which may name one large account 100 times
+ACCOUNT_DATA_MAX_BYTES = 2 * 1024**2  # per getMultipleAccounts call, which may name one large account 100 times
 SERVED = frozenset({
     "getAccountInfo", "getBalance", "getBlockHeight", "getBlockTime", "getEpochInfo", "getFeeForMessage",
     "getFirstAvailableBlock", "getGenesisHash", "getHealth", "getLatestBlockhash", "getMinimumBalanceForRentExemption",
@@ -27,7 +27,7 @@ SERVED = frozenset({
     "getSignatureStatuses", "getSignaturesForAddress", "getSlot", "getTokenAccountBalance", "getTokenAccountsByOwner",
     "getTokenSupply", "getTransaction", "getVersion", "isBlockhashValid", "sendTransaction", "simulateTransaction",
 })  # fmt: skip
-"""Listed one by one, so that a method added to the local chain does not reach other machines by accident."""
+"""An explicit allowlist, so that a method added to the local chain does not reach other machines by accident."""
 _FAUCETS: dict[str, Currency] = {"requestAirdrop": "SOL", "cyx_requestTokens": "CYX"}
 
 
@@ -45,7 +45,7 @@ class PrivateMethods:
         self._plain = RpcMethods(cluster)
 
     def call(self, address: str, method: str, params: Any) -> Any:
-        """The result of one call. Raises RpcFault for what the client has to hear."""
+        """Return the result of one call, or raise the RpcFault to send to the client."""
         if method not in SERVED and method not in _FAUCETS:
             raise RpcFault(METHOD_NOT_FOUND, f"Method not found: a private chain does not serve {method[:64]}")
         if method in _FAUCETS:
@@ -86,23 +86,27 @@ class PrivateMethods:
             raise Refusal(f"the grant failed: {refusal}") from None
 
     def _submit(self, address: str, raw: bytes, preflight: bool) -> str:
-        """New jurors are found in a simulation's result, since another program could hide the instruction."""
-        simulated = self._cluster.simulate(raw) if address else None
-        new: set[NodeId] = set()
-        if simulated is not None and not isinstance(simulated, TransactionRefused):
-            for key, account in simulated.post_accounts():
+        """Enforce the juror quota, then execute the transaction.
+
+        New jurors are detected in a simulation's result, because a call through another program could hide the
+        instruction.
+        """
+        simulation = self._cluster.simulate(raw) if address else None
+        new_jurors: set[NodeId] = set()
+        if simulation is not None and not isinstance(simulation, TransactionRefused):
+            for key, account in simulation.post_accounts():
                 if after := self._jurors_in(account):
                     before = self._jurors_in(self._cluster.account(bytes(key)))
                     try:
                         self._jurors.check(before, after, address)
                     except Refusal as refusal:  # as a failed preflight, so that the sender knows it cannot land
                         raise TransactionRefused(str(refusal), str(refusal)) from None
-                    new |= after - before
-        self._jurors.record(new, address)
+                    new_jurors |= after - before
+        self._jurors.record(new_jurors, address)
         return self._cluster.send(raw, preflight=preflight)
 
     def _jurors_in(self, account: Account | None) -> set[NodeId]:
-        """Those who can be selected now, if the account is a juror registry."""
+        """Return the currently selectable jurors if the account is a juror registry, and an empty set otherwise."""
         if account is None or account.owner != self._program or account.data[:1] != bytes([ROLL_TAG]):
             return set()
-        return {place.key for place in decode_registry(account.data).places if place.until >= self._cluster.slot}
+        return {entry.key for entry in decode_registry(account.data).places if entry.until >= self._cluster.slot}

@@ -1,4 +1,4 @@
-"""What members of a private network may take: faucet grants and juror seats. Both are recorded in a journal.
+"""Limits the faucet grants and juror registrations of a private network's members, and records them in a journal.
 
 Keys cost nothing, so a limit per key alone stops nobody. The limits that matter are per IP address and per day.
 """
@@ -21,10 +21,11 @@ from ...protocol.units import NodeId
 Currency = Literal["CYX", "SOL"]
 LAMPORTS_PER_MICRO_CYX = 4  # SOL is limited in proportion: 2 SOL go with 500 CYX
 GRANT_COUNTED_MIN = 50 * MICRO
-"""A smaller grant counts as this much against address and day, since each one costs a record and an account's rent."""
-ADDRESS_DAY_SHARE = 10  # without a total per address, one address gets this part of a day's limit each day
-ADDRESS_DAY_LEAST, ADDRESS_DAY_GRANTS_MAX = 1_000 * MICRO, 200  # at least enough for a provider and a buyer
-DAY_LAMPORTS_MAX = 200 * 10**9  # in that case, since SOL rents space on the operator's disk
+"""The minimum that a grant counts toward the address and daily limits, since each costs a record and account rent."""
+ADDRESS_DAY_SHARE = 10  # without a lifetime limit per address, each gets a tenth of the network's daily limit
+ADDRESS_DAY_LEAST = 1_000 * MICRO  # enough for one provider and one buyer
+ADDRESS_DAY_GRANTS_MAX = 200
+DAY_LAMPORTS_MAX = 200 * 10**9  # applies without a lifetime limit per address, since SOL buys space on disk
 _FORMER_DEFAULTS = {"faucet_per_key": 500 * MICRO, "faucet_per_address": 1_000 * MICRO, "faucet_per_day": 5_000 * MICRO}
 _DAY_S = 86_400
 _GRANTS = b"grant/"
@@ -32,8 +33,10 @@ _JURORS = b"juror/"
 
 
 class MemberLimits(msgspec.Struct, frozen=True, kw_only=True):
-    """Amounts are in micro-CYX. Those per key and per address are totals for all time; by default there are none,
-    so the faucet refills every day."""
+    """The operator's limits for members, with amounts in micro-CYX.
+
+    The limits per key and per address are lifetime totals. By default there are none, so the faucet refills every day.
+    """
 
     faucet: bool = True
     faucet_per_key: int | None = None
@@ -43,30 +46,34 @@ class MemberLimits(msgspec.Struct, frozen=True, kw_only=True):
     migrated: bool = False
 
     def migrate(self) -> MemberLimits:
-        """Releases before 0.4.0 stored their defaults, which do not pay for half an hour of a GPU. Those become today's
-        defaults, unless the operator has changed one of them."""
+        """Replace the defaults that releases before 0.4.0 stored, unless the operator has changed any of them.
+
+        Those defaults do not pay for half an hour of GPU time.
+        """
         has_former = all(getattr(self, name) == value for name, value in _FORMER_DEFAULTS.items())
         if has_former and not self.migrated:
             return MemberLimits(faucet=self.faucet, jurors_per_address=self.jurors_per_address, migrated=True)
         return msgspec.structs.replace(self, migrated=True)
 
     def address_per_day(self, currency: Currency) -> int | None:
-        """What one address gets each day, in micro-CYX or lamports; None where it has a total instead."""
+        """Return one address's daily limit in micro-CYX or lamports, or None if it has a lifetime limit instead."""
         if self.faucet_per_address is not None:
             return None
         return max(ADDRESS_DAY_LEAST * _scale(currency), self.per_day(currency) // ADDRESS_DAY_SHARE)
 
     def per_day(self, currency: Currency) -> int:
-        """The same for the whole network."""
+        """Return the whole network's daily limit in micro-CYX or lamports."""
         limit = self.faucet_per_day * _scale(currency)
         return min(limit, DAY_LAMPORTS_MAX) if currency == "SOL" and self.faucet_per_address is None else limit
 
     def __str__(self) -> str:
-        per = {
-            "key": self.faucet_per_key, "IP address": self.faucet_per_address,
-            "IP address and day": self.address_per_day("CYX"), "day": self.faucet_per_day,
-        }  # fmt: skip
-        return ", ".join(f"{limit / MICRO:,.10g} CYX per {name}" for name, limit in per.items() if limit is not None)
+        limits = {
+            "key": self.faucet_per_key,
+            "IP address": self.faucet_per_address,
+            "IP address and day": self.address_per_day("CYX"),
+            "day": self.faucet_per_day,
+        }
+        return ", ".join(f"{limit / MICRO:,.10g} CYX per {name}" for name, limit in limits.items() if limit is not None)
 
 
 class _Grant(msgspec.Struct, frozen=True):
@@ -93,12 +100,13 @@ class FaucetQuota:
         grant = _Grant(currency, amount, key, address, now_unix_s // _DAY_S)
         if not self._limits.faucet:
             raise Refusal("this network has no faucet")
-        for counter, charge, limit, per in self._charges(grant):
-            if (used := self._used[currency, counter]) + charge > limit:
+        for counter, charge, limit, scope in self._charges(grant):
+            usage = self._used[currency, counter]
+            if usage + charge > limit:
                 unit = 10**9 if currency == "SOL" else MICRO
-                left = max(0, limit - used) / unit
-                most = f"{limit / unit:,.10g} {currency} {per}"
-                raise Refusal(f"the faucet gives at most {most}, of which {left:,.10g} are left")
+                remainder = max(0, limit - usage) / unit
+                limit_text = f"{limit / unit:,.10g} {currency} {scope}"
+                raise Refusal(f"the faucet gives at most {limit_text}, of which {remainder:,.10g} are left")
         self._journal.put(_GRANTS + os.urandom(16), stored.encode(grant))
         self._count(grant)
 
@@ -107,7 +115,7 @@ class FaucetQuota:
             self._used[grant.currency, counter] += charge
 
     def _charges(self, grant: _Grant) -> Iterator[tuple[object, int, int, str]]:
-        """For each limit that applies: its counter, what the grant adds to it, the limit, and its name."""
+        """Yield (counter, amount to add, limit, description) for each limit that applies to a grant."""
         limits = self._limits
         scale = _scale(grant.currency)
         daily = limits.address_per_day(grant.currency)
@@ -139,17 +147,17 @@ class JurorQuota:
 
     def check(self, before: Set[NodeId], after: Set[NodeId], address: str) -> None:
         """Raise Refusal if a transaction from `address` may not change a pool's jurors from `before` to `after`."""
-        new = after - before
-        own = sum(address in self._addresses_of.get(key, ()) for key in after & before)
-        if address and new and own + len(new) > self._per_address:
+        new_jurors = after - before
+        existing_count = sum(address in self._addresses_of.get(key, ()) for key in after & before)
+        if address and new_jurors and existing_count + len(new_jurors) > self._per_address:
             raise Refusal(
                 f"this network allows {self._per_address} jurors per IP address in each pool; "
                 "its operator can raise that with `cyxnode network run --jurors-per-address N`"
             )
 
-    def record(self, new: Set[NodeId], address: str) -> None:
-        """Count the `new` jurors of a pool against `address` from now on."""
-        for key in new:
+    def record(self, new_jurors: Set[NodeId], address: str) -> None:
+        """Count the `new_jurors` jurors of a pool against `address` from now on."""
+        for key in new_jurors:
             if address and address not in self._addresses_of.setdefault(key, set()):
                 self._journal.put(_JURORS + key + address.encode(), b"1")
                 self._addresses_of[key].add(address)

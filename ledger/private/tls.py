@@ -19,7 +19,7 @@ TLS_FILE = "tls.pem"
 
 
 def load_certificate(folder: Path) -> tuple[ssl.SSLContext, str]:
-    """The server's TLS context, and its certificate as URLs carry it. A missing key and certificate are created."""
+    """Return the server's TLS context and its certificate in base64url. Key and certificate are created if missing."""
     path = folder / TLS_FILE
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_3

@@ -35,8 +35,10 @@ FLAGS = [
     *("-fno-strict-aliasing", "-fno-jump-tables", "-fno-sanitize=all", "-fno-asynchronous-unwind-tables"),
     *("-Wall", "-Wextra", "-Werror", "-Wno-unused-function", "-Wno-address-of-packed-member"),
 ]
-"""-mcpu=v2: sBPF sign-extends 32-bit results, which BPF v3 would not expect. No builtins: there is no memcpy.
-Numbers may lie at any address."""
+"""The compiler's flags. -mcpu=v2 is needed because sBPF sign-extends 32-bit results, which BPF v3 would not expect.
+
+Builtins are off because there is no memcpy. Unaligned accesses are allowed.
+"""
 SYSCALLS = {
     "sol_sha256": 0x11F49D86,
     "sol_get_clock_sysvar": 0xD56B5FE9,
@@ -44,14 +46,14 @@ SYSCALLS = {
     "sol_try_find_program_address": 0x48504A38,
     "sol_invoke_signed_c": 0xA22B9C85,
 }
-"""What our programs call (`sol.h`), and the MurmurHash3 (x86, 32 bit, seed 0) of the name, by which Solana knows it."""
+"""The system calls in `sol.h`. Solana identifies each by the MurmurHash3 (x86, 32 bits, seed 0) of its name."""
 CODE_ADDRESS = 1 << 32
 HEADER_BYTES = 64
 SEGMENT_BYTES = 56
 
 
 def compile_object(source: Path) -> bytes:
-    """Compile one C file with the pinned compiler; SystemExit with the compiler's words when it fails."""
+    """Compile one C file with the pinned compiler. Raises SystemExit with the compiler's output if it fails."""
     try:
         version = importlib.metadata.version("ziglang")
     except importlib.metadata.PackageNotFoundError:
@@ -62,18 +64,24 @@ def compile_object(source: Path) -> bytes:
     with tempfile.TemporaryDirectory() as folder:
         out = Path(folder) / "program.o"
         caches = {"ZIG_GLOBAL_CACHE_DIR": f"{folder}/global", "ZIG_LOCAL_CACHE_DIR": f"{folder}/local"}
-        done = subprocess.run(
+        process = subprocess.run(
             [sys.executable, "-m", "ziglang", "cc", *FLAGS, "-c", source.name, "-o", str(out)],
-            cwd=source.parent, env=os.environ | caches, capture_output=True, text=True, timeout=COMPILE_TIMEOUT_S,
-        )  # fmt: skip
-        if done.returncode:
-            raise SystemExit(f"{source.name} does not compile (fix: see below)\n{done.stderr}")
+            cwd=source.parent,
+            env=os.environ | caches,
+            capture_output=True,
+            text=True,
+            timeout=COMPILE_TIMEOUT_S,
+        )
+        if process.returncode:
+            raise SystemExit(f"{source.name} does not compile (fix: see below)\n{process.stderr}")
         return out.read_bytes()
 
 
 def link(relocatable: bytes) -> bytes:
-    """The program's ELF, from one object. SystemExit for what no program on Solana can have: variables, and calls of
-    what is neither defined nor a system call."""
+    """Link one object file into the program's ELF.
+
+    Raises SystemExit for writable global variables and undefined symbols, which Solana does not support.
+    """
     elf = ELFFile(io.BytesIO(relocatable))
     code = bytearray()
     data = bytearray()
@@ -92,36 +100,54 @@ def link(relocatable: bytes) -> bytes:
     relocations: Any = elf.get_section_by_name(".rel.text")
     for entry in relocations.iter_relocations() if relocations else ():
         symbol = symbols.get_symbol(entry["r_info_sym"])
-        at = entry["r_offset"]
+        position = entry["r_offset"]
         if symbol["st_shndx"] in addresses:  # a wide load: the address is in the low halves of two instructions
-            (offset,) = struct.unpack_from("<I", code, at + 4)
-            struct.pack_into("<I", code, at + 4, addresses[symbol["st_shndx"]] + symbol["st_value"] + offset)
+            (offset,) = struct.unpack_from("<I", code, position + 4)
+            struct.pack_into("<I", code, position + 4, addresses[symbol["st_shndx"]] + symbol["st_value"] + offset)
         elif symbol.name in SYSCALLS:
-            struct.pack_into("<BBhI", code, at, 0x85, 0, 0, SYSCALLS[symbol.name])
+            struct.pack_into("<BBhI", code, position, 0x85, 0, 0, SYSCALLS[symbol.name])
         else:
             raise SystemExit(f"{symbol.name!r} is neither defined nor a known system call")
     (start,) = symbols.get_symbol_by_name("entrypoint")
     segments = [(1, CODE_ADDRESS, code)]
     if data:
         segments.insert(0, (4, 0, data))
-    at = HEADER_BYTES + SEGMENT_BYTES * len(segments)
-    made = struct.pack(
-        "<4sBBBBB7xHHIQQQIHHHHHH", b"\x7fELF", 2, 1, 1, 0, 0, 3, 247, 1, CODE_ADDRESS + start["st_value"],
-        HEADER_BYTES, 0, 3, HEADER_BYTES, SEGMENT_BYTES, len(segments), 64, 0, 0,
-    )  # fmt: skip
+    position = HEADER_BYTES + SEGMENT_BYTES * len(segments)
+    headers = struct.pack(
+        "<4sBBBBB7xHHIQQQIHHHHHH",
+        b"\x7fELF",
+        2,
+        1,
+        1,
+        0,
+        0,
+        3,
+        247,
+        1,
+        CODE_ADDRESS + start["st_value"],
+        HEADER_BYTES,
+        0,
+        3,
+        HEADER_BYTES,
+        SEGMENT_BYTES,
+        len(segments),
+        64,
+        0,
+        0,
+    )
     for flags, address, content in segments:
-        made += struct.pack("<IIQQQQQQ", 1, flags, at, address, address, len(content), len(content), 8)
-        at += len(content)
-    return made + b"".join(content for _, _, content in segments)
+        headers += struct.pack("<IIQQQQQQ", 1, flags, position, address, address, len(content), len(content), 8)
+        position += len(content)
+    return headers + b"".join(content for _, _, content in segments)
 
 
 def main() -> None:
-    """Build, or with --check fail unless program and checksum are what the sources give."""
+    """Build the program, or with --check verify that the committed binary and checksum match the sources."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--check", action="store_true", help="rebuild elsewhere and compare byte for byte")
     only_check = parser.parse_args().check
-    built = link(compile_object(FOLDER / "contracts.c"))
-    for path, content in (PROGRAM, built), (CHECKSUM, f"{sha256(built).hexdigest()}  {PROGRAM.name}\n".encode()):
+    binary = link(compile_object(FOLDER / "contracts.c"))
+    for path, content in (PROGRAM, binary), (CHECKSUM, f"{sha256(binary).hexdigest()}  {PROGRAM.name}\n".encode()):
         if not only_check:
             path.write_bytes(content)
         elif not path.exists() or path.read_bytes() != content:

@@ -1,7 +1,7 @@
 """Addresses that Solana itself defines, and the fixed keys of the local chain.
 
-The keys of the local chain are derived from public text: its money is play money, its server listens on loopback
-alone, and a known program id lets every tool find the program without being told.
+The local chain's keys are derived from public text. That is safe because its funds are worthless and its server listens
+only on loopback, and a fixed program id lets every tool find the program without configuration.
 """
 
 from __future__ import annotations
@@ -25,18 +25,18 @@ RENT_SYSVAR: Final = Pubkey.from_string("SysvarRent11111111111111111111111111111
 
 
 def program_data_address(program: Pubkey) -> Pubkey:
-    """Where the upgradeable loader keeps the program's code and its upgrade authority."""
+    """Return the account in which the upgradeable loader keeps a program's code and upgrade authority."""
     return Pubkey.find_program_address([bytes(program)], LOADER_PROGRAM)[0]
 
 
 def associated_token_address(owner: Pubkey, mint: Pubkey) -> Pubkey:
-    """Token account of a wallet for a mint of the classic token program."""
+    """Return a wallet's associated token account for a mint of the classic token program."""
     seeds = [bytes(owner), bytes(TOKEN_PROGRAM), bytes(mint)]
     return Pubkey.find_program_address(seeds, ASSOCIATED_TOKEN_PROGRAM)[0]
 
 
 def local_keypair(role: str) -> Keypair:
-    """The fixed key of a role of the local chain: 'faucet', 'mint', 'treasury', 'contracts' and others."""
+    """Return the local chain's fixed key for a role such as 'faucet', 'mint', 'treasury' or 'contracts'."""
     return Keypair.from_seed(sha256(f"cyxnode local {role}".encode()).digest())
 
 

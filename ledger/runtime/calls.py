@@ -16,7 +16,7 @@ class PastInstruction:
     data: bytes
 
     def account(self, index: int) -> bytes:
-        """The address of a role; empty when a failed transaction left it out."""
+        """Return the address of account `index`, or empty bytes if a failed transaction omitted it."""
         return self.accounts[index] if index < len(self.accounts) else b""
 
 

@@ -13,19 +13,19 @@ from .addresses import ASSOCIATED_TOKEN_PROGRAM, SYSTEM_PROGRAM, TOKEN_PROGRAM, 
 
 
 def meta(key: Pubkey, *, writable: bool = False, signer: bool = False) -> AccountMeta:
-    """An account of an instruction."""
+    """Return an instruction's account entry, which is read-only and unsigned by default."""
     return AccountMeta(key, is_signer=signer, is_writable=writable)
 
 
 def key_bytes(value: bytes, field: str) -> bytes:
-    """32 raw bytes; LocalError naming `field` for any other length."""
+    """Return `value` if it has 32 bytes, and otherwise raise LocalError for `field`."""
     if len(value) != ID_BYTES:
         raise LocalError(f"has {len(value)} bytes, not {ID_BYTES}", field=field, fix="pass the raw 32 bytes")
     return value
 
 
 def pack(layout: str, *values: int | bytes) -> bytes:
-    """Instruction data by a struct layout; LocalError when a number does not fit."""
+    """Pack instruction data with a struct layout. Raises LocalError if a number is out of range."""
     try:
         return struct.pack(layout, *values)
     except struct.error as error:
@@ -39,6 +39,9 @@ def create_associated(payer: Pubkey, owner: Pubkey, mint: Pubkey) -> Instruction
     accounts = [
         meta(payer, writable=True, signer=True),
         meta(associated_token_address(owner, mint), writable=True),
-        meta(owner), meta(mint), meta(SYSTEM_PROGRAM), meta(TOKEN_PROGRAM),
-    ]  # fmt: skip
+        meta(owner),
+        meta(mint),
+        meta(SYSTEM_PROGRAM),
+        meta(TOKEN_PROGRAM),
+    ]
     return Instruction(ASSOCIATED_TOKEN_PROGRAM, b"\x01", accounts)

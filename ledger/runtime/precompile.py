@@ -1,4 +1,7 @@
-"""Statements for the Ed25519 precompile: the program believes what stands right before its own instruction."""
+"""Builds and parses instructions of the Ed25519 precompile.
+
+The escrow program trusts the signatures that the precompile verifies directly before its own instruction.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ _ENTRY = struct.Struct("<7H")
 
 @dataclass(frozen=True, slots=True)
 class SignedMessage:
-    """`signer` (32 bytes) signed `message`."""
+    """A message with its signature and the signer's 32-byte public key."""
 
     signer: bytes
     signature: bytes
@@ -26,33 +29,37 @@ class SignedMessage:
 
 
 def ed25519(statements: Sequence[SignedMessage]) -> Instruction:
-    """The precompile instruction that checks all statements, within its own data; a message stands in it once."""
+    """Build one self-contained precompile instruction that verifies all statements. Equal messages are stored once."""
     start = 2 + _ENTRY.size * len(statements)
     body = b""
     messages = b""
     messages_at = start + (ID_BYTES + SIGNATURE_BYTES) * len(statements)
-    places: dict[bytes, int] = {}
+    message_offsets: dict[bytes, int] = {}
     head = bytes([len(statements), 0])
-    for one in statements:
-        if len(one.signature) != SIGNATURE_BYTES:
+    for statement in statements:
+        if len(statement.signature) != SIGNATURE_BYTES:
             raise LocalError("is not 64 bytes", field="signatures", fix="pass raw ed25519 signatures")
-        if len(one.signer) != ID_BYTES:
+        if len(statement.signer) != ID_BYTES:
             raise LocalError("is not 32 bytes", field="signatures", fix="pass raw ed25519 keys")
-        if one.message not in places:
-            places[one.message] = messages_at + len(messages)
-            messages += one.message
-        at = start + len(body)
-        head += _ENTRY.pack(at + ID_BYTES, SELF, at, SELF, places[one.message], len(one.message), SELF)
-        body += one.signer + one.signature
+        if statement.message not in message_offsets:
+            message_offsets[statement.message] = messages_at + len(messages)
+            messages += statement.message
+        offset = start + len(body)
+        head += _ENTRY.pack(
+            offset + ID_BYTES, SELF, offset, SELF, message_offsets[statement.message], len(statement.message), SELF
+        )
+        body += statement.signer + statement.signature
     return Instruction(ED25519_PRECOMPILE, head + body + messages, [])
 
 
 def statements_in(data: bytes) -> list[SignedMessage]:
-    """What a precompile instruction checked within its own data; RemoteError when it is cut short."""
-    found = []
+    """Return the signed messages contained in a precompile instruction. Raises RemoteError if it is truncated."""
+    statements = []
     for number in range(data[0] if data else 0):
         try:
-            signature_at, one, key_at, two, message_at, size, three = _ENTRY.unpack_from(data, 2 + _ENTRY.size * number)
+            signature_at, signature_index, key_at, key_index, message_at, size, message_index = _ENTRY.unpack_from(
+                data, 2 + _ENTRY.size * number
+            )
         except struct.error:
             raise RemoteError("an instruction of the Ed25519 precompile is cut short") from None
         parts = (
@@ -60,10 +67,7 @@ def statements_in(data: bytes) -> list[SignedMessage]:
             data[signature_at : signature_at + SIGNATURE_BYTES],
             data[message_at : message_at + size],
         )
-        if (one, two, three) == (SELF, SELF, SELF) and [len(part) for part in parts] == [
-            ID_BYTES,
-            SIGNATURE_BYTES,
-            size,
-        ]:
-            found.append(SignedMessage(*parts))
-    return found
+        is_self_contained = (signature_index, key_index, message_index) == (SELF, SELF, SELF)
+        if is_self_contained and [len(part) for part in parts] == [ID_BYTES, SIGNATURE_BYTES, size]:
+            statements.append(SignedMessage(*parts))
+    return statements

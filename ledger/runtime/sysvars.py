@@ -1,4 +1,4 @@
-"""Reads two sysvars: Clock, and SlotHashes, whose hashes nobody knew before their slot was over."""
+"""Decodes the Clock and SlotHashes sysvars."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _CLOCK = struct.Struct("<QqQQq")
 
 
 def read_clock(data: bytes) -> tuple[int, int]:
-    """The slot and the Unix seconds that a program sees."""
+    """Return the slot and the Unix time in seconds from the Clock sysvar's data."""
     if len(data) < _CLOCK.size:
         raise ChainUnreachable("the Clock sysvar is unreadable")
     slot, _, _, _, unix_s = _CLOCK.unpack_from(data)
@@ -23,7 +23,7 @@ def find_slot_hash(data: bytes, slot: int) -> bytes | None:
     if len(data) < 8:
         raise ChainUnreachable("the SlotHashes sysvar is unreadable")
     count = min(int.from_bytes(data[:8], "little"), SLOT_HASHES_MAX, (len(data) - 8) // 40)
-    for at in range(8, 8 + 40 * count, 40):
-        if int.from_bytes(data[at : at + 8], "little") == slot:
-            return data[at + 8 : at + 40]
+    for offset in range(8, 8 + 40 * count, 40):
+        if int.from_bytes(data[offset : offset + 8], "little") == slot:
+            return data[offset + 8 : offset + 40]
     return None

@@ -1,4 +1,4 @@
-"""SPL Token: the instructions that the local chain, its faucet and wallets need, and reading of its accounts."""
+"""Builds SPL Token instructions, and decodes token accounts and mints."""
 
 from __future__ import annotations
 
@@ -16,12 +16,16 @@ MINT_BYTES: Final = 82
 TOKEN_ACCOUNT_BYTES: Final = 165
 CYX_DECIMALS: Final = 6
 
-TRANSFER, MINT_TO, TRANSFER_CHECKED, _INITIALIZE_MINT2 = 3, 7, 12, 20  # first byte of the token program's instructions
+# The first byte of the token program's instructions.
+TRANSFER = 3
+MINT_TO = 7
+TRANSFER_CHECKED = 12
+_INITIALIZE_MINT2 = 20
 
 
 @dataclass(frozen=True, slots=True)
 class TokenAccount:
-    """A token account as read; `amount` in base units."""
+    """A decoded token account. `amount` is in base units."""
 
     mint: bytes
     owner: bytes
@@ -64,7 +68,7 @@ def read_token_account(data: bytes) -> TokenAccount | None:
 
 
 def read_mint(data: bytes) -> tuple[int, int] | None:
-    """(supply in base units, decimals) of an initialised mint; None when `data` is something else."""
+    """Return an initialised mint's supply in base units and its decimals, or None if `data` is something else."""
     if len(data) != MINT_BYTES or data[45] == 0:
         return None
     return int.from_bytes(data[36:44], "little"), data[44]

@@ -52,45 +52,62 @@ class ChainMethods:
     def _cluster_nodes(self, _: Params) -> list[Json]:
         return [
             {
-                "pubkey": self._node, "gossip": None, "tpu": None, "rpc": None, "pubsub": None,
-                "version": CORE_VERSION, "featureSet": 0, "shredVersion": 0,
+                "pubkey": self._node,
+                "gossip": None,
+                "tpu": None,
+                "rpc": None,
+                "pubsub": None,
+                "version": CORE_VERSION,
+                "featureSet": 0,
+                "shredVersion": 0,
             }
-        ]  # fmt: skip
+        ]
 
     def _epoch_info(self, _: Params) -> Json:
         slot = self._state.slot
         return {
-            "absoluteSlot": slot, "blockHeight": slot, "epoch": self._cluster.epoch,
-            "slotIndex": slot % SLOTS_PER_EPOCH, "slotsInEpoch": SLOTS_PER_EPOCH,
+            "absoluteSlot": slot,
+            "blockHeight": slot,
+            "epoch": self._cluster.epoch,
+            "slotIndex": slot % SLOTS_PER_EPOCH,
+            "slotsInEpoch": SLOTS_PER_EPOCH,
             "transactionCount": self._cluster.transaction_count,
-        }  # fmt: skip
+        }
 
     def _epoch_schedule(self, _: Params) -> Json:
         return {
-            "slotsPerEpoch": SLOTS_PER_EPOCH, "leaderScheduleSlotOffset": SLOTS_PER_EPOCH, "warmup": False,
-            "firstNormalEpoch": 0, "firstNormalSlot": 0,
-        }  # fmt: skip
+            "slotsPerEpoch": SLOTS_PER_EPOCH,
+            "leaderScheduleSlotOffset": SLOTS_PER_EPOCH,
+            "warmup": False,
+            "firstNormalEpoch": 0,
+            "firstNormalSlot": 0,
+        }
 
     def _performance_samples(self, params: Params) -> list[Json]:
-        """One sample of a minute at the nominal slot time, available from the first slot on."""
+        """Return a single one-minute sample at the nominal slot time, even if the chain is younger."""
         slots = round(60_000 / self._cluster.slot_ms)
         count = self._cluster.count_transactions_since(self._state.slot - slots)
         sample = {
-            "slot": self._state.slot, "numSlots": slots, "samplePeriodSecs": 60,
-            "numTransactions": count, "numNonVoteTransactions": count,
-        }  # fmt: skip
+            "slot": self._state.slot,
+            "numSlots": slots,
+            "samplePeriodSecs": 60,
+            "numTransactions": count,
+            "numNonVoteTransactions": count,
+        }
         return [sample][: params.at(0, int, 1)]
 
     def _supply(self, params: Params) -> Json:
-        """What the faucet holds does not circulate. Fees, which nobody earns here, are still counted."""
+        """Answer getSupply. The faucet's balance counts as non-circulating, and paid fees are not subtracted."""
         params.options(0)
         faucet = self._cluster.faucet.pubkey()
         account = self._state.account(bytes(faucet))
-        held = account.lamports if account else 0
+        faucet_lamports = account.lamports if account else 0
         value = {
-            "total": FAUCET_LAMPORTS, "circulating": FAUCET_LAMPORTS - held, "nonCirculating": held,
+            "total": FAUCET_LAMPORTS,
+            "circulating": FAUCET_LAMPORTS - faucet_lamports,
+            "nonCirculating": faucet_lamports,
             "nonCirculatingAccounts": [str(faucet)],
-        }  # fmt: skip
+        }
         return {"context": {"slot": self._state.slot, "apiVersion": CORE_VERSION}, "value": value}
 
     def _block(self, params: Params) -> Json:
@@ -137,7 +154,7 @@ class ChainMethods:
         return self._slots(first, first + min(params.natural(1), BLOCKS_PAGE_MAX) - 1)
 
     def _slots(self, first: int, last: int) -> list[int]:
-        """Slots that have a block, at most BLOCKS_PAGE_MAX: none is ever skipped."""
+        """Return up to BLOCKS_PAGE_MAX finished slots in a range. This chain never skips a slot."""
         first = max(first, self._cluster.first_slot)
         last = min(last, self._state.slot - 1)
         return list(range(first, min(last + 1, first + BLOCKS_PAGE_MAX)))

@@ -1,8 +1,9 @@
-"""JSON-RPC 2.0 over HTTP on loopback: ports, requests and limits; what a method does stands in `methods.py`.
+"""Serves JSON-RPC 2.0 over HTTP on loopback.
 
-Bounded: body, headers, connections, batch, idle time. A page that this machine serves to a browser may call it (CORS);
-one of another site cannot, by whichever name it tries (`protocol/callers.py`). A handler that breaks answers -32603 and
-costs nobody else anything. A websocket upgrade is handed to `pubsub.py`.
+`methods.py` implements the methods, and `pubsub.py` the WebSockets. Body size, header size, connections, batch size and
+idle time are limited. Web pages served from this machine may call the server through CORS, but other sites cannot,
+whichever host name they use (`protocol/callers.py`). An exception in a handler returns error -32603 and does not affect
+other requests.
 """
 
 from __future__ import annotations
@@ -44,13 +45,13 @@ _CORS = {
 }
 Call = Callable[[str, Any], Any]
 Listening = tuple[Sequence[trio.SocketListener], int]  # listeners and the port that they are bound to
-Upgrade = ASGIApp  # takes websockets
-Durable = Callable[[], Awaitable[None]]  # returns once all that was accepted is on disk
+Upgrade = ASGIApp  # handles WebSocket connections
+Durable = Callable[[], Awaitable[None]]  # returns once all accepted transactions are on disk
 Post = Callable[[str, bytes], Awaitable[HttpResponse]]  # takes the client's IP address and the request's body
 
 
 def answer(call: Call, body: bytes) -> bytes:
-    """The JSON-RPC response to one request body, single or batch; empty for notifications. Never raises."""
+    """Return the response to a single or batch request, or empty bytes for notifications. This never raises."""
     try:
         request = msgspec.json.decode(body)
     except (ValueError, msgspec.DecodeError, RecursionError):
@@ -61,7 +62,7 @@ def answer(call: Call, body: bytes) -> bytes:
     if not 0 < len(request) <= RPC_BATCH_MAX:
         text = f"a batch has 1 to {RPC_BATCH_MAX} requests"
         return msgspec.json.encode(_error(None, INVALID_REQUEST, text))
-    replies = [reply for one in request if (reply := _answer_one(call, one)) is not None]
+    replies = [reply for item in request if (reply := _answer_one(call, item)) is not None]
     return msgspec.json.encode(replies) if replies else b""
 
 
@@ -70,27 +71,27 @@ def _answer_one(call: Call, request: Any) -> dict[str, Any] | None:
         return _error(None, INVALID_REQUEST, "Invalid request")
     if "id" not in request:
         return None  # a notification: clients send "ping" to keep a connection alive
-    name = request.get("id")
-    if not isinstance(name, str | int | None) or (isinstance(name, int) and abs(name) >= 2**63):
+    request_id = request.get("id")
+    if not isinstance(request_id, str | int | None) or (isinstance(request_id, int) and abs(request_id) >= 2**63):
         return _error(None, INVALID_REQUEST, "Invalid request")
     try:
-        return {"jsonrpc": "2.0", "result": call(request["method"], request.get("params")), "id": name}
+        return {"jsonrpc": "2.0", "result": call(request["method"], request.get("params")), "id": request_id}
     except RpcFault as fault:
-        return _error(name, fault.code, str(fault), fault.data)
+        return _error(request_id, fault.code, str(fault), fault.data)
     except Exception as error:
         _log.exception("chain.rpc_failed", method=request["method"][:64])
-        return _error(name, INTERNAL_ERROR, shortened(f"Internal error: {error}", 200))
+        return _error(request_id, INTERNAL_ERROR, shortened(f"Internal error: {error}", 200))
 
 
-def _error(name: Any, code: int, message: str, data: Any = None) -> dict[str, Any]:
+def _error(request_id: Any, code: int, message: str, data: Any = None) -> dict[str, Any]:
     error: dict[str, Any] = {"code": code, "message": message}
     if data is not None:
         error["data"] = data
-    return {"jsonrpc": "2.0", "error": error, "id": name}
+    return {"jsonrpc": "2.0", "error": error, "id": request_id}
 
 
 async def open_rpc_listeners(host: str, port: int) -> Listening:
-    """Bind; returns the listeners and the port. LocalError when `host` is not loopback or the port is taken."""
+    """Bind a port, and return the listeners and port. Raises LocalError if it is taken or `host` is not loopback."""
     _require_loopback(host)
     try:
         listeners = await trio.open_tcp_listeners(port, host=host)
@@ -104,7 +105,7 @@ async def open_rpc_listeners(host: str, port: int) -> Listening:
 
 
 async def open_port_pair(host: str, port: int) -> tuple[Listening, Listening]:
-    """Bind two neighbouring ports, for RPC and for websockets; port 0 picks them. LocalError as above."""
+    """Bind two adjacent ports, for RPC and WebSockets. Port 0 picks a free pair. Raises LocalError on failure."""
     for attempt in range(PORT_PAIR_TRIES_MAX):
         first = await open_rpc_listeners(host, port)
         try:
@@ -123,7 +124,7 @@ async def serve_rpc(
     upgrade: Upgrade | None = None,
     durable: Durable = trio.lowlevel.checkpoint,
 ) -> None:
-    """`serve_http` for a server that answers every request at once with `call`."""
+    """Serve HTTP until cancelled, answering every request immediately with `call`."""
 
     async def post(address: str, body: bytes) -> HttpResponse:
         return HttpResponse(200, answer(call, body))
@@ -149,7 +150,7 @@ async def serve_http(
 
 
 def http_limits() -> HttpLimits:
-    """Of both ports of the local chain."""
+    """Return the HTTP limits of the local chain's two ports."""
     return HttpLimits(
         connections=RPC_CONNECTIONS_MAX,
         header_bytes=RPC_HEADERS_MAX_BYTES,
@@ -162,7 +163,9 @@ def http_limits() -> HttpLimits:
 
 def _require_loopback(host: str) -> None:
     if not is_loopback(host):
-        raise LocalError(f"{host!r} is not loopback; the faucet has no guard", field="host", fix="use 127.0.0.1")
+        raise LocalError(
+            f"{host!r} is not loopback; the faucet has no access control", field="host", fix="use 127.0.0.1"
+        )
 
 
 async def _respond(request: Request, post: Post, durable: Durable) -> Response:

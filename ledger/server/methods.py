@@ -1,7 +1,7 @@
 """The methods of the local chain's JSON-RPC: those that solana-py, wallets and our own client call.
 
-The plain chain is final at once; `ledger.endpoint` answers from older slots instead. Not served: votes, stakes,
-leader schedules.
+The plain chain finalizes immediately, whereas `ledger.endpoint` answers from older slots. Methods about votes, stake
+accounts and leader schedules are not served.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ LAMPORTS_PER_SIGNATURE = 5000
 
 
 class RpcMethods:
-    """Answers calls from a cluster. `call` raises RpcFault for what the client has to hear.
+    """Dispatches JSON-RPC calls to a local chain.
 
     Reads go to `state`, and `submit(raw, preflight)` takes transactions. Both default to the cluster itself.
     """
@@ -85,7 +85,7 @@ class RpcMethods:
         }
 
     def call(self, method: str, params: Any) -> Any:
-        """The result of one call; RpcFault for everything that the caller got wrong."""
+        """Return the result of one call. Raises RpcFault if the request is invalid."""
         handler = self._methods.get(method)
         if handler is None:
             raise RpcFault(METHOD_NOT_FOUND, f"Method not found: {method[:64]}. {self._hint(method[:64])}")
@@ -93,14 +93,14 @@ class RpcMethods:
         return handler(Params(params))
 
     def serves(self, method: str) -> bool:
-        """Whether `method` is one of those that it answers."""
+        """Return whether `method` is implemented."""
         return method in self._methods
 
     def _hint(self, method: str) -> str:
         if method.endswith(("Subscribe", "Unsubscribe")):
             return "Subscribe over a websocket: ws:// on this port or the next one"
-        near = get_close_matches(method, self._methods, 1)
-        return f"Did you mean {near[0]}?" if near else f"Served: {', '.join(sorted(self._methods))}"
+        suggestions = get_close_matches(method, self._methods, 1)
+        return f"Did you mean {suggestions[0]}?" if suggestions else f"Served: {', '.join(sorted(self._methods))}"
 
     def _with_context(self, value: Any) -> Json:
         return {"context": {"slot": self._state.slot, "apiVersion": CORE_VERSION}, "value": value}
@@ -117,13 +117,13 @@ class RpcMethods:
         return self._with_context(account.lamports if account else 0)
 
     def _account_info(self, params: Params) -> Json:
-        form = AccountFormat.of(params.options(1))
-        return self._with_context(form.write(self._state.account(params.address(0)), self._decimals))
+        account_format = AccountFormat.of(params.options(1))
+        return self._with_context(account_format.write(self._state.account(params.address(0)), self._decimals))
 
     def _multiple_accounts(self, params: Params) -> Json:
-        form = AccountFormat.of(params.options(1))
+        account_format = AccountFormat.of(params.options(1))
         accounts = (self._state.account(address) for address in params.addresses(0))
-        return self._with_context([form.write(account, self._decimals) for account in accounts])
+        return self._with_context([account_format.write(account, self._decimals) for account in accounts])
 
     def _fee_for_message(self, params: Params) -> Json:
         raw = params.transaction(0, "base64")
@@ -148,20 +148,20 @@ class RpcMethods:
         blockhash, last = self._state.latest_blockhash()
         replacement = {"blockhash": base58(blockhash), "lastValidBlockHeight": last} if replace else None
         if isinstance(result, TransactionRefused):
-            _malformed(result)
+            _raise_if_malformed(result)
             return self._with_context(_simulation(result.error, list(result.logs), result.units, replacement))
         meta = result.meta()
         value = _simulation(None, meta.logs(), meta.compute_units_consumed(), replacement)
-        wanted = options.get("accounts")
-        if isinstance(wanted, dict):
+        account_options = options.get("accounts")
+        if isinstance(account_options, dict):
             after = {str(address): account for address, account in result.post_accounts()}
-            names = Params([wanted.get("addresses")]).texts(0)
-            form = AccountFormat.of({"encoding": wanted.get("encoding") or "base64"})
-            value["accounts"] = [form.write(after.get(str(name)), self._decimals) for name in names]
-        returned = meta.return_data()
-        if returned.data:
-            data = [b64encode(bytes(returned.data)).decode(), "base64"]
-            value["returnData"] = {"programId": str(returned.program_id), "data": data}
+            names = Params([account_options.get("addresses")]).texts(0)
+            account_format = AccountFormat.of({"encoding": account_options.get("encoding") or "base64"})
+            value["accounts"] = [account_format.write(after.get(str(name)), self._decimals) for name in names]
+        return_data = meta.return_data()
+        if return_data.data:
+            data = [b64encode(bytes(return_data.data)).decode(), "base64"]
+            value["returnData"] = {"programId": str(return_data.program_id), "data": data}
         return self._with_context(value)
 
     def _send(self, params: Params) -> str:
@@ -170,7 +170,7 @@ class RpcMethods:
         try:
             return self._submit(raw, not options.get("skipPreflight"))
         except TransactionRefused as refusal:
-            _malformed(refusal)
+            _raise_if_malformed(refusal)
             data = _simulation(refusal.error, list(refusal.logs), refusal.units, None)
             raise RpcFault(PREFLIGHT_FAILURE, f"Transaction simulation failed: {refusal}", data) from refusal
 
@@ -194,12 +194,16 @@ class RpcMethods:
         last = names.index(until) if until in names else len(names)
         return [
             {
-                "signature": record.signature, "slot": record.slot, "blockTime": record.unix_s, "memo": None,
-                "err": status_json(record)["err"], "confirmationStatus": self._state.finality(record.slot)[0],
+                "signature": record.signature,
+                "slot": record.slot,
+                "blockTime": record.unix_s,
+                "memo": None,
+                "err": status_json(record)["err"],
+                "confirmationStatus": self._state.finality(record.slot)[0],
                 "transactionIndex": record.index,
             }
             for record in records[:last][:limit]
-        ]  # fmt: skip
+        ]
 
     def _transaction(self, params: Params) -> Json | None:
         option = params.at(1, object, {})
@@ -213,31 +217,44 @@ class RpcMethods:
         mint = self._state.account(LOCAL_MINT)
         supply = int.from_bytes(bytes(mint.data)[36:44], "little") if mint else 0
         return {
-            "program": base58(LOCAL_PROGRAM_ID), "mint": base58(LOCAL_MINT),
+            "program": base58(LOCAL_PROGRAM_ID),
+            "mint": base58(LOCAL_MINT),
             "genesis": base58(self._cluster.genesis_hash),
-            "faucet": str(self._cluster.faucet.pubkey()), "slot": self._state.slot,
-            "unixTimestamp": self._cluster.unix_s, "supply": token_amount(supply),
-        }  # fmt: skip
+            "faucet": str(self._cluster.faucet.pubkey()),
+            "slot": self._state.slot,
+            "unixTimestamp": self._cluster.unix_s,
+            "supply": token_amount(supply),
+        }
 
 
-def _faucet(give: Callable[..., str], cluster: LocalChain, params: Params, amounts: int) -> str:
+def _faucet(grant: Callable[..., str], cluster: LocalChain, params: Params, amount_count: int) -> str:
     address = params.address(0)
-    given = [params.natural(1 + at) for at in range(amounts)]
+    values = [params.natural(1 + index) for index in range(amount_count)]
     try:
-        return give(cluster, address, *given)
+        return grant(cluster, address, *values)
     except (LocalError, TransactionRefused) as error:
         raise RpcFault(INVALID_PARAMS, f"Invalid request: {error}") from error
 
 
-def _malformed(refusal: TransactionRefused) -> None:
+def _raise_if_malformed(refusal: TransactionRefused) -> None:
     if refusal.error == "":
         raise RpcFault(INVALID_PARAMS, f"failed to deserialize transaction: {refusal}") from refusal
 
 
 def _simulation(error: Any, logs: list[str], units: int, replacement: Json | None) -> Json:
     return {
-        "err": error, "logs": logs, "accounts": None, "unitsConsumed": units, "returnData": None,
-        "innerInstructions": None, "replacementBlockhash": replacement, "loadedAccountsDataSize": None, "fee": None,
-        "loadedAddresses": None, "preBalances": None, "postBalances": None, "preTokenBalances": None,
+        "err": error,
+        "logs": logs,
+        "accounts": None,
+        "unitsConsumed": units,
+        "returnData": None,
+        "innerInstructions": None,
+        "replacementBlockhash": replacement,
+        "loadedAccountsDataSize": None,
+        "fee": None,
+        "loadedAddresses": None,
+        "preBalances": None,
+        "postBalances": None,
+        "preTokenBalances": None,
         "postTokenBalances": None,
-    }  # fmt: skip
+    }

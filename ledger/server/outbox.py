@@ -1,4 +1,4 @@
-"""What waits to be sent to one websocket: bounded in messages and in bytes, so that a slow reader costs no memory."""
+"""The send queue of one WebSocket. It is bounded in messages and bytes, so a slow reader cannot exhaust memory."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class Outbox:
         self._bytes = 0
         self._wake = trio.Event()
         self.overflowed = False
-        """The reader fell behind: what waited is gone, and nothing more is taken."""
+        """Whether the reader fell too far behind. All queued and later messages are then dropped."""
 
     def put(self, message: bytes) -> None:
         """Queue a message. Beyond a bound everything is dropped at once and `overflowed` is set."""
@@ -32,7 +32,7 @@ class Outbox:
         self._wake.set()
 
     async def take(self) -> bytes | None:
-        """The next message; None once the outbox has overflowed."""
+        """Wait for the next message, or return None once the outbox has overflowed."""
         while not self._messages and not self.overflowed:
             self._wake = trio.Event()
             await self._wake.wait()

@@ -1,8 +1,8 @@
-"""Solana's pub/sub over websockets: sockets and their limits; what a subscription means stands in `subscriptions`.
+"""Serves Solana's pub/sub API over WebSockets.
 
-By convention the port is that of the RPC server plus one, as clients derive it; the RPC server hands upgrades on its
-own port over to the same server. A reader that falls behind is disconnected with a reason instead of being queued for;
-a page of another site is refused.
+`subscriptions.py` implements the subscriptions themselves. Clients expect it on the RPC port plus one, and upgrades on
+the RPC port reach the same server. A reader that falls behind is disconnected with a reason. Web pages of other sites
+are refused.
 """
 
 from __future__ import annotations
@@ -36,7 +36,10 @@ _TOO_SLOW = f"too slow: more than {OUTBOX_MESSAGES_MAX} messages were waiting"
 
 @dataclass(slots=True)
 class PubSubServer:
-    """`durable` is awaited before anything is sent. A connection is closed when its call of `outage` returns."""
+    """Handles WebSocket connections.
+
+    It awaits `durable` before sending anything, and closes a connection when `outage` returns.
+    """
 
     subscriptions: SubscriptionRegistry
     durable: Durable
@@ -44,7 +47,7 @@ class PubSubServer:
     _sockets: int = field(default=0, init=False)
 
     async def handler(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """The ASGI application."""
+        """Handle one ASGI connection."""
         headers = Headers(scope=scope)
         if reason := refusal_reason(headers.get("host", ""), headers.get("origin", "")):
             return await PlainTextResponse(f"{reason}\n", 403)(scope, receive, send)
@@ -59,16 +62,16 @@ class PubSubServer:
             return await _close(send, _POLICY_VIOLATION, f"more than {SOCKETS_MAX} websockets")
         self._sockets += 1
         try:
-            await self._converse(receive, send)
+            await self._serve_connection(receive, send)
         finally:
             self._sockets -= 1
 
-    async def _converse(self, receive: Receive, send: Send) -> None:
+    async def _serve_connection(self, receive: Receive, send: Send) -> None:
         outbox = Outbox()
         subscriber = Subscriber(self.subscriptions, outbox.put)
 
         async def notify() -> None:
-            """A reader that takes nothing at all is cut off by the HTTP server."""
+            """Send the queued messages. The HTTP server disconnects a client that stops reading entirely."""
             while (message := await outbox.take()) is not None:
                 await self.durable()
                 await send({"type": "websocket.send", "text": message.decode()})
@@ -103,7 +106,7 @@ async def serve_pubsub(
     *,
     task_status: TaskStatus[PubSubServer] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Serve websockets until cancelled; starts with the server, whose `handler` takes those of other ports too."""
+    """Serve WebSockets until cancelled. `task_status` gets the server, whose `handler` other ports can use too."""
     server = PubSubServer(subscriptions, durable, outage)
     task_status.started(server)
     await serve_asgi(server.handler, listeners, http_limits())

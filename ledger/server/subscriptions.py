@@ -1,9 +1,10 @@
-"""Who subscribed to what on the local chain, and what a subscriber is told (shapes as agave's pub/sub gives them).
+"""Tracks the local chain's subscriptions, and sends notifications in the shapes of Agave's pub/sub API.
 
-The cluster tells of each transaction and each slot; a notification is written once per subscription and handed to its
-subscriber's `deliver`, which must not wait. The plain chain is final at once, so there is one notification per change,
-at any commitment. A signature is told of once, and its subscription ends with that; one that had landed before it was
-subscribed to is told of when a whole slot has passed, and the client surely knows the number of its subscription.
+The cluster reports each transaction and slot. Each notification is passed to its subscriber's `deliver`, which must not
+block. The plain chain finalizes immediately, so every commitment level gets one notification per change.
+
+A signature subscription ends with its notification. If the transaction had already landed, the notification is delayed
+by a full slot, so that the client receives the subscription's id first.
 """
 
 from __future__ import annotations
@@ -42,11 +43,11 @@ class Subscription:
     deliver: Callable[[bytes], None]
     form: AccountFormat
     filters: Filters
-    tell_received: bool = False
+    notify_received: bool = False
     ended: bool = False
 
     def notify(self, result: Any) -> None:
-        """Hand one notification over."""
+        """Encode one notification and pass it to `deliver`."""
         notification = {
             "jsonrpc": "2.0",
             "method": f"{self.topic[0]}Notification",
@@ -56,13 +57,13 @@ class Subscription:
 
 
 class SubscriptionRegistry(Protocol):
-    """What a connection needs of `Subscriptions`, where the methods are documented."""
+    """The part of `Subscriptions` that a connection uses. The methods are documented there."""
 
     @property
     def cluster(self) -> ChainState: ...
 
     def add(
-        self, topic: Topic, deliver: Callable[[bytes], None], options: dict[str, Any], *, tell_received: bool = False
+        self, topic: Topic, deliver: Callable[[bytes], None], options: dict[str, Any], *, notify_received: bool = False
     ) -> Subscription: ...
 
     def remove(self, subscription: Subscription) -> None: ...
@@ -75,37 +76,37 @@ class Subscriptions:
         self.cluster = cluster
         self._numbers = numbers or count(1)
         self._topics: dict[Topic, dict[int, Subscription]] = {}
-        self._late: list[tuple[int, Subscription, TransactionRecord]] = []  # with the slot that has to be over
+        self._late: list[tuple[int, Subscription, TransactionRecord]] = []  # delayed until the given slot has ended
         self._decimals = decimals_of(cluster)
         cluster.after_transaction = self._after_transaction
         cluster.after_slot = self._after_slot
 
     def __len__(self) -> int:
-        return sum(len(found) for found in self._topics.values())
+        return sum(len(subscriptions) for subscriptions in self._topics.values())
 
     def add(
-        self, topic: Topic, deliver: Callable[[bytes], None], options: dict[str, Any], *, tell_received: bool = False
+        self, topic: Topic, deliver: Callable[[bytes], None], options: dict[str, Any], *, notify_received: bool = False
     ) -> Subscription:
-        """Subscribe; RpcFault when the options cannot be read."""
+        """Add a subscription. Raises RpcFault if its options are invalid."""
         form = AccountFormat.of(options)
         filters = Filters.of(options)
-        subscription = Subscription(next(self._numbers), topic, deliver, form, filters, tell_received)
+        subscription = Subscription(next(self._numbers), topic, deliver, form, filters, notify_received)
         self._topics.setdefault(topic, {})[subscription.number] = subscription
         if isinstance(topic[1], str) and (record := self.cluster.transaction(topic[1])):
             self._late.append((self.cluster.slot + 1, subscription, record))
         return subscription
 
     def remove(self, subscription: Subscription) -> None:
-        """Tell of nothing more; harmless when it has ended."""
+        """End a subscription. This has no effect if it has already ended."""
         subscription.ended = True
-        found = self._topics.get(subscription.topic, {})
-        found.pop(subscription.number, None)
-        if not found:
+        subscriptions = self._topics.get(subscription.topic, {})
+        subscriptions.pop(subscription.number, None)
+        if not subscriptions:
             self._topics.pop(subscription.topic, None)
 
-    def _tell_outcome(self, subscription: Subscription, record: TransactionRecord) -> None:
+    def _notify_signature(self, subscription: Subscription, record: TransactionRecord) -> None:
         self.remove(subscription)
-        if subscription.tell_received:
+        if subscription.notify_received:
             subscription.notify(self._with_context("receivedSignature"))
         error = json.loads(record.error) if record.error else None
         subscription.notify(self._with_context({"err": error}))
@@ -113,43 +114,43 @@ class Subscriptions:
     def _after_transaction(self, record: TransactionRecord) -> None:
         if not self._topics:
             return
-        for subscription in self._of("signature", record.signature):
-            self._tell_outcome(subscription, record)
-        self._tell_logs(record)
+        for subscription in self._subscriptions_to("signature", record.signature):
+            self._notify_signature(subscription, record)
+        self._notify_logs(record)
         if any(kind in ("account", "program") for kind, _ in self._topics):
-            for changed in self._written(record):
-                self._tell_account(changed)
+            for pubkey in self._changed_accounts(record):
+                self._notify_account(pubkey)
 
-    def _tell_logs(self, record: TransactionRecord) -> None:
-        concerned = self._of("logs", b"")
-        for mentioned in dict.fromkeys(record.addresses):
-            concerned += self._of("logs", mentioned)
+    def _notify_logs(self, record: TransactionRecord) -> None:
+        subscriptions = self._subscriptions_to("logs", b"")
+        for key in dict.fromkeys(record.addresses):
+            subscriptions += self._subscriptions_to("logs", key)
         error = json.loads(record.error) if record.error else None
-        for subscription in concerned:
+        for subscription in subscriptions:
             value = {"signature": record.signature, "err": error, "logs": record.logs}
             subscription.notify(self._with_context(value))
 
-    def _written(self, record: TransactionRecord) -> list[Pubkey]:
-        """Accounts that a transaction could write: after a failure only its payer paid."""
+    def _changed_accounts(self, record: TransactionRecord) -> list[Pubkey]:
+        """Return the accounts that a transaction may have changed. A failed one changes only its fee payer."""
         if record.error:
             return [Pubkey.from_bytes(record.addresses[0])]
         transaction = VersionedTransaction.from_bytes(record.raw)
         return transaction_addresses(transaction, self.cluster.account)[1]
 
-    def _tell_account(self, changed: Pubkey) -> None:
-        key = bytes(changed)
+    def _notify_account(self, pubkey: Pubkey) -> None:
+        key = bytes(pubkey)
         account = self.cluster.account(key)
-        for subscription in self._of("account", key):
-            subscription.notify(self._with_context(self._write(subscription.form, account or _CLOSED)))
+        for subscription in self._subscriptions_to("account", key):
+            subscription.notify(self._with_context(self._encode_account(subscription.form, account or _CLOSED)))
         if account is None:
             return
-        for subscription in self._of("program", bytes(account.owner)):
+        for subscription in self._subscriptions_to("program", bytes(account.owner)):
             if subscription.filters.admit(account):
-                written = self._write(subscription.form, account)
-                subscription.notify(self._with_context({"pubkey": str(changed), "account": written}))
+                account_json = self._encode_account(subscription.form, account)
+                subscription.notify(self._with_context({"pubkey": str(pubkey), "account": account_json}))
 
-    def _write(self, form: AccountFormat, account: Account) -> Any:
-        """Base64 where the account has outgrown base58: a notification cannot be refused."""
+    def _encode_account(self, form: AccountFormat, account: Account) -> Any:
+        """Encode an account, in base64 if it has outgrown base58, since a notification cannot return an error."""
         try:
             return form.write(account, self._decimals)
         except RpcFault:
@@ -160,21 +161,21 @@ class Subscriptions:
         while self._late and self._late[0][0] < slot:
             _, subscription, record = self._late.pop(0)
             if not subscription.ended:
-                self._tell_outcome(subscription, record)
-        for subscription in self._of("slot", b""):
+                self._notify_signature(subscription, record)
+        for subscription in self._subscriptions_to("slot", b""):
             subscription.notify({"slot": slot, "parent": slot - 1, "root": self._root()})
-        for subscription in self._of("root", b""):
+        for subscription in self._subscriptions_to("root", b""):
             subscription.notify(self._root())
         for sysvar in (CLOCK_SYSVAR, SLOT_HASHES_SYSVAR):
             if ("account", bytes(sysvar)) in self._topics:
-                self._tell_account(sysvar)
+                self._notify_account(sysvar)
 
     def _root(self) -> int:
-        """The newest finished slot that is finalized."""
+        """Return the newest finished slot that is finalized."""
         slots = range(self.cluster.slot - 1, 0, -1)
         return next((slot for slot in slots if self.cluster.finality(slot)[0] == "finalized"), 0)
 
-    def _of(self, kind: str, key: bytes | str) -> list[Subscription]:
+    def _subscriptions_to(self, kind: str, key: bytes | str) -> list[Subscription]:
         return list(self._topics.get((kind, key), {}).values())
 
     def _with_context(self, value: Any) -> Json:
@@ -183,18 +184,18 @@ class Subscriptions:
 
 @dataclass(slots=True)
 class Subscriber:
-    """One connection: its subscriptions, and the methods that it may call. RpcFault is what it has to hear."""
+    """The subscriptions of one connection, and the RPC methods that manage them."""
 
     subscriptions: SubscriptionRegistry
     deliver: Callable[[bytes], None]
-    _own: dict[int, Subscription] = field(default_factory=dict)
+    _by_number: dict[int, Subscription] = field(default_factory=dict)
 
     def call(self, method: str, params: Any) -> Any:
-        """The number of a new subscription, or True when one has ended."""
+        """Subscribe and return the new id, or unsubscribe and return True. Raises RpcFault for an invalid request."""
         kind = method.removesuffix("Unsubscribe").removesuffix("Subscribe")
         if kind not in KINDS or method == kind:
-            served = ", ".join(f"{known}Subscribe" for known in KINDS)
-            text = f"Method not found: {method[:64]}. Served here: {served} and their Unsubscribe; others over HTTP"
+            choices = ", ".join(f"{name}Subscribe" for name in KINDS)
+            text = f"Method not found: {method[:64]}. Served here: {choices} and their Unsubscribe; others over HTTP"
             raise RpcFault(METHOD_NOT_FOUND, text)
         values = Params(params)
         if method.endswith("Unsubscribe"):
@@ -204,28 +205,28 @@ class Subscriber:
 
     def close(self) -> None:
         """End all subscriptions."""
-        for subscription in self._own.values():
+        for subscription in self._by_number.values():
             self.subscriptions.remove(subscription)
-        self._own.clear()
+        self._by_number.clear()
 
     def _subscribe(self, kind: str, values: Params) -> int:
-        self._own = {number: one for number, one in self._own.items() if not one.ended}
-        if len(self._own) >= SUBSCRIPTIONS_PER_SOCKET_MAX:
+        self._by_number = {number: entry for number, entry in self._by_number.items() if not entry.ended}
+        if len(self._by_number) >= SUBSCRIPTIONS_PER_SOCKET_MAX:
             text = f"a connection has at most {SUBSCRIPTIONS_PER_SOCKET_MAX} subscriptions: unsubscribe from some"
             raise RpcFault(INVALID_PARAMS, text)
         options = values.options(1) if kind in ("signature", "account", "program", "logs") else {}
         topic = _topic(kind, values)
-        wanted = bool(options.get("enableReceivedNotification"))
-        subscription = self.subscriptions.add(topic, self.deliver, options, tell_received=wanted)
-        self._own[subscription.number] = subscription
+        wants_received = bool(options.get("enableReceivedNotification"))
+        subscription = self.subscriptions.add(topic, self.deliver, options, notify_received=wants_received)
+        self._by_number[subscription.number] = subscription
         return subscription.number
 
     def _unsubscribe(self, kind: str, number: int) -> bool:
-        subscription = self._own.get(number)
+        subscription = self._by_number.get(number)
         if subscription is None or subscription.ended or subscription.topic[0] != kind:
             raise RpcFault(INVALID_PARAMS, "Invalid subscription id.")
         self.subscriptions.remove(subscription)
-        del self._own[number]
+        del self._by_number[number]
         return True
 
 

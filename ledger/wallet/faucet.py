@@ -1,4 +1,4 @@
-"""Play money and transfers, through the RPC seam: what `cyxnode chain airdrop` and `cyxnode wallet send` call."""
+"""Faucet requests and transfers, for `cyxnode chain airdrop` and `cyxnode wallet send`."""
 
 from __future__ import annotations
 
@@ -20,18 +20,18 @@ from ..runtime.token import transfer_tokens as transfer_instruction
 
 
 async def request_airdrop(rpc: FaucetRpc, address: bytes, lamports: int) -> str:
-    """SOL from the faucet, confirmed; returns the signature."""
-    return await _confirmed(rpc, await rpc.request_airdrop(address, lamports))
+    """Request SOL from the faucet, wait for confirmation, and return the signature."""
+    return await _wait_confirmed(rpc, await rpc.request_airdrop(address, lamports))
 
 
 async def request_tokens(rpc: FaucetRpc, address: bytes, micro_cyx: int) -> str:
-    """CYX from the local chain's faucet, confirmed; returns the signature."""
-    return await _confirmed(rpc, await rpc.request_tokens(address, micro_cyx))
+    """Request CYX from the faucet, wait for confirmation, and return the signature."""
+    return await _wait_confirmed(rpc, await rpc.request_tokens(address, micro_cyx))
 
 
 async def fund_purse(rpc: FaucetRpc, owner: bytes, micro_cyx: int, lamports: int) -> str:
-    """CYX and SOL from the local chain's faucet into a purse, confirmed; returns the signature."""
-    return await _confirmed(rpc, await rpc.fund_purse(owner, micro_cyx, lamports))
+    """Request CYX and SOL for an escrow account, wait for confirmation, and return the signature."""
+    return await _wait_confirmed(rpc, await rpc.fund_purse(owner, micro_cyx, lamports))
 
 
 async def transfer_tokens(rpc: Rpc, key: KeyPair, mint: bytes, to: bytes, micro_cyx: int, *, reference: str) -> str:
@@ -52,26 +52,27 @@ async def transfer_tokens(rpc: Rpc, key: KeyPair, mint: bytes, to: bytes, micro_
 async def transfer_lamports(rpc: Rpc, key: KeyPair, to: bytes, lamports: int, *, reference: str) -> str:
     """Send SOL. `reference` is a memo that keeps equal payments apart."""
     signer = Keypair.from_seed(key.seed)
-    gift = TransferParams(from_pubkey=signer.pubkey(), to_pubkey=Pubkey.from_bytes(to), lamports=lamports)
-    return await send_and_confirm(rpc, [transfer(gift), _memo(reference)], [signer])
+    params = TransferParams(from_pubkey=signer.pubkey(), to_pubkey=Pubkey.from_bytes(to), lamports=lamports)
+    return await send_and_confirm(rpc, [transfer(params), _memo(reference)], [signer])
 
 
 def _memo(reference: str) -> Instruction:
     return Instruction(MEMO_PROGRAM, reference.encode(), [])
 
 
-async def _confirmed(rpc: Rpc, signature: str) -> str:
-    trouble = f"the faucet's transaction was not confirmed within {CONFIRM_TIMEOUT_S:.0f} s"
+async def _wait_confirmed(rpc: Rpc, signature: str) -> str:
+    cause = f"the faucet's transaction was not confirmed within {CONFIRM_TIMEOUT_S:.0f} s"
     with trio.move_on_after(CONFIRM_TIMEOUT_S):
         while True:
             try:
                 status = await rpc.status(signature)
             except ChainUnreachable as error:
-                status, trouble = None, str(error)
+                status = None
+                cause = str(error)
                 await trio.sleep(CONFIRM_POLL_MAX_S)
             if status is not None and status.confirmed:
                 if status.error is not None:
                     raise ChainRejected(cause_text(status.error))
                 return signature
             await trio.sleep(CONFIRM_POLL_S)
-    raise TransactionUnknown(signature, trouble)
+    raise TransactionUnknown(signature, cause)

@@ -1,7 +1,6 @@
-"""The last transactions of a wallet, on any cluster: those that name it, its token account, or its purse.
+"""Reads the recent transactions that mention a wallet, its token account or its escrow account.
 
-A server lists each of the three by itself; here they become one story, newest first. Within one slot the server's
-order is kept as far as it says one.
+The server lists each address separately. The lists are merged newest first, keeping the server's order within a slot.
 """
 
 from __future__ import annotations
@@ -22,10 +21,11 @@ from .words import WalletView, failure, job_account, words
 
 @dataclass(frozen=True, slots=True)
 class HistoryEntry:
-    """One transaction as the wallet's owner sees it.
+    """One transaction from the point of view of a wallet's owner.
 
-    `micro_cyx` and `lamports` are what the wallet has more afterwards, fee included; `fee` is 0 where another paid it;
-    `error` says why it failed, empty when it succeeded. `moved` is what it did to the purse and the stake.
+    `what` describes its instructions. `micro_cyx` and `lamports` are the wallet's net changes, including the fee. `fee`
+    is 0 if another key paid it, and `error` is empty on success. `moved` lists the changes to the escrow balance and
+    stake.
     """
 
     signature: str
@@ -42,10 +42,10 @@ class HistoryEntry:
 async def read_history(
     history: ContractHistory, wallet: bytes, config: Config, *, limit: int, before: str | None = None
 ) -> list[HistoryEntry]:
-    """At most `limit` entries, newest first, older than the transaction `before`.
+    """Return up to `limit` entries that precede the transaction `before`, newest first.
 
     Costs three requests, one for each entry, and one for each further transaction of a contract that an entry
-    pays or closes. Raises RemoteError when the server answers nonsense.
+    pays or closes. Raises RemoteError if a response is malformed.
     """
     rpc = history.cached
     mint = config.mint
@@ -58,49 +58,58 @@ async def read_history(
         signatures_and_slots(await rpc.signatures(address, limit=limit, before=before))
         for address in (wallet, bytes(tokens), bytes(purse))
     ]
-    found = [await read_transaction(rpc, signature) for signature in merged(lists)[:limit]]
-    past = [one for one in found if one is not None]
+    responses = [await read_transaction(rpc, signature) for signature in merged(lists)[:limit]]
+    transactions = [transaction for transaction in responses if transaction is not None]
     view = WalletView(wallet, mint, program, bytes(purse))
-    view = replace(view, job_ids=await _job_ids(history, view, past))
-    return [_entry(view, one, await movements(history, one, NodeId(wallet), config)) for one in past]
+    view = replace(view, job_ids=await _job_ids(history, view, transactions))
+    return [
+        _entry(view, transaction, await movements(history, transaction, NodeId(wallet), config))
+        for transaction in transactions
+    ]
 
 
 def merged(lists: Sequence[Sequence[tuple[str, int]]]) -> list[str]:
-    """Lists of (signature, slot), each newest first, as one without repetitions that contradicts none of them."""
-    rest = [list(reversed(one)) for one in lists]
+    """Merge newest-first lists of (signature, slot) into unique signatures, preserving the order of each list."""
+    stacks = [list(reversed(stack)) for stack in lists]
     order: dict[str, None] = {}
-    while heads := [one[-1] for one in rest if one]:
+    while heads := [stack[-1] for stack in stacks if stack]:
         newest = max(slot for _, slot in heads)
-        first = [name for name, slot in heads if slot == newest]
-        later = {name for one in rest for name, _ in one[:-1]}
-        chosen = next((name for name in first if name not in later), first[0])
-        order[chosen] = None
-        for one in rest:
-            if one and one[-1][0] == chosen:
-                one.pop()
+        candidates = [name for name, slot in heads if slot == newest]
+        blocked_signatures = {name for stack in stacks for name, _ in stack[:-1]}
+        next_signature = next((name for name in candidates if name not in blocked_signatures), candidates[0])
+        order[next_signature] = None
+        for stack in stacks:
+            if stack and stack[-1][0] == next_signature:
+                stack.pop()
     return list(order)
 
 
-async def _job_ids(history: ContractHistory, view: WalletView, past: list[PastTransaction]) -> dict[bytes, JobId]:
-    """Ids of the jobs that the transactions are about, by contract account. A job's first transaction says its id."""
-    for transaction in past:
+async def _job_ids(
+    history: ContractHistory, view: WalletView, transactions: list[PastTransaction]
+) -> dict[bytes, JobId]:
+    """Map the contract accounts in the transactions to their job ids, which each contract's `start` reveals."""
+    for transaction in transactions:
         history.learn(transaction)
-    named = {job_account(view, one) for transaction in past for one in transaction.instructions} - {b""}
-    starts = {account: await history.start(account) for account in sorted(named)}
+    accounts = {
+        job_account(view, instruction) for transaction in transactions for instruction in transaction.instructions
+    } - {b""}
+    starts = {account: await history.start(account) for account in sorted(accounts)}
     return {account: contract.job for account, contract in starts.items() if contract is not None}
 
 
-def _entry(view: WalletView, past: PastTransaction, moved: list[Movement]) -> HistoryEntry:
-    before, after = past.lamports.get(view.wallet, (0, 0))
-    mine = [one for one in past.tokens.values() if one.owner == view.wallet and one.mint == view.mint]
+def _entry(view: WalletView, transaction: PastTransaction, escrow_changes: list[Movement]) -> HistoryEntry:
+    before, after = transaction.lamports.get(view.wallet, (0, 0))
+    token_changes = [
+        change for change in transaction.tokens.values() if change.owner == view.wallet and change.mint == view.mint
+    ]
     return HistoryEntry(
-        signature=past.signature,
-        slot=past.slot,
-        unix_s=past.unix_s,
-        what=tuple(words(view, past)),
-        micro_cyx=sum(one.after - one.before for one in mine),
+        signature=transaction.signature,
+        slot=transaction.slot,
+        unix_s=transaction.unix_s,
+        what=tuple(words(view, transaction)),
+        micro_cyx=sum(change.after - change.before for change in token_changes),
         lamports=after - before,
-        fee=past.fee if past.payer == view.wallet else 0,
-        error=failure(view, past),
-        moved=tuple(moved),
+        fee=transaction.fee if transaction.payer == view.wallet else 0,
+        error=failure(view, transaction),
+        moved=tuple(escrow_changes),
     )

@@ -1,7 +1,7 @@
-"""What a transaction did to one key's purse and stake.
+"""Computes how a transaction changed one key's escrow balance and stake.
 
-Solana reports token balances, but CYX moves between purses as numbers inside the program's accounts. So the amounts
-are recomputed from the instructions and the history of their contract.
+Solana reports token balances, but CYX moves between escrow accounts as numbers inside the program's data. The amounts
+are therefore recomputed from the instructions and their contract's history.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from ..client.contract_calls import ContractCalls, calls_in
 from ..client.past_transaction import PastTransaction
 from ..client.replay import ReplayedInstruction, replay, started_by
 from ..client.rpc import HistoryRpc
-from ..contracts import instructions as ours
+from ..contracts import instructions as opcodes
 from ..contracts.layout import purse_address
 from ..legacy import former_history
 from ..legacy.former import FORMER_CONTRACT_AT
@@ -28,18 +28,21 @@ from ..legacy.former_history import FINE_FEES, FormerHistory, FormerOutcome
 from ..limits import CONTRACTS_CACHED_MAX, TRANSACTIONS_CACHED_MAX
 from ..runtime.calls import ProgramCall
 
-CONTRACT_AT = FORMER_CONTRACT_AT | ours.CONTRACT_AT
-_PAYING = (ours.CLAIM, ours.JUDGE, ours.ACCEPT, ours.CLOSE)
-_FORMER_PAYING = (Former.OBJECT, Former.WITHDRAW_CLAIM, Former.FINISH, ours.CONVERT)
+CONTRACT_AT = FORMER_CONTRACT_AT | opcodes.CONTRACT_AT
+_PAYING = (opcodes.CLAIM, opcodes.JUDGE, opcodes.ACCEPT, opcodes.CLOSE)
+_FORMER_PAYING = (Former.OBJECT, Former.WITHDRAW_CLAIM, Former.FINISH, opcodes.CONVERT)
 _AMOUNT = struct.Struct("<8xQ")
 _SIGNED_AMOUNT = struct.Struct("<8xq")
 
 
 @dataclass(frozen=True, slots=True)
 class Movement:
-    """Changes in micro-CYX that one instruction made for a key: of its purse, of its stake, and of what it has
-    `locked` in contracts as a buyer. `cost` is what a closed contract has cost it as the buyer, and `earned` what it
-    gained or lost in any other role. `known` is False where the history lacks what the amounts follow from."""
+    """One instruction's effect on a key's funds, in micro-CYX.
+
+    `purse`, `stake` and `locked` are the changes to its escrow balance, its stake, and the funds in contracts that it
+    bought. `cost` is what a closed contract cost it as the buyer, and `earned` is its gain or loss in any other role.
+    `known` is False if the history is too incomplete to compute the amounts.
+    """
 
     text: str = ""
     purse: int = 0
@@ -48,19 +51,19 @@ class Movement:
     cost: int = 0
     earned: int = 0
     lost: int = 0  # a deposit, or what an earlier release slashed; it is included in `earned`
-    price: int = 0  # of the units that were paid here
-    fine_max: int = 0  # where an earlier release fined a juror by an unknown amount
-    finished: bytes = b""  # the id of a contract that it bought, if that was closed here
+    price: int = 0  # the price of the units that this instruction paid
+    fine_max: int = 0  # the upper bound of a juror's fine under an earlier release
+    finished: bytes = b""  # the job id, if this instruction closed a contract that the key bought
     known: bool = True
     contract: Contract | None = field(default=None, compare=False)
-    """Afterwards, if something was earned or lost or it was closed; for a juror, as it started."""
+    """The contract after the instruction, if that paid, slashed or closed anything. A juror gets its initial state."""
 
 
 UNKNOWN = Movement("the amounts are unknown: the endpoint lacks earlier transactions of this contract", known=False)
 
 
 class ContractHistory:
-    """Reads contracts of the past. What it remembers cannot change, and is bounded, so it may be kept for good."""
+    """Reads and caches contracts' transactions. The cache is bounded and never stale, so it can be long-lived."""
 
     def __init__(self, rpc: HistoryRpc, program: bytes) -> None:
         self.rpc = rpc
@@ -73,17 +76,18 @@ class ContractHistory:
         return await self.rpc.signatures(address, limit=limit, before=before)
 
     async def transaction(self, signature: str) -> dict[str, Any] | None:
-        if (found := self._transactions.get(signature) or await self.rpc.transaction(signature)) is not None:
-            self._transactions[signature] = found
-        return found
+        response = self._transactions.get(signature) or await self.rpc.transaction(signature)
+        if response is not None:
+            self._transactions[signature] = response
+        return response
 
     @property
     def cached(self) -> HistoryRpc:
-        """For readers of the history, which call only the two methods above."""
+        """This object as a caching `HistoryRpc`. It supports only `signatures` and `transaction`."""
         return cast(HistoryRpc, self)
 
-    def learn(self, past: PastTransaction) -> None:
-        for call in calls_in(past, self.program):
+    def learn(self, transaction: PastTransaction) -> None:
+        for call in calls_in(transaction, self.program):
             if (contract := started_by(call)) is not None:
                 self._starts[call.instruction.account(CONTRACT_AT[call.tag])] = contract
 
@@ -92,26 +96,31 @@ class ContractHistory:
         return self._contracts[account]
 
     async def start(self, account: bytes) -> Contract | None:
-        """The contract at this address as it started; None if the server has no history of that."""
-        if account not in self._starts and (first := await self.calls(account).first()) and (made := started_by(first)):
-            self._starts[account] = made
+        """Return the initial state of the contract at this address, or None if the server lacks that history."""
+        if account not in self._starts:
+            first_call = await self.calls(account).first()
+            contract = started_by(first_call) if first_call else None
+            if contract:
+                self._starts[account] = contract
         return self._starts.get(account)
 
 
-async def movements(history: ContractHistory, past: PastTransaction, owner: NodeId, config: Config) -> list[Movement]:
-    """One for each instruction that concerned money of `owner` in the program."""
+async def movements(
+    history: ContractHistory, transaction: PastTransaction, owner: NodeId, config: Config
+) -> list[Movement]:
+    """Return a movement for each instruction that affected the funds of `owner` in the program."""
     purse = bytes(purse_address(Pubkey.from_bytes(history.program), owner))
-    calls = [one for one in calls_in(past, history.program) if purse in one.instruction.accounts]
-    return [moved for call in calls if (moved := await _movement(history, call, owner, config)) is not None]
+    calls = [call for call in calls_in(transaction, history.program) if purse in call.instruction.accounts]
+    return [movement for call in calls if (movement := await _movement(history, call, owner, config)) is not None]
 
 
 async def _movement(history: ContractHistory, call: ProgramCall, owner: NodeId, config: Config) -> Movement | None:
     tag = call.tag
     data = call.instruction.data
-    if tag in (ours.DEPOSIT, ours.WITHDRAW):
+    if tag in (opcodes.DEPOSIT, opcodes.WITHDRAW):
         (amount,) = _AMOUNT.unpack_from(data)
-        return Movement(purse=amount if tag == ours.DEPOSIT else -amount)
-    if tag == ours.STAKE:
+        return Movement(purse=amount if tag == opcodes.DEPOSIT else -amount)
+    if tag == opcodes.STAKE:
         (amount,) = _SIGNED_AMOUNT.unpack_from(data)
         return Movement(purse=-amount, stake=amount)
     if (contract := started_by(call)) is not None:
@@ -122,33 +131,34 @@ async def _movement(history: ContractHistory, call: ProgramCall, owner: NodeId, 
     if tag not in (*_PAYING, *_FORMER_PAYING):
         return None
     account = call.instruction.account(CONTRACT_AT[tag])
-    if tag == ours.JUDGE and owner in call.signers:  # spares a juror the rest of the contract's history
+    if tag == opcodes.JUDGE and owner in call.signers:  # spares a juror the rest of the contract's history
         contract = await history.start(account)
         return _earning(contract.terms.fee, "a juror", contract) if contract else UNKNOWN
     calls = await history.calls(account).up_to(call) or []
     if tag in _PAYING:
-        return _of_step(steps[-1], owner) if (steps := replay(calls, config)) else UNKNOWN
+        steps = replay(calls, config)
+        return _step_movement(steps[-1], owner) if steps else UNKNOWN
     former = former_history.replay(calls)
-    return _of_former(former, owner, config.treasury) if former else UNKNOWN
+    return _former_movement(former, owner, config.treasury) if former else UNKNOWN
 
 
-def _of_step(step: ReplayedInstruction, owner: NodeId) -> Movement | None:
+def _step_movement(step: ReplayedInstruction, owner: NodeId) -> Movement | None:
     contract = step.contract
-    lost = step.lost_deposit
+    loss = step.lost_deposit
     if owner == contract.requester:
         return _refund(contract, contract.terms.price)
     if not step.known:
         return Movement("the amount is unknown: it depends on the size of the jury", known=False, contract=contract)
     if owner != contract.worker:
-        if lost:
-            return Movement(f"received a lost deposit of {format_cyx(lost)} CYX", lost, earned=lost, contract=contract)
+        if loss:
+            return Movement(f"received a lost deposit of {format_cyx(loss)} CYX", loss, earned=loss, contract=contract)
         return _earning(step.paid[owner], "the treasury", contract, step.price) if step.price else None
     if step.paid:
         return _earning(step.paid[owner], "the worker", contract, step.price)
-    texts = [f"lost the deposit of {format_cyx(lost)} CYX for a claim that was not approved"] if lost else []
+    texts = [f"lost the deposit of {format_cyx(loss)} CYX for a claim that was not approved"] if loss else []
     texts += [f"locked {format_cyx(step.new_deposit)} CYX of the stake as a deposit"] if step.new_deposit else []
-    ended = contract if lost or contract.closed else None
-    return Movement(", and ".join(texts), stake=-lost, earned=-lost, lost=lost, contract=ended)
+    final_state = contract if loss or contract.closed else None
+    return Movement(", and ".join(texts), stake=-loss, earned=-loss, lost=loss, contract=final_state)
 
 
 def _earning(amount: int, role: str, contract: Contract, price: int = 0) -> Movement:
@@ -158,14 +168,14 @@ def _earning(amount: int, role: str, contract: Contract, price: int = 0) -> Move
     return Movement(f"earned {format_cyx(amount)} CYX as {role}", amount, earned=amount, price=price, contract=contract)
 
 
-def _refund(closed: Contract, locked: int) -> Movement:
-    cost = closed.spent
+def _refund(contract: Contract, locked: int) -> Movement:
+    cost = contract.spent
     text = f"paid {format_cyx(cost)} CYX, and {format_cyx(locked - cost)} CYX were refunded"
-    return Movement(text, locked - cost, locked=-locked, cost=cost, finished=closed.job, contract=closed)
+    return Movement(text, locked - cost, locked=-locked, cost=cost, finished=contract.job, contract=contract)
 
 
-def _of_former(former: FormerHistory, owner: NodeId, treasury: NodeId) -> Movement:
-    """An instruction about a contract of an earlier release: its conversion, or one that is gone."""
+def _former_movement(former: FormerHistory, owner: NodeId, treasury: NodeId) -> Movement:
+    """Return the movement of a retired instruction, or of the conversion of an earlier release's contract."""
     bond = former.bond
     penalty = former.penalty
     terms = former.started.terms
@@ -173,18 +183,23 @@ def _of_former(former: FormerHistory, owner: NodeId, treasury: NodeId) -> Moveme
         return Movement(f"paid a penalty of {format_cyx(penalty)} CYX", -penalty, earned=-penalty, lost=penalty)
     if former.finished_slot is None:
         return Movement(f"locked {format_cyx(bond)} CYX for the bond of an objection", -bond, locked=bond)
-    closed = former.closed(treasury)
+    contract = former.closed(treasury)
     gain = former.payments(treasury)[owner]
-    if owner == closed.requester:
-        return _refund(closed, terms.price + bond)
+    if owner == contract.requester:
+        return _refund(contract, terms.price + bond)
     if former.outcome is FormerOutcome.FINE and owner in (*former.approvers, treasury):
         text = f"jurors were slashed by up to {format_cyx(FINE_FEES * terms.fee)} CYX each"
-        return Movement(text, fine_max=FINE_FEES * terms.fee, known=False, contract=closed)
+        return Movement(text, fine_max=FINE_FEES * terms.fee, known=False, contract=contract)
     if gain < 0:
         text = f"{format_cyx(-gain)} CYX of the stake were slashed"
-        return Movement(text, stake=gain, earned=gain, lost=-gain, contract=closed)
-    if former.converted and penalty and owner == closed.worker:
+        return Movement(text, stake=gain, earned=gain, lost=-gain, contract=contract)
+    if former.converted and penalty and owner == contract.worker:
         text = f"the penalty of {format_cyx(penalty)} CYX was returned"
-        return Movement(text, penalty, earned=penalty, contract=closed)
-    role = "the worker" if owner == closed.worker else "the treasury" if owner == treasury else "a juror"
-    return _earning(gain, role, closed, former.paid_price)
+        return Movement(text, penalty, earned=penalty, contract=contract)
+    if owner == contract.worker:
+        role = "the worker"
+    elif owner == treasury:
+        role = "the treasury"
+    else:
+        role = "a juror"
+    return _earning(gain, role, contract, former.paid_price)

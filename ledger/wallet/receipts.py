@@ -27,10 +27,12 @@ _OPEN = "was started and is open: its worker is paid when it ends"
 
 
 async def check_on_chain(receipt: dict[str, Any], ledger: LedgerClient, rpc: HistoryRpc) -> list[str]:
-    """What the chain confirms of a receipt that `verify_receipt` has passed, one line each. LocalError names the field
-    that it contradicts, or what the server has forgotten."""
-    found = open_receipt(receipt)
-    network = found.network
+    """Check a receipt that has passed `verify_receipt` against the chain, and return one line per confirmed fact.
+
+    Raises LocalError if the chain contradicts a field, or if the server lacks the necessary history.
+    """
+    settlement = open_receipt(receipt)
+    network = settlement.network
     if ledger.program != network.program:
         raise LocalError(
             "is a different Solana program than --program", field="receipt.network.program", fix="give --program"
@@ -41,64 +43,66 @@ async def check_on_chain(receipt: dict[str, Any], ledger: LedgerClient, rpc: His
             "is a different network than that of --rpc", field="receipt.network.genesis", fix="give its --rpc"
         )
     if config.treasury != network.treasury:
-        raise _contradicted("network.treasury", "is not the treasury of this network")
-    account = bytes(contract_address(Pubkey.from_bytes(network.program), found.contract.job))
+        raise _mismatch_error("network.treasury", "is not the treasury of this network")
+    account = bytes(contract_address(Pubkey.from_bytes(network.program), settlement.contract.job))
     calls = await ContractCalls(rpc, network.program, account).all()
-    if isinstance(found, receipt5.Settled):
-        state, jurors = _check_instalments(found, replay(calls, config))
+    if isinstance(settlement, receipt5.Settled):
+        state, jurors = _check_instalments(settlement, replay(calls, config))
     else:
-        state, jurors = _check_former(found, calls)
-    selected = [f"chain: these {jurors} jurors were selected and paid"] if jurors else []
-    return [f"chain: contract {base58(found.contract.job)} {state}", *selected]
+        state, jurors = _check_former(settlement, calls)
+    jury_lines = [f"chain: these {jurors} jurors were selected and paid"] if jurors else []
+    return [f"chain: contract {base58(settlement.contract.job)} {state}", *jury_lines]
 
 
-def _check_instalments(found: receipt5.Settled, steps: Sequence[ReplayedInstruction]) -> tuple[str, int]:
-    """How the contract stands, and how many jurors approved its claims."""
+def _check_instalments(settlement: receipt5.Settled, steps: Sequence[ReplayedInstruction]) -> tuple[str, int]:
+    """Check a receipt's instalments, and return the contract's state in words and the number of approving jurors."""
     if not steps:
-        raise _forgotten("start")
+        raise _missing_history_error("start")
     first = steps[0].contract
     last = steps[-1].contract
-    terms = found.contract.terms
+    terms = settlement.contract.terms
     assert isinstance(terms, protocol3.Terms)
-    if first.worker != found.contract.worker or terms_bytes(first.terms) != terms.packed():
-        raise _contradicted("evidence.award", "is not the award that started this contract on the chain")
-    paid = {(step.contract.claims, step.contract.result): step.contract.signers for step in steps if step.paid}
-    for one in found.instalments:
-        if (signers := paid.get((one.evidence.number, one.digest))) is None:
-            raise _forgotten(f"payment for claim {one.evidence.number}")
-        for juror in set(one.signers) - set(signers):
-            raise _not_paid(juror)
-    if found.instalments and last.paid_units != found.contract.units:
-        text = f"cover {found.contract.units} units, but the chain has paid {last.paid_units}"
-        raise _contradicted("instalments", text)
-    if not found.instalments and not last.closed:
+    if first.worker != settlement.contract.worker or terms_bytes(first.terms) != terms.packed():
+        raise _mismatch_error("evidence.award", "is not the award that started this contract on the chain")
+    signers_by_claim = {
+        (step.contract.claims, step.contract.result): step.contract.signers for step in steps if step.paid
+    }
+    for instalment in settlement.instalments:
+        if (signers := signers_by_claim.get((instalment.evidence.number, instalment.digest))) is None:
+            raise _missing_history_error(f"payment for claim {instalment.evidence.number}")
+        for juror in set(instalment.signers) - set(signers):
+            raise _unpaid_juror_error(juror)
+    if settlement.instalments and last.paid_units != settlement.contract.units:
+        text = f"cover {settlement.contract.units} units, but the chain has paid {last.paid_units}"
+        raise _mismatch_error("instalments", text)
+    if not settlement.instalments and not last.closed:
         return _OPEN, 0
     state = "was started and finished" if last.closed else "was started, and its claims were paid"
-    return state, len(found.contract.right)
+    return state, len(settlement.contract.right)
 
 
-def _check_former(found: receipt2.Settled, calls: Sequence[ProgramCall]) -> tuple[str, int]:
-    """The same for a contract of releases 0.2.0 and 0.3.0."""
+def _check_former(settlement: receipt2.Settled, calls: Sequence[ProgramCall]) -> tuple[str, int]:
+    """Check a receipt of release 0.2.0 or 0.3.0, and return the contract's state in words and the number of jurors."""
     if (former := former_history.replay(calls)) is None:
-        raise _forgotten("start")
+        raise _missing_history_error("start")
     if former.finished_slot is None:
-        if found.evidence.answered:
+        if settlement.evidence.answered:
             return _OPEN, 0
-        raise _forgotten("finish")
-    jurors = found.contract.right or found.contract.decided
+        raise _missing_history_error("finish")
+    jurors = settlement.contract.right or settlement.contract.decided
     for juror in set(jurors) - {*former.approvers, *former.deciders}:
-        raise _not_paid(juror)
+        raise _unpaid_juror_error(juror)
     return "was started and finished", len(jurors)
 
 
-def _not_paid(juror: bytes) -> LocalError:
-    return _contradicted("verified_by", f"{base58(juror)} was not paid as a juror on the chain")
+def _unpaid_juror_error(juror: bytes) -> LocalError:
+    return _mismatch_error("verified_by", f"{base58(juror)} was not paid as a juror on the chain")
 
 
-def _contradicted(field: str, text: str) -> LocalError:
+def _mismatch_error(field: str, text: str) -> LocalError:
     return LocalError(text, field=f"receipt.{field}", fix="do not rely on this receipt; ask its buyer for the original")
 
 
-def _forgotten(what: str) -> LocalError:
+def _missing_history_error(transaction_name: str) -> LocalError:
     fix = "use an RPC server that keeps older transactions"
-    return LocalError(f"the RPC server has no {what} of this job", field="receipt.transactions", fix=fix)
+    return LocalError(f"the RPC server has no {transaction_name} of this job", field="receipt.transactions", fix=fix)

@@ -1,7 +1,7 @@
-"""Money of one key: what it holds, and payments that are checked before they are signed.
+"""Validates payments against the chain before they are signed.
 
-What goes to an address without a key behind it is lost, so a payment names a wallet: an address on the ed25519 curve
-that is no token account, no mint and no account of a program.
+Funds sent to an address without a private key are lost. The recipient must therefore be a wallet: an address on the
+ed25519 curve that is not a token account, a mint or a program's account.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _TOKEN_2022_PROGRAM = Pubkey.from_string("TokenzQdBNbLqP5VEhdkAS6EPFLC1PHnBqCXEp
 class Payment:
     """A checked payment. `amount` is in micro-CYX or lamports; `rent` is what a missing token account costs.
 
-    `unseen` says that nothing was ever at the receiver's address: it has no checksum, so it may be a misspelt one.
+    `unseen` means that the recipient has no account on the chain. Addresses have no checksum, so it may be a typo.
     """
 
     to: bytes
@@ -43,65 +43,70 @@ class Payment:
 
 
 async def plan_tokens(rpc: Rpc, mint: bytes, sender: bytes, to: bytes, amount: int) -> Payment:
-    """A payment of `amount` micro-CYX, checked against the chain. LocalError names `address`, `amount` or `balance`."""
+    """Validate a payment of `amount` micro-CYX. Raises LocalError for the field `address`, `amount` or `balance`."""
     _check_amount(amount, sender, to)
     token = Pubkey.from_bytes(mint)
-    source, target = (bytes(associated_token_address(Pubkey.from_bytes(one), token)) for one in (sender, to))
-    wallet, own, destination, there = await rpc.get_accounts([sender, source, to, target])
+    source, target = (bytes(associated_token_address(Pubkey.from_bytes(owner), token)) for owner in (sender, to))
+    wallet, source_account, destination, target_account = await rpc.get_accounts([sender, source, to, target])
     check_wallet(to, destination, field="address")
-    theirs = _tokens(there)
-    mine = _tokens(own)
-    held = mine.amount if mine is not None and mine.owner == sender else 0
-    if amount > held:
-        _too_much(f"{format_cyx(amount)} CYX", f"{format_cyx(held)} CYX")
-    if theirs is not None and theirs.owner != to:
+    recipient_tokens = _tokens(target_account)
+    sender_tokens = _tokens(source_account)
+    balance = sender_tokens.amount if sender_tokens is not None and sender_tokens.owner == sender else 0
+    if amount > balance:
+        _raise_insufficient_funds(f"{format_cyx(amount)} CYX", f"{format_cyx(balance)} CYX")
+    if recipient_tokens is not None and recipient_tokens.owner != to:
         text = f"the token account of {base58(to)} no longer belongs to it"
         raise LocalError(text, field="address", fix="ask for another wallet")
-    rent = 0 if theirs is not None else await rpc.rent(TOKEN_ACCOUNT_BYTES)
+    rent = 0 if recipient_tokens is not None else await rpc.rent(TOKEN_ACCOUNT_BYTES)
     await check_lamports(
         rpc, wallet, FEE_LAMPORTS + rent, "the fee and the receiver's token account" if rent else "the fee"
     )
-    return Payment(to, "CYX", amount, rent, unseen=destination is None and theirs is None)
+    return Payment(to, "CYX", amount, rent, unseen=destination is None and recipient_tokens is None)
 
 
 async def plan_lamports(rpc: Rpc, sender: bytes, to: bytes, amount: int) -> Payment:
-    """A payment of `amount` lamports, checked against the chain. LocalError names `address`, `amount` or `balance`."""
+    """Validate a payment of `amount` lamports. Raises LocalError for the field `address`, `amount` or `balance`."""
     _check_amount(amount, sender, to)
     wallet, destination = await rpc.get_accounts([sender, to])
     check_wallet(to, destination, field="address")
-    held = wallet.lamports if wallet else 0
-    least = await rpc.rent(0)
-    left = held - amount - FEE_LAMPORTS
-    if left < 0:
-        _too_much(f"{format_sol(amount)} SOL and the fee", f"{format_sol(held)} SOL")
-    if (destination.lamports if destination else 0) + amount < least:
+    balance = wallet.lamports if wallet else 0
+    min_balance = await rpc.rent(0)
+    remainder = balance - amount - FEE_LAMPORTS
+    if remainder < 0:
+        _raise_insufficient_funds(f"{format_sol(amount)} SOL and the fee", f"{format_sol(balance)} SOL")
+    if (destination.lamports if destination else 0) + amount < min_balance:
         text = f"{format_sol(amount)} SOL is less than the rent-exempt minimum of a new account"
-        raise LocalError(text, field="amount", fix=f"send at least {format_sol(least)} SOL")
-    if _sinks(held, left, least):
-        text = f"would leave {format_sol(left)} SOL, less than the rent-exempt minimum"
-        fix = f"leave at least {format_sol(least)} SOL, or send all: {format_sol(held - FEE_LAMPORTS)} SOL"
+        raise LocalError(text, field="amount", fix=f"send at least {format_sol(min_balance)} SOL")
+    if _drops_below_rent(balance, remainder, min_balance):
+        text = f"would leave {format_sol(remainder)} SOL, less than the rent-exempt minimum"
+        fix = f"leave at least {format_sol(min_balance)} SOL, or send all: {format_sol(balance - FEE_LAMPORTS)} SOL"
         raise LocalError(text, field="amount", fix=fix)
     return Payment(to, "SOL", amount, rent=0, unseen=destination is None)
 
 
 async def pay(rpc: Rpc, key: KeyPair, mint: bytes, payment: Payment, *, reference: str) -> str:
-    """Land a checked payment; returns the signature. `reference` keeps equal payments apart."""
+    """Send a validated payment and return its signature. The memo `reference` keeps equal payments distinct."""
     if payment.unit == "SOL":
         return await transfer_lamports(rpc, key, payment.to, payment.amount, reference=reference)
     return await transfer_tokens(rpc, key, mint, payment.to, payment.amount, reference=reference)
 
 
 def check_wallet(address: bytes, account: AccountData | None, *, field: str) -> None:
-    """LocalError unless `address`, at which `account` was read, can be a person's wallet."""
+    """Raise LocalError unless `address`, at which `account` was read, can be a person's wallet."""
     owner = account.owner if account else bytes(SYSTEM_PROGRAM)
     if account and owner in (bytes(TOKEN_PROGRAM), bytes(_TOKEN_2022_PROGRAM)):
-        held = read_token_account(account.data[:TOKEN_ACCOUNT_BYTES])
-        minted = read_mint(account.data)
-        if held is not None and Pubkey.from_bytes(held.owner).is_on_curve():
-            text = f"this is a token account of {base58(held.owner)}"
+        token_account = read_token_account(account.data[:TOKEN_ACCOUNT_BYTES])
+        mint_info = read_mint(account.data)
+        if token_account is not None and Pubkey.from_bytes(token_account.owner).is_on_curve():
+            text = f"this is a token account of {base58(token_account.owner)}"
             raise LocalError(text, field=field, fix="give its owner's address; the token account is derived from it")
-        what = "a token account of a program" if held else "a mint" if minted else "an account of the token program"
-        raise LocalError(f"this is {what}, not a wallet", field=field, fix="give a wallet address")
+        if token_account:
+            kind = "a token account of a program"
+        elif mint_info:
+            kind = "a mint"
+        else:
+            kind = "an account of the token program"
+        raise LocalError(f"this is {kind}, not a wallet", field=field, fix="give a wallet address")
     if owner != bytes(SYSTEM_PROGRAM):
         text = f"this is an account of the program {base58(owner)}, not a wallet: funds sent there would be lost"
         raise LocalError(text, field=field, fix="give a wallet address")
@@ -111,18 +116,18 @@ def check_wallet(address: bytes, account: AccountData | None, *, field: str) -> 
 
 
 async def check_lamports(rpc: Rpc, wallet: AccountData | None, needed: int, purpose: str) -> None:
-    """LocalError when a wallet has too little SOL for `purpose`."""
-    held = wallet.lamports if wallet else 0
-    least = await rpc.rent(0)
-    if held < needed or _sinks(held, held - needed, least):
-        text = f"{format_sol(held)} SOL do not cover {format_sol(needed)} SOL for {purpose}"
-        fix = f"hold {format_sol(needed + least)} SOL (on the local chain: cyxnode chain airdrop)"
-        raise LocalError(text if held < needed else f"{text} and the rent of the wallet", field="balance", fix=fix)
+    """Raise LocalError when a wallet has too little SOL for `purpose`."""
+    balance = wallet.lamports if wallet else 0
+    min_balance = await rpc.rent(0)
+    if balance < needed or _drops_below_rent(balance, balance - needed, min_balance):
+        text = f"{format_sol(balance)} SOL do not cover {format_sol(needed)} SOL for {purpose}"
+        fix = f"hold {format_sol(needed + min_balance)} SOL (on the local chain: cyxnode chain airdrop)"
+        raise LocalError(text if balance < needed else f"{text} and the rent of the wallet", field="balance", fix=fix)
 
 
-def _sinks(held: int, left: int, least: int) -> bool:
-    """The cluster's rule of rent: an account that holds the rent's deposit keeps it, or is emptied."""
-    return held >= least > left > 0
+def _drops_below_rent(balance: int, remainder: int, min_balance: int) -> bool:
+    """Return whether a rent-exempt account would keep a nonzero balance below the minimum, which Solana forbids."""
+    return balance >= min_balance > remainder > 0
 
 
 def _tokens(account: AccountData | None) -> TokenAccount | None:
@@ -136,6 +141,6 @@ def _check_amount(amount: int, sender: bytes, to: bytes) -> None:
         raise LocalError("is zero", field="amount", fix="send a positive amount")
 
 
-def _too_much(asked: str, held: str) -> None:
+def _raise_insufficient_funds(amount: str, balance: str) -> None:
     fix = "send less, or add to it (on the local chain: cyxnode chain airdrop)"
-    raise LocalError(f"{asked} is more than the balance of {held}", field="amount", fix=fix)
+    raise LocalError(f"{amount} is more than the balance of {balance}", field="amount", fix=fix)

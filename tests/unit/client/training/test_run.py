@@ -62,8 +62,8 @@ def test_everything_is_saved(run: Run, tmp_path: Path) -> None:
 
 def test_a_picture_has_a_panel_a_metric() -> None:
     (loss,) = panels(ROWS)
-    assert loss.trained == [(10, 2.0), (20, 1.0), (30, 0.5)]
-    assert loss.held_out == [(20, 1.5), (30, 1.5)]
+    assert loss.training == [(10, 2.0), (20, 1.0), (30, 0.5)]
+    assert loss.validation == [(20, 1.5), (30, 1.5)]
     drawn = ElementTree.fromstring(svg([loss]))
     assert (len(drawn.findall(".//{*}polyline")), len(drawn.findall(".//{*}circle"))) == (1, 2)
     ElementTree.fromstring(svg([]))

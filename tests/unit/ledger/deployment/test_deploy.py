@@ -90,7 +90,7 @@ async def runs(wire: Wire) -> bool:
 
 async def test_a_deployment_is_parallel_verified_and_done_once(wire: Wire, autojump_clock: MockClock) -> None:
     told: list[tuple[int, int]] = []
-    sent = await install_or_upgrade(wire, PAYER, PROGRAM, ELF, told=lambda done, of: told.append((done, of)))
+    sent = await install_or_upgrade(wire, PAYER, PROGRAM, ELF, on_progress=lambda done, of: told.append((done, of)))
     assert sent == wire.sent == CHUNKS + 2
     assert 1 < wire.most_under_way <= DEPLOY_PARALLEL_MAX
     assert told[0] == (0, CHUNKS) and told[-1] == (CHUNKS, CHUNKS)
