@@ -1,7 +1,7 @@
-/* Addresses derived from seeds, and calls to the System and Token programs.
+/* Program-derived addresses, and calls to the System and Token programs.
  *
- * CreateAccount refuses an address that has lamports, so anyone could block one for ever by sending it a few
- * beforehand: such an account of ours is made by top-up transfer, allocate and assign instead.
+ * CreateAccount refuses an address that has lamports, so anyone could block an address permanently by funding it
+ * first. Such an account is created by transfer, allocate and assign instead.
  */
 #pragma once
 #include "contracts/errors.h"
@@ -24,7 +24,7 @@ static const Key UPGRADEABLE_LOADER = {{ /* BPFLoaderUpgradeab1e1111111111111111
 enum { SYSTEM_CREATE = 0, SYSTEM_ASSIGN = 1, SYSTEM_TRANSFER = 2, SYSTEM_ALLOCATE = 8 };
 enum { TOKEN_TRANSFER = 3, TOKEN_INITIALIZE_ACCOUNT_3 = 18 };
 
-/* Seeds [name, id?, bump?] become the current seeds and the current signer. */
+/* Set the current seeds and signer to [name, id, bump]. `id` and `bump` may be null. */
 INLINE void seeds(const char *name, u64 length, const Key *id, const u8 *bump) {
   u64 n = 0;
   WORK->seeds[n++] = (Slice){name, length};
@@ -34,7 +34,7 @@ INLINE void seeds(const char *name, u64 length, const Key *id, const u8 *bump) {
 }
 #define SEEDS(name, id, bump) seeds(name, sizeof(name) - 1, id, bump)
 
-/* Whether the current seeds give the address of `a` with the canonical bump, which is appended to the seeds. */
+/* Require that the current seeds derive the address of `a`, and append the canonical bump to them. */
 NOINLINE u64 require_canonical(const Account *a, const Input *in, u8 *bump, u64 error) {
   Key *address = &WORK->hash;
   REQUIRE(!sol_try_find_program_address(WORK->seeds, WORK->signer.count, in->program, address, bump), error);
@@ -64,7 +64,7 @@ NOINLINE u64 token_transfer(const Account *from, const Account *to, const Accoun
   return call(&TOKEN_PROGRAM, 3, 9, as_pda);
 }
 
-/* Rent-exempt minimum of an account with `length` bytes; the threshold is a float, of which two values are known. */
+/* Compute the rent-exempt minimum for `length` bytes. The threshold is a float; only 1.0 and 2.0 are supported. */
 NOINLINE u64 rent_minimum(u64 length, u64 *out) {
   REQUIRE(!sol_get_rent_sysvar(&WORK->rent), E_RENT);
   u64 base = (128 + length) * WORK->rent.lamports_per_byte;

@@ -1,8 +1,8 @@
-/* The Solana runtime as plain C sees it: types, syscalls, and the parser of the program's input.
+/* The Solana runtime in plain C: types, syscalls, and the parser of the program's input.
  *
- * Law of this file: the input is laid out by the loader ("aligned" serialization), so its shape is trusted; what
- * the accounts hold is not. All scratch memory lives in the 32 KiB heap, which is zeroed for every invocation,
- * because a BPF stack frame holds 512 bytes. sBPF allows unaligned loads and stores, so structs may lie anywhere.
+ * The loader lays out the input ("aligned" serialization), so its structure is trusted, but account contents are
+ * not. A BPF stack frame holds only 512 bytes, so all scratch memory lives in the 32 KiB heap, which is zeroed for
+ * every invocation. sBPF allows unaligned loads and stores, so structs may be at any address.
  */
 #pragma once
 
@@ -52,7 +52,7 @@ typedef struct { /* every byte of scratch memory, in one place */
   Call call;
   u8 call_data[64];
   Slice precompile; /* data of the Ed25519 instruction right before ours */
-  u64 statements;   /* signatures in it */
+  u64 statements;   /* number of signatures in that instruction */
   Clock clock;
   Rent rent;
   Key hash, job;

@@ -5,9 +5,9 @@
 #include "money.h"
 #include "signatures.h"
 
-#define JUDGE_ACCOUNTS 6 /* before the signers' purses */
+#define JUDGE_ACCOUNTS 6 /* number of accounts before the signers' purses */
 
-/* Signature `i` is of a juror who has no bit in `seen` yet. It gets one, a place among the signers, and its fee. */
+/* Require that signature `i` is from a juror who is not yet in the bitmap `seen`. Record that juror and pay its fee. */
 NOINLINE u64 pay_signer(const Input *in, Contract *k, u64 i, u64 *seen) {
   const Key *signer;
   Purse *p;

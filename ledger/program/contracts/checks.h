@@ -1,4 +1,4 @@
-/* Nothing is read from an account before these checks: owner, size, tag, version, whose it is, writability. */
+/* Validates accounts before their data is used: owning program, size, tag, version, stored key and writability. */
 #pragma once
 #include "../invoke.h"
 
@@ -14,7 +14,7 @@ NOINLINE u64 read_clock(void) {
   return 0;
 }
 
-/* Whether an instruction has as many bytes, and names as many accounts, as its kind. */
+/* Require that the instruction has `length` bytes of data and `count` accounts. */
 INLINE u64 check_form(const Input *in, u64 length, u64 count) {
   REQUIRE(in->length == length, E_INSTRUCTION_LENGTH);
   REQUIRE(in->count == count, E_ACCOUNTS_COUNT);
@@ -27,7 +27,7 @@ NOINLINE u64 check_payer(const Account *a) {
   return 0;
 }
 
-/* Whether `a` is one of our accounts, of at least `length` bytes. */
+/* Return whether this program owns `a`, and `a` has this tag and at least `length` bytes. */
 INLINE int has_tag(const Account *a, const Input *in, u8 tag, u64 length) {
   return same(a->owner, in->program) && a->length >= length && a->data[0] == tag;
 }
@@ -41,7 +41,7 @@ NOINLINE u64 load_config(const Account *a, const Input *in, Config **out) {
   return 0;
 }
 
-/* The purse of `owner`, or of anybody where none is given; to be changed. */
+/* Load a purse for writing. It must belong to `owner`, unless `owner` is null. */
 NOINLINE u64 load_purse(const Account *a, const Input *in, const Key *owner, Purse **out) {
   REQUIRE(is_ours(a, in, PURSE_TAG, sizeof(Purse)), E_PURSE_MISSING);
   REQUIRE(a->is_writable, E_NOT_WRITABLE);
@@ -50,7 +50,7 @@ NOINLINE u64 load_purse(const Account *a, const Input *in, const Key *owner, Pur
   return 0;
 }
 
-/* A contract, whichever it is, to be changed. */
+/* Load any contract of the current version for writing. */
 NOINLINE u64 load_contract(const Account *a, const Input *in, Contract **out) {
   REQUIRE(has_tag(a, in, CONTRACT_TAG, sizeof(Contract)), E_CONTRACT_MISSING);
   REQUIRE(a->data[1] == CONTRACT_VERSION, E_FORMER);
@@ -59,7 +59,7 @@ NOINLINE u64 load_contract(const Account *a, const Input *in, Contract **out) {
   return 0;
 }
 
-/* The second account as a contract that is not closed, in an instruction that the first account signs. */
+/* Require the first account's signature, load the second as an open contract, and read the clock. */
 NOINLINE u64 load_signed(const Input *in, Contract **out) {
   REQUIRE(in->accounts[0].is_signer, E_SIGNER_MISSING);
   TRY(load_contract(&in->accounts[1], in, out));
@@ -75,7 +75,7 @@ NOINLINE u64 load_roll(const Account *a, const Input *in, const Key *pool, Roll 
 }
 INLINE Place *places(const Roll *r) { return (Place *)(r + 1); }
 
-/* A token account of the signer, from which or to which something is paid. */
+/* Require a writable, initialised CYX token account that belongs to `owner`. */
 NOINLINE u64 check_token_account(const Account *a, const Account *owner, const Config *c) {
   REQUIRE(same(a->owner, &TOKEN_PROGRAM) && a->length == TOKEN_ACCOUNT_BYTES, E_TOKEN_ACCOUNT);
   REQUIRE(same(a->data + TOKEN_MINT_AT, &c->mint), E_TOKEN_MINT);
@@ -85,7 +85,7 @@ NOINLINE u64 check_token_account(const Account *a, const Account *owner, const C
   return 0;
 }
 
-/* The vault, and the token program that will move something in or out of it. */
+/* Require the writable vault and the SPL Token program. */
 NOINLINE u64 check_vault(const Account *vault, const Account *token, const Config *c) {
   REQUIRE(same(vault->key, &c->vault), E_VAULT_ADDRESS);
   REQUIRE(vault->is_writable, E_NOT_WRITABLE);
@@ -93,17 +93,17 @@ NOINLINE u64 check_vault(const Account *vault, const Account *token, const Confi
   return 0;
 }
 
-/* A place binds stake until some days after its last check-in ran out: so long nobody else may take it. */
+/* A registration keeps its entry and its locked stake for `place_kept` slots after it expires. */
 INLINE int is_kept(u64 until, const Config *c) { return until && until + c->place_kept >= now(); }
 
-/* Whether `amount` of the stake is bound by neither deposits nor registrations. */
+/* Return whether `amount` of the stake is locked by neither deposits nor registrations. */
 NOINLINE int has_free_stake(const Purse *p, const Config *c, u64 amount) {
   u64 bound = p->at_risk;
   for (int i = 0; i < LOCKS_MAX; i++) bound += is_kept(p->locks[i], c) ? c->place_stake : 0;
   return amount <= p->stake && p->stake - amount >= bound;
 }
 
-/* The id of a job, known before its contract exists: sha256("cyx/contract" | requester | number). */
+/* Compute a job's id, which is known before its contract exists: sha256("cyx/contract" | requester | number). */
 NOINLINE const Key *hash_job(const Key *requester, const Terms *t) {
   WORK->slices[0] = (Slice){"cyx/contract", 12};
   WORK->slices[1] = (Slice){requester, sizeof(Key)};

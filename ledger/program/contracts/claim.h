@@ -1,10 +1,11 @@
-/* claim: the worker commits to the next units and their result, and locks a deposit. It replaces any open claim, whose
- * deposit is lost: so no second jury is free.
+/* claim: the worker commits to the next units and their result, and locks a deposit. A new claim replaces any open
+ * one and forfeits its deposit, so a worker cannot get a different jury for free.
  */
 #pragma once
 #include "money.h"
 
-/* The jury is drawn from the Roll as it is now. A pool without registrations has no Roll: its address proves that. */
+/* Record the Roll's length, which limits the jury to existing entries. A pool without registrations has no Roll, and
+ * the account's address is then checked to prove that. */
 NOINLINE u64 read_roll_length(Contract *k, const Account *roll, const Input *in) {
   Roll *r;
   if (same(roll->owner, in->program)) {
@@ -25,7 +26,7 @@ NOINLINE u64 claim(const Input *in) {
   Contract *k = deal.k;
   REQUIRE(d->number == k->claims + 1UL, E_CLAIM_NUMBER);
   REQUIRE(d->units && d->units <= k->terms.instalment && d->units <= k->terms.units - k->paid_units, E_UNITS);
-  REQUIRE(k->late_claims < (k->claim_units ? 2 : 1), E_LAST_CLAIM); /* a notice leaves one, to be replaced once */
+  REQUIRE(k->late_claims < (k->claim_units ? 2 : 1), E_LAST_CLAIM); /* after notice: one claim, one replacement */
   TRY(read_roll_length(k, &in->accounts[5], in));
   forfeit(&deal);
   k->claims++;

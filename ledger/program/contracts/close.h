@@ -1,5 +1,8 @@
-/* notice: the buyer leaves the worker one more claim. close: either party refunds what is not paid. release: the buyer
- * deletes the account, which until then tells it what it has paid and who holds its result.
+/* The instructions that end a contract.
+ *
+ * notice: the buyer limits the worker to one more claim.
+ * close: either party ends the contract, which refunds the unspent price.
+ * release: the buyer deletes the account, which until then records what was paid and who holds the result.
  */
 #pragma once
 #include "money.h"
@@ -15,13 +18,13 @@ NOINLINE u64 notice(const Input *in) {
   return 0;
 }
 
-/* The first slot in which a buyer that has given notice may close. */
+/* Return the first slot in which a buyer that has given notice may close. */
 INLINE u64 closable_from(const Contract *k, const Config *c) {
   if (k->claim_units) return k->claim_slot + k->terms.judging_slots;
   return (k->notice_slot > k->paid_slot ? k->notice_slot : k->paid_slot) + c->notice;
 }
 
-/* What the contract holds beyond its rent goes to a purse. */
+/* Move the lamports that the contract holds for transaction fees to a purse. */
 INLINE void hand_over_lamports(const Account *contract, const Account *purse) {
   *contract->lamports -= WORKER_LAMPORTS;
   *purse->lamports += WORKER_LAMPORTS;

@@ -4,9 +4,9 @@
 #pragma once
 #include "close.h"
 
-#define FORMER_FEES 5      /* that the buyer locked beside the price; the worker locked as much of its stake */
+#define FORMER_FEES 5      /* juror fees that the buyer locked on top of the price; the worker locked equal stake */
 #define FORMER_QUORUM 3    /* approvals that paid a claim */
-#define CONVERT_ACCOUNTS 5 /* before the approvers' purses */
+#define CONVERT_ACCOUNTS 5 /* number of accounts before the approvers' purses */
 
 enum { WAS_CARRIED = 3, WAS_OBJECTED = 4, WAS_PAID = 5, WAS_UPHELD = 6, WAS_DISMISSED = 11, WAS_WITHDRAWN = 13 };
 
@@ -20,20 +20,20 @@ typedef struct {
   /* 204 */ u64 last_slot;
   /* 212 */ u32 units; /* claimed, or accepted */
   /* 216 */ u8 times[24];
-  /* 240 */ u64 bond; /* the buyer's, for an objection; the worker's penalty, for a withdrawn claim */
+  /* 240 */ u64 bond; /* the buyer's bond for an objection, or the worker's penalty for a withdrawn claim */
   /* 248 */ Key digest, seed, jury[JURORS_MAX];
   /* 536 */ Key approvers[FORMER_FEES];
 } __attribute__((packed, aligned(8))) FormerContract; /* 696 bytes */
 
 _Static_assert(sizeof(FormerContract) == sizeof(Contract), "layout");
 
-/* A buyer could object to fewer approvals than a quorum: such a claim was never approved. */
+/* Return whether the claim is paid. An objected claim counts as approved only if it had reached a quorum. */
 INLINE int is_approved(const FormerContract *old) {
   if (old->state == WAS_OBJECTED) return old->approvals >= FORMER_QUORUM;
   return old->state == WAS_CARRIED || old->state == WAS_PAID || old->state == WAS_UPHELD || old->state == WAS_DISMISSED;
 }
 
-/* The account as a closed contract that has paid nothing. */
+/* Rewrite the account as a closed contract that has paid nothing. */
 NOINLINE void rewrite(Contract *k, const FormerContract *old, const Config *c) {
   clear_words(k, sizeof(Contract));
   k->tag = CONTRACT_TAG;

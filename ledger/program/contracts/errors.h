@@ -1,6 +1,7 @@
-/* Every way in which the program says no: one Custom(code) per cause. The texts are in `ledger/contracts/errors.py`; a
- * test keeps both lists equal. Codes below 100 are left to the programs that this one calls. Never reuse a number:
- * 183, 205, 221, 225 to 227, 244 to 247, 265 and 280 to 282 were errors of earlier releases. */
+/* The program's errors: one Custom(code) per cause. Their messages are in `ledger/contracts/errors.py`, and a test
+ * keeps both lists equal. Codes below 100 belong to the programs that this one calls. Never reuse a number: 183,
+ * 205, 221, 225 to 227, 244 to 247, 265 and 280 to 282 were errors of earlier releases.
+ */
 #pragma once
 
 enum Error {
@@ -26,7 +27,7 @@ enum Error {
   E_CONTRACT_MISSING = 220, E_WORKER = 222, E_REQUESTER = 223, E_UNITS = 224, E_CLOSED = 228, E_NO_CLAIM = 229,
   E_CLAIM_NUMBER = 230, E_LAST_CLAIM = 231, E_NOTICE_GIVEN = 232, E_NOTICE_MISSING = 233, E_CLOSE_EARLY = 234,
   E_NOT_CLOSED = 235, E_STRANGER = 236, E_FORMER = 237, E_CONVERTED = 238, E_UNITS_PAID = 239,
-  /* draws */
+  /* jury selection */
   E_SEATED = 240, E_SLOT_HASHES_ADDRESS = 241, E_SLOT_HASH_MISSING = 242, E_JURORS = 243,
   /* signatures */
   E_INSTRUCTIONS_ADDRESS = 260, E_PRECOMPILE_MISSING = 261, E_PRECOMPILE_LENGTH = 262, E_PRECOMPILE_FOREIGN = 263,

@@ -1,8 +1,10 @@
-/* Accounts and instructions, byte by byte (offsets on the left; all integers little-endian, as on Solana).
+/* The byte layout of accounts and instructions. Offsets are on the left, and integers are little-endian.
  *
- * An account of ours opens with its tag and version. Nobody else can write into an account that we own, and each is
- * made at one address only: so a tag and the key behind it prove which account it is, without deriving its address
- * again. Times are slots, money is micro-CYX, ids are 32 bytes.
+ * A Purse is a key's escrow account, a Roll is a pool's juror registry, and a Place is one registration in it.
+ *
+ * Every account begins with its tag and version. Only this program can write its accounts, and it creates each at a
+ * single address, so the tag and the stored key identify an account without deriving its address again. Times are in
+ * slots, amounts are in micro-CYX, and ids have 32 bytes.
  */
 #pragma once
 #include "../sol.h"
@@ -19,10 +21,10 @@ enum { SAYS_AWARD = 1, SAYS_APPROVAL = 2, SAYS_ACCEPTANCE = 3 };
 #define ROLL_MAX 4096
 #define JURORS_MAX 7
 #define SIGNERS_MAX 4          /* the majority of a full jury */
-#define SLOTS_MAX 6480000      /* of a judging time: 30 days */
-#define WORKER_LAMPORTS 60000  /* to a worker that was paid, for its transactions */
-#define FORMER_DIVISOR 3       /* of deposits, under a Config that an earlier release made */
-#define FORMER_CHECK_INS 24    /* its `check_in` is a day, and a registration lasts an hour */
+#define SLOTS_MAX 6480000      /* the longest judging time: 30 days */
+#define WORKER_LAMPORTS 60000  /* reimburses a paid worker for its transaction fees */
+#define FORMER_DIVISOR 3       /* the deposit divisor for a Config of an earlier release */
+#define FORMER_CHECK_INS 24    /* divides such a Config's `check_in` of a day into an hour */
 #define AMOUNT_MAX ((1UL << 63) / 10000) /* no sum or product here overflows 64 bits */
 #define CYX_DECIMALS 6
 #define TOKEN_ACCOUNT_BYTES 165
@@ -31,10 +33,10 @@ enum { SAYS_AWARD = 1, SAYS_APPROVAL = 2, SAYS_ACCEPTANCE = 3 };
 typedef struct {
   /*   0 */ u8 tag, version, bump;
   /*   3 */ u8 deposit_divisor, pad[4]; /* 0: an earlier release made this Config */
-  /*   8 */ Key genesis; /* names the cluster, which no program can ask for */
+  /*   8 */ Key genesis; /* the cluster's genesis hash, which a program cannot query */
   /*  40 */ Key mint;
-  /*  72 */ Key vault;    /* all tokens of all purses and contracts */
-  /* 104 */ Key treasury; /* whose purse buys, sells and judges nothing */
+  /*  72 */ Key vault;    /* the token account that backs all purses and contracts */
+  /* 104 */ Key treasury; /* receives the network's share; it may not buy, sell or verify */
   /* 136 */ u64 place_stake;
   /* 144 */ u32 notice, unused[2], judging, check_in, place_kept; /* slots */
 } Config; /* 168 bytes, PDA ["config"] */
@@ -45,8 +47,8 @@ typedef struct {
   /*  40 */ u64 balance, stake;
   /*  56 */ u64 at_risk; /* the part of the stake that is the deposit of open claims */
   /*  64 */ u64 done, failed;
-  /*  80 */ u64 newest, used; /* job number, and a bit for each of the last 64, the newest first */
-  /*  96 */ u64 locks[LOCKS_MAX]; /* each binds `place_stake` until `place_kept` after this slot; 0: none */
+  /*  80 */ u64 newest, used; /* the highest job number, and a bitmap of the last 64, newest in bit 0 */
+  /*  96 */ u64 locks[LOCKS_MAX]; /* each locks `place_stake` until `place_kept` after this slot; 0 is unused */
 } Purse; /* 160 bytes, PDA ["purse", owner]; never closed, so that no number counts twice */
 
 typedef struct {
@@ -61,12 +63,12 @@ typedef struct {
   /*   8 */ Key pool;
 } Roll; /* 40 bytes and `length` places, PDA ["roll", pool] */
 
-typedef struct { /* in this order and form they are hashed into the award */
+typedef struct { /* the award signs a hash of exactly these bytes */
   /*   0 */ u64 number;
   /*   8 */ Key pool, spec_hash;
   /*  72 */ u64 price, fee;
   /*  88 */ u32 units, instalment, memory_mb;
-  /* 100 */ u16 min_jury, quorum; /* `quorum` approvals suffice, even if they are no majority; 0: none do */
+  /* 100 */ u16 min_jury, quorum; /* a nonzero `quorum` of approvals suffices even without a majority */
   /* 104 */ u32 judging_slots;
   /* 108 */ u64 last_slot;
   /* 116 */ u64 work_price; /* the program only stores the fields from here on */
@@ -77,10 +79,10 @@ typedef struct { /* in this order and form they are hashed into the award */
 
 typedef struct {
   /*   0 */ u8 tag, version, closed;
-  /*   3 */ u8 late_claims; /* made after the notice */
-  /*   4 */ u8 jurors;      /* seated for the open claim */
+  /*   3 */ u8 late_claims; /* number of claims made after the buyer's notice */
+  /*   4 */ u8 jurors;      /* size of the open claim's jury */
   /*   5 */ u8 signer_count;
-  /*   6 */ u16 roll_length; /* at the open claim */
+  /*   6 */ u16 roll_length; /* length of the Roll when the open claim was made */
   /*   8 */ Key result;      /* the digest of the last paid claim */
   /*  40 */ Key requester;
   /*  72 */ Key worker;
@@ -88,13 +90,13 @@ typedef struct {
   /* 244 */ u32 paid_units;
   /* 248 */ u64 spent; /* the contract holds the rest of its price until it is closed */
   /* 256 */ u64 started_slot, paid_slot, notice_slot;
-  /* 280 */ u32 claims;      /* made so far; the last one's number */
+  /* 280 */ u32 claims;      /* number of claims so far, which is also the last claim's number */
   /* 284 */ u32 claim_units; /* 0: no claim is open */
   /* 288 */ u64 claim_slot;
   /* 296 */ Key digest;
-  /* 328 */ u64 seed[2]; /* the first half of the hash of `claim_slot`, once seated */
+  /* 328 */ u64 seed[2]; /* the first half of the hash of `claim_slot`, once the jury is selected */
   /* 344 */ Key jury[JURORS_MAX];
-  /* 568 */ Key signers[SIGNERS_MAX]; /* who approved `result` */
+  /* 568 */ Key signers[SIGNERS_MAX]; /* the jurors who approved `result` */
 } Contract; /* 696 bytes, PDA ["contract", job]; the job's id follows from requester and number */
 
 _Static_assert(sizeof(Config) == 168 && sizeof(Purse) == 160 && sizeof(Contract) == 696, "layout");
@@ -111,7 +113,7 @@ typedef struct {
 typedef struct {
   /*   0 */ u8 tag, pad[7];
   /*   8 */ u64 amount, lamports;
-  /*  24 */ Key owner; /* of the purse */
+  /*  24 */ Key owner; /* the owner of the purse that is credited */
 } DepositData; /* 56 */
 
 typedef struct {
@@ -121,12 +123,12 @@ typedef struct {
 
 typedef struct {
   /*   0 */ u8 tag, pad[7];
-  /*   8 */ i64 amount; /* negative: out */
+  /*   8 */ i64 amount; /* a negative amount unstakes */
 } StakeData; /* 16 */
 
 typedef struct {
   /*   0 */ u8 tag, pad[3];
-  /*   4 */ u32 place; /* for a key that has none: its number on the Roll; any beyond the end: a new one */
+  /*   4 */ u32 place; /* the Roll index for a key without an entry; an index past the end appends */
   /*   8 */ u32 memory_mb;
   /*  12 */ Key pool;
 } __attribute__((packed, aligned(4))) CheckInData; /* 44 */

@@ -4,13 +4,13 @@
 #pragma once
 #include "checks.h"
 
-typedef struct { /* what every instruction needs that ends a claim */
+typedef struct { /* the accounts of every instruction that can end a claim */
   Contract *k;
   Config *c;
   Purse *worker, *treasury;
 } Deal;
 
-/* The first five accounts: a signer, a contract that is not closed, config, purses of worker and treasury. */
+/* Load the first five accounts: a signer, an open contract, config, and the purses of worker and treasury. */
 NOINLINE u64 load_deal(const Input *in, Deal *deal) {
   TRY(load_signed(in, &deal->k));
   TRY(load_config(&in->accounts[2], in, &deal->c));
@@ -24,43 +24,43 @@ NOINLINE u64 load_workers_deal(const Input *in, Deal *deal) {
   return 0;
 }
 
-/* Track records never wrap. */
+/* Add to a track record counter, saturating instead of wrapping. */
 INLINE void grow(u64 *counter, u64 by) { *counter = *counter + by < by ? ~0UL : *counter + by; }
 
 /* floor(price * units / all) for units <= all, without a product above 64 bits. */
 NOINLINE u64 share(u64 price, u64 units, u64 all) { return price / all * units + price % all * units / all; }
 
-/* The price of `units` that follow those that are paid. */
+/* Return the price of the next `units` unpaid units. */
 INLINE u64 price_of(const Contract *k, u64 units) {
   return share(k->terms.price, k->paid_units + units, k->terms.units) - k->spent;
 }
 
-/* Of the open claim. */
+/* Return the deposit that the open claim locks. */
 NOINLINE u64 deposit_of(const Deal *deal) {
   u64 divisor = deal->c->deposit_divisor ? deal->c->deposit_divisor : FORMER_DIVISOR;
   return SIGNERS_MAX * deal->k->terms.fee + price_of(deal->k, deal->k->claim_units) / divisor;
 }
 
-/* That pay the open claim: a majority of its jury, unless the buyer has signed for fewer. */
+/* Return the approvals that pay the open claim: a majority of its jury, or the buyer's quorum if that is lower. */
 INLINE u64 approvals_needed(const Contract *k) {
   u64 majority = k->jurors / 2 + 1;
   return k->terms.quorum && k->terms.quorum < majority ? k->terms.quorum : majority;
 }
 
-/* The part of `fees` that 9 % of `price` do not cover. */
+/* Return the part of `fees` that exceeds 9 % of `price`. */
 INLINE u64 shortfall(u64 price, u64 fees) {
   u64 covered = price / 10 - price / 100;
   return fees > covered ? fees - covered : 0;
 }
 
-/* The open claim ends, and its deposit is free stake again. */
+/* End the open claim and unlock its deposit. */
 NOINLINE void end_claim(const Deal *deal) {
   deal->worker->at_risk -= deposit_of(deal);
   deal->k->claim_units = 0;
   deal->k->jurors = 0;
 }
 
-/* The open claim, if there is one, ends unpaid. */
+/* End any open claim unpaid, and slash its deposit to the treasury. */
 NOINLINE void forfeit(const Deal *deal) {
   if (!deal->k->claim_units) return;
   u64 deposit = deposit_of(deal);
@@ -70,8 +70,8 @@ NOINLINE void forfeit(const Deal *deal) {
   deal->treasury->balance += deposit;
 }
 
-/* Pay the next `units`: 90 % to the worker, less the shortfall of `fees`, and the rest to the treasury, but for `fees`,
- * which the caller hands out. A worker that owes more than it earns pays from the deposit that was just freed. */
+/* Pay the next `units`. The worker gets 90 % minus the shortfall of `fees`. The caller distributes `fees`, and the
+ * treasury gets the rest. A worker that owes more than it earns pays from the deposit that was just unlocked. */
 NOINLINE void pay(const Deal *deal, u64 units, u64 fees) {
   u64 price = price_of(deal->k, units), earned = price - price / 10, owed = shortfall(price, fees);
   if (earned > owed) deal->worker->balance += earned - owed;
@@ -82,7 +82,7 @@ NOINLINE void pay(const Deal *deal, u64 units, u64 fees) {
   deal->k->spent += price;
 }
 
-/* The last claim's digest becomes the contract's result, so far without signers. */
+/* Store the last claim's digest as the contract's result, and clear the list of signers. */
 INLINE void keep_result(Contract *k) {
   copy_key(&k->result, &k->digest);
   k->signer_count = 0;

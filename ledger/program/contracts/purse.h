@@ -1,5 +1,6 @@
-/* initialise: Config, the vault and the treasury's purse, once, by whoever may upgrade the program, so that nobody can
- * be first with terms of its own. deposit, withdraw, stake: what an owner does with its purse.
+/* initialise: creates Config, the vault and the treasury's purse, once. Only the upgrade authority may call it, so
+ * that nobody can front-run the deployment with other terms.
+ * deposit, withdraw, stake: move funds into, out of and within a purse.
  */
 #pragma once
 #include "checks.h"
@@ -7,7 +8,7 @@
 #define MINT_DECIMALS_AT 44
 #define MINT_INITIALISED_AT 45
 
-/* The loader keeps beside each program an account with u32 3, u64 slot, u8 1, upgrade authority. */
+/* Require the upgrade authority. The program data account holds u32 3, u64 slot, u8 1, and that authority's key. */
 NOINLINE u64 check_authority(const Account *a, const Input *in, const Key *authority) {
   WORK->slices[0] = (Slice){in->program, sizeof(Key)};
   REQUIRE(!sol_try_find_program_address(WORK->slices, 1, &UPGRADEABLE_LOADER, &WORK->hash, &WORK->bump[7]),
@@ -113,12 +114,12 @@ NOINLINE u64 withdraw(const Input *in) {
   if (d->amount) TRY(check_token_account(&in->accounts[3], owner, c));
   REQUIRE(d->amount <= p->balance, E_BALANCE);
   TRY(rent_minimum(sizeof(Purse), &rent));
-  /* where the cluster's rent has risen, tokens can still leave */
+  /* Check the rent only when lamports leave, so that tokens can still be withdrawn if the rent has risen. */
   if (d->lamports) REQUIRE(*purse->lamports >= rent && d->lamports <= *purse->lamports - rent, E_RENT_STAYS);
   p->balance -= d->amount;
   SEEDS("config", 0, &c->bump);
   TRY(token_transfer(&in->accounts[4], &in->accounts[3], config, d->amount, 1));
-  *purse->lamports -= d->lamports; /* after the call, which must find lamports as the runtime knows them */
+  *purse->lamports -= d->lamports; /* only after the call, because the runtime checks balances at each call */
   *owner->lamports += d->lamports;
   return 0;
 }

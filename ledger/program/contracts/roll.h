@@ -1,5 +1,5 @@
-/* check_in: a place on a pool's Roll, from which jurors are drawn. The first one makes the Roll, which nobody owns; who
- * needs a new place pays its rent. No place ever moves, so a draw can name one by its number.
+/* check_in: registers a juror on a pool's Roll. The first check-in creates the Roll, which has no owner, and a juror
+ * that needs a new entry pays its rent. Entries never move, so jury selection can refer to them by index.
  */
 #pragma once
 #include "checks.h"
@@ -18,7 +18,7 @@ NOINLINE u64 load_or_create_roll(const Account *payer, const Account *a, const I
   return 0;
 }
 
-/* One more place at the end, for which `payer` completes the rent. */
+/* Append an entry to the Roll. `payer` pays the additional rent. */
 NOINLINE u64 grow_roll(const Account *payer, const Account *a, Roll *r) {
   u64 length = sizeof(Roll) + (r->length + 1) * sizeof(Place), lamports;
   REQUIRE(r->length < ROLL_MAX, E_ROLL_FULL);
@@ -32,14 +32,15 @@ NOINLINE u64 grow_roll(const Account *payer, const Account *a, Roll *r) {
   return 0;
 }
 
-/* The one lock that covers all of a key's registrations. Further locks, which earlier releases made, run out. */
+/* Return the single stake lock that covers all of a key's registrations. Extra locks from earlier releases expire. */
 NOINLINE u64 *lock_of(Purse *p, const Config *c) {
   for (int i = 0; i < LOCKS_MAX; i++)
     if (is_kept(p->locks[i], c)) return &p->locks[i];
   return p->locks;
 }
 
-/* The number of the key's place, or `otherwise`. A key has only one, since each would draw a lot for the same stake. */
+/* Return the index of the key's entry, or `otherwise`. A key has at most one entry, because each would be another
+ * chance of selection for the same stake. */
 NOINLINE u64 place_of(Roll *r, const Key *key, u64 otherwise) {
   const Place *place = places(r);
   for (u64 i = 0; i < r->length; i++, place++)
@@ -72,7 +73,7 @@ NOINLINE u64 check_in(const Input *in) {
   }
   if (is_new) TRY(grow_roll(owner, roll, r));
   else REQUIRE(is_mine || !is_kept(place->until, c), E_PLACE_TAKEN);
-  /* Who comes late or with more memory counts from now on: else it could get into a draw whose hash it knows. */
+  /* A new, lapsed or enlarged registration counts only from now, so that it cannot join a draw with a known hash. */
   if (!is_mine || place->until < now() || d->memory_mb > place->memory_mb) place->since = now();
   copy_key(&place->key, owner->key);
   place->memory_mb = d->memory_mb;

@@ -1,8 +1,8 @@
-/* seat: draws the open claim's jury by the hash of the claim's slot, which nobody knew before that slot was over. */
+/* seat: selects the open claim's jury from the hash of the claim's slot, which was unknown until that slot ended. */
 #pragma once
 #include "checks.h"
 
-/* SlotHashes holds u64 count, then {u64 slot, hash} in falling order of slot: at most 512, so ten steps. */
+/* Find a slot's hash by binary search. SlotHashes holds a u64 count, then up to 512 {u64 slot, hash}, newest first. */
 NOINLINE u64 find_slot_hash(const Account *a, u64 slot, const Key **out) {
   REQUIRE(same(a->key, &SLOT_HASHES_SYSVAR), E_SLOT_HASHES_ADDRESS);
   u64 low = 0, high = read_u64(a->data);
@@ -18,14 +18,14 @@ NOINLINE u64 find_slot_hash(const Account *a, u64 slot, const Key **out) {
   return 0;
 }
 
-/* Whether a place counts for the open claim: registered before its slot and not expired, with enough memory. */
+/* Return whether an entry is eligible: registered before the claim's slot, not expired, and with enough memory. */
 INLINE int is_there(const Contract *k, const Place *place) {
   return place->until >= k->claim_slot && place->since < k->claim_slot && place->memory_mb >= k->terms.memory_mb;
 }
 
 NOINLINE int is_party(const Contract *k, const Key *key) { return same(key, &k->requester) || same(key, &k->worker); }
 
-/* The finaliser of MurmurHash3: another number for each place, and all others with each `seed`. */
+/* Return an entry's pseudorandom lot. MurmurHash3's finaliser is a bijection, so no two entries get the same lot. */
 INLINE u64 lot_of(u64 seed, u64 place) {
   u64 x = seed ^ place;
   x = (x ^ x >> 33) * 0xff51afd7ed558ccdUL;
@@ -33,7 +33,7 @@ INLINE u64 lot_of(u64 seed, u64 place) {
   return x ^ x >> 33;
 }
 
-/* A key has drawn a lot. Jurors are those with the lowest ones, in this order; `lots` are theirs. */
+/* Insert a key into the jury, which holds the keys with the lowest lots in ascending order. `lots` holds those lots. */
 NOINLINE void add_juror(Contract *k, u64 *lots, const Key *key, u64 lot) {
   u8 at = 0;
   while (at < k->jurors && !same(&k->jury[at], key)) at++;
@@ -65,7 +65,7 @@ NOINLINE u64 seat(const Input *in) {
   WORK->slices[0] = (Slice){seed, sizeof(Key)};
   WORK->slices[1] = (Slice){job, sizeof(Key)};
   sol_sha256(WORK->slices, 2, &WORK->hash);
-  /* Every place draws. So it changes nothing for one how many others there are, or what becomes of them. */
+  /* Each entry's lot depends only on its index, so changes to other entries cannot affect it. */
   const Place *place = places(r);
   for (u64 i = 0; i < k->roll_length; i++, place++) {
     if (!is_there(k, place)) continue;

@@ -1,8 +1,9 @@
-/* Signatures over 40 bytes that the program makes itself, from what the contract says now: so an award is void for any
- * other worker or terms, and an approval for any other claim or chain.
+/* Checks signatures over 40-byte messages that the program builds from the contract's current state. An award is
+ * thus invalid for any other worker or terms, and an approval for any other claim or chain.
  *
- * The Ed25519 precompile, right before our instruction, has verified them. It may be told to read keys, signatures and
- * messages from any instruction of the transaction, so only data within itself count: what we read is what it checked.
+ * The Ed25519 precompile directly before our instruction verifies the signatures. It can read keys, signatures and
+ * messages from any instruction, so only entries within its own data are accepted. This ensures that the program
+ * reads the same bytes that were verified.
  */
 #pragma once
 #include "checks.h"
@@ -15,8 +16,8 @@ typedef struct {
   u16 signature_at, signature_instruction, key_at, key_instruction, message_at, message_length, message_instruction;
 } PrecompileEntry; /* 14 bytes */
 
-/* WORK->message becomes "CYX3", u32 kind, sha256(genesis | program | WORK->job | worker | the `more` slices that the
- * caller has set from the fifth on). */
+/* Set WORK->message to "CYX3", u32 kind, sha256(genesis | program | WORK->job | worker | extra slices). The caller
+ * has stored `more` extra slices from WORK->slices[4] on. */
 NOINLINE void build_message(const Config *c, const Input *in, u64 kind, const Key *worker, u64 more) {
   WORK->slices[0] = (Slice){&c->genesis, sizeof(Key)};
   WORK->slices[1] = (Slice){in->program, sizeof(Key)};
@@ -32,7 +33,7 @@ INLINE void build_award(const Config *c, const Input *in, const Key *requester, 
   build_message(c, in, SAYS_AWARD, worker, 1);
 }
 
-/* Of the open claim. */
+/* Build the message with which a juror approves the open claim. */
 INLINE void build_approval(const Config *c, const Input *in, const Contract *k) {
   hash_job(&k->requester, &k->terms);
   WORK->slices[4] = (Slice){&k->claims, 4};
@@ -53,9 +54,10 @@ INLINE int same_message(const u8 *p) {
   return 1;
 }
 
-/* WORK->precompile becomes the data of the precompile right before the current instruction. The sysvar, as the runtime
- * lays it out: u16 count, u16 offset of each instruction; each is u16 accounts, 33 bytes per account, program, u16
- * length, data; the last two bytes are the index of the current instruction. */
+/* Point WORK->precompile at the data of the precompile directly before the current instruction.
+ *
+ * The sysvar holds a u16 count and a u16 offset per instruction. Each instruction is a u16 account count, 33 bytes
+ * per account, the program id, a u16 length and the data. The last two bytes are the current instruction's index. */
 NOINLINE u64 find_precompile(const Account *sysvar) {
   const u8 *p = sysvar->data;
   REQUIRE(same(sysvar->key, &INSTRUCTIONS_SYSVAR), E_INSTRUCTIONS_ADDRESS);
@@ -69,7 +71,7 @@ NOINLINE u64 find_precompile(const Account *sysvar) {
   return 0;
 }
 
-/* Who signed WORK->message in entry `i` < WORK->statements. */
+/* Require that entry `i` signs WORK->message, and return its signer. `i` must be below WORK->statements. */
 NOINLINE u64 read_signer(u64 i, const Key **out) {
   const u8 *data = WORK->precompile.data;
   const PrecompileEntry *e = (const PrecompileEntry *)(data + PRECOMPILE_HEAD) + i;
@@ -82,7 +84,7 @@ NOINLINE u64 read_signer(u64 i, const Key **out) {
   return 0;
 }
 
-/* One signature, of `key`, over WORK->message. */
+/* Require exactly one signature over WORK->message, made by `key`. */
 NOINLINE u64 check_signature(const Account *sysvar, const Key *key) {
   const Key *signer;
   TRY(find_precompile(sysvar));

@@ -17,7 +17,7 @@ NOINLINE u64 check_terms(const Terms *t) {
   return 0;
 }
 
-/* A number counts once, for ever. Of the last 64 the purse knows which were used; older ones count as used. */
+/* Mark a job number as used, which succeeds only once. A purse tracks the last 64 numbers; older ones count as used. */
 NOINLINE u64 use_number(Purse *p, u64 number) {
   if (number > p->newest) {
     u64 newer = number - p->newest;
@@ -31,7 +31,7 @@ NOINLINE u64 use_number(Purse *p, u64 number) {
   return 0;
 }
 
-/* A buyer uses a job number up itself, which voids all awards for it. Accounts: owner (signer), its purse. */
+/* The buyer marks a job number as used, which voids all awards for it. Accounts: owner (signer), its purse. */
 NOINLINE u64 cancel_awards(const Input *in) {
   const CancelAwardsData *d = (const CancelAwardsData *)in->data;
   Purse *p;
@@ -42,7 +42,7 @@ NOINLINE u64 cancel_awards(const Input *in) {
   return use_number(p, d->number);
 }
 
-/* The contract's account, at the address of its job; its lamports come from the buyer's purse. */
+/* Create the contract's account at its job's address, with lamports from the buyer's purse. */
 NOINLINE u64 create_contract(const Account *a, const Account *purse, const Input *in, const Key *job) {
   u64 rent, kept;
   REQUIRE(a->is_writable, E_NOT_WRITABLE);
@@ -52,7 +52,7 @@ NOINLINE u64 create_contract(const Account *a, const Account *purse, const Input
   TRY(rent_minimum(sizeof(Purse), &kept));
   REQUIRE(*purse->lamports >= kept + rent + WORKER_LAMPORTS, E_PURSE_LAMPORTS);
   TRY(create_funded(0, a, 0, sizeof(Contract), in->program));
-  *purse->lamports -= rent + WORKER_LAMPORTS; /* after the calls, which must find lamports as the runtime knows them */
+  *purse->lamports -= rent + WORKER_LAMPORTS; /* only after the calls, at which the runtime checks balances */
   *a->lamports += rent + WORKER_LAMPORTS;
   return 0;
 }
