@@ -15,8 +15,8 @@ from cyxnode.ledger.client.ledger import LedgerClient
 from cyxnode.ledger.client.rpc import FaucetRpc, Rpc
 from cyxnode.ledger.client.sender import send_and_confirm
 from cyxnode.ledger.runtime.addresses import TOKEN_PROGRAM, associated_token_address
-from cyxnode.ledger.runtime.parts import create_associated, meta
-from cyxnode.ledger.runtime.token import read_token_account, transfer_tokens
+from cyxnode.ledger.runtime.parts import meta
+from cyxnode.ledger.runtime.token import create_associated, read_token_account, transfer_tokens
 from cyxnode.ledger.wallet.faucet import request_airdrop
 from cyxnode.protocol.contract.instructions import Close, Release, Withdraw
 from cyxnode.protocol.envelope.identity import KeyPair

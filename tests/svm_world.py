@@ -22,7 +22,8 @@ from solders.transaction import Transaction
 from solders.transaction_metadata import FailedTransactionMetadata, TransactionMetadata
 from solders.transaction_status import InstructionErrorCustom, TransactionErrorInstructionError
 
-from cyxnode.ledger.runtime import addresses, parts
+from cyxnode.ledger.runtime import addresses
+from cyxnode.ledger.runtime.token import create_associated
 from cyxnode.protocol.units import NodeId
 
 START_SLOT, START_S = 1_000, 1_700_000_000
@@ -132,7 +133,7 @@ class Cluster:
             AccountMeta(self.admin.pubkey(), True, False),
         ]
         mint_to = Instruction(addresses.TOKEN_PROGRAM, b"\x07" + struct.pack("<Q", amount), accounts)
-        self.send([parts.create_associated(self.admin.pubkey(), owner, mint), mint_to], [self.admin])
+        self.send([create_associated(self.admin.pubkey(), owner, mint), mint_to], [self.admin])
 
     def data(self, address: Pubkey) -> bytes | None:
         """Bytes of an account; None when it is gone or empty."""

@@ -27,8 +27,9 @@ from ..runtime.addresses import (
     associated_token_address,
     program_data_address,
 )
-from ..runtime.parts import create_associated, key_bytes, meta, pack
+from ..runtime.parts import key_bytes, meta, pack
 from ..runtime.precompile import SignedMessage, ed25519
+from ..runtime.token import create_associated
 from .layout import config_address, contract_address, purse_address, registry_address, vault_address
 
 # Instruction numbers. The gaps below 18 are retired instructions, which `legacy/former.py` lists.

@@ -9,8 +9,7 @@ from solders.pubkey import Pubkey
 from solders.system_program import TransferParams, transfer
 
 from ..runtime.addresses import MEMO_PROGRAM, associated_token_address
-from ..runtime.parts import create_associated
-from ..runtime.token import mint_to
+from ..runtime.token import create_associated, mint_to
 
 
 def grant_instructions(

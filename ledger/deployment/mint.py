@@ -10,8 +10,7 @@ from solders.pubkey import Pubkey
 from ..client.rpc import Rpc
 from ..client.sender import LAMPORTS_PER_SIGNATURE, send_and_confirm
 from ..runtime.addresses import associated_token_address
-from ..runtime.parts import create_associated
-from ..runtime.token import MINT_BYTES, TOKEN_ACCOUNT_BYTES, create_mint, mint_to
+from ..runtime.token import MINT_BYTES, TOKEN_ACCOUNT_BYTES, create_associated, create_mint, mint_to
 
 _FREEZE_AUTHORITY_AT = 46  # a u32 that says whether there is one, then its key
 

@@ -18,8 +18,7 @@ from ..contracts.instructions import deposit
 from ..contracts.layout import LOCAL_PROGRAM_ID
 from ..limits import AIRDROP_MAX_LAMPORTS, FAUCET_MAX_MICRO_CYX
 from ..runtime.addresses import LOCAL_MINT, MEMO_PROGRAM, associated_token_address
-from ..runtime.parts import create_associated
-from ..runtime.token import mint_to
+from ..runtime.token import create_associated, mint_to
 from .chain import LocalChain
 
 

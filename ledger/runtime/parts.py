@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import struct
 
-from solders.instruction import AccountMeta, Instruction
+from solders.instruction import AccountMeta
 from solders.pubkey import Pubkey
 
 from ...protocol.errors import LocalError
 from ...protocol.limits.shared import ID_BYTES
-from .addresses import ASSOCIATED_TOKEN_PROGRAM, SYSTEM_PROGRAM, TOKEN_PROGRAM, associated_token_address
 
 
 def meta(key: Pubkey, *, writable: bool = False, signer: bool = False) -> AccountMeta:
@@ -32,16 +31,3 @@ def pack(layout: str, *values: int | bytes) -> bytes:
         raise LocalError(
             f"a number is out of range: {error}", field="instruction", fix="use a smaller number"
         ) from None
-
-
-def create_associated(payer: Pubkey, owner: Pubkey, mint: Pubkey) -> Instruction:
-    """Create a wallet's token account if it is missing; does nothing when it is there."""
-    accounts = [
-        meta(payer, writable=True, signer=True),
-        meta(associated_token_address(owner, mint), writable=True),
-        meta(owner),
-        meta(mint),
-        meta(SYSTEM_PROGRAM),
-        meta(TOKEN_PROGRAM),
-    ]
-    return Instruction(ASSOCIATED_TOKEN_PROGRAM, b"\x01", accounts)

@@ -1,8 +1,10 @@
-"""Builds SPL Token instructions, and decodes token accounts and mints."""
+"""Builds SPL Token instructions with solana-py, and decodes token accounts and mints.
+
+`spl` loads pydantic, which would slow the start of every command, so it is imported on first use.
+"""
 
 from __future__ import annotations
 
-import struct
 from dataclasses import dataclass
 from typing import Final
 
@@ -35,29 +37,42 @@ class TokenAccount:
 def create_mint(payer: Pubkey, mint: Pubkey, authority: Pubkey, rent: int) -> list[Instruction]:
     """Create a mint with six decimals and no freeze authority; `payer` and `mint` sign."""
     space = CreateAccountParams(from_pubkey=payer, to_pubkey=mint, lamports=rent, space=MINT_BYTES, owner=TOKEN_PROGRAM)
+    # This avoids `spl`, whose import would delay every new chain, and which pads the instruction with 32 zero bytes.
     data = bytes([_INITIALIZE_MINT2, CYX_DECIMALS]) + bytes(authority) + b"\0"
     return [create_account(space), Instruction(TOKEN_PROGRAM, data, [AccountMeta(mint, False, True)])]
 
 
+def create_associated(payer: Pubkey, owner: Pubkey, mint: Pubkey) -> Instruction:
+    """Create a wallet's associated token account, unless it already exists; `payer` signs."""
+    from spl.token import instructions
+
+    return instructions.create_idempotent_associated_token_account(payer, owner, mint)
+
+
 def mint_to(mint: Pubkey, destination: Pubkey, authority: Pubkey, amount: int) -> Instruction:
     """Mint `amount` base units into a token account; `authority` signs."""
-    accounts = [
-        AccountMeta(mint, False, True),
-        AccountMeta(destination, False, True),
-        AccountMeta(authority, True, False),
-    ]
-    return Instruction(TOKEN_PROGRAM, struct.pack("<BQ", MINT_TO, amount), accounts)
+    from spl.token import instructions, models
+
+    params = models.MintToParams(
+        program_id=TOKEN_PROGRAM, mint=mint, dest=destination, mint_authority=authority, amount=amount
+    )
+    return instructions.mint_to(params)
 
 
 def transfer_tokens(source: Pubkey, mint: Pubkey, destination: Pubkey, owner: Pubkey, amount: int) -> Instruction:
     """Move `amount` base units between token accounts; `owner` signs. The program checks mint and decimals."""
-    accounts = [
-        AccountMeta(source, False, True),
-        AccountMeta(mint, False, False),
-        AccountMeta(destination, False, True),
-        AccountMeta(owner, True, False),
-    ]
-    return Instruction(TOKEN_PROGRAM, struct.pack("<BQB", TRANSFER_CHECKED, amount, CYX_DECIMALS), accounts)
+    from spl.token import instructions, models
+
+    params = models.TransferCheckedParams(
+        program_id=TOKEN_PROGRAM,
+        source=source,
+        mint=mint,
+        dest=destination,
+        owner=owner,
+        amount=amount,
+        decimals=CYX_DECIMALS,
+    )
+    return instructions.transfer_checked(params)
 
 
 def read_token_account(data: bytes) -> TokenAccount | None:

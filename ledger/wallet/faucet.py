@@ -15,7 +15,7 @@ from ..client.sender import send_and_confirm
 from ..client.transaction import cause_text
 from ..limits import CONFIRM_POLL_MAX_S, CONFIRM_POLL_S, CONFIRM_TIMEOUT_S
 from ..runtime.addresses import MEMO_PROGRAM, associated_token_address
-from ..runtime.parts import create_associated
+from ..runtime.token import create_associated
 from ..runtime.token import transfer_tokens as transfer_instruction
 
 
