@@ -6,18 +6,16 @@ Such an account has the size of today's, and the parties and the pool at the sam
 from __future__ import annotations
 
 import struct
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from enum import IntEnum
 
 from solders.instruction import Instruction
 from solders.pubkey import Pubkey
 
-from ...protocol.contract.accounts import NO_DIGEST, Config, Contract, Terms
-from ...protocol.contract.draw import SIGNERS_MAX
-from ...protocol.contract.money import worker_pay
+from ...protocol.contract.accounts import NO_DIGEST, Config, Terms
 from ...protocol.contract.statements import job_id
 from ...protocol.errors import RemoteError
-from ...protocol.units import MicroCyx, NodeId
+from ...protocol.units import NodeId
 from ..contracts.instructions import CONVERT
 from ..contracts.layout import (
     CONTRACT_BYTES,
@@ -150,33 +148,6 @@ def decode_former(data: bytes) -> FormerContract:
         digest=digest,
         approvers=first_keys(approvers, approvals),
         bond=bond,
-    )
-
-
-def as_closed(former: FormerContract, config: Config, slot: int) -> Contract:
-    """Return the contract that a conversion in `slot` must leave. The former program stored no start slot."""
-    terms = replace(former.terms, judging_slots=config.waits.judging)
-    closed = Contract(
-        job=job_id(former.requester, terms.number),
-        requester=former.requester,
-        worker=former.worker,
-        terms=terms,
-        started_slot=0,
-        claims=int(former.claimed),
-        closed=True,
-    )
-    if not former.approved:
-        return closed
-    price = terms.work_price * former.units // terms.units
-    fees = (len(former.approvers) or FORMER_QUORUM * former.seated) * terms.fee
-    shortfall = worker_pay(price, 0) - worker_pay(price, fees)  # which the buyer paid then
-    return replace(
-        closed,
-        paid_units=former.units,
-        spent=MicroCyx(price + shortfall),
-        result=former.digest,
-        signers=former.approvers[:SIGNERS_MAX],
-        paid_slot=slot,
     )
 
 

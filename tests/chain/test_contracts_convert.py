@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -11,9 +12,14 @@ from solders.pubkey import Pubkey
 
 from contract_world import CLAIM_DEPOSIT, CYX, HOUR, MEMORY_MB, POOL, PROGRAM, refused, signs
 from cyxnode.ledger.contracts import layout
-from cyxnode.ledger.legacy.former import FormerState, as_closed, convert, decode_former, is_former
+from cyxnode.ledger.legacy.former import FORMER_QUORUM, FormerContract, FormerState, convert, decode_former, is_former
 from cyxnode.protocol.contract import instructions as ix
+from cyxnode.protocol.contract.accounts import Config, Contract
+from cyxnode.protocol.contract.draw import SIGNERS_MAX
+from cyxnode.protocol.contract.money import worker_pay
+from cyxnode.protocol.contract.statements import job_id
 from cyxnode.protocol.errors import RemoteError
+from cyxnode.protocol.units import MicroCyx
 from former_world import DIGEST, FALSE, OVERLOOKED, RIGHT
 from former_world import FormerWorld as W
 from refusals.table import other
@@ -45,6 +51,33 @@ REFUNDED: dict[str, Steps] = {
     "WITHHELD": (*SEATED, W.old_withhold),
     "WITHDRAWN": (*SEATED, W.old_withdraw),
 }
+
+
+def as_closed(former: FormerContract, config: Config, slot: int) -> Contract:
+    """Return the contract that a conversion in `slot` must leave. The former program stored no start slot."""
+    terms = replace(former.terms, judging_slots=config.waits.judging)
+    closed = Contract(
+        job=job_id(former.requester, terms.number),
+        requester=former.requester,
+        worker=former.worker,
+        terms=terms,
+        started_slot=0,
+        claims=int(former.claimed),
+        closed=True,
+    )
+    if not former.approved:
+        return closed
+    price = terms.work_price * former.units // terms.units
+    fees = (len(former.approvers) or FORMER_QUORUM * former.seated) * terms.fee
+    shortfall = worker_pay(price, 0) - worker_pay(price, fees)  # which the buyer paid then
+    return replace(
+        closed,
+        paid_units=former.units,
+        spent=MicroCyx(price + shortfall),
+        result=former.digest,
+        signers=former.approvers[:SIGNERS_MAX],
+        paid_slot=slot,
+    )
 
 
 def played(steps: Steps, fee: int = 50_000) -> W:
