@@ -30,12 +30,12 @@ from .limits import TOKENS_READ_PER_S_ASSUMED
 
 FOUND_WITHIN_S = 10.0
 ADDED_FOUND_WITHIN_S = 45.0  # for a model of this home's registry, which a running node may not have announced yet
-LOOK_AGAIN_S = 0.5
+POLL_INTERVAL_S = 0.5
 NAMES_SHOWN_MAX = 8
 ID_DIGITS_MIN = 8
 CONVERSATION_S = 600.0
 """The generation time that a conversation without a budget reserves. Unused time is not paid."""
-BEGIN_S = 1.0  # allowance for the time to first token on a busy node
+FIRST_TOKEN_S = 1.0  # allowance for the time to first token on a busy node
 Offers = Mapping[NodeId, Capability]  # what each live node offers
 
 
@@ -101,7 +101,7 @@ async def find_model(
             providers = model_named(name, offers)
             if providers is not None and len(providers.nodes) >= nodes:
                 break
-            await trio.sleep(LOOK_AGAIN_S)
+            await trio.sleep(POLL_INTERVAL_S)
     providers = model_named(name, offers)
     if providers is None:
         raise LocalError(f"no node serves {plain(name)}", field="model", fix=alternative_models(offers))
@@ -222,4 +222,4 @@ def work_mflop(task: InferTask, offer: ModelOffer) -> int:
     # A token covers at least one byte, so the byte count bounds the token count.
     prompt_tokens = max(len(prompt.encode()) for prompt in task.prompts) + len(task.system.encode())
     tokens = task.num_predict + prompt_tokens * PROMPT_TOKEN_UNITS / GENERATED_TOKEN_UNITS
-    return max(1, round(len(task.prompts) * (BEGIN_S + tokens / tokens_per_s(offer)) * REFERENCE_MFLOP_PER_S))
+    return max(1, round(len(task.prompts) * (FIRST_TOKEN_S + tokens / tokens_per_s(offer)) * REFERENCE_MFLOP_PER_S))

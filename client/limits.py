@@ -3,9 +3,9 @@
 EVALUATION_BATCH = 256
 TOKENS_READ_PER_S_ASSUMED = 50  # input throughput of an embedding model that its node has not measured yet
 JOBS_LISTED_MAX = 1_000
-STATUS_KEPT_S = 60.0  # how long the summary of a finished job is cached
+STATUS_CACHE_TTL_S = 60.0  # how long the summary of a finished job is cached
 CANDIDATES_SHOWN_MAX = 8  # job ids listed in the error for an ambiguous prefix
 PACKED_HEAD_MAX_BYTES = 1024**2  # the header of a packed job, which holds its order and terms
-NEWS_KEPT_MAX = 10_000  # events buffered per job for later readers
+BUFFERED_EVENTS_MAX = 10_000  # events buffered per job for later readers
 FOLLOWED_MAX = 64  # finished jobs whose events stay in memory
-ACCOUNTS_READ_S = 15.0  # how long a command that shows costs waits for the chain
+ACCOUNTS_READ_TIMEOUT_S = 15.0  # how long a command that shows costs waits for the chain

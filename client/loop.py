@@ -122,7 +122,7 @@ class OpenContext(Generic[T]):
             raise self.failure
 
 
-async def keep(context: AbstractAsyncContextManager[T]) -> OpenContext[T]:
+async def keep_open(context: AbstractAsyncContextManager[T]) -> OpenContext[T]:
     """Enter `context`, which stays open until it is closed or the program ends."""
     assert _loop is not None
     open_context: OpenContext[T] = await _loop.nursery.start(_hold, _loop, context)
@@ -140,7 +140,7 @@ async def share(key: Hashable, factory: Callable[[], AbstractAsyncContextManager
             return open_context
         if open_context is not None:
             await open_context.ended.wait()
-        shared[key] = await keep(factory())
+        shared[key] = await keep_open(factory())
         return shared[key]
 
 

@@ -29,7 +29,7 @@ from ...protocol.stored import FIRST_RELEASE
 from ...protocol.units import base58, format_cyx
 from ...scheduler.buyer.log.job_log import JobLog, archive_key
 from ...scheduler.legacy.first_release import STATE_AFTER_VERDICT, Concluded, JobEvidence, Kept, Moved, OldJob
-from ..limits import ACCOUNTS_READ_S
+from ..limits import ACCOUNTS_READ_TIMEOUT_S
 from .escrow_history import read_history
 from .jobs import old_job
 
@@ -67,14 +67,14 @@ async def conclude_jobs(folder: Path, rpc: str, jobs: Sequence[JobLog]) -> str:
     try:
         async with open_http_rpc(rpc) as client:
             for number, job in unfinished:
-                with trio.fail_after(ACCOUNTS_READ_S):
+                with trio.fail_after(ACCOUNTS_READ_TIMEOUT_S):
                     problem = await _conclude(client, job, folder.parent)
                 first_problem = first_problem or problem
                 if not problem:
                     with closing(open_buyer_journal(folder / "journal")) as journal:
                         journal.put(archive_key(number), archived_record(job))
     except trio.TooSlowError:
-        return f"the chain did not answer within {ACCOUNTS_READ_S:.0f} s"
+        return f"the chain did not answer within {ACCOUNTS_READ_TIMEOUT_S:.0f} s"
     except CyxError as error:
         return str(error)
     return first_problem

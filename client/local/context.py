@@ -16,7 +16,7 @@ from pathlib import Path
 from ...common.screen import is_watched
 from ...protocol.errors import LocalError
 from ..account import NAME, Account, surrounding
-from ..loop import OpenContext, call, call_async, close_shared, keep
+from ..loop import OpenContext, call, call_async, close_shared, keep_open
 from ..profile import Profile
 from ..seeds import SeedSources
 from .network import NODES_MAX, DemoNetwork, open_network
@@ -78,7 +78,7 @@ class LocalNetwork:
             raise LocalError("is already running", field="network", fix="make another one")
         home = Path(tempfile.mkdtemp(prefix="cyxnode-"))
         try:
-            self._network = await keep(open_network(home, self._count, self._log_line, self._endpoint))
+            self._network = await keep_open(open_network(home, self._count, self._log_line, self._endpoint))
         except BaseException:
             shutil.rmtree(home, ignore_errors=True)
             raise

@@ -19,7 +19,7 @@ from ...protocol.ports.ledger import Ledger
 from ...scheduler.buyer.bookkeeper import Bookkeeper
 from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.log.job_log import JobLog, read_job_logs
-from ..limits import ACCOUNTS_READ_S
+from ..limits import ACCOUNTS_READ_TIMEOUT_S
 from ..profile import load_key, program_id
 from ..world import SystemClock
 
@@ -34,7 +34,7 @@ async def update_jobs(folder: Path, rpc: str, program: str | None, jobs: Sequenc
         key = load_key(folder / "key.json") if has_key else KeyPair.generate()
         async with open_http_rpc(rpc) as client:
             ledger = LedgerClient(client, key, jobs[0].jobs[-1].program if program is None else program_id(program))
-            with trio.move_on_after(ACCOUNTS_READ_S):
+            with trio.move_on_after(ACCOUNTS_READ_TIMEOUT_S):
                 if (await ledger.config()).genesis not in {job_log.jobs[-1].genesis for job_log in jobs}:
                     return "the RPC endpoint belongs to another network"
                 with closing(open_buyer_journal(folder / "journal")) as journal:
@@ -45,7 +45,7 @@ async def update_jobs(folder: Path, rpc: str, program: str | None, jobs: Sequenc
                 return ""
     except CyxError as error:
         return str(error)
-    return f"the chain did not answer within {ACCOUNTS_READ_S:.0f} s"
+    return f"the chain did not answer within {ACCOUNTS_READ_TIMEOUT_S:.0f} s"
 
 
 async def update_accounts(folder: Path, ledger: Ledger) -> tuple[list[Contract], list[tuple[list[bytes], Money]]]:

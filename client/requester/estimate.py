@@ -78,7 +78,7 @@ def estimate_of(service: BuyerService, quote: Quote) -> Estimate:
     return replace(estimate, duration_low_s=min(durations), duration_high_s=max(durations))
 
 
-def repeated(estimate: Estimate, jobs: int, rounds: int) -> Estimate:
+def scale_estimate(estimate: Estimate, jobs: int, rounds: int) -> Estimate:
     """Scale one job's estimate to `jobs` equal jobs that run in `rounds` consecutive rounds."""
     factors = {"_micro_cyx": jobs, "low_s": rounds, "high_s": rounds}
     totals = {

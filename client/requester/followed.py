@@ -9,7 +9,7 @@ import trio
 
 from ...scheduler.buyer.job_run import JobRun
 from ...scheduler.buyer.request import News
-from ..limits import NEWS_KEPT_MAX
+from ..limits import BUFFERED_EVENTS_MAX
 
 
 @dataclass(slots=True)
@@ -26,7 +26,7 @@ class FollowedJob:
     failure: Exception | None = None
     encoded_answers: bytes | memoryview | None = None  # an inference result, as the bytes behind the receipt's CID
     event_count: int = 0  # includes events that the buffer has dropped
-    _events: deque[News] = field(default_factory=lambda: deque(maxlen=NEWS_KEPT_MAX))
+    _events: deque[News] = field(default_factory=lambda: deque(maxlen=BUFFERED_EVENTS_MAX))
     _changed: trio.Event = field(default_factory=trio.Event)
 
     @property

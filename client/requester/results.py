@@ -52,7 +52,7 @@ def check_free_space(folder: Path, needed_bytes: int) -> None:
         raise LocalError(message, field="output", fix="free some disk space, or choose another folder")
 
 
-def saver(folder: Path) -> Callable[[bytes | memoryview], Awaitable[None]]:
+def result_saver(folder: Path) -> Callable[[bytes | memoryview], Awaitable[None]]:
     """Return a callback that stores a result in `folder` before the buyer signs anything for it.
 
     The callback raises LocalError if it cannot write.

@@ -28,7 +28,7 @@ from ...scheduler.wire.supervision import plain_nursery
 from ..account import Account
 from ..cache import Cache
 from ..compose import connection
-from ..limits import ACCOUNTS_READ_S, FOLLOWED_MAX, JOBS_LISTED_MAX, STATUS_KEPT_S
+from ..limits import ACCOUNTS_READ_TIMEOUT_S, FOLLOWED_MAX, JOBS_LISTED_MAX, STATUS_CACHE_TTL_S
 from .estimate import Estimate, estimate_of
 from .finishing import finish, keep_checkpoint
 from .followed import FollowedJob
@@ -36,7 +36,7 @@ from .integrity import set_aside_damaged
 from .job_index import RESULTS, JobIndex
 from .locations import RESULTS_FOLDER, stored_location
 from .result import Result, read_result
-from .results import check_free_space, save_result, saver, writable
+from .results import check_free_space, result_saver, save_result, writable
 from .saved_checkpoints import written_checkpoints
 from .summary import JobSummary, summarise
 
@@ -73,7 +73,7 @@ class JobSession:
     observe: Callable[[News], None] | None = None
     opened_s: float = field(default_factory=trio.current_time)
     jobs: list[FollowedJob] = field(default_factory=list)
-    statuses: Cache[int, JobSummary] = field(default_factory=lambda: Cache(JOBS_LISTED_MAX, STATUS_KEPT_S))
+    statuses: Cache[int, JobSummary] = field(default_factory=lambda: Cache(JOBS_LISTED_MAX, STATUS_CACHE_TTL_S))
     metrics: Cache[int, Measured] = field(default_factory=lambda: Cache(JOBS_LISTED_MAX, math.inf))
 
     async def estimate(self, request: JobRequest) -> Estimate:
@@ -122,7 +122,7 @@ class JobSession:
 
     async def summaries(self, limit: int) -> tuple[JobSummary, ...]:
         """Return up to `limit` jobs, newest first, with costs read from the chain when this process joined or later."""
-        with trio.move_on_after(ACCOUNTS_READ_S):
+        with trio.move_on_after(ACCOUNTS_READ_TIMEOUT_S):
             await self.service.funds.books.looked.wait()
         summaries = [await self._summary(number) for number in numbers_kept(self.service.party.journal)[:limit]]
         return tuple(summary for summary in summaries if summary is not None)
@@ -283,7 +283,7 @@ class JobSession:
 
         failure: Exception | None = LocalError("is detached", field="job", fix="request its result to resume it")
         try:
-            with job.scope, self.service.running(saver(results), on_event) as job.run:
+            with job.scope, self.service.running(result_saver(results), on_event) as job.run:
                 job.run.keep_checkpoint = partial(keep_checkpoint, job.run.record, results)
                 result = await work(job.run)
                 save_result(result, results)

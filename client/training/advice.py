@@ -33,7 +33,7 @@ class Candidate:
     rank: int
 
 
-def advised(
+def add_advice(
     refusal: NoNodeFits,
     job: Candidate,
     user_settings: Changes,

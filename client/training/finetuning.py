@@ -23,7 +23,7 @@ from ...scheduler.buyer.request import in_mb
 from ...scheduler.buyer.terms import terms_of
 from ..requester.client import Client, in_session
 from ..requester.session import JobSession
-from .advice import Candidate, Changes, advised
+from .advice import Candidate, Changes, add_advice
 from .preflight import check_settings
 from .training import check_by_shapes
 
@@ -72,7 +72,7 @@ class Finetuning:
 
         user_settings = self._training | {name: getattr(self._settings, name) for name in _ADAPTER_SETTINGS}
         job = candidate(self.prepared, self.terms, self.config)
-        return advised(refusal, job, user_settings, capture, as_flags=self._as_flags)
+        return add_advice(refusal, job, user_settings, capture, as_flags=self._as_flags)
 
     @contextmanager
     def advising(self) -> Iterator[None]:

@@ -31,7 +31,7 @@ from .following import follow, tracking
 from .preflight import check_data, check_settings
 
 
-class Buying(TermKeywords, total=False):
+class PredictOptions(TermKeywords, total=False):
     """Optional keywords of `predict` for jobs on the network."""
 
     batch_size: int  # examples that are computed, verified and paid together (default 32)
@@ -67,7 +67,7 @@ class Predictions:
 def predict(module: nn.Module, data: Any, *, size: int | None = None) -> Tensor: ...
 @overload
 def predict(
-    module: nn.Module, data: Any, *, budget: str | float, size: int | None = None, **more: Unpack[Buying]
+    module: nn.Module, data: Any, *, budget: str | float, size: int | None = None, **more: Unpack[PredictOptions]
 ) -> Predictions: ...
 def predict(
     module: nn.Module,
@@ -75,7 +75,7 @@ def predict(
     *,
     budget: str | float | None = None,
     size: int | None = None,
-    **more: Unpack[Buying],
+    **more: Unpack[PredictOptions],
 ) -> Tensor | Predictions:
     """Run `module` in `eval()` mode on `data` and return the outputs in order.
 
@@ -90,10 +90,10 @@ def predict(
     examples = model_inputs(module, load_named(data, size=size))
     if budget is None:
         return outputs(module, examples)
-    return buy(wanted(module, examples, budget, more), examples.columns.rows, more)
+    return predict_on_network(capture_prediction(module, examples, budget, more), examples.columns.rows, more)
 
 
-def check_prediction(data: Any, budget: str | float | None, options: Buying) -> None:
+def check_prediction(data: Any, budget: str | float | None, options: PredictOptions) -> None:
     """Raise for a missing file or network, and for settings that a prediction on this machine would ignore."""
     if budget is not None:
         check_settings({**options, "budget": budget})
@@ -116,7 +116,9 @@ def outputs(module: nn.Module, examples: ModelInputs) -> Tensor:
     return torch.cat(batch_outputs)
 
 
-def wanted(module: nn.Module, examples: ModelInputs, budget: str | float, options: Buying) -> JobRequest:
+def capture_prediction(
+    module: nn.Module, examples: ModelInputs, budget: str | float, options: PredictOptions
+) -> JobRequest:
     """Capture a prediction job. Raises LocalError if no node would accept it."""
     try:
         return prediction_request(
@@ -130,7 +132,7 @@ def wanted(module: nn.Module, examples: ModelInputs, budget: str | float, option
         raise error.with_traceback(None) from None  # the message cites the user's line; our frames hide it
 
 
-def buy(request: JobRequest, rows: int, options: Buying) -> Predictions:
+def predict_on_network(request: JobRequest, rows: int, options: PredictOptions) -> Predictions:
     """Submit a prediction job with `rows` examples and wait for its outputs.
 
     Warns if some outputs are missing, and raises ExecutionFailed if there are none.

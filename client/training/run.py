@@ -23,7 +23,7 @@ from ...frontend.jobs.predictions import model_inputs
 from ..requester.result import Result
 from .chart import DERIVED, draw
 from .following import end_metrics
-from .predict import Buying, Predictions, buy, check_prediction, outputs, wanted
+from .predict import Predictions, PredictOptions, capture_prediction, check_prediction, outputs, predict_on_network
 
 Module = TypeVar("Module", bound=nn.Module)
 
@@ -128,10 +128,10 @@ class Run:
     def predict(self, data: Any, *, size: int | None = None) -> Tensor: ...
     @overload
     def predict(
-        self, data: Any, *, budget: str | float, size: int | None = None, **more: Unpack[Buying]
+        self, data: Any, *, budget: str | float, size: int | None = None, **more: Unpack[PredictOptions]
     ) -> Predictions: ...
     def predict(
-        self, data: Any, *, budget: str | float | None = None, size: int | None = None, **more: Unpack[Buying]
+        self, data: Any, *, budget: str | float | None = None, size: int | None = None, **more: Unpack[PredictOptions]
     ) -> Tensor | Predictions:
         """Return the trained module's output for each example; see `cyxnode.predict`. For a table, only the columns
         used in training are read."""
@@ -144,8 +144,8 @@ class Run:
             examples = model_inputs(module, columns, train)
             if budget is None:
                 return outputs(module, examples)
-            request = wanted(module, examples, budget, more)
-        return buy(request, examples.columns.rows, more)
+            request = capture_prediction(module, examples, budget, more)
+        return predict_on_network(request, examples.columns.rows, more)
 
     @contextmanager
     def trained(self) -> Iterator[nn.Module]:

@@ -20,7 +20,7 @@ from ...frontend.request import training_request
 from ...protocol.errors import ExecutionFailed, LocalError
 from ...scheduler.buyer.terms import JobTerms, terms_of
 from ..requester.client import Client
-from ..requester.estimate import Estimate, repeated
+from ..requester.estimate import Estimate, scale_estimate
 from ..requester.finishing import finish
 from ..requester.locations import RESULTS_FOLDER
 from ..requester.pinning import check_pin
@@ -51,7 +51,7 @@ class Training:
     def estimate(self, client: Client) -> Estimate:
         if self.team is None:
             return client.estimate(self.request)
-        return repeated(client.estimate(self.team.first_round[0]), self.team.jobs, self.team.rounds)
+        return scale_estimate(client.estimate(self.team.first_round[0]), self.team.jobs, self.team.rounds)
 
     def run(self, client: Client, tracker: ProgressTracker, *, pin: bool = False) -> tuple[Result, list[Result]]:
         """Train, and return the overall result and the result of each job. See `follow` for interruptions."""

@@ -50,7 +50,7 @@ class AccountInfo(msgspec.Struct):
     lamports: Count
 
 
-class Listed(msgspec.Struct):
+class KeyedAccount(msgspec.Struct):
     pubkey: str
     account: AccountInfo
 

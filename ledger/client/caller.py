@@ -18,7 +18,7 @@ from ..limits import (
     CHAIN_RETRY_MAX_S,
     CONFIRM_POLL_S,
     RATE_LIMITED_TRIES,
-    RESTART_PATIENCE_S,
+    RESTART_TIMEOUT_S,
     RETRY_AFTER_DEFAULT_S,
     RETRY_AFTER_MAX_S,
 )
@@ -77,7 +77,7 @@ class RpcCaller:
             except _ServerDown as outage:
                 # A server that has answered before is restarting, or has closed an idle connection. Writes are never
                 # retried here, because the first copy may have arrived.
-                retry_deadline = min(retry_deadline, trio.current_time() + RESTART_PATIENCE_S)
+                retry_deadline = min(retry_deadline, trio.current_time() + RESTART_TIMEOUT_S)
                 if request.method in _WRITES or not self._has_responded or trio.current_time() >= retry_deadline:
                     raise ChainUnreachable(self._redact(str(outage))) from None
                 await trio.sleep(pause_s)

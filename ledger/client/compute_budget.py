@@ -54,7 +54,7 @@ def fee_of(instructions: Sequence[Instruction], signers: int) -> int:
     return LAMPORTS_PER_SIGNATURE * (signers + precompile_signatures) + priority
 
 
-async def going_price(rpc: Rpc, instructions: Sequence[Instruction]) -> int:
+async def market_price(rpc: Rpc, instructions: Sequence[Instruction]) -> int:
     """Return the 75th percentile of recent priority fees on the writable accounts, in micro-lamports per unit.
 
     It is 0 if the policy disables priority fees or the cluster reports none.
@@ -69,7 +69,7 @@ async def going_price(rpc: Rpc, instructions: Sequence[Instruction]) -> int:
     return fees[len(fees) * 3 // 4] if fees else 0
 
 
-def raised(price: int, misses: int) -> int:
+def escalate_price(price: int, misses: int) -> int:
     """Return the unit price to offer after `misses` attempts have expired."""
     if not misses:
         return price
@@ -85,7 +85,7 @@ def out_of_units(error: Any) -> bool:
     return False
 
 
-def priced(units: int, price: int, fee_max_lamports: int) -> list[Instruction]:
+def budget_instructions(units: int, price: int, fee_max_lamports: int) -> list[Instruction]:
     """Return the budget instructions for a transaction that used `units` in simulation, with a capped priority fee."""
     limit = min(COMPUTE_UNITS_MAX, units * COMPUTE_UNITS_MARGIN_PERCENT // 100 + BUDGET_UNITS)
     return set_budget(limit, min(price, fee_max_lamports * _MICRO // limit))

@@ -24,8 +24,8 @@ from .answers import (
     AccountInfo,
     Count,
     Fee,
+    KeyedAccount,
     LatestBlockhash,
-    Listed,
     PerformanceSample,
     RpcCall,
     SignatureStatus,
@@ -44,7 +44,7 @@ T = TypeVar("T")
 Options = dict[str, Any]
 _BASE64 = {"encoding": "base64"}
 _ONE_OR_MORE_ACCOUNTS: Any = ValueAtSlot[list[AccountInfo | None] | AccountInfo | None]
-_PROGRAM_ACCOUNTS: Any = ValueAtSlot[list[Listed]] | list[Listed]  # some endpoints ignore withContext
+_PROGRAM_ACCOUNTS: Any = ValueAtSlot[list[KeyedAccount]] | list[KeyedAccount]  # some endpoints ignore withContext
 _TRANSACTION: Any = dict[str, Any] | None
 TRANSACTION_VERSION_MAX = 1
 
@@ -142,7 +142,7 @@ class JsonRpc:
         return self._timer.measured
 
     async def slot_ms(self) -> int:
-        if trio.current_time() - self._sampled_at > limits.SLOT_SAMPLES_KEPT_S:
+        if trio.current_time() - self._sampled_at > limits.SLOT_SAMPLES_TTL_S:
             self._sampled_at = trio.current_time()
             # On failure, the timer keeps its earlier samples or times the slots of other responses.
             with suppress(ChainUnreachable):
@@ -158,7 +158,7 @@ class JsonRpc:
 
     async def rent(self, size: int) -> int:
         fetched_at, lamports = self._rents.get(size, (-math.inf, 0))
-        if trio.current_time() - fetched_at > limits.RENT_KEPT_S:
+        if trio.current_time() - fetched_at > limits.RENT_TTL_S:
             lamports = await self._call("getMinimumBalanceForRentExemption", [size], Count)
             self._rents[size] = trio.current_time(), lamports
         return lamports
@@ -202,7 +202,7 @@ class JsonRpc:
 
     async def prioritization_fees(self, addresses: Sequence[bytes]) -> list[int]:
         """Return recent priority fees. Under a rate limit, the last response is briefly reused for any accounts."""
-        if not self._limiter.limited or trio.current_time() - self._fees_at > limits.FEES_KEPT_S:
+        if not self._limiter.limited or trio.current_time() - self._fees_at > limits.FEES_TTL_S:
             names = [base58(address) for address in addresses]
             fees = await self._call("getRecentPrioritizationFees", [names], list[Fee], urgent=True)
             self._fees = [fee.prioritization_fee for fee in fees]
@@ -231,7 +231,7 @@ class JsonRpc:
     async def transaction(self, signature: str) -> dict[str, Any] | None:
         """Fetch a transaction. The method takes no minContextSlot, so a miss is retried in case the server lags."""
         options = {**_BASE64, "commitment": "confirmed", "maxSupportedTransactionVersion": TRANSACTION_VERSION_MAX}
-        for pause_s in (0, *limits.BEHIND_PAUSES_S):
+        for pause_s in (0, *limits.BEHIND_BACKOFF_S):
             await trio.sleep(pause_s)
             transaction: dict[str, Any] | None = await self._call("getTransaction", [signature, options], _TRANSACTION)
             if transaction is not None:
@@ -242,7 +242,7 @@ class JsonRpc:
 
     async def _read(self, build: Callable[[Options], RpcCall], kind: type[T], *, urgent: bool = False) -> T:
         """Make a monotonic read, retrying for a limited time while the server is behind."""
-        deadline = trio.current_time() + limits.REPLAY_PATIENCE_S
+        deadline = trio.current_time() + limits.REPLAY_TIMEOUT_S
         tries = 0
         while True:
             try:
@@ -250,7 +250,7 @@ class JsonRpc:
             except RpcBehind:
                 if trio.current_time() >= deadline:
                     raise
-            pause_s = limits.BEHIND_PAUSES_S[min(tries, len(limits.BEHIND_PAUSES_S) - 1)]
+            pause_s = limits.BEHIND_BACKOFF_S[min(tries, len(limits.BEHIND_BACKOFF_S) - 1)]
             tries = tries + 1
             if tries % 5 != 2 or self._genesis == await self.genesis_hash():  # the chain may have been reset
                 await trio.sleep(pause_s)

@@ -54,11 +54,11 @@ from ..limits import (
     CATCH_UP_TIMEOUT_S,
     CHAIN_RETRY_MAX_S,
     CHECK_IN_ATTEMPTS_MAX,
-    HISTORY_PAUSES_S,
+    HISTORY_BACKOFF_S,
     ROLLBACK_SLOTS,
     RPC_ACCOUNTS_MAX,
     SEND_TIMEOUT_S,
-    SIGNED_KNOWN_MAX,
+    SIGNATURES_CACHED_MAX,
 )
 from ..runtime.addresses import (
     ED25519_PRECOMPILE,
@@ -91,7 +91,7 @@ class LedgerClient:
         self._signer = key.node_id
         self._program = Pubkey.from_bytes(program)
         self._config: Config | None = None
-        self._sent_fees = BoundedDict[str, int](SIGNED_KNOWN_MAX)
+        self._sent_fees = BoundedDict[str, int](SIGNATURES_CACHED_MAX)
         self._slot_ms = SLOT_MS_UNMEASURED
         self._memory = ChainMemory()
         # Other parties' contracts that were read recently.
@@ -188,7 +188,7 @@ class LedgerClient:
         with suppress(RpcRefused):
             if (first := await calls.first()) is None or former_history.started_by(first) is None:
                 return None
-            for pause_s in (0, *HISTORY_PAUSES_S):
+            for pause_s in (0, *HISTORY_BACKOFF_S):
                 await trio.sleep(pause_s)
                 former = former_history.replay(await calls.all())
                 if former is not None and former.finished_slot is not None:

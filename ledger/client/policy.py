@@ -13,7 +13,7 @@ from ..limits import PRIORITY_FEE_MAX_LAMPORTS, PUBLIC_CALLS_MAX, PUBLIC_METHOD_
 Level = Literal["processed", "confirmed", "finalized"]
 LEVELS: Final[tuple[Level, ...]] = ("processed", "confirmed", "finalized")
 """Solana's commitment levels, each including those before it. A `processed` transaction can be rolled back."""
-WaitedFor = Literal["confirmed", "finalized"]
+Commitment = Literal["confirmed", "finalized"]
 PRIORITY_FEE_LIMIT_LAMPORTS = 1_000_000_000
 RATE_LIMIT_VARIABLE = "CYXNODE_RPC_RATE_LIMIT"
 
@@ -39,7 +39,7 @@ class SendPolicy:
     a chain in this process, which schedules nothing. A `rate_limit` of None is taken from RATE_LIMIT_VARIABLE.
     """
 
-    commitment: WaitedFor = "confirmed"
+    commitment: Commitment = "confirmed"
     priority_fee_max_lamports: int = PRIORITY_FEE_MAX_LAMPORTS
     compute_limit: bool = True
     rate_limit: RateSetting | None = None

@@ -14,11 +14,11 @@ from typing import TypeVar
 import trio
 
 from ..limits import (
-    ADVERTISED_LIMIT_KEPT_S,
+    ADVERTISED_LIMIT_TTL_S,
     BUDGET_LOCK_RETRY_S,
     BUDGET_LOCK_TRIES,
     CHAIN_REQUEST_TIMEOUT_S,
-    INFERRED_LIMIT_KEPT_S,
+    INFERRED_LIMIT_TTL_S,
     RATE_BURST_SHARE,
     RATE_PACED_SHARE,
     RATE_USED_SHARE,
@@ -106,7 +106,7 @@ class RateLimiter:
 
         def learn(budget: Budget, now: float) -> None:
             budget.limits = (budget.limits if budget.limits_until > now else {}) | limits
-            budget.limits_until = max(budget.limits_until, now + ADVERTISED_LIMIT_KEPT_S)
+            budget.limits_until = max(budget.limits_until, now + ADVERTISED_LIMIT_TTL_S)
             if was_unlimited:
                 budget.calls.append((now + RATE_WINDOW_S, method))
 
@@ -117,7 +117,7 @@ class RateLimiter:
 
         def pause(budget: Budget, now: float) -> None:
             budget.paused_until = max(budget.paused_until, now + seconds)
-            budget.limits_until = max(budget.limits_until, now + INFERRED_LIMIT_KEPT_S)
+            budget.limits_until = max(budget.limits_until, now + INFERRED_LIMIT_TTL_S)
 
         self._assume_public = True
         await self._update_budget(pause)

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, suppress
 import trio
 
 from ...protocol.errors import ChainReset, TransientError
-from ..limits import GENESIS_LOOKS, GENESIS_READ_S
+from ..limits import GENESIS_MISMATCHES_MAX, GENESIS_READ_S
 from .ledger import LedgerClient
 
 
@@ -22,7 +22,7 @@ async def on_one_chain(ledger: LedgerClient) -> AsyncIterator[bytes]:
 
     async def watch() -> None:
         mismatches = 0
-        while mismatches < GENESIS_LOOKS:
+        while mismatches < GENESIS_MISMATCHES_MAX:
             await trio.sleep(GENESIS_READ_S)
             with suppress(TransientError):
                 mismatches = mismatches + 1 if await ledger.genesis() != genesis else 0

@@ -28,7 +28,7 @@ from ..limits import (
     CONFIRM_POLL_MAX_S,
     CONFIRM_POLL_S,
     CONFIRM_TIMEOUT_S,
-    EXPIRY_ASKED_AFTER_S,
+    EXPIRY_CHECK_DELAY_S,
     LIMITED_POLL_S,
     LIMITED_RESEND_POLLS,
     RESEND_POLLS,
@@ -37,7 +37,7 @@ from ..limits import (
     TRANSACTION_MAX_BYTES,
 )
 from .compute_budget import LAMPORTS_PER_SIGNATURE as LAMPORTS_PER_SIGNATURE
-from .compute_budget import fee_of, going_price, out_of_units, priced, raised, without_budget
+from .compute_budget import budget_instructions, escalate_price, fee_of, market_price, out_of_units, without_budget
 from .rpc import Blockhash, Rpc, RpcBehind, TransactionFault, TransactionStatus
 
 
@@ -130,8 +130,8 @@ async def _budget(
         raise TransactionFault(simulation.error, logs=simulation.logs)
     if simulation.error is not None or not simulation.units:
         return []
-    price = raised(await going_price(rpc, instructions), misses)
-    return priced(headroom * simulation.units, price, rpc.policy.priority_fee_max_lamports)
+    price = escalate_price(await market_price(rpc, instructions), misses)
+    return budget_instructions(headroom * simulation.units, price, rpc.policy.priority_fee_max_lamports)
 
 
 class _Submission:
@@ -179,7 +179,7 @@ class _Submission:
         status = await self._poll_status(self._polls if self._processed else await self._send())
         self._processed = status is not None
         if status is None:
-            is_young = rpc.poll_s and trio.current_time() - self._began_s < EXPIRY_ASKED_AFTER_S
+            is_young = rpc.poll_s and trio.current_time() - self._began_s < EXPIRY_CHECK_DELAY_S
             expiry_slot = None if is_young else await rpc.blockhash_expired(transaction.blockhash)
             if expiry_slot is None:
                 self._extend_timeout()

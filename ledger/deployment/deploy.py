@@ -24,7 +24,7 @@ from . import loader
 from .loader import BUFFER_HEADER_BYTES, PROGRAM_BYTES, PROGRAM_DATA_HEADER_BYTES, ProgramData
 
 EXTENSION_MIN_BYTES = 10_240  # the loader's minimum extension (SIMD-0431)
-Told = Callable[[int, int], None]  # called with (uploaded chunks, total chunks)
+ProgressCallback = Callable[[int, int], None]  # called with (uploaded chunks, total chunks)
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +78,7 @@ async def install_or_upgrade(
     *,
     upgrade: bool = False,
     reserve: int = 0,
-    on_progress: Told = lambda uploaded, total: None,
+    on_progress: ProgressCallback = lambda uploaded, total: None,
 ) -> int:
     """Install `elf` at the program's address unless it is already there, and return the number of transactions.
 
@@ -119,7 +119,7 @@ async def deploy_program(
     elf: bytes,
     *,
     parallel: int = 1,
-    on_progress: Told = lambda uploaded, total: None,
+    on_progress: ProgressCallback = lambda uploaded, total: None,
 ) -> int:
     """Install `elf` at `program`'s address with `payer` as upgrade authority; returns the number of transactions.
 
@@ -141,7 +141,7 @@ async def upgrade_program(
     deployment: ProgramData,
     *,
     parallel: int = 1,
-    on_progress: Told = lambda uploaded, total: None,
+    on_progress: ProgressCallback = lambda uploaded, total: None,
     leave_slot: Callable[[Rpc, int], Awaitable[None]] | None = None,
 ) -> int:
     """Replace the installed code, and return the number of transactions.
@@ -176,7 +176,7 @@ async def upload(
     elf: bytes,
     *,
     parallel: int = 1,
-    on_progress: Told = lambda uploaded, total: None,
+    on_progress: ProgressCallback = lambda uploaded, total: None,
 ) -> int:
     """Write `elf` to the buffer, up to `parallel` chunks at a time, and return the number of transactions."""
     account = await rpc.get_account(bytes(buffer.pubkey()))

@@ -36,7 +36,7 @@ _DIVISOR_AT = 3  # offset of the deposit divisor in Config
 _log = structlog.get_logger()
 
 
-async def found(rpc: Rpc, authority: Keypair, program: Pubkey, config: Config) -> bool:
+async def initialise_program(rpc: Rpc, authority: Keypair, program: Pubkey, config: Config) -> bool:
     """Create Config, the vault and the treasury's escrow account, and return whether they are new.
 
     Raises LocalError if they already exist with different terms, and otherwise the errors of `send_and_confirm`.
@@ -80,13 +80,13 @@ async def require_mint(rpc: Rpc, mint: bytes) -> None:
         raise LocalError(f"{base58(mint)} {problem}", field="mint", fix=fix)
 
 
-async def founding_cost(rpc: Rpc) -> int:
+async def initialisation_cost(rpc: Rpc) -> int:
     """Return the lamports that initialising the program costs in rent and fees."""
     rents = [await rpc.rent(size) for size in (CONFIG_BYTES, TOKEN_ACCOUNT_BYTES, PURSE_BYTES)]
     return sum(rents) + LAMPORTS_PER_SIGNATURE + rpc.policy.priority_fee_max_lamports
 
 
-async def found_local(cluster: LocalChain, waits: Waits | None) -> None:
+async def initialise_local_program(cluster: LocalChain, waits: Waits | None) -> None:
     """Deploy and initialise the program on a local chain if needed, or upgrade that of an earlier release.
 
     Raises LocalError if the chain already has different `waits`.
@@ -112,7 +112,7 @@ async def found_local(cluster: LocalChain, waits: Waits | None) -> None:
         place_stake=PLACE_STAKE,
         waits=waits or waits_at(await rpc.slot_ms()),
     )
-    await found(rpc, faucet, Pubkey.from_bytes(LOCAL_PROGRAM_ID), config)
+    await initialise_program(rpc, faucet, Pubkey.from_bytes(LOCAL_PROGRAM_ID), config)
 
 
 async def _upgrade_local(cluster: LocalChain) -> None:

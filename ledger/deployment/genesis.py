@@ -12,7 +12,7 @@ from ..local.chain import LocalChain
 from ..runtime.addresses import LOCAL_MINT, local_keypair
 from ..runtime.token import MINT_BYTES, create_mint
 from ..server.direct import DirectRpc
-from .founding import found_local
+from .founding import initialise_local_program
 
 
 async def ensure_genesis(cluster: LocalChain, *, bare: bool = False, waits: Waits | None = None) -> None:
@@ -28,4 +28,4 @@ async def ensure_genesis(cluster: LocalChain, *, bare: bool = False, waits: Wait
         instructions = create_mint(faucet.pubkey(), mint.pubkey(), faucet.pubkey(), await rpc.rent(MINT_BYTES))
         await send_and_confirm(rpc, instructions, [faucet, mint])
     if not bare:
-        await found_local(cluster, waits)
+        await initialise_local_program(cluster, waits)

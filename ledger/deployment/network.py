@@ -19,7 +19,7 @@ from ..client.rpc import Rpc, TransactionFault
 from .conversion import convert_contracts
 from .deploy import (
     Cost,
-    Told,
+    ProgressCallback,
     buffer_key,
     deployment_cost,
     give_up_authority,
@@ -28,7 +28,7 @@ from .deploy import (
     verify_program,
     wait_for_slot_after,
 )
-from .founding import found, founding_cost, read_config, require_mint, require_same_terms
+from .founding import initialisation_cost, initialise_program, read_config, require_mint, require_same_terms
 from .mint import ensure_mint, freeze_authority, mint_cost, mint_key
 from .waits import measure_slot_ms, require_same_waits, waits_at
 
@@ -73,7 +73,11 @@ class DeploymentResult:
 
 
 async def deploy_network(
-    rpc: Rpc, plan: DeploymentPlan, *, warn: Callable[[str], None], progress: Told = lambda uploaded, total: None
+    rpc: Rpc,
+    plan: DeploymentPlan,
+    *,
+    warn: Callable[[str], None],
+    progress: ProgressCallback = lambda uploaded, total: None,
 ) -> DeploymentResult:
     """Carry `plan` out. A plan that cannot succeed raises LocalError before anything is paid.
 
@@ -135,7 +139,7 @@ async def remaining_cost(rpc: Rpc, plan: DeploymentPlan) -> Cost:
 async def _cost_after_upload(rpc: Rpc, plan: DeploymentPlan) -> int:
     if plan.terms is None or await read_config(rpc, plan.program.pubkey()) is not None:
         return 0
-    return await founding_cost(rpc) + (await mint_cost(rpc) if plan.terms.mint is None else 0)
+    return await initialisation_cost(rpc) + (await mint_cost(rpc) if plan.terms.mint is None else 0)
 
 
 async def _check(
@@ -165,7 +169,7 @@ async def _check(
 
 
 async def _apply(
-    rpc: Rpc, plan: DeploymentPlan, config: Config | None, progress: Told, warn: Callable[[str], None]
+    rpc: Rpc, plan: DeploymentPlan, config: Config | None, progress: ProgressCallback, warn: Callable[[str], None]
 ) -> tuple[int, bytes | None]:
     """Attempt all steps once. Returns the number of upload and conversion transactions, and the upgrade authority."""
     payer = plan.payer
@@ -180,7 +184,7 @@ async def _apply(
     if terms is not None and config is not None:
         if terms.mint is None:
             await ensure_mint(rpc, payer, mint_key(payer, address), terms.supply)
-        await found(rpc, payer, address, config)
+        await initialise_program(rpc, payer, address, config)
     if plan.upgrade and config is not None:
         try:
             transaction_count += await convert_contracts(rpc, payer, address, config)

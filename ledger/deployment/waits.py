@@ -17,7 +17,7 @@ from ..limits import SLOT_TIMING_S
 DEFAULT_WAITS_S: Mapping[str, int] = {name: slots * SLOT_MS // 1_000 for name, slots in asdict(Waits()).items()}
 WAIT_MIN_S = 10
 WAIT_MAX_S = 365 * 86_400
-SAME_WITHIN = 0.2  # relative tolerance, because measurements of the slot time vary
+WAIT_TOLERANCE = 0.2  # relative tolerance, because measurements of the slot time vary
 _UNITS_S = {"d": 86_400, "h": 3_600, "m": 60, "s": 1}
 _RENAMED = {"work_grace": "notice", "redraw": "judging"}
 _REMOVED = ("verdict", "objection")
@@ -85,7 +85,7 @@ def require_same_waits(existing: Waits, slot_ms: int, overrides_s: Mapping[str, 
     """Raise LocalError if an existing network's deadlines differ from the requested ones."""
     for name, seconds in overrides_s.items():
         actual_s = getattr(existing, name) * slot_ms / 1_000
-        if abs(actual_s - seconds) > SAME_WITHIN * seconds:
+        if abs(actual_s - seconds) > WAIT_TOLERANCE * seconds:
             text = (
                 "the Solana program is permanently initialised with "
                 f"{name.replace('_', '-')}={format_duration(actual_s)}"

@@ -23,7 +23,7 @@ LAMPORTS_PER_MICRO_CYX = 4  # SOL is limited in proportion: 2 SOL go with 500 CY
 GRANT_COUNTED_MIN = 50 * MICRO
 """The minimum that a grant counts toward the address and daily limits, since each costs a record and account rent."""
 ADDRESS_DAY_SHARE = 10  # without a lifetime limit per address, each gets a tenth of the network's daily limit
-ADDRESS_DAY_LEAST = 1_000 * MICRO  # enough for one provider and one buyer
+ADDRESS_DAY_MIN = 1_000 * MICRO  # enough for one provider and one buyer
 ADDRESS_DAY_GRANTS_MAX = 200
 DAY_LAMPORTS_MAX = 200 * 10**9  # applies without a lifetime limit per address, since SOL buys space on disk
 _FORMER_DEFAULTS = {"faucet_per_key": 500 * MICRO, "faucet_per_address": 1_000 * MICRO, "faucet_per_day": 5_000 * MICRO}
@@ -59,7 +59,7 @@ class MemberLimits(msgspec.Struct, frozen=True, kw_only=True):
         """Return one address's daily limit in micro-CYX or lamports, or None if it has a lifetime limit instead."""
         if self.faucet_per_address is not None:
             return None
-        return max(ADDRESS_DAY_LEAST * _scale(currency), self.per_day(currency) // ADDRESS_DAY_SHARE)
+        return max(ADDRESS_DAY_MIN * _scale(currency), self.per_day(currency) // ADDRESS_DAY_SHARE)
 
     def per_day(self, currency: Currency) -> int:
         """Return the whole network's daily limit in micro-CYX or lamports."""

@@ -16,7 +16,7 @@ from ..client.past_transaction import PastTransaction, read_transaction, signatu
 from ..contracts.layout import purse_address
 from ..runtime.addresses import associated_token_address
 from .movements import ContractHistory, Movement, movements
-from .words import WalletView, failure, job_account, words
+from .words import WalletView, describe_transaction, failure_text, job_account
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +58,7 @@ async def read_history(
         signatures_and_slots(await rpc.signatures(address, limit=limit, before=before))
         for address in (wallet, bytes(tokens), bytes(purse))
     ]
-    responses = [await read_transaction(rpc, signature) for signature in merged(lists)[:limit]]
+    responses = [await read_transaction(rpc, signature) for signature in merge_signatures(lists)[:limit]]
     transactions = [transaction for transaction in responses if transaction is not None]
     view = WalletView(wallet, mint, program, bytes(purse))
     view = replace(view, job_ids=await _job_ids(history, view, transactions))
@@ -68,7 +68,7 @@ async def read_history(
     ]
 
 
-def merged(lists: Sequence[Sequence[tuple[str, int]]]) -> list[str]:
+def merge_signatures(lists: Sequence[Sequence[tuple[str, int]]]) -> list[str]:
     """Merge newest-first lists of (signature, slot) into unique signatures, preserving the order of each list."""
     stacks = [list(reversed(stack)) for stack in lists]
     order: dict[str, None] = {}
@@ -106,10 +106,10 @@ def _entry(view: WalletView, transaction: PastTransaction, escrow_changes: list[
         signature=transaction.signature,
         slot=transaction.slot,
         unix_s=transaction.unix_s,
-        what=tuple(words(view, transaction)),
+        what=tuple(describe_transaction(view, transaction)),
         micro_cyx=sum(change.after - change.before for change in token_changes),
         lamports=after - before,
         fee=transaction.fee if transaction.payer == view.wallet else 0,
-        error=failure(view, transaction),
+        error=failure_text(view, transaction),
         moved=tuple(escrow_changes),
     )

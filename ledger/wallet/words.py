@@ -64,7 +64,7 @@ class WalletView:
         return "this wallet" if address == self.wallet else base58(address)
 
 
-def words(view: WalletView, transaction: PastTransaction) -> list[str]:
+def describe_transaction(view: WalletView, transaction: PastTransaction) -> list[str]:
     """Return a line for each noteworthy instruction. For a failed transaction, the lines say what it attempted."""
     lines = []
     for instruction in transaction.instructions:
@@ -77,7 +77,7 @@ def words(view: WalletView, transaction: PastTransaction) -> list[str]:
     return lines
 
 
-def failure(view: WalletView, transaction: PastTransaction) -> str:
+def failure_text(view: WalletView, transaction: PastTransaction) -> str:
     """Return why a transaction failed, or an empty string if it succeeded."""
     if transaction.error is None:
         return ""

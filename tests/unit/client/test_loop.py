@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from cyxnode.client.loop import call, call_async, keep, share
+from cyxnode.client.loop import call, call_async, keep_open, share
 from cyxnode.protocol.errors import LocalError
 
 
@@ -94,10 +94,10 @@ def test_what_fails_to_open_is_raised_and_what_breaks_is_told_at_the_end() -> No
         raise LocalError("is gone", field="home")
 
     async def early() -> None:
-        await keep(failing(late=False))
+        await keep_open(failing(late=False))
 
     async def late() -> None:
-        kept = await keep(failing(late=True))
+        kept = await keep_open(failing(late=True))
         await kept.close()
 
     with pytest.raises(LocalError, match="is not there"):

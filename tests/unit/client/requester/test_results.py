@@ -13,7 +13,7 @@ import trio
 
 from chronicles import CLAIMED, told
 from cyxnode.client.requester.result import read_result
-from cyxnode.client.requester.results import check_free_space, save_result, saver, writable
+from cyxnode.client.requester.results import check_free_space, result_saver, save_result, writable
 from cyxnode.protocol.envelope.codec import encode
 from cyxnode.protocol.errors import LocalError, Refusal
 from cyxnode.protocol.evidence.replies import Replies, Reply
@@ -45,7 +45,7 @@ def test_a_result_that_would_not_fit_is_refused_at_once(tmp_path: Path) -> None:
 def test_jobs_side_by_side_each_find_their_own_result(tmp_path: Path) -> None:
     folder, other = tmp_path / "results", bytes(1_000)
     for result in (WEIGHTS, other):
-        trio.run(saver(folder), result)
+        trio.run(result_saver(folder), result)
     files = [save_result(ended(job, result), folder) for job, result in ((b"a", WEIGHTS), (b"b", other))]
     assert [Path(one["weights"]).read_bytes() for one in files] == [WEIGHTS, other]
     assert len(list(folder.iterdir())) == 4, "two results and two receipts"

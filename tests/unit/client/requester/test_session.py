@@ -7,7 +7,7 @@ import trio
 from msgspec import structs
 
 from cyxnode.client.requester.adapter import WEIGHTS, AdapterPlan
-from cyxnode.client.requester.estimate import Estimate, repeated
+from cyxnode.client.requester.estimate import Estimate, scale_estimate
 from cyxnode.client.requester.finishing import finish
 from cyxnode.client.requester.result import Result
 from cyxnode.client.requester.session import JobSession
@@ -74,8 +74,8 @@ async def test_checkpoints_and_their_adapters_are_written_when_their_instalment_
 
 def test_several_nodes_multiply_the_price_by_jobs_and_the_time_by_rounds():
     one = Estimate(1, 2, 3, 4, 5, 6, starts_in_s=7, duration_low_s=80, duration_high_s=9_000)
-    assert repeated(one, 6, 2) == Estimate(6, 12, 18, 24, 30, 36, 7, 160, 18_000, jobs=6)
-    assert "about 3 min to 5.0 h in all" in str(repeated(one, 6, 2))
+    assert scale_estimate(one, 6, 2) == Estimate(6, 12, 18, 24, 30, 36, 7, 160, 18_000, jobs=6)
+    assert "about 3 min to 5.0 h in all" in str(scale_estimate(one, 6, 2))
 
 
 def test_an_adapter_that_cannot_be_written_does_not_cost_the_result(tmp_path):

@@ -3,7 +3,7 @@
 import pytest
 
 from commands import in_process
-from cyxnode.client.training.advice import Candidate, advised
+from cyxnode.client.training.advice import Candidate, add_advice
 from cyxnode.frontend.finetuning.settings import FinetuneSettings
 from cyxnode.frontend.request import training_request
 from cyxnode.protocol.errors import LocalError
@@ -65,7 +65,9 @@ def test_short_examples_are_advised_with_a_batch_size_since_packing_would_undo_t
         return Candidate(wish().with_size(memory_mb=4 * tokens), frozen_mb=0, row_tokens=tokens, rank=8)
 
     refusal = shortfall(capture({}).request.requirements, [gpu_offer(memory_mb=3_000)])
-    assert advised(refusal, capture({}), {}, capture, as_flags=False).fix == "it fits with max_length=512, batch_size=1"
+    assert (
+        add_advice(refusal, capture({}), {}, capture, as_flags=False).fix == "it fits with max_length=512, batch_size=1"
+    )
 
 
 @pytest.mark.parametrize("precision", ["float32", "bf16"])

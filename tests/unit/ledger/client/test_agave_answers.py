@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from cyxnode.ledger.client.compute_budget import going_price
+from cyxnode.ledger.client.compute_budget import market_price
 from cyxnode.ledger.client.contract_calls import calls_in
 from cyxnode.ledger.client.json_rpc import JsonRpc
 from cyxnode.ledger.client.past_transaction import read_transaction, signatures_and_slots
@@ -105,7 +105,7 @@ async def test_small_answers():
     assert (base58(latest.value)[:8], latest.slot) == ("BpHTfWH3", 74)
     assert await replaying("isBlockhashValid")[0].blockhash_expired(Blockhash(bytes(32), 155)) is None
     assert await replaying("getRecentPrioritizationFees")[0].prioritization_fees([]) == [0, 0]
-    assert await going_price(replaying("getRecentPrioritizationFees", 1)[0], []) == 0
+    assert await market_price(replaying("getRecentPrioritizationFees", 1)[0], []) == 0
 
 
 @pytest.mark.parametrize(

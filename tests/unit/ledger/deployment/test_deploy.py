@@ -22,7 +22,13 @@ from cyxnode.ledger.deployment.deploy import (
     verify_program,
     wait_for_slot_after,
 )
-from cyxnode.ledger.deployment.founding import found, founding_cost, program_elf, read_config, require_mint
+from cyxnode.ledger.deployment.founding import (
+    initialisation_cost,
+    initialise_program,
+    program_elf,
+    read_config,
+    require_mint,
+)
 from cyxnode.ledger.deployment.genesis import ensure_genesis
 from cyxnode.ledger.limits import DEPLOY_CHUNK_BYTES, DEPLOY_PARALLEL_MAX
 from cyxnode.ledger.local.chain import LocalChain
@@ -80,9 +86,9 @@ async def wire(nursery: trio.Nursery) -> AsyncIterator[Wire]:
 
 async def runs(wire: Wire) -> bool:
     """Whether the program answers as ours does: it knows no instruction 255."""
-    found = await program_data(wire, PROGRAM.pubkey())
-    assert found is not None
-    await wait_for_slot_after(wire, found.slot)
+    deployment = await program_data(wire, PROGRAM.pubkey())
+    assert deployment is not None
+    await wait_for_slot_after(wire, deployment.slot)
     with pytest.raises(TransactionFault) as called:
         await send_and_confirm(wire, [Instruction(PROGRAM.pubkey(), b"\xff", [])], [PAYER])
     return bool(called.value.error == {"InstructionError": [0, {"Custom": 100}]})
@@ -94,8 +100,8 @@ async def test_a_deployment_is_parallel_verified_and_done_once(wire: Wire, autoj
     assert sent == wire.sent == CHUNKS + 2
     assert 1 < wire.most_under_way <= DEPLOY_PARALLEL_MAX
     assert told[0] == (0, CHUNKS) and told[-1] == (CHUNKS, CHUNKS)
-    found = await verify_program(wire, PROGRAM.pubkey(), ELF)
-    assert found.authority == bytes(PAYER.pubkey())
+    deployment = await verify_program(wire, PROGRAM.pubkey(), ELF)
+    assert deployment.authority == bytes(PAYER.pubkey())
     assert await runs(wire)
     before = wire.sent
     assert await install_or_upgrade(wire, PAYER, PROGRAM, ELF) == 0 and wire.sent == before
@@ -199,12 +205,12 @@ async def test_config_costs_no_more_than_was_said_and_other_terms_are_refused(
     await installed(wire)
     before, config = lamports_of(wire.cluster, PAYER.pubkey()), terms(wire)
     assert await read_config(wire, PROGRAM.pubkey()) is None
-    assert await found(wire, PAYER, PROGRAM.pubkey(), config)
-    assert before - lamports_of(wire.cluster, PAYER.pubkey()) <= await founding_cost(wire)
+    assert await initialise_program(wire, PAYER, PROGRAM.pubkey(), config)
+    assert before - lamports_of(wire.cluster, PAYER.pubkey()) <= await initialisation_cost(wire)
     assert await read_config(wire, PROGRAM.pubkey()) == config
-    assert not await found(wire, PAYER, PROGRAM.pubkey(), config)
+    assert not await initialise_program(wire, PAYER, PROGRAM.pubkey(), config)
     with pytest.raises(LocalError, match="different terms, which cannot be changed"):
-        await found(wire, PAYER, PROGRAM.pubkey(), replace(config, place_stake=MicroCyx(1)))
+        await initialise_program(wire, PAYER, PROGRAM.pubkey(), replace(config, place_stake=MicroCyx(1)))
 
 
 async def test_a_mint_that_is_none_and_an_authority_that_is_not_are_named(
@@ -215,8 +221,8 @@ async def test_a_mint_that_is_none_and_an_authority_that_is_not_are_named(
         await require_mint(wire, bytes(PAYER.pubkey()))
     await installed(wire)
     with pytest.raises(TransactionFault, match=r"mint .*\(fix: "):
-        await found(wire, PAYER, PROGRAM.pubkey(), replace(terms(wire), mint=bytes(PAYER.pubkey())))
+        await initialise_program(wire, PAYER, PROGRAM.pubkey(), replace(terms(wire), mint=bytes(PAYER.pubkey())))
     stranger = wallet("stranger")
     airdrop(wire.cluster, bytes(stranger.pubkey()), SOL)
     with pytest.raises(TransactionFault, match=r"authority .*\(fix: "):
-        await found(wire, stranger, PROGRAM.pubkey(), terms(wire))
+        await initialise_program(wire, stranger, PROGRAM.pubkey(), terms(wire))

@@ -9,7 +9,7 @@ from solders.pubkey import Pubkey
 
 from cyxnode.ledger.client.ledger import LedgerClient
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
-from cyxnode.ledger.deployment.founding import found
+from cyxnode.ledger.deployment.founding import initialise_program
 from cyxnode.ledger.deployment.genesis import ensure_genesis
 from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.protocol.contract.accounts import Waits
@@ -30,8 +30,8 @@ async def test_a_chain_keeps_the_terms_that_it_began_with() -> None:
     treasury = await ledger.purse(config.treasury)
     assert treasury is not None and (treasury.balance, treasury.lamports) == (0, 0)
     await ensure_genesis(cluster)  # as after a restart
-    assert not await found(rpc, cluster.faucet, PROGRAM, config)
+    assert not await initialise_program(rpc, cluster.faucet, PROGRAM, config)
     with pytest.raises(LocalError, match="cannot be changed"):
-        await found(rpc, cluster.faucet, PROGRAM, replace(config, place_stake=MicroCyx(1)))
+        await initialise_program(rpc, cluster.faucet, PROGRAM, replace(config, place_stake=MicroCyx(1)))
     with pytest.raises(LocalError, match="cannot be changed"):
         await ensure_genesis(cluster, waits=Waits())

@@ -16,8 +16,8 @@ from cyxnode.ledger.contracts.instructions import CONVERT, InstructionEncoder
 from cyxnode.ledger.contracts.layout import contract_address, purse_address
 from cyxnode.ledger.runtime.calls import PastInstruction
 from cyxnode.ledger.server.methods import RpcMethods
-from cyxnode.ledger.wallet.history import merged
-from cyxnode.ledger.wallet.words import WalletView, failure, words
+from cyxnode.ledger.wallet.history import merge_signatures
+from cyxnode.ledger.wallet.words import WalletView, describe_transaction, failure_text
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract.accounts import NO_DIGEST, Config, Contract, Waits
 from cyxnode.protocol.contract.statements import job_id
@@ -52,7 +52,7 @@ def test_joined_lists_contradict_none_of_them(steps: list[int], data: st.DataObj
     truth = [(str(number), slot) for number, slot in enumerate(slots)]
     kept = data.draw(st.lists(st.sets(st.sampled_from(truth)) if truth else st.just(set()), min_size=3, max_size=3))
     lists = [[entry for entry in truth if entry in chosen] for chosen in kept]
-    joined = merged(lists)
+    joined = merge_signatures(lists)
     assert sorted(joined) == sorted({name for one in lists for name, _ in one})
     slot_of = dict(truth)
     assert [slot_of[name] for name in joined] == sorted((slot_of[name] for name in joined), reverse=True)
@@ -61,8 +61,8 @@ def test_joined_lists_contradict_none_of_them(steps: list[int], data: st.DataObj
 
 
 def test_lists_that_contradict_each_other_still_end() -> None:
-    assert sorted(merged([[("a", 1), ("b", 1)], [("b", 1), ("a", 1)]])) == ["a", "b"]
-    assert merged([[("a", 1), ("b", 9)]]) == ["a", "b"], "a server that lists against the slots"
+    assert sorted(merge_signatures([[("a", 1), ("b", 1)], [("b", 1), ("a", 1)]])) == ["a", "b"]
+    assert merge_signatures([[("a", 1), ("b", 9)]]) == ["a", "b"], "a server that lists against the slots"
 
 
 def landed() -> tuple[str, dict[str, Any]]:
@@ -77,7 +77,10 @@ def test_an_honest_answer_is_read() -> None:
     past = decode_transaction(*landed())
     assert past.error is None and past.fee == 5_000 and past.tokens == {}
     assert past.lamports[bytes(ALICE)] == (0, SOL)
-    assert words(VIEW, past) == [f"received 1.000000000 SOL from {base58(past.payer)}"] and failure(VIEW, past) == ""
+    assert (
+        describe_transaction(VIEW, past) == [f"received 1.000000000 SOL from {base58(past.payer)}"]
+        and failure_text(VIEW, past) == ""
+    )
 
 
 @pytest.mark.parametrize(
@@ -121,15 +124,15 @@ def test_words_are_found_for_whatever_instruction(data: bytes, accounts: int, pr
     one = PastInstruction(program, tuple(random.Random(accounts).randbytes(32) for _ in range(accounts)), data)
     error = {"InstructionError": [0, {"Custom": 163}]} if fails else None
     past = PastTransaction("s", 1, None, error, 0, WORKER, (one,), {}, {})
-    assert all(isinstance(line, str) and line for line in words(VIEW, past))
-    assert failure(VIEW, past).startswith("the escrow balance is too low") is (fails and program == PROGRAM)
+    assert all(isinstance(line, str) and line for line in describe_transaction(VIEW, past))
+    assert failure_text(VIEW, past).startswith("the escrow balance is too low") is (fails and program == PROGRAM)
 
 
 def told(wish: ix.Instruction, signer: NodeId = BUYER, view: WalletView = VIEW) -> str:
     """The words for a wish as its client encodes it; what its client puts before it says nothing."""
     made = InstructionEncoder(KEY, signer, CONFIG, {JOB: CONTRACT}).encode([wish])
     past = tuple(PastInstruction(bytes(i.program_id), tuple(bytes(a.pubkey) for a in i.accounts), i.data) for i in made)
-    (line,) = words(view, PastTransaction("s", 1, None, None, 0, signer, past, {}, {}))
+    (line,) = describe_transaction(view, PastTransaction("s", 1, None, None, 0, signer, past, {}, {}))
     return line
 
 
