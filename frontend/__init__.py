@@ -1,1 +1,1 @@
-"""From a model and its data to a job request. Runs only at the buyer, and needs no network of nodes."""
+"""Turns a model and its data into a job request. This package runs on the buyer's machine and contacts no node."""

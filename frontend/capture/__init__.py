@@ -1,1 +1,1 @@
-"""Captures a user's PyTorch module as a graph. Runs only at the buyer; the only code that traces PyTorch."""
+"""Captures a user's PyTorch module as a graph, on the buyer's machine. No other package traces PyTorch."""

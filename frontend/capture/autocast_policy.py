@@ -1,4 +1,4 @@
-"""In which type each operation runs under autocast, by its name without the overload.
+"""Lists the dtype in which each operation runs under autocast. Operations are named without their overload.
 
 `BF16` and `FLOAT32` are CUDA's lists (`ATen/autocast_mode.h`), as far as nodes know the operations, with the composite
 operations that reach them. CUDA runs every other operation in the type of its operands. Here only `FOLLOWING` and
@@ -36,6 +36,6 @@ FOLLOWING = _names("""
     mish neg pad pixel_shuffle pixel_unshuffle relu relu6 repeat repeat_interleave roll selu sigmoid silu sin tanh tile
     tril triu
 """)
-"""Their result has the type of their first operand."""
+"""Operations whose result has the dtype of their first operand."""
 PROMOTING = _names("add cat concat concatenate div eq ge gt le lt maximum minimum mul ne rsub stack sub where")
-"""They take operands of several types, and their result has the widest."""
+"""Operations that accept operands of different dtypes and return the widest."""

@@ -1,7 +1,8 @@
-"""`capture`: any PyTorch module with its loss becomes a program that nodes can run, and the tensors that belong to it.
+"""Captures a PyTorch module and its loss as a graph that nodes can run, together with the graph's tensors.
 
-First the user's own code does two steps, then both of its graphs are traced, then the program does the same two
-steps. What is wrong is a LocalError with the line of the user's code, before any money moves.
+The user's code first runs two eager steps as a reference. Then the training and evaluation graphs are traced, and their
+results are compared with the reference. Any problem raises a LocalError that names the user's source line, before
+anything is paid.
 """
 
 from __future__ import annotations
@@ -26,10 +27,10 @@ from .decomposing import decompose, may_decompose
 from .encoding import encode
 from .flattening import FlatGraph, flatten
 from .folding import fold
-from .holding import Holding, check_here
+from .holding import TensorTable, check_materialized
 from .placeholders import has_numbers, is_shapes_only
 from .reference_run import evaluate, run_on_shapes, run_reference
-from .step import Batch, Loss, TrainingStep, columns, program_name, single_numbers
+from .step import Batch, Loss, TrainingStep, columns, program_name, scalar_names
 from .substitution import fake_batch, traceable
 from .traced import Traced
 from .tracing import trace
@@ -41,19 +42,22 @@ NOT_REHEARSED = (
     "worker's trial run, before any payment"
 )
 Attach = Callable[[Mapping[str, Tensor]], Mapping[str, Tensor]]
-"""From the tensors that stay fixed to further ones, by name."""
+"""A callback that receives the fixed tensors by name, and returns extra tensors to store in the training state."""
 
 
 @dataclass(frozen=True, slots=True)
 class CapturedTraining:
-    """A training as data."""
+    """A serialized graph with its initial tensors."""
 
-    document: bytes  # for `read_program`
+    document: bytes  # The encoded graph, which `read_program` parses.
     tensors: dict[str, Tensor]
-    """By their names in the document. They share the module's memory: use them before it is trained further."""
+    """The tensors by their names in the graph.
+
+    They share the module's memory, so use them before the module is trained further.
+    """
     precision: Precision = "float32"
     parameters: Mapping[str, nn.Parameter] = field(default_factory=dict)
-    """The user's own objects, by the same names. Where one is a placeholder, `tensors` has a fake tensor."""
+    """The user's parameter objects, under the same names. For a placeholder, `tensors` holds a fake tensor."""
 
 
 def capture(
@@ -68,25 +72,25 @@ def capture(
     attach: Attach | None = None,
     on_shapes: bool = False,
 ) -> CapturedTraining:
-    """The program that trains `module` on batches like this one; evaluation may take another size of batch.
+    """Capture the graph that trains `module` on batches shaped like `batch`. `validation` may have another size.
 
     A batch is a dictionary of tensors, and `loss(module, batch)` returns the loss, or a dictionary with "loss", metrics
     and, for evaluation, larger results. Or it is a pair (x, y), and `loss(output, y)` is any loss of PyTorch's.
     If `module` is in training mode, each part of it stays in the mode that it has, so that norms can be frozen.
     `precision="bf16"` puts the whole step under autocast. Without a precision, the step's own autocast blocks decide.
-    `other_shapes` has a batch of each further shape. All are traced, and the last one is rehearsed too.
+    `other_shapes` has a batch of each further shape. All are traced, and the last is also checked against eager mode.
     `train_loss` also trains the parameters of modules that the loss uses, unless they are frozen.
-    `attach` adds tensors to the state, which no step changes and the result has.
+    `attach` adds tensors to the training state. No step changes them, and they are part of the job's result.
     `on_shapes` computes no batch, and so does not compare the graph with the module.
 
-    Module and batches may lie on a GPU. Of a module with placeholders only shapes are checked, which a warning says.
+    The module and batches may be on a GPU. If the module has placeholders, only shapes are checked, with a warning.
 
-    Raises LocalError with the user's line and what to write instead. The module is afterwards as it was.
+    Raises LocalError with the user's line and what to write instead. The module is left unchanged.
     """
     step = TrainingStep(module, loss, paired=not isinstance(batch, Mapping), train_loss=train_loss)
     examples = columns(batch, "batch")
-    held_out = examples if validation is None else columns(validation, "validation")
-    others = [columns(one, "batch") for one in other_shapes]
+    validation_batch = examples if validation is None else columns(validation, "validation")
+    other_batches = [columns(other_batch, "batch") for other_batch in other_shapes]
     _check_module(module)
     shapes_only = on_shapes or is_shapes_only(step)
 
@@ -95,48 +99,56 @@ def capture(
 
     with traceable(step), following_autocast(precision) as autocast, untouched(step) as restore:
 
-        def begin() -> None:
+        def reset() -> None:
             restore()
             begin_training(module)
 
-        begin()
+        reset()
         watch = StateWatch(step)
-        rehearsal = (run_on_shapes if shapes_only else run_reference)(step, inputs_for(examples))
-        watch.check(inputs_for(examples), begin)
-        begin()
-        training = trace(step, examples, rehearsal.answers)
+        reference = (run_on_shapes if shapes_only else run_reference)(step, inputs_for(examples))
+        watch.check(inputs_for(examples), reset)
+        reset()
+        training = trace(step, examples, reference.answers)
         reshaped = []
-        for other in others:
-            begin()
+        for other in other_batches:
+            reset()
             answers = evaluate(step, inputs_for(other))[1]
-            begin()
+            reset()
             reshaped.append((trace(step, other, answers), other))
         restore()
         module.eval()
-        results, answers = evaluate(step, inputs_for(held_out))
+        results, answers = evaluate(step, inputs_for(validation_batch))
         restore()
         module.eval()
-        evaluation = trace(step, held_out, answers)
+        evaluation = trace(step, validation_batch, answers)
         restore()
-        metrics = single_numbers(rehearsal.results) & single_numbers(results)
-        outputs = metrics, metrics | {name for name, value in results.items() if value.dim()}, *[metrics] * len(others)
-        graphs = (training, examples), (evaluation, held_out), *reshaped
-        trained = set(rehearsal.gradients)
-        document, tensors, flat = _assemble(Holding.of(step), graphs, outputs, trained, attach)
+        metrics = scalar_names(reference.results) & scalar_names(results)
+        outputs = (
+            metrics,
+            metrics | {name for name, value in results.items() if value.dim()},
+            *[metrics] * len(other_batches),
+        )
+        graphs = (training, examples), (evaluation, validation_batch), *reshaped
+        trained = set(reference.gradients)
+        document, tensors, flat_graphs = _assemble(TensorTable.of(step), graphs, outputs, trained, attach)
         if not shapes_only:
-            compare_training(document, tensors, examples, rehearsal)
-            compare_evaluation(document, tensors, held_out, results)
+            compare_training(document, tensors, examples, reference)
+            compare_evaluation(document, tensors, validation_batch, results)
         if document.other_shapes and not shapes_only:
-            begin()
-            rehearsal = run_reference(step, others[-1])
+            reset()
+            reference = run_reference(step, other_batches[-1])
             restore()
-            last = msgspec.structs.replace(document, training=document.other_shapes[-1])
-            compare_training(last, tensors, others[-1], rehearsal)
-        still = () if shapes_only else still_numbers(document, tensors, examples)
-        if any(map(may_decompose, flat)):
-            document, tensors, flat = _assemble(Holding.of(step), graphs, outputs, trained, attach, decomposed=True)
-    document, precision = in_precision(document, autocast, training=flat[0], evaluation=flat[1], other_shapes=flat[2:])
-    blob = encode_document(msgspec.structs.replace(document, still=still))
+            last_document = msgspec.structs.replace(document, training=document.other_shapes[-1])
+            compare_training(last_document, tensors, other_batches[-1], reference)
+        zero_gradients = () if shapes_only else still_numbers(document, tensors, examples)
+        if any(map(may_decompose, flat_graphs)):
+            document, tensors, flat_graphs = _assemble(
+                TensorTable.of(step), graphs, outputs, trained, attach, decomposed=True
+            )
+    document, precision = in_precision(
+        document, autocast, training=flat_graphs[0], evaluation=flat_graphs[1], other_shapes=flat_graphs[2:]
+    )
+    blob = encode_document(msgspec.structs.replace(document, still=zero_gradients))
     read_program(blob)
     return captured_of(step, blob, tensors, precision)
 
@@ -144,25 +156,27 @@ def capture(
 def captured_of(
     step: TrainingStep, document: bytes, tensors: dict[str, Tensor], precision: Precision
 ) -> CapturedTraining:
-    """The result of a capture, once the step has its own tensors back."""
+    """Build the result of a capture. Call this after the step's original tensors have been restored."""
     if is_shapes_only(step):
-        warnings.warn_explicit(NOT_REHEARSED, UserWarning, "cyxnode", 0)  # no line of anybody's code is at fault
+        warnings.warn_explicit(NOT_REHEARSED, UserWarning, "cyxnode", 0)  # No source line is at fault.
     return CapturedTraining(
-        document, tensors, precision, {program_name(path): one for path, one in step.named_parameters()}
+        document, tensors, precision, {program_name(path): parameter for path, parameter in step.named_parameters()}
     )
 
 
 def begin_training(module: nn.Module) -> None:
-    """`module.train()`, which the user may have overridden. In a module that is in training mode already, a part that
-    is in eval mode stays so."""
-    kept = [part for part in module.modules() if not part.training] if module.training else []
+    """Call `module.train()`, which the user may have overridden.
+
+    If the module is already in training mode, submodules that are in eval mode stay in eval mode.
+    """
+    eval_modules = [submodule for submodule in module.modules() if not submodule.training] if module.training else []
     module.train()
-    for part in kept:
-        part.training = False
+    for submodule in eval_modules:
+        submodule.training = False
 
 
 def _assemble(
-    holding: Holding,
+    table: TensorTable,
     traced: Sequence[tuple[Traced, dict[str, Tensor]]],
     outputs: Sequence[set[str]],
     trained: set[str],
@@ -170,43 +184,46 @@ def _assemble(
     *,
     decomposed: bool = False,
 ) -> tuple[ProgramDocument, dict[str, Tensor], list[FlatGraph]]:
-    """All graphs over one set of tensors: training, evaluation, and training for other shapes."""
-    flat = list[FlatGraph]()
-    names = list[dict[str, str]]()
-    for (graph, batch), wanted in zip(traced, outputs, strict=True):
-        one, made = fold(flatten(graph, batch, wanted))
-        held = {**graph.held, **made}
+    """Encode the graphs over one shared set of tensors.
+
+    `traced` lists the training graph, the evaluation graph, and then the training graphs for other batch shapes.
+    """
+    flat_graphs = list[FlatGraph]()
+    name_maps = list[dict[str, str]]()
+    for (graph, batch), output_names in zip(traced, outputs, strict=True):
+        flat_graph, constants = fold(flatten(graph, batch, output_names))
+        graph_tensors = {**graph.tensors, **constants}
         if decomposed:
-            one, held = decompose(one, held, batch, training=len(flat) != 1)
-        flat.append(one)
-        names.append(holding.add(held, one.used()))
-    written: dict[str, str] = {}
-    for own, one in zip(names, flat, strict=True):
-        written |= {own[target]: place for target, place in one.written().items()}
+            flat_graph, graph_tensors = decompose(flat_graph, graph_tensors, batch, training=len(flat_graphs) != 1)
+        flat_graphs.append(flat_graph)
+        name_maps.append(table.add(graph_tensors, flat_graph.used()))
+    write_locations: dict[str, str] = {}
+    for name_map, flat_graph in zip(name_maps, flat_graphs, strict=True):
+        write_locations |= {name_map[target]: place for target, place in flat_graph.written().items()}
     if attach is not None:
-        changing = trained | written.keys()
-        attached = attach({name: one for name, one in holding.tensors.items() if name not in changing})
-        holding.tensors |= attached
-        written |= dict.fromkeys(attached, "")
-    slots = {name: slot for slot, name in enumerate(holding.tensors)}
+        changing = trained | write_locations.keys()
+        attached = attach({name: tensor for name, tensor in table.tensors.items() if name not in changing})
+        table.tensors |= attached
+        write_locations |= dict.fromkeys(attached, "")
+    slots = {name: slot for slot, name in enumerate(table.tensors)}
     training, evaluation, *others = (
-        encode(one, batch, {target: slots[name] for target, name in own.items()}, len(slots))
-        for one, (_, batch), own in zip(flat, traced, names, strict=True)
+        encode(flat_graph, batch, {target: slots[name] for target, name in name_map.items()}, len(slots))
+        for flat_graph, (_, batch), name_map in zip(flat_graphs, traced, name_maps, strict=True)
     )
     document = ProgramDocument(
         version=1,
         torch=".".join(torch.__version__.split(".")[:2]),
-        tensors=tuple(holding.listed(trained, written)),
+        tensors=tuple(table.describe(trained, write_locations)),
         evaluation=evaluation,
         training=training,
-        aliases={alias: name for alias, name in holding.aliases.items() if name in slots},
+        aliases={alias: name for alias, name in table.aliases.items() if name in slots},
         other_shapes=tuple(others) or msgspec.UNSET,
     )
-    return document, holding.tensors, flat
+    return document, table.tensors, flat_graphs
 
 
 def _check_module(module: nn.Module) -> None:
-    check_here(module)
+    check_materialized(module)
     for name, value in (*module.named_parameters(), *module.named_buffers()):
         if value.requires_grad and has_numbers(value) and value.dtype != torch.float32:
             kind = str(value.dtype).removeprefix("torch.")

@@ -1,8 +1,8 @@
-"""Whether a program does what the user's code does: the one test that finds what tracing loses without a word.
+"""Checks that a captured graph computes the same results as the user's code.
 
-A backward of one's own, a gradient that a hook changes, a branch on the number of the step: the graph looks right, and
-is not. So it repeats the rehearsal with the same random numbers. Equal bits are the rule; what rounding alone tells
-apart passes too, as where a library's own backward is the same derivative in other words.
+Tracing silently drops custom backward functions, gradient hooks and branches on the step number. To detect this, the
+graph repeats the reference run with the same random numbers. Results are usually bit-identical. Rounding differences
+are accepted too, since a library's custom backward may compute the same derivative with another formula.
 """
 
 from __future__ import annotations
@@ -21,78 +21,90 @@ from .index_order import InIndexOrder
 from .places import place
 from .reference_run import SEED, STEPS, ReferenceRun
 
-_ROUNDING = 1e-3  # Relative. What is lost on the way is of the size of the gradient itself.
-_NOTHING = 1e-6  # of the largest gradient: what may be rounding and nothing else
-_BF16_COARSER = 200  # than both, where frozen weights make a step multiply in bf16
+_RELATIVE_TOLERANCE = 1e-3
+"""The accepted relative error. A tracing fault causes an error about as large as the gradient itself."""
+_NOISE_FLOOR = 1e-6
+"""Errors below this fraction of the largest tensor norm count as rounding noise."""
+_BF16_TOLERANCE_FACTOR = 200
+"""The factor on both tolerances when frozen weights make a step multiply in bf16."""
 
 
 def compare_training(
-    document: ProgramDocument, tensors: Mapping[str, Tensor], batch: Mapping[str, Tensor], rehearsal: ReferenceRun
+    document: ProgramDocument, tensors: Mapping[str, Tensor], batch: Mapping[str, Tensor], reference: ReferenceRun
 ) -> None:
-    """Raises LocalError, with the reason as far as it can be known."""
+    """Raise LocalError, with the likely cause, if the training graph disagrees with the reference run."""
     trained = document.names("trained")
-    written = document.names("written")
-    own = {**tensors} | {name: tensors[name].clone() for name in written}
-    own |= {name: tensors[name].clone().requires_grad_() for name in trained}
+    buffer_names = document.names("written")
+    state = {**tensors} | {name: tensors[name].clone() for name in buffer_names}
+    state |= {name: tensors[name].clone().requires_grad_() for name in trained}
     assert document.training is not None
-    calls = GraphRunner(document, document.training, torch.device("cpu"))
+    runner = GraphRunner(document, document.training, torch.device("cpu"))
     torch.default_generator.manual_seed(SEED)
     for _ in range(STEPS):
         with InIndexOrder():
-            results = calls.run(own, {name: value.clone() for name, value in batch.items()}, None)
-        gradients = torch.autograd.grad(results["loss"], [own[name] for name in trained], materialize_grads=True)
-    found = {f"the gradient of {name}": value for name, value in zip(trained, gradients, strict=True)}
-    apart = _apart(document, found, {f"the gradient of {name}": value for name, value in rehearsal.gradients.items()})
-    unmoved = {name: tensors[name] for name in written}
-    apart |= _apart(document, {name: own[name] for name in written}, unmoved | rehearsal.buffers)
-    apart |= _apart(document, results, {name: rehearsal.results[name] for name in results})
-    if apart:
-        raise _explained(apart, rehearsal)
+            results = runner.run(state, {name: value.clone() for name, value in batch.items()}, None)
+        gradients = torch.autograd.grad(results["loss"], [state[name] for name in trained], materialize_grads=True)
+    actual = {f"the gradient of {name}": value for name, value in zip(trained, gradients, strict=True)}
+    errors = _relative_errors(
+        document, actual, {f"the gradient of {name}": value for name, value in reference.gradients.items()}
+    )
+    initial_buffers = {name: tensors[name] for name in buffer_names}
+    errors |= _relative_errors(
+        document, {name: state[name] for name in buffer_names}, initial_buffers | reference.buffers
+    )
+    errors |= _relative_errors(document, results, {name: reference.results[name] for name in results})
+    if errors:
+        raise _mismatch_error(errors, reference)
 
 
 def compare_evaluation(
-    document: ProgramDocument, tensors: Mapping[str, Tensor], batch: Mapping[str, Tensor], wanted: Mapping[str, Tensor]
+    document: ProgramDocument,
+    tensors: Mapping[str, Tensor],
+    batch: Mapping[str, Tensor],
+    expected: Mapping[str, Tensor],
 ) -> None:
-    """Raises LocalError if the module in `eval()` gives other results."""
-    own = {**tensors} | {name: tensors[name].clone() for name in document.names("written")}
+    """Raise LocalError if the evaluation graph disagrees with the module's results in `eval()` mode."""
+    state = {**tensors} | {name: tensors[name].clone() for name in document.names("written")}
     torch.default_generator.manual_seed(SEED)
     with torch.no_grad(), InIndexOrder():
-        results = GraphRunner(document, document.evaluation, torch.device("cpu")).run(own, batch, None)
-    if apart := _apart(document, results, {name: wanted[name] for name in results}):
-        name, share = max(apart.items(), key=lambda item: item[1])
-        message = f"gives a different {name} in eval() than its captured graph, by {share:.1%}"
+        results = GraphRunner(document, document.evaluation, torch.device("cpu")).run(state, batch, None)
+    if errors := _relative_errors(document, results, {name: expected[name] for name in results}):
+        name, relative_error = max(errors.items(), key=lambda item: item[1])
+        message = f"gives a different {name} in eval() than its captured graph, by {relative_error:.1%}"
         raise LocalError(message, field="module", fix="look for state that is neither a parameter nor a buffer")
 
 
-def _apart(document: ProgramDocument, found: Mapping[str, Tensor], wanted: Mapping[str, Tensor]) -> dict[str, float]:
-    """How far what was found is from what was wanted, relative, where rounding does not explain it."""
-    sizes = {name: _norm(value) for name, value in wanted.items()}
-    largest = max(sizes.values(), default=0.0)
-    apart = {}
-    coarser = _BF16_COARSER if "bfloat16" in product_types(document) else 1
-    for name, size in sizes.items():
-        if name not in found:
-            apart[name] = 1.0
-        elif not torch.equal(found[name], wanted[name]):
-            distance = _norm(found[name].detach().double() - wanted[name].double())
-            if not distance <= coarser * (_ROUNDING * size + _NOTHING * largest):
-                apart[name] = distance / size if size else 1.0
-    return apart
+def _relative_errors(
+    document: ProgramDocument, actual: Mapping[str, Tensor], expected: Mapping[str, Tensor]
+) -> dict[str, float]:
+    """Return the relative error of each tensor that differs by more than rounding can explain."""
+    norms = {name: _norm(value) for name, value in expected.items()}
+    largest = max(norms.values(), default=0.0)
+    errors = {}
+    tolerance_factor = _BF16_TOLERANCE_FACTOR if "bfloat16" in product_types(document) else 1
+    for name, norm in norms.items():
+        if name not in actual:
+            errors[name] = 1.0
+        elif not torch.equal(actual[name], expected[name]):
+            distance = _norm(actual[name].detach().double() - expected[name].double())
+            if not distance <= tolerance_factor * (_RELATIVE_TOLERANCE * norm + _NOISE_FLOOR * largest):
+                errors[name] = distance / norm if norm else 1.0
+    return errors
 
 
 def _norm(value: Tensor) -> float:
     return float(torch.linalg.vector_norm(value.detach().double().nan_to_num()))
 
 
-def _explained(apart: Mapping[str, float], rehearsal: ReferenceRun) -> LocalError:
-    name, share = max(apart.items(), key=lambda item: item[1])
-    if rehearsal.functions:
-        function = rehearsal.functions[0]
+def _mismatch_error(errors: Mapping[str, float], reference: ReferenceRun) -> LocalError:
+    name, relative_error = max(errors.items(), key=lambda item: item[1])
+    if reference.functions:
+        function = reference.functions[0]
         try:
-            where = place([(inspect.getfile(function), inspect.getsourcelines(function)[1])])
+            location = place([(inspect.getfile(function), inspect.getsourcelines(function)[1])])
         except (OSError, TypeError):
-            where = "loss"
+            location = "loss"
         message = f"{function.__name__} has a custom backward, but the captured graph keeps only the forward"
-        return LocalError(message, field=where, fix="write f(x) as x + (f(x) - x).detach(), or with torch functions")
-    message = f"{name} differs by {share:.1%} between the captured graph and your own code"
+        return LocalError(message, field=location, fix="write f(x) as x + (f(x) - x).detach(), or with torch functions")
+    message = f"{name} differs by {relative_error:.1%} between the captured graph and your own code"
     return LocalError(message, field="module", fix="look for gradient hooks and remove them")

@@ -17,29 +17,33 @@ from .grid_sampling import grid_sampler
 from .resampling import adaptive_avg_pool, interpolate
 
 aten = torch.ops.aten
-_NONE, _MEAN = 0, 1  # reductions of a loss
-_MAX = 2  # mode of an embedding bag
+# ATen's codes for the reduction of a loss.
+_NONE = 0
+_MEAN = 1
+_MAX = 2  # ATen's code for an embedding bag with mode="max".
 
 
 def _per_pixel_loss(operation: Callable[..., Tensor]) -> Callable[..., Any]:
-    """Only the reduction uses atomic additions."""
+    """Decompose a per-pixel loss into the unreduced loss and a sum. Only the built-in reduction uses atomics."""
 
-    def decomposed(x: Tensor, target: Tensor, weight: Tensor | None, reduction: int, ignored: int, *rest: float) -> Any:
+    def decomposed(
+        x: Tensor, target: Tensor, weight: Tensor | None, reduction: int, ignore_index: int, *rest: float
+    ) -> Any:
         if x.dim() <= 2 or reduction == _NONE or target.is_floating_point():
             return NotImplemented
-        wide = torch.promote_types(x.dtype, torch.float32)
-        total = operation(x, target, weight, _NONE, ignored, *rest).sum(dtype=wide)
+        sum_dtype = torch.promote_types(x.dtype, torch.float32)
+        total = operation(x, target, weight, _NONE, ignore_index, *rest).sum(dtype=sum_dtype)
         if reduction == _MEAN:
             labels = target.long()
-            counted = labels != ignored
-            total = total / (counted if weight is None else weight[labels * counted].to(wide) * counted).sum()
+            mask = labels != ignore_index
+            total = total / (mask if weight is None else weight[labels * mask].to(sum_dtype) * mask).sum()
         return total.to(x.dtype)
 
     return decomposed
 
 
 def _pool3d(x: Tensor, pool: Callable[..., Tensor], *options: tuple[Sequence[int], int]) -> Tensor:
-    """Pools each plane, then across the planes. Each option comes with the value that leaves an axis alone."""
+    """Pool each plane, then across planes. Each option is paired with the value that leaves an axis unchanged."""
     triples = [([*values] * 3 if len(values) == 1 else [*values], neutral) for values, neutral in options]
     planes = pool(x.reshape(-1, *x.shape[-3:]), True, *(values[1:] for values, _ in triples))
     across = pool(planes.flatten(-2).unsqueeze(1), False, *([values[0], neutral] for values, neutral in triples))
@@ -69,7 +73,7 @@ def _max_pool3d(
 
 
 def _adaptive_max_pool(operation: Callable[..., tuple[Tensor, Tensor]]) -> Callable[..., tuple[Tensor, Tensor]]:
-    """The forward kernel finds the maxima, and a gather carries their gradient."""
+    """Decompose adaptive max pooling: the forward kernel finds the maxima, and a gather carries their gradient."""
 
     def decomposed(x: Tensor, size: Sequence[int]) -> tuple[Tensor, Tensor]:
         indices = operation(x.detach(), size)[1]
@@ -109,7 +113,7 @@ def _repeated(x: Tensor, dim: int, index: int, count: int) -> Tensor:
 
 
 def _median(x: Tensor, dim: int, keepdim: bool) -> tuple[Tensor, Tensor]:
-    """Ties and NaN are settled as on a CPU: by a stable order, and the first NaN wins."""
+    """Compute the median as the CPU kernel does: a stable sort breaks ties, and the first NaN wins."""
     if x.dim() == 0:
         return x.clone(), torch.zeros((), dtype=torch.int64)
     middle = x.detach().sort(stable=True, dim=dim).indices.narrow(dim, (x.shape[dim] - 1) // 2, 1)
@@ -120,15 +124,15 @@ def _median(x: Tensor, dim: int, keepdim: bool) -> tuple[Tensor, Tensor]:
 
 
 def _take(x: Tensor, indices: Tensor) -> Tensor:
-    """Its own backward pass is `put_`."""
+    """Compute `torch.take` by indexing, because its built-in backward pass uses the nondeterministic `put_`."""
     return x.reshape(-1)[indices.reshape(-1)].reshape(indices.shape)
 
 
 def _index_reduce(x: Tensor, dim: int, index: Tensor, source: Tensor, reduce: str, include_self: bool) -> Any:
     if reduce == "prod" or x.dim() == 0:
         return NotImplemented
-    spread = index.long().reshape(-1, *[1] * (x.dim() - 1 - dim % x.dim())).expand(source.shape)
-    return x.scatter_reduce(dim, spread, source, reduce, include_self=include_self)
+    expanded_index = index.long().reshape(-1, *[1] * (x.dim() - 1 - dim % x.dim())).expand(source.shape)
+    return x.scatter_reduce(dim, expanded_index, source, reduce, include_self=include_self)
 
 
 def _embedding_bag(
@@ -142,15 +146,18 @@ def _embedding_bag(
     has_last_offset: bool,
     padding: int | None,
 ) -> Any:
-    """The forward kernel finds the row of each maximum. What it says of an empty bag differs between devices."""
+    """Decompose a max-mode embedding bag into a gather of the rows that the forward kernel selects.
+
+    Empty bags are masked, because the kernel's row index for them differs between devices.
+    """
     if mode != _MAX or indices.dim() != 1:
         return NotImplemented
     options = by_frequency, mode, False, weights, has_last_offset, padding
     _, *others, rows = aten.embedding_bag.padding_idx(table.detach(), indices, offsets, *options)
-    counted = indices != (-1 if padding is None else padding % len(table))
+    mask = indices != (-1 if padding is None else padding % len(table))
     ends = offsets.long() if has_last_offset else functional.pad(offsets.long(), (0, 1), value=len(indices))
-    filled = functional.pad(counted.cumsum(0), (1, 0))[ends].diff().unsqueeze(1) > 0
-    return torch.where(filled, table.gather(0, rows.long() * filled), 0.0), *others, rows
+    is_nonempty = functional.pad(mask.cumsum(0), (1, 0))[ends].diff().unsqueeze(1) > 0
+    return torch.where(is_nonempty, table.gather(0, rows.long() * is_nonempty), 0.0), *others, rows
 
 
 FORWARD: Mapping[str, Callable[..., Any]] = {
@@ -182,4 +189,4 @@ BACKWARD: Mapping[str, Callable[..., Any]] = {
     "upsample_linear1d.vec": interpolate(aten.upsample_linear1d.vec),
     "upsample_trilinear3d.vec": interpolate(aten.upsample_trilinear3d.vec),
 }
-"""Operations whose backward kernel is not. They keep torch's kernel wherever no gradient passes through them."""
+"""Operations whose backward kernel is not deterministic. They are replaced only if a gradient flows through."""

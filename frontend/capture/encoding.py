@@ -1,4 +1,4 @@
-"""A flat graph in the words of a program: operations by name, arguments as plain data, values by number."""
+"""Encodes a flat graph in the wire format: operators by name, arguments as plain data and values by index."""
 
 from __future__ import annotations
 
@@ -15,79 +15,87 @@ from ...protocol.errors import LocalError
 from .flattening import FlatGraph, GraphInput, OperatorCall
 from .operator_hints import HINTS, hint_for
 
-_FILLED = {
+_ZERO_FILLED = {
     "empty.memory_format": "zeros.default", "empty_like.default": "zeros_like.default",
     "new_empty.default": "new_zeros.default",
 }  # fmt: skip
-"""Fresh memory would bring old bytes of a node into the model, and others at each run."""
+"""Replacements for operators that return uninitialized memory, which would leak a node's data and vary by run."""
 _ITEMS = ("item.default", "_local_scalar_dense.default")
-_OFF = ("sparse", "cudnn_enabled")  # gradients travel whole, and norms have one kernel on all cards
+_DISABLED_OPTIONS = ("sparse", "cudnn_enabled")
+"""Options that are forced to False: gradients are sent dense, and norms use the same kernel on every GPU."""
 _UNKNOWN_TO_NODES = ("layout", "pin_memory", "generator")
 
 
-def encode(graph: FlatGraph, batch: Mapping[str, Tensor], numbers: Mapping[str, int], held: int) -> Graph:
-    """`numbers` of the model's tensors by their names in the graph; there are `held` different ones."""
-    _check_known(graph.operations)
+def encode(graph: FlatGraph, batch: Mapping[str, Tensor], tensor_slots: Mapping[str, int], tensor_count: int) -> Graph:
+    """Encode a graph.
+
+    `tensor_slots` maps the graph's tensor names to their indices among the model's `tensor_count` tensors.
+    """
+    _check_supported(graph.operations)
     inputs = tuple(Input(name, *form_of(value, "batch")) for name, value in batch.items())
-    slots: dict[Any, int] = {GraphInput(name, False): number for name, number in numbers.items()}
-    slots |= {GraphInput(one.name, True): held + place for place, one in enumerate(inputs)}
-    first = held + len(inputs)
-    slots |= {operation: first + place for place, operation in enumerate(graph.operations)}
-    nodes = tuple(_node(operation, slots) for operation in graph.operations)
+    slots: dict[Any, int] = {GraphInput(name, False): number for name, number in tensor_slots.items()}
+    slots |= {GraphInput(column.name, True): tensor_count + index for index, column in enumerate(inputs)}
+    first_node_slot = tensor_count + len(inputs)
+    slots |= {operation: first_node_slot + index for index, operation in enumerate(graph.operations)}
+    nodes = tuple(_encode_node(operation, slots) for operation in graph.operations)
     return Graph(inputs, nodes, {name: slots[value] for name, value in graph.outputs.items()})
 
 
-def _check_known(given: Sequence[OperatorCall]) -> None:
+def _check_supported(calls: Sequence[OperatorCall]) -> None:
     unknown: dict[str, str] = {}
-    for operation in given:
-        name = _FILLED.get(operation.name, operation.name)
-        if name not in operations() and not _is_number(operation):
+    for operation in calls:
+        name = _ZERO_FILLED.get(operation.name, operation.name)
+        if name not in operations() and not _is_float_item(operation):
             unknown.setdefault(operation.name, operation.place)
     if unknown:
-        (name, where), *others = sorted(unknown.items(), key=lambda one: one[0].partition(".")[0] not in HINTS)
-        more = "".join(f", nor {_short(name)} ({place})" for name, place in others[:3])
-        raise LocalError(f"nodes do not support the operator {_short(name)}{more}", field=where, fix=hint_for(name))
+        (name, location), *others = sorted(unknown.items(), key=lambda entry: entry[0].partition(".")[0] not in HINTS)
+        suffix = "".join(f", nor {_short_name(name)} ({place})" for name, place in others[:3])
+        raise LocalError(
+            f"nodes do not support the operator {_short_name(name)}{suffix}", field=location, fix=hint_for(name)
+        )
 
 
-def _short(name: str) -> str:
+def _short_name(name: str) -> str:
     return name.removesuffix(".default")
 
 
-def _is_number(operation: OperatorCall) -> bool:
-    """Whether it takes a number out of a tensor, which a graph can carry on as a tensor."""
+def _is_float_item(operation: OperatorCall) -> bool:
+    """Return whether the operation is `.item()` on a float, which the graph can keep as a tensor."""
     return operation.name in _ITEMS and isinstance(operation.result, torch.SymFloat)
 
 
-def _node(operation: OperatorCall, slots: Mapping[Any, int]) -> GraphNode:
-    if _is_number(operation):
-        (source,) = operation.refers_to()
-        form = _results(source.result, operation.place)
-        return GraphNode("detach.default", [{"v": slots[source]}], {}, operation.grad, form)
-    name = _FILLED.get(operation.name, operation.name)
-    known = operations()[name].named
-    named = {key: value for key, value in operation.named.items() if value is not None and key not in _UNKNOWN_TO_NODES}
+def _encode_node(operation: OperatorCall, slots: Mapping[Any, int]) -> GraphNode:
+    if _is_float_item(operation):
+        (source,) = operation.operands()
+        spec = _spec_of(source.result, operation.place)
+        return GraphNode("detach.default", [{"v": slots[source]}], {}, operation.grad, spec)
+    name = _ZERO_FILLED.get(operation.name, operation.name)
+    supported_keywords = operations()[name].named
+    kwargs = {
+        key: value for key, value in operation.named.items() if value is not None and key not in _UNKNOWN_TO_NODES
+    }
     if name == "zeros.default":
-        named.pop("memory_format", None)
-    if "dtype" in known and operations()[name].family in ("create", "random"):
-        named["dtype"] = operation.result.dtype  # else it hangs on what the process takes for usual
-    args = [_argument(value, slots, operation.place) for value in operation.args]
-    for place, one in enumerate(operation.schema.arguments[: len(args)] if operation.schema else ()):
-        if one.name in _OFF:
-            args[place] = False
-    encoded = {key: _argument(value, slots, operation.place) for key, value in named.items()}
+        kwargs.pop("memory_format", None)
+    if "dtype" in supported_keywords and operations()[name].family in ("create", "random"):
+        kwargs["dtype"] = operation.result.dtype  # Do not depend on the node's default dtype.
+    args = [_encode_argument(value, slots, operation.place) for value in operation.args]
+    for position, item in enumerate(operation.schema.arguments[: len(args)] if operation.schema else ()):
+        if item.name in _DISABLED_OPTIONS:
+            args[position] = False
+    encoded = {key: _encode_argument(value, slots, operation.place) for key, value in kwargs.items()}
     result = operation.result
     if isinstance(result, list | tuple):
-        forms = tuple(_results(one, operation.place) for one in result)
-        return GraphNode(name, args, encoded, operation.grad, None, forms)
-    return GraphNode(name, args, encoded, operation.grad, _results(result, operation.place))
+        specs = tuple(_spec_of(item, operation.place) for item in result)
+        return GraphNode(name, args, encoded, operation.grad, None, specs)
+    return GraphNode(name, args, encoded, operation.grad, _spec_of(result, operation.place))
 
 
-def _results(value: Any, place: str) -> TensorSpec | None:
+def _spec_of(value: Any, place: str) -> TensorSpec | None:
     return TensorSpec(*form_of(value, place)) if isinstance(value, Tensor) else None
 
 
 def form_of(value: Tensor, place: str) -> tuple[Any, tuple[int, ...]]:
-    """Its type by name, and its shape. Raises LocalError if a program cannot have such."""
+    """Return a tensor's dtype name and shape. Raises LocalError for an unsupported dtype or data-dependent shape."""
     if not all(type(side) is int for side in value.shape):
         message = "selects by value, so the output shape is data-dependent"
         fix = "use a mask: torch.where, weights of 0, or ignore_index in the loss"
@@ -98,12 +106,12 @@ def form_of(value: Tensor, place: str) -> tuple[Any, tuple[int, ...]]:
     return dtype, tuple(value.shape)
 
 
-def _argument(value: Any, slots: Mapping[Any, int], place: str) -> Any:
-    """An argument as plain data."""
+def _encode_argument(value: Any, slots: Mapping[Any, int], place: str) -> Any:
+    """Encode an operator's argument as plain data."""
     if isinstance(value, OperatorCall | GraphInput):
         return {"v": slots[value]}
     if isinstance(value, list | tuple):
-        return [_argument(one, slots, place) for one in value]
+        return [_encode_argument(item, slots, place) for item in value]
     if isinstance(value, float) and not math.isfinite(value):
         return {"float": str(value)}
     if value is None or isinstance(value, bool | int | float | str):

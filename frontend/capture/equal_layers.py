@@ -37,47 +37,51 @@ class _EqualLayers:
 
 
 def capture_with_few_layers(model: nn.Module, capture: Callable[[], CapturedTraining]) -> CapturedTraining:
-    """The result of `capture` for the whole model, which is called on a shortened model if that gives the same.
+    """Capture the whole model, by calling `capture` on a shortened model where that yields the same graph.
 
     The captured loss must not depend on the number of layers, or read a particular one. Raises LocalError.
     """
-    if equal := _find_equal_layers(model):
+    if equal_layers := _find_equal_layers(model):
         with suppress(LayersDiffer, LocalError):  # the full capture reports an error with the layers' true names
-            with _shortened(equal):
+            with _shortened(equal_layers):
                 captured = capture()
-            return _for_whole_model(captured, equal)
+            return _for_whole_model(captured, equal_layers)
     return capture()
 
 
 @contextmanager
 def few_layers(model: nn.Module) -> Iterator[None]:
-    """Leaves out most of the model's equal layers while it is open, for a pass whose purpose lies outside them."""
-    if equal := _find_equal_layers(model):
-        with _shortened(equal):
+    """Temporarily remove most of the model's identical layers, for a forward pass that does not depend on them."""
+    if equal_layers := _find_equal_layers(model):
+        with _shortened(equal_layers):
             yield
     else:
         yield
 
 
 @contextmanager
-def _shortened(equal: _EqualLayers) -> Iterator[None]:
-    """The two compared blocks come from both ends, so that a layer whose work depends on its index is noticed."""
-    block_layers = equal.repetition.block_layers
-    all_layers = equal.layers._modules
+def _shortened(equal_layers: _EqualLayers) -> Iterator[None]:
+    """Temporarily remove the middle layers.
+
+    The two remaining blocks come from opposite ends, so that comparing them reveals a layer whose computation depends
+    on its index.
+    """
+    block_layers = equal_layers.repetition.block_layers
+    all_layers = equal_layers.layers._modules
     kept_layers = list(all_layers.values())
-    del kept_layers[2 * block_layers : (2 + equal.repetition.omitted_blocks) * block_layers]
-    equal.layers._modules = {str(index): layer for index, layer in enumerate(kept_layers)}
+    del kept_layers[2 * block_layers : (2 + equal_layers.repetition.omitted_blocks) * block_layers]
+    equal_layers.layers._modules = {str(index): layer for index, layer in enumerate(kept_layers)}
     try:
         yield
     finally:
-        equal.layers._modules = all_layers
+        equal_layers.layers._modules = all_layers
 
 
-def _for_whole_model(captured: CapturedTraining, equal: _EqualLayers) -> CapturedTraining:
-    document = repeat_layers(decode_document(captured.document), equal.repetition)
-    path = equal.repetition.prefix.removesuffix(".")
-    parameters = dict(equal.layers.named_parameters(path))
-    values = {**captured.tensors, **parameters, **dict(equal.layers.named_buffers(path))}
+def _for_whole_model(captured: CapturedTraining, equal_layers: _EqualLayers) -> CapturedTraining:
+    document = repeat_layers(decode_document(captured.document), equal_layers.repetition)
+    path = equal_layers.repetition.prefix.removesuffix(".")
+    parameters = dict(equal_layers.layers.named_parameters(path))
+    values = {**captured.tensors, **parameters, **dict(equal_layers.layers.named_buffers(path))}
     tensors = {tensor.name: values[tensor.name].detach().cpu().contiguous() for tensor in document.tensors}
     return replace(
         captured, document=encode_document(document), tensors=tensors, parameters={**captured.parameters, **parameters}
@@ -107,7 +111,10 @@ def _find_equal_layers(model: nn.Module) -> _EqualLayers | None:
 
 
 def _shortest_repetition(prefix: str, signatures: Sequence[object]) -> Repetition | None:
-    """A head of one block, two more blocks and a tail of at least one layer stay in the model."""
+    """Find the smallest repeating block of layers, or return None.
+
+    The shortened model keeps a head of one block, two more blocks, and a tail of at least one layer.
+    """
     for block_layers in range(1, (len(signatures) - 1) // 4 + 1):
         if signatures[block_layers:-block_layers] == signatures[2 * block_layers :]:
             return Repetition(prefix, block_layers, (len(signatures) - 1) // block_layers - 3)
@@ -120,7 +127,7 @@ def _is_library_code(module: nn.Module) -> bool:
 
 
 def _shares_tensors(model: nn.Module, prefix: str) -> bool:
-    """Whether a tensor of a layer also has another name, in any part of the model."""
+    """Return whether a tensor of a layer also has another name, in any part of the model."""
     first_names: dict[object, str] = {}
     for name, tensor in (*model.named_parameters(remove_duplicate=False), *model.named_buffers(remove_duplicate=False)):
         first_name = first_names.setdefault(tensor_identity(tensor), name)
@@ -130,7 +137,7 @@ def _shares_tensors(model: nn.Module, prefix: str) -> bool:
 
 
 def _signature(value: object) -> object:
-    """A comparable description of all that decides what a layer computes, apart from its index and its weights."""
+    """Return a comparable description of what a layer computes, ignoring its index and its weight values."""
     if value is None or isinstance(value, int | float | str):
         return value
     if isinstance(value, dict):

@@ -1,7 +1,7 @@
-"""A traced graph as one plain list of operations, without what no node needs.
+"""Converts a traced FX graph into a flat list of operator calls, and removes dead code.
 
-Stretches under `torch.no_grad` become a property of their operations, assertions go, and so does whatever neither leads
-to a result, nor writes to a tensor, nor draws random numbers.
+`torch.no_grad` regions become a flag on each operation. Assertions are dropped, as is every operation that does not
+contribute to an output, write to a tensor or draw random numbers.
 """
 
 from __future__ import annotations
@@ -16,18 +16,18 @@ from torch import fx
 from torch.utils import _pytree as pytree
 
 from ...executor.program.drawn import DRAWN
-from .traced import AUTOCAST, GRAD, LINE, Traced, noted
+from .traced import AUTOCAST, GRAD, LINE, Traced, annotations_of
 
 _ASSERTIONS = (
     "_assert_async", "_assert_scalar", "_assert_tensor_metadata", "sym_constrain_range", "sym_constrain_range_for_size",
 )  # fmt: skip
 _NORMS = ("batch_norm.default", "instance_norm.default")
-"""They write to their running means without a word in their schema."""
+"""Operators that update their running statistics in place, although their schemas do not declare it."""
 
 
 @dataclass(frozen=True, slots=True)
 class GraphInput:
-    """A value that a graph begins with: a tensor of the model by its name in the graph, or a column."""
+    """An input of a graph: either a tensor of the model or a column of the batch."""
 
     name: str
     is_column: bool
@@ -35,90 +35,106 @@ class GraphInput:
 
 @dataclass(slots=True, eq=False)
 class OperatorCall:
-    """One call. Its arguments refer to `GraphInput`s and to other operations."""
+    """A call of one operator. Its arguments may refer to `GraphInput`s and to other calls."""
 
     name: str
     args: tuple[Any, ...]
     named: dict[str, Any]
     grad: bool | None
-    result: Any  # a tensor without numbers, or several: only their types and shapes are true
+    result: Any  # One or more fake tensors, which carry only dtype and shape.
     place: str
     schema: Any
     autocast: bool = False  # whether autocast was enabled for it
 
-    def refers_to(self) -> list[Any]:
-        """The values that it takes."""
+    def operands(self) -> list[Any]:
+        """Return the graph values among the call's arguments."""
         return _references([self.args, self.named])
 
     def written(self) -> list[Any]:
-        """The arguments that it writes to."""
+        """Return the arguments that the call modifies in place."""
         if self.name in _NORMS:
             return _references(self.args[3:5]) if self.args[5] else []
-        return self._marked(lambda info: info.is_write)
+        return self._aliased_arguments_where(lambda info: info.is_write)
 
-    def seen_through(self) -> list[Any]:
-        """The arguments whose memory its result shares."""
+    def aliased_arguments(self) -> list[Any]:
+        """Return the arguments that share memory with the call's result."""
         if self.name == "getitem":
             return _references(self.args[:1])
-        shares = self.schema is not None and any(one.alias_info for one in self.schema.returns)
-        return self._marked(lambda info: True) if shares else []
+        is_view = self.schema is not None and any(result.alias_info for result in self.schema.returns)
+        return self._aliased_arguments_where(lambda info: True) if is_view else []
 
-    def _marked(self, wanted: Callable[[Any], bool]) -> list[Any]:
+    def _aliased_arguments_where(self, predicate: Callable[[Any], bool]) -> list[Any]:
         if self.schema is None:
             return []
         pairs = [*zip(self.schema.arguments, self.args, strict=False)]
-        pairs += [(one, self.named[one.name]) for one in self.schema.arguments if one.name in self.named]
-        return _references([value for one, value in pairs if one.alias_info is not None and wanted(one.alias_info)])
+        pairs += [
+            (argument, self.named[argument.name]) for argument in self.schema.arguments if argument.name in self.named
+        ]
+        return _references(
+            [value for argument, value in pairs if argument.alias_info is not None and predicate(argument.alias_info)]
+        )
 
 
 @dataclass(frozen=True, slots=True)
 class FlatGraph:
-    """What is left of a traced graph."""
+    """The operations of a traced graph in execution order, and its named outputs."""
 
     operations: list[OperatorCall]
     outputs: dict[str, Any]
 
     def written(self) -> dict[str, str]:
-        """Names of the tensors that it writes to, through whatever views, with the place that does."""
+        """Map the name of each model tensor that is modified, directly or through a view, to the source line."""
         origins: dict[int, set[Any]] = {}
-        found: dict[str, str] = {}
+        locations: dict[str, str] = {}
 
-        def of(values: Iterable[Any]) -> set[Any]:
+        def origins_of(values: Iterable[Any]) -> set[Any]:
             return {
-                one for value in values for one in ([value] if isinstance(value, GraphInput) else origins[id(value)])
+                origin
+                for value in values
+                for origin in ([value] if isinstance(value, GraphInput) else origins[id(value)])
             }
 
         for operation in self.operations:
-            found |= {given.name: operation.place for given in of(operation.written()) if not given.is_column}
-            origins[id(operation)] = of(operation.seen_through())
-        return found
+            locations |= {
+                graph_input.name: operation.place
+                for graph_input in origins_of(operation.written())
+                if not graph_input.is_column
+            }
+            origins[id(operation)] = origins_of(operation.aliased_arguments())
+        return locations
 
     def used(self) -> list[str]:
-        """Names of the tensors that it reads."""
-        values = [value for operation in self.operations for value in operation.refers_to()]
+        """Return the names of the model tensors that the graph reads."""
+        values = [value for operation in self.operations for value in operation.operands()]
         values += self.outputs.values()
-        return list(dict.fromkeys(one.name for one in values if isinstance(one, GraphInput) and not one.is_column))
+        return list(
+            dict.fromkeys(
+                reference.name for reference in values if isinstance(reference, GraphInput) and not reference.is_column
+            )
+        )
 
 
-def flatten(traced: Traced, columns: Iterable[str], wanted: Collection[str]) -> FlatGraph:
-    """The graph that leads to the `wanted` results. `columns` name its inputs, in order."""
+def flatten(traced: Traced, columns: Iterable[str], output_names: Collection[str]) -> FlatGraph:
+    """Return the flat graph that computes `output_names`. `columns` names the batch's columns in order."""
     names = iter(columns)
     values: dict[fx.Node, Any] = {}
-    places = [node for node in traced.module.graph.nodes if node.op == "placeholder"]
-    for node, name in zip(places, traced.inputs, strict=True):
+    placeholders = [node for node in traced.module.graph.nodes if node.op == "placeholder"]
+    for node, name in zip(placeholders, traced.inputs, strict=True):
         values[node] = GraphInput(next(names), True) if name is None else GraphInput(name, False)
     operations, results = _calls(traced.module, values)
-    found: dict[str, Any] = pytree.tree_unflatten(results, traced.results)
-    outputs = {name: value for name, value in found.items() if name in wanted}
-    return FlatGraph(needed(operations, outputs), outputs)
+    named_results: dict[str, Any] = pytree.tree_unflatten(results, traced.results)
+    outputs = {name: value for name, value in named_results.items() if name in output_names}
+    return FlatGraph(without_dead_code(operations, outputs), outputs)
 
 
 def _calls(module: fx.GraphModule, values: dict[fx.Node, Any]) -> tuple[list[OperatorCall], list[Any]]:
-    """What a graph does, and its results."""
+    """Return the operator calls and the results of an FX graph."""
     grad: bool | None = None
     operations: list[OperatorCall] = []
     for node in module.graph.nodes:
-        args, named = (fx.map_arg(one, lambda one: values.get(one)) for one in (node.args, node.kwargs))
+        args, kwargs = (
+            fx.map_arg(argument, lambda argument: values.get(argument)) for argument in (node.args, node.kwargs)
+        )
         if node.op == "output":
             return operations, list(args[0])
         if node.op == "get_attr":
@@ -128,16 +144,18 @@ def _calls(module: fx.GraphModule, values: dict[fx.Node, Any]) -> tuple[list[Ope
             grad = None if args[0] else False
         elif node.op == "call_function":
             schema = getattr(node.target, "_schema", None)
-            own = False if noted(node).get(GRAD) is False else grad
+            node_grad = False if annotations_of(node).get(GRAD) is False else grad
             name = name_of(node.target)
-            values[node] = OperatorCall(name, args, dict(named), own, node.meta.get("val"), _place(node), schema)
-            values[node].autocast = bool(noted(node).get(AUTOCAST))
+            values[node] = OperatorCall(
+                name, args, dict(kwargs), node_grad, node.meta.get("val"), _source_location(node), schema
+            )
+            values[node].autocast = bool(annotations_of(node).get(AUTOCAST))
             operations.append(values[node])
     raise AssertionError("a graph ends with its output")
 
 
 def name_of(target: Any) -> str:
-    """As the table of operations has it; of others with their name space."""
+    """Return an operator's name as the table of supported operations spells it. Only ATen's namespace is omitted."""
     if target is operator.getitem:
         return "getitem"
     if not isinstance(target, torch._ops.OpOverload):
@@ -146,20 +164,21 @@ def name_of(target: Any) -> str:
     return name if target.namespace == "aten" else f"{target.namespace}::{name}"
 
 
-def _place(node: fx.Node) -> str:
-    return str(noted(node).get(LINE, "loss"))
+def _source_location(node: fx.Node) -> str:
+    return str(annotations_of(node).get(LINE, "loss"))
 
 
-def needed(operations: list[OperatorCall], outputs: dict[str, Any]) -> list[OperatorCall]:
-    needed = {id(value) for value in outputs.values()}
-    kept = []
+def without_dead_code(operations: list[OperatorCall], outputs: dict[str, Any]) -> list[OperatorCall]:
+    """Return the operations that contribute to `outputs` or have side effects, without assertions."""
+    live_ids = {id(value) for value in outputs.values()}
+    live_operations = []
     for operation in reversed(operations):
         if operation.name.partition(".")[0] in _ASSERTIONS:
             continue
-        if id(operation) in needed or operation.name in DRAWN or operation.written():
-            kept.append(operation)
-            needed.update(map(id, operation.refers_to()))
-    return kept[::-1]
+        if id(operation) in live_ids or operation.name in DRAWN or operation.written():
+            live_operations.append(operation)
+            live_ids.update(map(id, operation.operands()))
+    return live_operations[::-1]
 
 
 def _references(value: Any) -> list[Any]:
@@ -169,4 +188,4 @@ def _references(value: Any) -> list[Any]:
         value = value.values()
     elif not isinstance(value, list | tuple):
         return []
-    return [one for item in value for one in _references(item)]
+    return [reference for item in value for reference in _references(item)]

@@ -1,7 +1,8 @@
-"""Whole numbers that a graph makes of fractions, where neither model nor data has a part in it: computed here, once.
+"""Constant folding for integer tensors that a graph derives from floating-point constants.
 
-T5 counts the distance of two words by its logarithm, cut to a whole number. At some distances that lies on the border
-between two numbers, and the last bit decides, in which machines differ.
+T5, for example, buckets the distance between two tokens by truncating its logarithm. At some distances the last bit
+decides the bucket, and machines differ in that bit. Computing such tensors once, during capture, gives every node the
+same values.
 """
 
 from __future__ import annotations
@@ -13,64 +14,76 @@ import torch
 from torch import Tensor
 
 from ...executor.program.drawn import DRAWN
-from .flattening import FlatGraph, GraphInput, OperatorCall, needed
+from .flattening import FlatGraph, GraphInput, OperatorCall, without_dead_code
 
-NUMBERS_MAX = 1 << 20  # of a tensor that is computed here; larger ones are left to the nodes
+FOLDED_ELEMENTS_MAX = 1 << 20  # Larger tensors are not folded, so the nodes compute them.
 
 
 def fold(graph: FlatGraph) -> tuple[FlatGraph, dict[str, Tensor]]:
-    """The graph without such operations, and the tensors in their places by name."""
-    written = _written(graph)
-    known: dict[int, Tensor] = {}
-    places: dict[int, GraphInput] = {}
+    """Return the graph with such operations replaced by constants, and those constants by name."""
+    mutated_ids = _mutated_operations(graph)
+    constants: dict[int, Tensor] = {}
+    replacements: dict[int, GraphInput] = {}
     tensors: dict[str, Tensor] = {}
     for operation in graph.operations:
-        sources = operation.refers_to()
-        if id(operation) in written or not all(id(one) in known for one in sources) or not _can_be_computed(operation):
+        sources = operation.operands()
+        if (
+            id(operation) in mutated_ids
+            or not all(id(source) in constants for source in sources)
+            or not _can_be_computed(operation)
+        ):
             continue
-        value = known[id(operation)] = _compute(operation, known)
-        if not value.is_floating_point() and any(known[id(one)].is_floating_point() for one in sources):
-            places[id(operation)] = given = GraphInput(f"folded.{len(tensors)}", False)
-            tensors[given.name] = value
+        value = _compute(operation, constants)
+        constants[id(operation)] = value
+        if not value.is_floating_point() and any(constants[id(source)].is_floating_point() for source in sources):
+            graph_input = GraphInput(f"folded.{len(tensors)}", False)
+            replacements[id(operation)] = graph_input
+            tensors[graph_input.name] = value
     if not tensors:
         return graph, tensors
     for operation in graph.operations:
-        operation.args, operation.named = _put(operation.args, places), _put(operation.named, places)
-    outputs = {name: places.get(id(value), value) for name, value in graph.outputs.items()}
-    return FlatGraph(needed(graph.operations, outputs), outputs), tensors
+        operation.args = _substitute(operation.args, replacements)
+        operation.named = _substitute(operation.named, replacements)
+    outputs = {name: replacements.get(id(value), value) for name, value in graph.outputs.items()}
+    return FlatGraph(without_dead_code(graph.operations, outputs), outputs), tensors
 
 
-def _written(graph: FlatGraph) -> set[int]:
-    """Operations whose results are written to later, through whatever views."""
-    found: set[int] = set()
+def _mutated_operations(graph: FlatGraph) -> set[int]:
+    """Return the ids of the operations whose results are later modified in place, directly or through a view."""
+    mutated_ids: set[int] = set()
     for operation in reversed(graph.operations):
-        found.update(map(id, operation.written()))
-        if id(operation) in found:
-            found.update(map(id, operation.seen_through()))
-    return found
+        mutated_ids.update(map(id, operation.written()))
+        if id(operation) in mutated_ids:
+            mutated_ids.update(map(id, operation.aliased_arguments()))
+    return mutated_ids
 
 
 def _can_be_computed(operation: OperatorCall) -> bool:
-    plain = operation.schema is not None and "::" not in operation.name and operation.name not in DRAWN
+    is_deterministic_aten = operation.schema is not None and "::" not in operation.name and operation.name not in DRAWN
     result = operation.result
-    return plain and not operation.written() and isinstance(result, Tensor) and result.numel() <= NUMBERS_MAX
+    return (
+        is_deterministic_aten
+        and not operation.written()
+        and isinstance(result, Tensor)
+        and result.numel() <= FOLDED_ELEMENTS_MAX
+    )
 
 
 @torch.no_grad()
-def _compute(operation: OperatorCall, known: Mapping[int, Tensor]) -> Tensor:
+def _compute(operation: OperatorCall, constants: Mapping[int, Tensor]) -> Tensor:
     packet, _, overload = operation.name.partition(".")
     function = getattr(getattr(torch.ops.aten, packet), overload)
-    value: Tensor = function(*_put(operation.args, known), **_put(operation.named, known))
+    value: Tensor = function(*_substitute(operation.args, constants), **_substitute(operation.named, constants))
     return value
 
 
-def _put(value: Any, places: Mapping[int, Any]) -> Any:
-    """Arguments with other values in some places."""
+def _substitute(value: Any, replacements: Mapping[int, Any]) -> Any:
+    """Return the arguments with each operation whose id is in `replacements` replaced by its entry."""
     if isinstance(value, OperatorCall):
-        return places.get(id(value), value)
+        return replacements.get(id(value), value)
     if isinstance(value, dict):
-        return {key: _put(one, places) for key, one in value.items()}
+        return {key: _substitute(item, replacements) for key, item in value.items()}
     if isinstance(value, list | tuple):
-        items = [_put(one, places) for one in value]
+        items = [_substitute(item, replacements) for item in value]
         return tuple(items) if isinstance(value, tuple) else items
     return value

@@ -1,6 +1,6 @@
 """Rewrites RMSNorm and LoRA's update as single operators of PyTorch, which move less memory on a GPU.
 
-It goes by what a graph computes, so no model has to be listed. The fused graph is what the buyer orders: a worker and
+Patterns are matched in the graph, so no model has to be listed. The fused graph is what the buyer orders: a worker and
 its jurors run the same operators, whatever their devices. The function is the same, with fewer roundings to bf16.
 """
 
@@ -23,7 +23,7 @@ _TYPES = "float32", "bfloat16"
 
 
 def with_fused_operators(document: ProgramDocument) -> ProgramDocument:
-    """Returns the document with all graphs fused. They must have the casts of their precision already."""
+    """Return the document with all graphs fused. They must have the casts of their precision already."""
     tensors = document.tensors
     return replace(
         document,
@@ -55,27 +55,27 @@ class _GraphEditor:
         self._readers.update(graph.outputs.values())
         self._inserted: dict[int, list[int]] = {}  # the new values before each replaced one
 
-    def form(self, argument: Any) -> TensorSpec | None:
-        """Returns the type and shape of an argument that is a tensor which the graph never overwrites."""
+    def spec(self, argument: Any) -> TensorSpec | None:
+        """Return the type and shape of an argument that is a tensor which the graph never overwrites."""
         if not isinstance(argument, dict) or "v" not in argument or self.flow.is_written(argument["v"]):
             return None
         return self.flow.forms[argument["v"]]
 
     def is_plain(self, slot: int) -> bool:
-        """Says whether a node gives a non-empty float tensor that is never overwritten."""
-        form = self.form({"v": slot})
-        return form is not None and form.dtype in _TYPES and bool(form.shape) and 0 not in form.shape
+        """Return whether a node produces a non-empty float tensor that is never overwritten."""
+        spec = self.spec({"v": slot})
+        return spec is not None and spec.dtype in _TYPES and bool(spec.shape) and 0 not in spec.shape
 
     def producer(self, reader: GraphNode, argument: Any, *operations: str) -> GraphNode | None:
-        """Returns the node of an argument, if it is one of these operations and can be merged into its only reader."""
-        node = self._nodes.get(argument["v"]) if self.form(argument) else None
+        """Return the node of an argument, if it is one of these operations and can be merged into its only reader."""
+        node = self._nodes.get(argument["v"]) if self.spec(argument) else None
         if node is None or node.operation not in operations or node.grad != reader.grad:
             return None
         has_options = bool(node.named) and node.operation not in CASTS
         return node if self._readers[argument["v"]] == 1 and not has_options else None
 
     def insert(self, before: int, node: GraphNode) -> dict[str, int]:
-        """Adds a node, and returns the argument that refers to its value."""
+        """Add a node, and return the argument that refers to its value."""
         slot = len(self.flow.forms)
         self.flow.forms.append(node.result)
         self.flow.owners.append(slot)
@@ -112,44 +112,44 @@ class _GraphEditor:
 
 
 def _normalization(editor: _GraphEditor, slot: int, node: GraphNode) -> GraphNode | None:
-    """Matches `x * rsqrt(x.pow(2).mean(-1, keepdim=True) + epsilon)` in float32."""
+    """Match `x * rsqrt(x.pow(2).mean(-1, keepdim=True) + epsilon)` in float32."""
     x, factor = node.args
     root = editor.producer(node, factor, "rsqrt.default")
     total = root and editor.producer(node, root.args[0], "add.Tensor")
     mean = total and editor.producer(node, total.args[0], "mean.dim")
     square = mean and editor.producer(node, mean.args[0], "pow.Tensor_Scalar")
-    form = editor.form(x)
-    if not (total and mean and square and form) or form.dtype != "float32":
+    spec = editor.spec(x)
+    if not (total and mean and square and spec) or spec.dtype != "float32":
         return None
     epsilon = total.args[1]
     if square.args != [x, 2] or mean.args[1:] != [[-1], True] or type(epsilon) is not float or epsilon <= 0:
         return None
-    return replace(node, operation=_RMS_NORM, args=[x, [form.shape[-1]], None, epsilon])
+    return replace(node, operation=_RMS_NORM, args=[x, [spec.shape[-1]], None, epsilon])
 
 
 def _casts_around_norm(editor: _GraphEditor, slot: int, node: GraphNode) -> GraphNode | None:
-    """Matches `rms_norm(x.float()).to(x.dtype)`. The operator computes in float32 anyway."""
+    """Match `rms_norm(x.float()).to(x.dtype)`. The operator computes in float32 anyway."""
     norm = editor.producer(node, node.args[0], _RMS_NORM)
     if norm is None or not _is_unweighted(norm):
         return None
-    form = editor.form(norm.args[0])
-    if form is None or form.dtype != "float32":
+    spec = editor.spec(norm.args[0])
+    if spec is None or spec.dtype != "float32":
         return None
     if norm.result == node.result:
         return norm
     widening = editor.producer(node, norm.args[0], "_to_copy.default", "to.dtype")
-    if widening is None or editor.form(widening.args[0]) != node.result:
+    if widening is None or editor.spec(widening.args[0]) != node.result:
         return None
     return replace(norm, args=[widening.args[0], *norm.args[1:]], result=node.result)
 
 
 def _norm_weight(editor: _GraphEditor, slot: int, node: GraphNode) -> GraphNode | None:
-    """Matches `weight * rms_norm(x)`, where both have one type, as the fused kernel requires."""
+    """Match `weight * rms_norm(x)`, where both have one type, as the fused kernel requires."""
     for weight, normalized in (node.args, reversed(node.args)):
         norm = editor.producer(node, normalized, _RMS_NORM)
         if norm is not None and norm.result is not None and _is_unweighted(norm):
             x, shape, _, epsilon = norm.args
-            if editor.form(x) and editor.form(weight) == TensorSpec(norm.result.dtype, tuple(shape)):
+            if editor.spec(x) and editor.spec(weight) == TensorSpec(norm.result.dtype, tuple(shape)):
                 return replace(norm, args=[x, shape, weight, epsilon])
     return None
 
@@ -159,7 +159,7 @@ def _is_unweighted(norm: GraphNode) -> bool:
 
 
 def _lora_update(editor: _GraphEditor, slot: int, node: GraphNode) -> GraphNode | None:
-    """Matches `linear(x, weight) + linear(low, up) * scale`, whose last product, scaling and sum are one `addmm`."""
+    """Match `linear(x, weight) + linear(low, up) * scale`, whose last product, scaling and sum are one `addmm`."""
     base, update = node.args
     scaling = editor.producer(node, update, "mul.Tensor")
     product = scaling and editor.producer(node, scaling.args[0], _LINEAR)
@@ -167,17 +167,17 @@ def _lora_update(editor: _GraphEditor, slot: int, node: GraphNode) -> GraphNode 
         return None
     low, up, *bias = product.args
     scale = scaling.args[1]
-    form = editor.form(base)
-    up_form = editor.form(up)
-    if any(bias) or type(scale) not in (int, float) or not scale or not (form and up_form and editor.form(low)):
+    spec = editor.spec(base)
+    up_spec = editor.spec(up)
+    if any(bias) or type(scale) not in (int, float) or not scale or not (spec and up_spec and editor.spec(low)):
         return None
-    if form != product.result or len(up_form.shape) != 2:
+    if spec != product.result or len(up_spec.shape) != 2:
         return None
-    rows = math.prod(form.shape[:-1])
-    width, rank = up_form.shape
+    rows = math.prod(spec.shape[:-1])
+    width, rank = up_spec.shape
 
     def insert(operation: str, args: list[Any], shape: tuple[int, int], **options: Any) -> dict[str, int]:
-        return editor.insert(slot, GraphNode(operation, args, options, node.grad, TensorSpec(form.dtype, shape)))
+        return editor.insert(slot, GraphNode(operation, args, options, node.grad, TensorSpec(spec.dtype, shape)))
 
     matrices = [
         insert("reshape.default", [base, [rows, width]], (rows, width)),
@@ -185,7 +185,7 @@ def _lora_update(editor: _GraphEditor, slot: int, node: GraphNode) -> GraphNode 
         insert("t.default", [up], (rank, width)),
     ]
     total = insert("addmm.default", matrices, (rows, width), alpha=scale)
-    return replace(node, operation="view.default", args=[total, list(form.shape)])
+    return replace(node, operation="view.default", args=[total, list(spec.shape)])
 
 
 _RULES: dict[str, Sequence[Callable[[_GraphEditor, int, GraphNode], GraphNode | None]]] = {

@@ -1,7 +1,7 @@
-"""The tensors of a program: which there are, what they are called, and what happens to them.
+"""Collects and names the tensors of a captured graph, and classifies them as trained, written or fixed.
 
-Names are those of the module's `state_dict()`. Whatever else a graph reads (constants in the code, weights of a
-teacher, buffers of the loss) gets a name of its own. What neither graph reads is left out.
+Names follow the module's `state_dict()`. Other tensors that a graph reads (constants, a teacher's weights, buffers of
+the loss) get generated names. Tensors that no graph reads are omitted.
 """
 
 from __future__ import annotations
@@ -23,62 +23,72 @@ from .step import TrainingStep, program_name
 
 
 @dataclass(slots=True)
-class Holding:
-    """What both graphs of one module hold."""
+class TensorTable:
+    """The tensors shared by a module's training and evaluation graphs."""
 
     tensors: dict[str, Tensor] = field(default_factory=dict)  # by the name in the program
     aliases: dict[str, str] = field(default_factory=dict)
-    """Other names of tensors that the module has in several places."""
+    """Maps each additional name of a tied tensor to its first name."""
     _names: dict[object, str] = field(default_factory=dict)
 
     @classmethod
-    def of(cls, step: TrainingStep) -> Holding:
-        """Knows the names of the user's tensors, and holds none yet."""
-        holding = cls()
+    def of(cls, step: TrainingStep) -> TensorTable:
+        """Create an empty table that knows the names of the step's parameters and buffers."""
+        table = cls()
         parameters = step.named_parameters(remove_duplicate=False)
         for path, value in (*parameters, *step.named_buffers(remove_duplicate=False)):
             name = program_name(path)
-            first = holding._names.setdefault(tensor_identity(value), name)
+            first = table._names.setdefault(tensor_identity(value), name)
             if first != name:
-                holding.aliases[name] = first
-        return holding
+                table.aliases[name] = first
+        return table
 
-    def add(self, held: Mapping[str, Tensor], used: Iterable[str]) -> dict[str, str]:
-        """Hold the tensors that a graph uses. Gives their names in the program by those in the graph."""
-        found = {}
+    def add(self, graph_tensors: Mapping[str, Tensor], used: Iterable[str]) -> dict[str, str]:
+        """Add the tensors that a graph uses, and return a map from their traced names to their final names."""
+        names = {}
         for target in used:
-            value = held[target]
-            name = self._names.get(tensor_identity(value)) or self._names.setdefault(_content(value), self._free_name())
+            value = graph_tensors[target]
+            name = self._names.get(tensor_identity(value)) or self._names.setdefault(
+                _content_key(value), self._free_name()
+            )
             self.tensors.setdefault(name, value.detach().contiguous())
-            found[target] = name
-        return found
+            names[target] = name
+        return names
 
     def _free_name(self) -> str:
-        taken = set(self._names.values())
-        return next(name for name in (f"constant.{number}" for number in range(len(taken) + 1)) if name not in taken)
+        used_names = set(self._names.values())
+        return next(
+            name for name in (f"constant.{number}" for number in range(len(used_names) + 1)) if name not in used_names
+        )
 
-    def listed(self, trained: set[str], written: Mapping[str, str]) -> list[ModelTensor]:
-        """The tensors with what becomes of them. `written` also says where."""
+    def describe(self, trained: set[str], write_locations: Mapping[str, str]) -> list[ModelTensor]:
+        """Return each tensor's name, dtype, shape and kind. `write_locations` has the lines that modify tensors."""
         return [
-            ModelTensor(name, *form_of(value, name), self._kind(name, trained, written))
+            ModelTensor(name, *form_of(value, name), self._kind(name, trained, write_locations))
             for name, value in self.tensors.items()
         ]
 
-    def _kind(self, name: str, trained: set[str], written: Mapping[str, str]) -> Literal["trained", "written", "fixed"]:
-        if name in trained and name in written:
+    def _kind(
+        self, name: str, trained: set[str], write_locations: Mapping[str, str]
+    ) -> Literal["trained", "written", "fixed"]:
+        if name in trained and name in write_locations:
             fix = (
                 "modify a value computed from the weight, not the weight itself; in a library's model, disable that "
                 "option"
             )
-            raise LocalError(f"modifies the trainable {name} in place", field=written[name], fix=fix)
-        if name in written and not has_numbers(self.tensors[name]):
+            raise LocalError(f"modifies the trainable {name} in place", field=write_locations[name], fix=fix)
+        if name in write_locations and not has_numbers(self.tensors[name]):
             fix = "download it by naming it in from_hub(..., load=[...])"
-            raise LocalError(f"writes to {name}, whose values were not downloaded", field=written[name], fix=fix)
-        return "trained" if name in trained else "written" if name in written else "fixed"
+            raise LocalError(
+                f"writes to {name}, whose values were not downloaded", field=write_locations[name], fix=fix
+            )
+        if name in trained:
+            return "trained"
+        return "written" if name in write_locations else "fixed"
 
 
-def check_here(module: nn.Module) -> None:
-    """Raises LocalError unless all tensors of a module can be held."""
+def check_materialized(module: nn.Module) -> None:
+    """Raise LocalError if the module has an uninitialized lazy tensor or a tensor on the meta device."""
     for name, value in (*module.named_parameters(), *module.named_buffers()):
         field = f"module.{name}"
         if is_lazy(value):
@@ -90,7 +100,7 @@ def check_here(module: nn.Module) -> None:
 
 
 def tensor_identity(value: Tensor) -> object:
-    """Equal for weights that are tied."""
+    """Return a key that is equal for tied weights."""
     return (
         (value.data_ptr(), value.shape, value.stride(), value.dtype)
         if has_numbers(value) and value.data_ptr()
@@ -98,7 +108,7 @@ def tensor_identity(value: Tensor) -> object:
     )
 
 
-def _content(value: Tensor) -> object:
-    """Equal for the constants of both graphs, each of which makes its own."""
-    numbers = value.detach().contiguous().reshape(-1).view(torch.uint8).numpy()
-    return sha256(numbers.data).digest(), value.shape, value.dtype
+def _content_key(value: Tensor) -> object:
+    """Return a key that is equal for equal constants, since each trace creates its own copies."""
+    raw_bytes = value.detach().contiguous().reshape(-1).view(torch.uint8).numpy()
+    return sha256(raw_bytes.data).digest(), value.shape, value.dtype

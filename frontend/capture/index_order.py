@@ -22,7 +22,7 @@ _ELEMENTWISE = frozenset(
 
 
 def call_in_index_order(func: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
-    """`func(*args, **kwargs)`, whose result keeps its layout."""
+    """Call `func` so that it draws random numbers in index order. The result keeps its usual memory layout."""
     name = str(getattr(func, "__name__", "")).partition(".")[0]
     x = args[0] if args else None
     if name not in _ELEMENTWISE or not isinstance(x, Tensor) or not has_numbers(x):
@@ -39,7 +39,7 @@ def call_in_index_order(func: Any, args: Sequence[Any], kwargs: Mapping[str, Any
 
 
 class InIndexOrder(TorchFunctionMode):
-    """While it is active, every call is made so."""
+    """A mode that routes every PyTorch call through `call_in_index_order`."""
 
     def __torch_function__(
         self, func: Any, types: Sequence[type], args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None

@@ -26,7 +26,7 @@ from .step import Loss, TrainingStep
 from .substitution import fake_batch, traceable
 from .untouched import untouched
 
-_ROWS_MIN = 2  # batch normalization cannot train on one
+_ROWS_MIN = 2  # Batch normalization cannot train on a single row.
 
 
 def capture_cheaply(
@@ -39,7 +39,7 @@ def capture_cheaply(
     other_shapes: Sequence[Mapping[str, Tensor]] = (),
     **options: Any,
 ) -> CapturedTraining:
-    """Gives the result of `capture`, to which `options` are passed. Raises LocalError.
+    """Call `capture` with `options`, computing only a few rows of a large batch. Raises LocalError.
 
     Without `needs_comparison`, no row of a large batch is computed. Code that runs neither on fewer rows nor on shapes
     gets an ordinary capture, which also reports its errors.
@@ -52,8 +52,8 @@ def capture_cheaply(
             if not needs_comparison:
                 return captured
             sample = capture(module, loss, {name: column[:rows] for name, column in batch.items()}, **options)
-            still = decode_document(sample.document).still
-            document = msgspec.structs.replace(decode_document(captured.document), still=still)
+            zero_gradients = decode_document(sample.document).still
+            document = msgspec.structs.replace(decode_document(captured.document), still=zero_gradients)
             return replace(captured, document=encode_document(document))
     return capture(module, loss, batch, **all_options)
 
@@ -61,10 +61,10 @@ def capture_cheaply(
 def _affordable_rows(
     module: nn.Module, loss: Loss, batch: Mapping[str, Tensor], precision: Precision | None
 ) -> int | None:
-    """How many rows of the batch this machine should compute, or None if the whole batch costs little."""
+    """Return how many rows of the batch this machine should compute, or None if the whole batch costs little."""
     step = TrainingStep(module, loss, paired=False)
     weights = sum(parameter.numel() for parameter in step.parameters())
-    # Counting takes a pass of its own. It is spared if even every weight times every input would be cheap.
+    # Counting FLOPs costs a forward pass, so skip it if even every weight times every input would be cheap.
     if is_shapes_only(step) or 6 * weights * _element_count(batch) <= LOCAL_STEP_MAX_FLOP:
         return None
     from torch.utils.flop_counter import FlopCounterMode

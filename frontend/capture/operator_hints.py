@@ -1,4 +1,4 @@
-"""What to write instead of what no program can hold, by the name of the PyTorch function or operator."""
+"""Suggests replacements for PyTorch functions and operators that a captured graph cannot contain."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ HINTS: Mapping[str, str] = {
     "transformers::grouped_mm_fallback": "load the model with experts_implementation='batched_mm'",
 }
 UNTRACEABLE = frozenset({"_pack_padded_sequence", "ctc_loss"})
-"""Those at which PyTorch's tracer ends, with words that help nobody."""
+"""Functions on which PyTorch's tracer fails with an unhelpful message."""
 
 
 def data_dependent(place: str) -> LocalError:
-    """The refusal of a line that branches on the numbers in a tensor."""
+    """Return the error for a source line that branches on a tensor's values."""
     message = "has data-dependent control flow, but the captured graph must be the same for every batch"
     fix = "use torch.where(condition, a, b), or sizes that do not depend on values"
     return LocalError(message, field=place, fix=fix)
 
 
 def hint_for(name: str) -> str:
-    """For an operation, with or without its overload."""
+    """Return the suggested replacement for an operator, which may be named with or without its overload."""
     return HINTS.get(name.partition(".")[0], "write it with other PyTorch functions")

@@ -1,8 +1,8 @@
-"""Frozen weights of which only dtype and shape are on this machine.
+"""Placeholders for frozen weights that were not downloaded, of which only the dtype and shape are known.
 
-A placeholder says that it is on the CPU, not on the meta device, so libraries such as peft put real adapter weights
-beside it. It can be copied and cast. Every computation with it and every write to it raises, so it can never stand for
-other numbers than those at its source.
+A placeholder reports the CPU as its device, not the meta device, so that libraries such as PEFT create real adapter
+weights beside it. It can be copied and cast. Any computation or write raises an error, so it always represents exactly
+the values at its source.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ _WEIGHTS_FOLLOW = ContextVar("weights_follow", default=False)
 
 
 class NeedsWeights(LocalError):
-    """A model cannot be captured from its shapes, and perhaps can with its weights."""
+    """Raised when a model cannot be captured from shapes alone, but might be once its weights are downloaded."""
 
 
 class Placeholder(Tensor):
-    """A tensor without memory. `source` says where its numbers are, and `stored` in which dtype."""
+    """A tensor without storage. `source` locates its values, and `stored` is their dtype at the source."""
 
     source: object
     stored: torch.dtype
@@ -47,44 +47,48 @@ class Placeholder(Tensor):
 
     @property
     def data(self) -> Tensor:
-        """As of any tensor. Assigning other numbers raises: PyTorch would keep treating the tensor as a placeholder."""
+        """The detached tensor. Assigning other values raises, as PyTorch would still treat it as a placeholder."""
         return self.detach()
 
     @data.setter
     def data(self, value: Tensor) -> None:
         if not isinstance(value, Placeholder) or value.source is not self.source:
-            raise self._refusal("assigning to .data")
+            raise self._needs_weights_error("assigning to .data")
         Tensor.data.__set__(self, value)  # type: ignore[attr-defined]
 
     @classmethod
     def __torch_dispatch__(cls, func: Any, types: Any, args: Sequence[Any] = (), kwargs: Any = None) -> Any:  # type: ignore[override]
-        first = next(one for one in torch.utils._pytree.tree_leaves((args, kwargs)) if isinstance(one, Placeholder))
-        dtype = (kwargs or {}).get("dtype") or first.dtype
-        device = (kwargs or {}).get("device") or first.device
-        # nodes cast once, from the stored dtype: a cast after one that has rounded would give other numbers
-        exact = dtype == first.dtype or (dtype in _FLOATS and first.dtype in (first.stored, torch.float32))
+        placeholder = next(
+            leaf for leaf in torch.utils._pytree.tree_leaves((args, kwargs)) if isinstance(leaf, Placeholder)
+        )
+        dtype = (kwargs or {}).get("dtype") or placeholder.dtype
+        device = (kwargs or {}).get("device") or placeholder.device
+        # Nodes cast once, from the stored dtype. A second cast after a lossy one would give different values.
+        exact = dtype == placeholder.dtype or (
+            dtype in _FLOATS and placeholder.dtype in (placeholder.stored, torch.float32)
+        )
         if func in _COPIES or (func is _aten._to_copy.default and exact and device.type == "cpu"):
-            return Placeholder(first.shape, dtype, first.source, first.stored)
-        raise first._refusal(func.__name__.partition(".")[0])
+            return Placeholder(placeholder.shape, dtype, placeholder.source, placeholder.stored)
+        raise placeholder._needs_weights_error(func.__name__.partition(".")[0])
 
-    def _refusal(self, what: str) -> LocalError:
+    def _needs_weights_error(self, action: str) -> LocalError:
         fix = "to use or change this weight here, name it in from_hub(..., load=[...]), or use from_pretrained"
-        return NeedsWeights(f"{what} needs the values of {self.source}, which are on the hub", field="model", fix=fix)
+        return NeedsWeights(f"{action} needs the values of {self.source}, which are on the hub", field="model", fix=fix)
 
 
 def has_numbers(tensor: Tensor) -> bool:
-    """False for a placeholder, for the fake tensor that stands for it in a capture, and for results of it."""
+    """Return whether a tensor has real values, as opposed to being a placeholder or a fake tensor."""
     return not isinstance(tensor, Placeholder | FakeTensor)
 
 
 def is_shapes_only(module: nn.Module) -> bool:
-    """Whether some of its weights are not on this machine."""
+    """Return whether any of the module's weights has no values on this machine."""
     return not all(map(has_numbers, module.parameters()))
 
 
 @contextmanager
 def weights_follow() -> Iterator[None]:
-    """For a check of a job that will be captured again with its weights: nothing is refused for their absence."""
+    """Suppress errors about missing weights, to check a job that will be captured again with its weights."""
     token = _WEIGHTS_FOLLOW.set(True)
     try:
         yield
@@ -93,5 +97,5 @@ def weights_follow() -> Iterator[None]:
 
 
 def stays_shapes_only(module: nn.Module) -> bool:
-    """Whether it will never run on this machine."""
+    """Return whether the module lacks weights and will not be captured again with them."""
     return not _WEIGHTS_FOLLOW.get() and is_shapes_only(module)

@@ -1,5 +1,8 @@
-"""The Python state that a step can reach: attributes of its modules and of the user's own objects and classes, the
-closures of its functions, and the global variables that the user's functions name."""
+"""Snapshots and restores the Python state that a step can reach.
+
+This covers attributes of its modules and of the user's objects and classes, the closures of its functions, and the
+global variables that the user's functions refer to.
+"""
 
 from __future__ import annotations
 
@@ -17,15 +20,15 @@ from torch import Tensor, nn
 from .places import is_users
 
 _CONTAINERS = (OrderedDict, dict, list, set, deque)  # an OrderedDict is a dict too, but dict's methods would break it
-_PLAIN = (int, float, str, bytes, type(None), Tensor)
+_LEAF_TYPES = (int, float, str, bytes, type(None), Tensor)
 _ITEMS_MAX = 10_000  # a larger container is data, and its items are not searched
 _UNSET = object()
 _PACKAGE = __name__.partition(".")[0]
 
 
 @dataclass(frozen=True, slots=True)
-class Holder:
-    """Something whose contents a step can change: a container of the built-in `kind`, or else an object."""
+class StateContainer:
+    """A mutable container of the built-in type `kind`, or an object with attributes if `kind` is None."""
 
     name: str
     target: Any
@@ -34,7 +37,10 @@ class Holder:
     dotted: bool = False  # whether its keys are written as attributes
 
     def items(self) -> list[tuple[Any, Any]]:
-        """Read with the built-in methods, as they are written: a subclass may refuse changes, or do more."""
+        """Return the (key, value) pairs.
+
+        Reads and writes use the built-in type's methods, because a subclass may reject changes or have side effects.
+        """
         if self.keys is not None:
             read = self.target.get if self.kind else partial(_attribute, self.target)
             return [(key, value) for key in self.keys if (value := read(key, _UNSET)) is not _UNSET]
@@ -63,7 +69,7 @@ class Holder:
                 self.put(key, value)
 
     def name_of(self, key: Any) -> str:
-        """What the user's code calls an item."""
+        """Return an item's name as it would be written in the user's code."""
         if isinstance(self.target, CellType) or (self.dotted and key == "_modules"):
             return self.name
         if self.dotted or (key.__class__ is str and key.replace("_", "").isalnum()):
@@ -72,53 +78,56 @@ class Holder:
 
 
 class PythonState:
-    """A snapshot of which objects are where. It does not look into tensors or arrays."""
+    """A snapshot of the references between reachable objects. The contents of tensors and arrays are not copied."""
 
     def __init__(self, root: nn.Module) -> None:
-        self.held: list[tuple[Holder, list[tuple[Any, Any]]]] = []
+        self.contents: list[tuple[StateContainer, list[tuple[Any, Any]]]] = []
         self.objects: dict[int, tuple[str, Any]] = {}
-        """All that was reached, each with its shortest name."""
-        waiting = deque[tuple[str, Any]]([("", root)])
-        while waiting:
-            name, value = waiting.popleft()
+        """Maps the id of each reachable object to its shortest name and the object itself."""
+        queue = deque[tuple[str, Any]]([("", root)])
+        while queue:
+            name, value = queue.popleft()
             if id(value) in self.objects:
                 continue
             self.objects[id(value)] = name, value
-            if isinstance(value, _PLAIN):
+            if isinstance(value, _LEAF_TYPES):
                 continue
             if type(value) in _CONTAINERS:  # most objects are a module's empty tables of hooks
-                holders = [Holder(name, value, type(value))]
+                containers = [StateContainer(name, value, type(value))]
             else:
-                waiting.extend(_fixed_parts(name, value))
-                holders = list(_holders(name, value))
-            for holder in holders:
-                self.held.append((holder, items := holder.items()))
+                queue.extend(_fixed_references(name, value))
+                containers = list(_containers_of(name, value))
+            for container in containers:
+                items = container.items()
+                self.contents.append((container, items))
                 if 0 < len(items) <= _ITEMS_MAX:
-                    waiting.extend((holder.name_of(key), item) for key, item in items if id(item) not in self.objects)
+                    queue.extend((container.name_of(key), item) for key, item in items if id(item) not in self.objects)
 
     def changed(self) -> list[str]:
-        """The names of what has been replaced, added or removed since."""
+        """Return the names of the items that were replaced, added or removed since the snapshot."""
         names = []
-        for holder, before in self.held:
-            if not _same(now := holder.items(), before):
+        for container, before in self.contents:
+            current_items = container.items()
+            if not _same_items(current_items, before):
                 old = dict(before)
-                new = [key for key, value in now if old.get(key, _UNSET) is not value]
-                names += [holder.name_of(key) for key in new if len(now) == len(before) or holder.dotted] or [
-                    holder.name
+                new = [key for key, value in current_items if old.get(key, _UNSET) is not value]
+                item_names = [
+                    container.name_of(key) for key in new if len(current_items) == len(before) or container.dotted
                 ]
+                names += item_names or [container.name]
         return names
 
     def restore(self) -> None:
         """Put every object back in its place."""
-        for holder, before in self.held:
-            if not _same(holder.items(), before):
-                holder.refill(before)
+        for container, before in self.contents:
+            if not _same_items(container.items(), before):
+                container.refill(before)
 
 
-def _same(now: list[tuple[Any, Any]], before: list[tuple[Any, Any]]) -> bool:
-    return len(now) == len(before) and all(
-        one[1] is other[1] and (one[0] is other[0] or (isinstance(one[0], int) and one[0] == other[0]))
-        for one, other in zip(now, before, strict=True)
+def _same_items(current_items: list[tuple[Any, Any]], before: list[tuple[Any, Any]]) -> bool:
+    return len(current_items) == len(before) and all(
+        item[1] is other[1] and (item[0] is other[0] or (isinstance(item[0], int) and item[0] == other[0]))
+        for item, other in zip(current_items, before, strict=True)
     )
 
 
@@ -129,45 +138,45 @@ def _attribute(target: Any, name: str, default: object) -> Any:
         return default
 
 
-def _holders(name: str, value: Any) -> Iterator[Holder]:
-    if kind := next((one for one in _CONTAINERS if isinstance(value, one)), None):
-        yield Holder(name, value, kind)
+def _containers_of(name: str, value: Any) -> Iterator[StateContainer]:
+    if kind := next((candidate for candidate in _CONTAINERS if isinstance(value, candidate)), None):
+        yield StateContainer(name, value, kind)
     if isinstance(value, CellType):
-        yield Holder(name, value, keys=("cell_contents",))
+        yield StateContainer(name, value, keys=("cell_contents",))
     elif isinstance(value, FunctionType):
         if is_users(value.__code__.co_filename):
             names = tuple(dict.fromkeys(_names_in(value.__code__)))
-            yield Holder("", value.__globals__, dict, names, dotted=True)
-            yield Holder(value.__name__, vars(value), dict, dotted=True)
-            for one in (value.__globals__.get(key) for key in names):
-                if isinstance(one, ModuleType) and _is_users_module(one):
-                    yield Holder(one.__name__, vars(one), dict, names, dotted=True)
+            yield StateContainer("", value.__globals__, dict, names, dotted=True)
+            yield StateContainer(value.__name__, vars(value), dict, dotted=True)
+            for candidate in (value.__globals__.get(key) for key in names):
+                if isinstance(candidate, ModuleType) and _is_users_module(candidate):
+                    yield StateContainer(candidate.__name__, vars(candidate), dict, names, dotted=True)
     elif isinstance(value, type):
         if _is_users_class(value):
             keys = tuple(key for key in vars(value) if key in ("__call__", "__next__") or not key.startswith("__"))
-            yield Holder(value.__name__, value, keys=keys, dotted=True)
+            yield StateContainer(value.__name__, value, keys=keys, dotted=True)
     elif isinstance(value, nn.Module | SimpleNamespace | Namespace) or is_dataclass(value) or _is_users(value):
         if isinstance(getattr(value, "__dict__", None), dict):
-            yield Holder(name, vars(value), dict, dotted=True)
+            yield StateContainer(name, vars(value), dict, dotted=True)
         if _is_users(value) and (slots := _slots_of(type(value))):
-            yield Holder(name, value, keys=slots, dotted=True)
+            yield StateContainer(name, value, keys=slots, dotted=True)
 
 
-def _fixed_parts(name: str, value: Any) -> Iterator[tuple[str, Any]]:
-    """What an object leads to, and always will."""
+def _fixed_references(name: str, value: Any) -> Iterator[tuple[str, Any]]:
+    """Yield the names and targets of an object's fixed references, such as tuple items and closure cells."""
     if isinstance(value, tuple) and len(value) <= _ITEMS_MAX:
-        yield from ((f"{name}[{at}]", one) for at, one in enumerate(value))
+        yield from ((f"{name}[{index}]", item) for index, item in enumerate(value))
     elif isinstance(value, FunctionType):
         yield from zip(value.__code__.co_freevars, value.__closure__ or (), strict=True)
-        yield from ((f"a default of {value.__name__}", one) for one in (value.__defaults__, value.__kwdefaults__))
+        yield from ((f"a default of {value.__name__}", item) for item in (value.__defaults__, value.__kwdefaults__))
     elif isinstance(value, MethodType | staticmethod | classmethod):
-        yield from ((name, one) for one in (value.__func__, getattr(value, "__self__", None)))
+        yield from ((name, item) for item in (value.__func__, getattr(value, "__self__", None)))
     elif isinstance(value, property):
         yield name, value.fget
     elif isinstance(value, partial):
-        yield from ((name, one) for one in (value.func, value.args, value.keywords))
+        yield from ((name, item) for item in (value.func, value.args, value.keywords))
     yield from (
-        (name, one) for one in (value if isinstance(value, type) else type(value)).__mro__ if _is_users_class(one)
+        (name, item) for item in (value if isinstance(value, type) else type(value)).__mro__ if _is_users_class(item)
     )
 
 
@@ -180,7 +189,7 @@ def _names_in(code: CodeType) -> Iterator[str]:
 
 def _slots_of(kind: type) -> tuple[str, ...]:
     owners = filter(_is_users_class, kind.__mro__)
-    return tuple(key for owner in owners for key, one in vars(owner).items() if isinstance(one, MemberDescriptorType))
+    return tuple(key for owner in owners for key, item in vars(owner).items() if isinstance(item, MemberDescriptorType))
 
 
 def _is_users(value: object) -> bool:
@@ -188,7 +197,10 @@ def _is_users(value: object) -> bool:
 
 
 def _is_users_class(kind: type) -> bool:
-    """The module of a job file has gone by now, and that of a notebook has no file."""
+    """Return whether the user defined the class.
+
+    A job file's module is no longer in `sys.modules` at this point, and a notebook's module has no file.
+    """
     name = getattr(kind, "__module__", None)
     return name == "__main__" or name not in sys.modules or _is_users_module(sys.modules[name])
 

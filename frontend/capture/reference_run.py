@@ -1,7 +1,7 @@
-"""Two steps of a user's own code, as it is: what a program has to do as well, or something was lost on the way.
+"""Runs two eager steps of the user's code, as the reference that the captured graph must reproduce.
 
-Two, since the second shows what the first left behind: a counter, a hidden state, a buffer. Nothing is traced before
-this went well, so whatever is wrong with the code itself is said in PyTorch's own words.
+The second step reveals state left by the first, such as a counter, a hidden state or a buffer. This runs before any
+tracing, so that bugs in the user's code are reported with PyTorch's ordinary error messages.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ from ...protocol.causes import headline_of, shortened
 from ...protocol.errors import LocalError
 from .operator_hints import data_dependent
 from .placeholders import NeedsWeights, has_numbers, stays_shapes_only
-from .places import outwards, place, place_of
+from .places import place, place_of, stack_lines
 from .questions import AnswerRecorder, Answers
 from .step import TrainingStep, program_name
-from .untouched import written
+from .untouched import mutable_tensors
 
 SEED = 1
 STEPS = 2
@@ -35,11 +35,11 @@ STEPS = 2
 
 @dataclass(frozen=True, slots=True)
 class ReferenceRun:
-    """What the user's code did."""
+    """The results and side effects of running the user's code eagerly."""
 
-    results: dict[str, Tensor]  # of the last step; so are the gradients
-    gradients: dict[str, Tensor]  # by the names of the module's parameters; those without one are left out
-    buffers: dict[str, Tensor]  # those that were written to, as they were afterwards, and frozen weights likewise
+    results: dict[str, Tensor]  # The outputs of the last step.
+    gradients: dict[str, Tensor]  # The last step's gradients, for the parameters that have one.
+    buffers: dict[str, Tensor]  # The final values of the buffers and frozen weights that were modified.
     functions: tuple[type, ...]  # custom `autograd.Function`s on the way to the loss
     answers: Answers
 
@@ -47,75 +47,79 @@ class ReferenceRun:
 def run_reference(step: TrainingStep, batch: dict[str, Tensor]) -> ReferenceRun:
     """Train without an optimizer. Raises LocalError with the line at which the user's code fails."""
     torch.default_generator.manual_seed(SEED)
-    before = _chance()
-    buffers = {name: value.clone() for name, value in written(step).items()}
+    before = _python_rng_state()
+    buffers = {name: value.clone() for name, value in mutable_tensors(step).items()}
     functions: tuple[type, ...] = ()
     for _ in range(STEPS):
-        with AnswerRecorder() as recorded:
-            results = _attempt(step, batch)
+        with AnswerRecorder() as recorder:
+            results = _run_forward(step, batch)
         loss = results["loss"]
-        functions = tuple(dict.fromkeys(_functions(loss)))
+        functions = tuple(dict.fromkeys(_custom_functions(loss)))
         _backward(step, loss, batch)
-    _check_chance(before, step, batch)
+    _check_python_rng_unused(before, step, batch)
     return ReferenceRun(
         {name: value.detach().clone() for name, value in results.items()},
         {name: value.grad.to_dense() for name, value in step.trainable().items() if value.grad is not None},
         {
             program_name(name): value.detach().clone()
-            for name, value in written(step).items()
+            for name, value in mutable_tensors(step).items()
             if name not in buffers or not torch.equal(value, buffers[name])
         },
         functions,
-        recorded.answers,
+        recorder.answers,
     )
 
 
 def run_on_shapes(step: TrainingStep, batch: dict[str, Tensor]) -> ReferenceRun:
-    """One forward pass of a module whose frozen weights are fake tensors. Its gradients only name what is trained.
+    """Run one forward pass of a module whose frozen weights are fake tensors.
 
-    No numbers can show afterwards that the graph does the same, so whatever a trace is known to lose is refused here.
-    Raises LocalError.
+    Only the keys of the returned gradients are meaningful: they name the trained parameters. The graph cannot be
+    checked numerically afterwards, so features that tracing is known to drop raise LocalError here.
     """
-    before = _chance()
+    before = _python_rng_state()
     try:
-        with AnswerRecorder() as recorded:
-            results = _attempt(step, batch)
+        with AnswerRecorder() as recorder:
+            results = _run_forward(step, batch)
     except LocalError as error:
         if error.__cause__ is None:
             raise
         raise NeedsWeights(error.message, field=error.field, fix=error.fix) from error.__cause__
     loss = results["loss"]
     _check_gradient(loss)
-    _check_chance(before, step, batch)
-    reached = {id(node.variable) for node in _autograd_nodes(loss) if hasattr(node, "variable")}
-    trained = {name: value for name, value in step.trainable().items() if id(value) in reached}
-    lost = [f"the custom backward of {function.__name__}" for function in _functions(loss)]
-    lost += [f"the gradient hook of {name}" for name, value in trained.items() if value._backward_hooks]
-    lost += [f"the backward hook of {type(one).__name__}" for one in step.modules() if one._backward_hooks]
-    if lost and stays_shapes_only(step):
+    _check_python_rng_unused(before, step, batch)
+    leaf_ids = {id(node.variable) for node in _autograd_nodes(loss) if hasattr(node, "variable")}
+    trained = {name: value for name, value in step.trainable().items() if id(value) in leaf_ids}
+    untraceable_features = [f"the custom backward of {function.__name__}" for function in _custom_functions(loss)]
+    untraceable_features += [f"the gradient hook of {name}" for name, value in trained.items() if value._backward_hooks]
+    untraceable_features += [
+        f"the backward hook of {type(submodule).__name__}" for submodule in step.modules() if submodule._backward_hooks
+    ]
+    if untraceable_features and stays_shapes_only(step):
         fix = "remove it, or load the whole model and call cyxnode.link_to_hub"
-        raise NeedsWeights(f"without the weights, capture cannot check that it keeps {lost[0]}", field="model", fix=fix)
-    return ReferenceRun(results, {name: value.detach() for name, value in trained.items()}, {}, (), recorded.answers)
+        raise NeedsWeights(
+            f"without the weights, capture cannot check that it keeps {untraceable_features[0]}", field="model", fix=fix
+        )
+    return ReferenceRun(results, {name: value.detach() for name, value in trained.items()}, {}, (), recorder.answers)
 
 
-def _check_chance(before: tuple[object, ...], step: TrainingStep, batch: dict[str, Tensor]) -> None:
-    if _chance() != before:
-        where = _line_of_chance(lambda: _attempt(step, batch)) or "loss"
+def _check_python_rng_unused(before: tuple[object, ...], step: TrainingStep, batch: dict[str, Tensor]) -> None:
+    if _python_rng_state() != before:
+        location = _locate_python_rng_use(lambda: _run_forward(step, batch)) or "loss"
         fix = "use torch.rand and related functions, or disable this in the module's settings"
         raise LocalError(
-            "uses the random number generator of Python or numpy, which nodes cannot reproduce", field=where, fix=fix
+            "uses the random number generator of Python or numpy, which nodes cannot reproduce", field=location, fix=fix
         )
 
 
 def evaluate(step: TrainingStep, batch: dict[str, Tensor]) -> tuple[dict[str, Tensor], Answers]:
-    """The results of one pass whose gradient nobody asks for. Raises LocalError."""
+    """Run one forward pass, and return its results and its recorded reads of tensor values. Raises LocalError."""
     torch.default_generator.manual_seed(SEED)
-    with AnswerRecorder() as recorded:
-        results = _attempt(step, batch)
-    return {name: value.detach().clone() for name, value in results.items()}, recorded.answers
+    with AnswerRecorder() as recorder:
+        results = _run_forward(step, batch)
+    return {name: value.detach().clone() for name, value in results.items()}, recorder.answers
 
 
-def _attempt(step: TrainingStep, batch: dict[str, Tensor]) -> dict[str, Tensor]:
+def _run_forward(step: TrainingStep, batch: dict[str, Tensor]) -> dict[str, Tensor]:
     try:
         results = step.results({name: value.clone() for name, value in batch.items()})
     except LocalError:
@@ -124,8 +128,10 @@ def _attempt(step: TrainingStep, batch: dict[str, Tensor]) -> dict[str, Tensor]:
         raise failed(error, step.module, batch) from error
     loss = results["loss"]
     if loss.dim() or loss.dtype != torch.float32:
-        form = f"{str(loss.dtype).removeprefix('torch.')} of shape {list(loss.shape)}"
-        raise LocalError(f"returns {form}, not a float32 scalar", field="loss", fix="return the mean over the batch")
+        description = f"{str(loss.dtype).removeprefix('torch.')} of shape {list(loss.shape)}"
+        raise LocalError(
+            f"returns {description}, not a float32 scalar", field="loss", fix="return the mean over the batch"
+        )
     if has_numbers(loss) and not math.isfinite(value := float(loss.detach())):
         raise LocalError(f"is {value} for the first batch", field="loss", fix="look for a division by zero")
     return results
@@ -148,53 +154,53 @@ def _backward(step: TrainingStep, loss: Tensor, batch: dict[str, Tensor]) -> Non
 
 
 def failed(error: Exception, module: nn.Module, batch: Mapping[str, Tensor]) -> LocalError:
-    """What the user's own code raised, at which line, and what it was given there."""
+    """Convert an exception from the user's code into a LocalError with the source line and the batch's shapes."""
     if isinstance(error, GuardOnDataDependentSymNode):
         return data_dependent(place_of(error, module))
     message = f"{type(error).__name__}: {headline_of(error)}" if str(error).strip() else type(error).__name__
-    given = ", ".join(f"{name} {list(value.shape)}" for name, value in batch.items())
-    return LocalError(message, field=place_of(error, module), fix=shortened(f"correct the step: it gets {given}", 300))
+    shapes = ", ".join(f"{name} {list(value.shape)}" for name, value in batch.items())
+    return LocalError(message, field=place_of(error, module), fix=shortened(f"correct the step: it gets {shapes}", 300))
 
 
-def _functions(loss: Tensor) -> Iterator[type]:
-    """The classes whose custom backward the loss's gradient goes through."""
+def _custom_functions(loss: Tensor) -> Iterator[type]:
+    """Yield the custom `autograd.Function` classes in the loss's backward graph."""
     return (node._forward_cls for node in _autograd_nodes(loss) if isinstance(node, BackwardCFunction))  # type: ignore[attr-defined]
 
 
 def _autograd_nodes(loss: Tensor) -> Iterator[Any]:
     seen: set[Any] = set()
-    waiting = [loss.grad_fn]
-    while waiting:
-        node = waiting.pop()
+    stack = [loss.grad_fn]
+    while stack:
+        node = stack.pop()
         if node is None or node in seen:
             continue
         seen.add(node)
         yield node
-        waiting.extend(before for before, _ in node.next_functions)
+        stack.extend(before for before, _ in node.next_functions)
 
 
-def _chance() -> tuple[object, ...]:
-    """The states of the generators that no graph knows."""
+def _python_rng_state() -> tuple[object, ...]:
+    """Return the states of Python's and NumPy's random generators, which a graph cannot capture."""
     numpy_state: Any = np.random.get_state()
     return random.getstate(), numpy_state[1].tobytes(), *numpy_state[2:]
 
 
-def _line_of_chance(run: Callable[[], object]) -> str:
-    """The line of `run` that moved one of those generators first."""
-    before = _chance()
+def _locate_python_rng_use(run: Callable[[], object]) -> str:
+    """Return the first source line in `run` that uses Python's or NumPy's random generator."""
+    before = _python_rng_state()
     current: dict[FrameType, int] = {}
-    found: list[str] = []
+    locations: list[str] = []
 
-    def follow(frame: FrameType, event: str, argument: Any) -> Any:
-        if not found and _chance() != before:
-            found.append(place([(frame.f_code.co_filename, current.get(frame, 0)), *outwards(frame.f_back)]))
+    def on_trace_event(frame: FrameType, event: str, argument: Any) -> Any:
+        if not locations and _python_rng_state() != before:
+            locations.append(place([(frame.f_code.co_filename, current.get(frame, 0)), *stack_lines(frame.f_back)]))
         current[frame] = frame.f_lineno
-        return None if found else follow
+        return None if locations else on_trace_event
 
-    usual = sys.gettrace()
-    sys.settrace(follow)
+    previous_tracer = sys.gettrace()
+    sys.settrace(on_trace_event)
     try:
         run()
     finally:
-        sys.settrace(usual)
-    return found[0] if found else ""
+        sys.settrace(previous_tracer)
+    return locations[0] if locations else ""

@@ -34,14 +34,14 @@ class Repetition:
     omitted_blocks: int
 
     def section_of(self, name: str) -> int | None:
-        """The section that a tensor of the shortened model belongs to, or None if it belongs to no layer."""
+        """Return the section that a tensor of the shortened model belongs to, or None if it belongs to no layer."""
         if not name.startswith(self.prefix):
             return None
         layer = name.removeprefix(self.prefix).partition(".")[0]
         return min(int(layer) // self.block_layers, TAIL)
 
     def shifted(self, tensor: ModelTensor, blocks: int) -> ModelTensor:
-        """The corresponding tensor of the layer that lies so many blocks deeper."""
+        """Return the corresponding tensor of the layer that is `blocks` blocks deeper."""
         if self.section_of(tensor.name) is None:
             raise LayersDiffer(f"{tensor.name} is first used inside a block")
         layer, _, rest = tensor.name.removeprefix(self.prefix).partition(".")
@@ -57,7 +57,7 @@ class _BlockPair:
 
 
 def repeat_layers(document: ProgramDocument, repetition: Repetition) -> ProgramDocument:
-    """The document of the whole model, from that of the shortened one. Raises LayersDiffer."""
+    """Expand the shortened model's document into that of the whole model. Raises LayersDiffer."""
     special_names = [*document.aliases, *document.aliases.values(), *(span.name for span in document.still)]
     if any(repetition.section_of(name) is not None for name in special_names):
         raise LayersDiffer("a layer has tied weights, or weights without a gradient")
@@ -79,7 +79,7 @@ def repeat_layers(document: ProgramDocument, repetition: Repetition) -> ProgramD
 
 
 def _block_pairs(sections: Iterable[tuple[int, int | None]]) -> list[_BlockPair]:
-    """Finds the blocks, given the section of each value number. A block begins where its weights are first used."""
+    """Find the blocks, given the section of each value number. A block begins where its weights are first used."""
     in_layers = ((number, section) for number, section in sections if section is not None)
     starts = [next(run) for _, run in groupby(in_layers, key=lambda entry: entry[1])]
     one_pass = [HEAD, FIRST_BLOCK, SECOND_BLOCK, TAIL]
@@ -156,7 +156,7 @@ class _GraphExpansion:
         ]
 
     def _stride(self, in_first: int, in_second: int) -> int:
-        """How far an operand moves from block to block: by one block, or not at all if all layers share it."""
+        """Return how far an operand's index moves per block: one block's length, or 0 if all layers share it."""
         pair = self._pair_of(in_second)
         stride = 0 if pair is None else len(pair.second)
         if in_second - in_first != stride:
@@ -170,7 +170,7 @@ class _GraphExpansion:
         return number + self._copies * sum(len(pair.second) for pair in self._pairs if pair.second.stop <= number)
 
     def _seen_from_outside(self, number: int) -> int:
-        """The new number of a value that is read outside the blocks, where the second block stands for the last."""
+        """Return the new index of a value read outside the blocks, where the second block stands for the last."""
         pair = self._pair_of(number)
         if pair is None:
             return self._new_number(number)

@@ -1,7 +1,7 @@
-"""Functions of PyTorch that no program can name, in the words of others that it can.
+"""Reimplements PyTorch functions that a captured graph cannot contain, using supported operators.
 
-CTC's own kernel reads whatever memory a false label points to, so no node has it. The same sum over all alignments is
-some operations for each frame.
+Nodes do not offer the CTC kernel, because an invalid label makes it read out of bounds. The replacement computes the
+same sum over all alignments with a few operations per frame.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import torch
 from torch import Tensor
 from torch.nn import functional
 
-_IMPOSSIBLE = -1e30  # instead of the logarithm of 0, whose gradient would not be a number
+_LOG_ZERO = -1e30  # Stands for log(0), whose gradient would be NaN.
 
 
 def ctc_loss(
@@ -26,23 +26,25 @@ def ctc_loss(
     reduction: Literal["mean", "sum", "none"] = "mean",
     zero_infinity: bool = False,
 ) -> Tensor:
-    """As `torch.nn.functional.ctc_loss`, for frames × rows × classes, and targets that are padded: rows × labels."""
+    """Compute `functional.ctc_loss` for inputs of frames × rows × classes and padded targets of rows × labels."""
     frames = torch.as_tensor(input_lengths)
     labels = torch.as_tensor(target_lengths)
-    # a blank around each label, and a way past it where two labels differ
+    # Surround each label with blanks. A blank may be skipped between two different labels.
     path = torch.stack([torch.full_like(targets, blank), targets], -1).flatten(1)
     path = functional.pad(path, (0, 1), value=blank)
     skips = functional.pad((path[:, 2:] != path[:, :-2]) & (path[:, 2:] != blank), (2, 0))
-    chance = torch.where(torch.arange(path.shape[1]) < 2, log_probs[0].gather(1, path), _IMPOSSIBLE)
+    log_alpha = torch.where(torch.arange(path.shape[1]) < 2, log_probs[0].gather(1, path), _LOG_ZERO)
     for frame in range(1, len(log_probs)):
-        one = functional.pad(chance[:, :-1], (1, 0), value=_IMPOSSIBLE)
-        two = torch.where(skips, functional.pad(chance[:, :-2], (2, 0), value=_IMPOSSIBLE), _IMPOSSIBLE)
-        after = torch.logaddexp(torch.logaddexp(chance, one), two) + log_probs[frame].gather(1, path)
-        chance = torch.where(frame < frames[:, None], after, chance)
+        from_previous = functional.pad(log_alpha[:, :-1], (1, 0), value=_LOG_ZERO)
+        from_skip = torch.where(skips, functional.pad(log_alpha[:, :-2], (2, 0), value=_LOG_ZERO), _LOG_ZERO)
+        next_log_alpha = torch.logaddexp(torch.logaddexp(log_alpha, from_previous), from_skip) + log_probs[
+            frame
+        ].gather(1, path)
+        log_alpha = torch.where(frame < frames[:, None], next_log_alpha, log_alpha)
     last = 2 * labels[:, None]
-    before = torch.where(labels > 0, chance.gather(1, (last - 1).clamp(min=0))[:, 0], _IMPOSSIBLE)
-    losses = -torch.logaddexp(chance.gather(1, last)[:, 0], before)
-    losses = torch.where(losses < -_IMPOSSIBLE / 2, losses, 0.0 if zero_infinity else torch.inf)
+    ends_on_label = torch.where(labels > 0, log_alpha.gather(1, (last - 1).clamp(min=0))[:, 0], _LOG_ZERO)
+    losses = -torch.logaddexp(log_alpha.gather(1, last)[:, 0], ends_on_label)
+    losses = torch.where(losses < -_LOG_ZERO / 2, losses, 0.0 if zero_infinity else torch.inf)
     if reduction == "none":
         return losses
     return losses.sum() if reduction == "sum" else (losses / labels.clamp(min=1)).mean()
@@ -56,24 +58,26 @@ def gaussian_nll_loss(
     eps: float = 1e-6,
     reduction: Literal["mean", "sum", "none"] = "mean",
 ) -> Tensor:
-    """As PyTorch's, which asks first whether a variance is negative."""
-    spread = torch.as_tensor(var, dtype=input.dtype)
-    if spread.dim() == input.dim() - 1:
-        spread = spread.unsqueeze(-1)
-    spread = spread + (spread.clamp(min=eps) - spread).detach()  # whose gradient ignores the bound
-    losses = 0.5 * (spread.log() + (input - target).square() / spread) + (0.5 * math.log(2 * math.pi) if full else 0)
+    """Compute `functional.gaussian_nll_loss` without its data-dependent check for negative variances."""
+    variance = torch.as_tensor(var, dtype=input.dtype)
+    if variance.dim() == input.dim() - 1:
+        variance = variance.unsqueeze(-1)
+    variance = variance + (variance.clamp(min=eps) - variance).detach()  # The gradient ignores the clamp.
+    losses = 0.5 * (variance.log() + (input - target).square() / variance) + (
+        0.5 * math.log(2 * math.pi) if full else 0
+    )
     if reduction == "none":
         return losses
     return losses.sum() if reduction == "sum" else losses.mean()
 
 
 def _data(tensor: Tensor) -> Tensor:
-    """`tensor.data`, which tracing loses sight of."""
+    """Replace a read of `tensor.data`, which the tracer cannot follow."""
     return tensor.detach()
 
 
 def _set_data(tensor: Tensor, data: Tensor) -> None:
-    """`tensor.data = data`, as a teacher's weights get their running mean: a graph knows writes only."""
+    """Replace `tensor.data = data`, as in a teacher's moving average, with an in-place write that can be traced."""
     tensor.detach().copy_(data.detach())
 
 

@@ -1,4 +1,4 @@
-"""One step of a user's training as a module of its own: from a batch to its loss, and to what else the user returns."""
+"""Wraps a user's module and loss in one module that maps a batch to the loss and any other results."""
 
 from __future__ import annotations
 
@@ -19,8 +19,11 @@ Batch = Mapping[str, Tensor] | Sequence[Tensor]
 
 
 class TrainingStep(nn.Module):
-    """`module` and `loss` are what the user gave; `paired` says that a batch is one `x` and its `y`. With
-    `train_loss`, parameters that the loss brings along are trained too, unless they are frozen."""
+    """The forward pass of the user's `module` and `loss`.
+
+    `paired` means that a batch is an (x, y) pair. With `train_loss`, the loss's own parameters are trained too, unless
+    they are frozen. The attribute names `loss` and `others` become part of tensor names in the captured graph.
+    """
 
     def __init__(self, module: nn.Module, loss: Loss, paired: bool, train_loss: bool = False) -> None:
         super().__init__()
@@ -29,87 +32,89 @@ class TrainingStep(nn.Module):
         self.paired = paired
         self.train_loss = train_loss
         self.others = nn.ModuleList(_modules_in(loss, set(module.modules())))
-        """Modules that the loss uses beside the trained one: a teacher, the other player of a game."""
+        """Other modules that the loss uses, such as a teacher or a GAN's discriminator."""
 
     def trainable(self) -> dict[str, nn.Parameter]:
-        """The parameters that are trained if they get a gradient, by their names in a program."""
-        named = self.named_parameters() if self.train_loss else self.module.named_parameters("module")
-        return {program_name(path): parameter for path, parameter in named}
+        """Return the parameters that are trained if they get a gradient, by their names in the captured graph."""
+        parameters = self.named_parameters() if self.train_loss else self.module.named_parameters("module")
+        return {program_name(path): parameter for path, parameter in parameters}
 
     def forward(self, batch: dict[str, Tensor]) -> dict[str, Tensor]:
-        """The results by name. A buffer that was replaced is written instead, since a graph knows writes only."""
-        before = dict(self.named_buffers())
+        """Return the named results. A reassigned buffer is updated in place instead, so that the trace sees it."""
+        original_buffers = dict(self.named_buffers())
         results = self.results(batch)
         for name, value in list(self.named_buffers()):
-            if name in before and value is not before[name]:
+            if name in original_buffers and value is not original_buffers[name]:
                 with torch.no_grad():
-                    before[name].copy_(value)
-                owner, _, last = name.rpartition(".")
-                self.get_submodule(owner)._buffers[last] = before[name]
+                    original_buffers[name].copy_(value)
+                owner, _, attribute = name.rpartition(".")
+                self.get_submodule(owner)._buffers[attribute] = original_buffers[name]
         return results
 
     def results(self, batch: dict[str, Tensor]) -> dict[str, Tensor]:
-        """What the user's code makes of a batch. Raises LocalError if there is no loss in it."""
+        """Run the user's code on a batch and return its named tensors. Raises LocalError if there is no loss."""
         if self.paired:
             output = self.module(batch["x"])
-            found = {"loss": self.loss(output, batch["y"]), "output": output}
+            outputs = {"loss": self.loss(output, batch["y"]), "output": output}
         else:
-            found = self.loss(self.module, batch)
-        if isinstance(found, Tensor):
-            found = {"loss": found}
-        if not isinstance(found, Mapping) or not isinstance(found.get("loss"), Tensor):
-            given = "no tensor 'loss'" if isinstance(found, Mapping) else f"a {type(found).__name__}"
-            raise LocalError(f"returns {given}", field="loss", fix="return the loss, or {'loss': …, 'accuracy': …}")
-        for name, value in found.items():
+            outputs = self.loss(self.module, batch)
+        if isinstance(outputs, Tensor):
+            outputs = {"loss": outputs}
+        if not isinstance(outputs, Mapping) or not isinstance(outputs.get("loss"), Tensor):
+            description = "no tensor 'loss'" if isinstance(outputs, Mapping) else f"a {type(outputs).__name__}"
+            raise LocalError(
+                f"returns {description}", field="loss", fix="return the loss, or {'loss': …, 'accuracy': …}"
+            )
+        for name, value in outputs.items():
             if isinstance(value, int | float):
                 fix = "remove .item(): metrics must be tensors"
                 raise LocalError(f"returns {name} as a Python number", field="loss", fix=fix)
-        return {name: value for name, value in found.items() if isinstance(value, Tensor)}
+        return {name: value for name, value in outputs.items() if isinstance(value, Tensor)}
 
 
-def _modules_in(loss: Loss, known: set[nn.Module]) -> list[nn.Module]:
-    """Those that a function of the user's finds around itself, and the functions that it calls likewise."""
-    found: dict[nn.Module, None] = {}
-    waiting: list[Any] = [loss]
+def _modules_in(loss: Loss, model_modules: set[nn.Module]) -> list[nn.Module]:
+    """Return the modules outside `model_modules` that the loss reaches through closures, globals and user functions."""
+    modules: dict[nn.Module, None] = {}
+    stack: list[Any] = [loss]
     seen: set[object] = set()
-    while waiting:
-        function = waiting.pop()
+    while stack:
+        function = stack.pop()
         if isinstance(function, nn.Module):
-            found[function] = None
+            modules[function] = None
             continue
         if isinstance(function, partial):
-            waiting += [function.func, *function.args, *function.keywords.values()]
+            stack += [function.func, *function.args, *function.keywords.values()]
         elif hasattr(function, "__wrapped__"):
-            waiting.append(function.__wrapped__)
+            stack.append(function.__wrapped__)
         try:
-            around = inspect.getclosurevars(function)
+            closure = inspect.getclosurevars(function)
         except TypeError:  # not written in Python, or no function
             continue
         seen.add(function)
-        for value in (getattr(function, "__self__", None), *around.nonlocals.values(), *around.globals.values()):
+        for value in (getattr(function, "__self__", None), *closure.nonlocals.values(), *closure.globals.values()):
             if isinstance(value, nn.Module):
-                found[value] = None
+                modules[value] = None
             elif isinstance(value, partial) and value not in seen:
                 seen.add(value)
-                waiting.append(value)
+                stack.append(value)
             elif inspect.isfunction(value) and value not in seen and is_users(value.__code__.co_filename):
-                waiting.append(value)
-    return [one for one in found if one not in known and one is not loss]
+                stack.append(value)
+    return [module for module in modules if module not in model_modules and module is not loss]
 
 
 def program_name(path: str) -> str:
-    """What a program calls a tensor of a step: the module's as in its `state_dict()`."""
+    """Convert a tensor's path in the step to its name in the graph. Module tensors keep their `state_dict()` key."""
     part, _, name = path.partition(".")
     return name if part == "module" else f"{part}:{name}"
 
 
-def single_numbers(results: Mapping[str, Tensor]) -> set[str]:
-    """Names of the loss and its metrics."""
+def scalar_names(results: Mapping[str, Tensor]) -> set[str]:
+    """Return the names of the float32 scalars among the results: the loss and its metrics."""
     return {name for name, value in results.items() if not value.dim() and value.dtype == torch.float32}
 
 
 def columns(batch: Batch, field: str) -> dict[str, Tensor]:
-    """A batch as named columns with one row for each example. Raises LocalError."""
+    """Convert a batch to named CPU tensors with one row per example. Raises LocalError."""
     if not isinstance(batch, Mapping):
         if not isinstance(batch, Sequence) or len(batch) != 2:
             fix = "give (x, y), or a dictionary of tensors for a loss that takes (module, batch)"

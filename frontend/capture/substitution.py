@@ -1,4 +1,4 @@
-"""Lets a module be traced on the CPU wherever its tensors are, and gives it back as it was.
+"""Lets a module be traced on the CPU wherever its tensors are, and restores it afterwards.
 
 Tensors on a GPU are replaced by CPU copies, and placeholders by fake tensors, which carry shapes through any
 computation. The user's own tensors are never moved or written to.
@@ -30,27 +30,29 @@ _CPU = torch.device("cpu")
 
 @contextmanager
 def traceable(root: nn.Module) -> Iterator[None]:
-    """While it is open, every tensor of `root` is a CPU tensor, real or fake, and `torch.compile` has no effect.
-    Raises LocalError."""
+    """Temporarily replace every tensor of `root` with a real or fake CPU tensor, and disable `torch.compile`.
+
+    Raises LocalError if a placeholder is trainable.
+    """
     substitutes = _Substitutes()
-    found = [
+    entries = [
         (table, name, value, f"{path}.{name}")
-        for path, part in root.named_modules()
-        for table in (part._parameters, part._buffers, part.__dict__)
+        for path, submodule in root.named_modules()
+        for table in (submodule._parameters, submodule._buffers, submodule.__dict__)
         for name, value in table.items()
         if isinstance(value, Placeholder) or _is_on_accelerator(value)
     ]
     with ExitStack() as stack:
-        if "torch._dynamo" in sys.modules:  # else nothing has been given to torch.compile
+        if "torch._dynamo" in sys.modules:  # Otherwise `torch.compile` has not been used.
             stack.enter_context(torch.compiler.set_stance("force_eager"))
-        if found:
+        if entries:
             stack.enter_context(attributes_restored(root))
-        for table, name, value, path in found:
+        for table, name, value, path in entries:
             if isinstance(value, Placeholder) and value.requires_grad:
                 fix = "freeze it, or download it by naming it in from_hub(..., load=[...])"
                 raise LocalError("is trainable, but its values were not downloaded", field=program_name(path), fix=fix)
             table[name] = substitutes.of(value)
-        if any(not isinstance(value, Placeholder) for _, _, value, _ in found):
+        if any(not isinstance(value, Placeholder) for _, _, value, _ in entries):
             stack.enter_context(_OnCpu(substitutes))
         stack.enter_context(warnings.catch_warnings())  # PyTorch reads .grad of each real tensor that meets a fake
         warnings.filterwarnings("ignore", "The .grad attribute of a Tensor that is not a leaf")
@@ -58,7 +60,7 @@ def traceable(root: nn.Module) -> Iterator[None]:
 
 
 def fake_batch(batch: Mapping[str, Tensor]) -> dict[str, Tensor]:
-    """A batch of the same shapes without values. Whatever depends on it is not computed."""
+    """Return a batch of fake tensors with the same shapes, so that nothing derived from it is computed."""
     substitutes = _Substitutes()
     return {name: substitutes.fake(column) for name, column in batch.items()}
 
@@ -71,18 +73,20 @@ class _Substitutes:
     """One substitute for each tensor, so that tied weights stay tied."""
 
     def __init__(self) -> None:
-        self._made: dict[int, tuple[Tensor, Tensor]] = {}  # the original is held, or its id could be used again
+        # Each entry keeps the original alive, so that its id is not reused.
+        self._cache: dict[int, tuple[Tensor, Tensor]] = {}
         self._mode: FakeTensorMode | None = None
 
     def of(self, value: Tensor) -> Tensor:
-        if id(value) not in self._made:
-            made = self.fake(value) if isinstance(value, Placeholder) else value.detach().to(_CPU)
+        if id(value) not in self._cache:
+            substitute = self.fake(value) if isinstance(value, Placeholder) else value.detach().to(_CPU)
             if isinstance(value, nn.Parameter):
-                made = nn.Parameter(made, value.requires_grad)
-            for hook in (value._backward_hooks or {}).values():  # or capture would not notice that it loses them
-                made.register_hook(hook)  # type: ignore[no-untyped-call]
-            self._made[id(value)] = value, made
-        return self._made[id(value)][1]
+                substitute = nn.Parameter(substitute, value.requires_grad)
+            # Copy the hooks, so that capture detects that the graph omits them.
+            for hook in (value._backward_hooks or {}).values():
+                substitute.register_hook(hook)  # type: ignore[no-untyped-call]
+            self._cache[id(value)] = value, substitute
+        return self._cache[id(value)][1]
 
     def fake(self, value: Tensor) -> Tensor:
         if self._mode is None:
@@ -92,7 +96,7 @@ class _Substitutes:
 
 
 class _OnCpu(TorchFunctionMode):
-    """Keeps the user's code on the CPU where it names a GPU, or uses a tensor of its own that lies on one."""
+    """Redirects GPU devices and GPU tensors in the user's code to the CPU."""
 
     def __init__(self, substitutes: _Substitutes) -> None:
         super().__init__()
@@ -101,16 +105,16 @@ class _OnCpu(TorchFunctionMode):
     def __torch_function__(
         self, func: Any, types: Sequence[type], args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None
     ) -> Any:
-        args, named = pytree.tree_map(self._moved, (tuple(args), dict(kwargs or {})))
+        args, keywords = pytree.tree_map(self._to_cpu, (tuple(args), dict(kwargs or {})))
         if func is Tensor.cuda:
             return args[0]
         if func is Tensor.to and len(args) > 1 and isinstance(args[1], str | int) and _is_accelerator(args[1]):
             args = (args[0], _CPU, *args[2:])
-        if isinstance(named.get("device"), str | int) and _is_accelerator(named["device"]):
-            named["device"] = _CPU
-        return func(*args, **named)
+        if isinstance(keywords.get("device"), str | int) and _is_accelerator(keywords["device"]):
+            keywords["device"] = _CPU
+        return func(*args, **keywords)
 
-    def _moved(self, value: Any) -> Any:
+    def _to_cpu(self, value: Any) -> Any:
         if isinstance(value, torch.device):
             return _CPU if _is_accelerator(value) else value
         return self._substitutes.of(value) if _is_on_accelerator(value) else value

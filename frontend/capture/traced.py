@@ -1,4 +1,4 @@
-"""A step as a graph of PyTorch operations, however it came about."""
+"""The result of tracing a step, and the annotations on its FX nodes."""
 
 from __future__ import annotations
 
@@ -8,23 +8,23 @@ from typing import Any
 
 from torch import Tensor, fx
 
-LINE = "line"  # the note of a node that holds its place in the user's code
-GRAD = "grad"  # the note that says whether gradients were wanted there
-AUTOCAST = "autocast"  # the note that says whether autocast was enabled there
+LINE = "line"  # Annotation key: the node's location in the user's code.
+GRAD = "grad"  # Annotation key: whether gradients were enabled.
+AUTOCAST = "autocast"  # Annotation key: whether autocast was enabled.
 
 
 @dataclass(frozen=True, slots=True)
 class Traced:
-    """Of one step with one size of batch."""
+    """The FX graph of one step, traced for one batch shape."""
 
     module: fx.GraphModule
     inputs: Sequence[str | None]
-    """For each placeholder the tensor that it stands for, by its path in the step; None for a column of the batch."""
-    held: Mapping[str, Tensor]  # those tensors, and constants
-    results: Any  # how the flat results of the graph are a dictionary
+    """The path in the step of each placeholder's tensor, or None for a column of the batch."""
+    tensors: Mapping[str, Tensor]  # The step's parameters, buffers and constants.
+    results: Any  # The pytree spec that rebuilds a dictionary from the graph's flat outputs.
 
 
-def noted(node: fx.Node) -> Mapping[str, Any]:
-    """What was noted while the node came about."""
+def annotations_of(node: fx.Node) -> Mapping[str, Any]:
+    """Return the annotations that were attached to a node during tracing."""
     notes: Mapping[str, Any] = node.meta.get("custom", {})
     return notes

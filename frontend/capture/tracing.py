@@ -1,9 +1,9 @@
-"""A user's step as a graph of ATen operations, each with the line that it came from.
+"""Traces a user's step into a graph of ATen operations, each annotated with its source line.
 
-Traced with fixed shapes, and as PyTorch's own autograd sees it. Decompositions would lose the fused kernels, and with
-them the bits. A step that asks for gradients itself, as equations of physics do, and penalties on a slope, or that uses
-`torch.func`, is traced below autograd: there the backward pass is operations like others, which can be differentiated
-once more. What cannot be traced is refused with the line, and with what to write instead.
+Steps are traced with fixed shapes and above autograd. Decomposing them would lose fused kernels and change rounding. A
+step that computes gradients itself (physics-informed losses, gradient penalties) or uses `torch.func` is traced below
+autograd instead. There its backward pass consists of ordinary operations, which can be differentiated again.
+Untraceable code is rejected with its source line and a suggested fix.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from torch import Tensor, fx
 from torch._decomp import decomposition_table
 from torch.distributions import Distribution
 from torch.func import functional_call
-from torch.fx import traceback as notes
+from torch.fx import traceback as fx_traceback
 from torch.fx.experimental.proxy_tensor import make_fx
 from torch.fx.experimental.symbolic_shapes import GuardOnDataDependentSymNode
 from torch.utils import _pytree as pytree
@@ -31,61 +31,67 @@ from ...executor.program.operations import operations
 from ...protocol.causes import headline_of
 from ...protocol.errors import LocalError
 from .flattening import name_of
-from .following import FUNCTION, AsksForGradients, FollowedStep
+from .following import FUNCTION, AnnotatedStep, AsksForGradients
 from .operator_hints import data_dependent
 from .places import place_of
 from .questions import Answers
 from .step import TrainingStep
-from .traced import Traced, noted
+from .traced import Traced, annotations_of
 
 
 def trace(step: TrainingStep, batch: dict[str, Tensor], answers: Answers) -> Traced:
-    """The graph of one step, which was done before with these `answers`. Raises LocalError."""
-    with quietly_exporting(), notes.preserve_node_meta():
+    """Trace one step, replaying the `answers` recorded in an eager run of it. Raises LocalError."""
+    with quietly_exporting(), fx_traceback.preserve_node_meta():
         try:
             try:
-                return _trace(FollowedStep(step, answers, above=True), batch)
+                return _trace(AnnotatedStep(step, answers, above=True), batch)
             except AsksForGradients:
-                return _trace(FollowedStep(step, answers, above=False), batch)
+                return _trace(AnnotatedStep(step, answers, above=False), batch)
         except LocalError:
             raise
         except GuardOnDataDependentSymNode as error:
             raise data_dependent(place_of(error, step.module)) from error
         except Exception as error:
-            raise _untraceable(error, step) from error
+            raise _tracing_error(error, step) from error
 
 
-def _trace(step: FollowedStep, batch: dict[str, Tensor]) -> Traced:
-    held = {**dict(step.named_parameters()), **dict(step.named_buffers())}
-    shapes: list[Any] = []
+def _trace(step: AnnotatedStep, batch: dict[str, Tensor]) -> Traced:
+    step_tensors = {**dict(step.named_parameters()), **dict(step.named_buffers())}
+    tree_specs: list[Any] = []
 
     def run(tensors: dict[str, Tensor], columns: dict[str, Tensor]) -> list[Any]:
-        flat, shape = pytree.tree_flatten(functional_call(step, tensors, (columns,)))
-        shapes.append(shape)
+        flat, tree_spec = pytree.tree_flatten(functional_call(step, tensors, (columns,)))
+        tree_specs.append(tree_spec)
         return flat
 
-    parts = {} if step.above else _unknown_to_nodes()
-    graph = make_fx(run, parts, "fake", pre_dispatch=step.above, _allow_non_fake_inputs=True)(held, batch)
+    decompositions = {} if step.above else _unsupported_decompositions()
+    graph = make_fx(run, decompositions, "fake", pre_dispatch=step.above, _allow_non_fake_inputs=True)(
+        step_tensors, batch
+    )
     if not step.above:
-        _mend(graph)
+        _remove_internal_detaches(graph)
     constants = {node.target: getattr(graph, node.target) for node in graph.graph.nodes if node.op == "get_attr"}
-    return Traced(graph, [*held, *[None] * len(batch)], {**held, **constants}, shapes[-1])
+    return Traced(graph, [*step_tensors, *[None] * len(batch)], {**step_tensors, **constants}, tree_specs[-1])
 
 
-def _unknown_to_nodes() -> dict[Any, Any]:
-    """Operations that autograd calls and no node has, each with the way to write it with others."""
-    return {one: way for one, way in decomposition_table.items() if name_of(one) not in operations()}
+def _unsupported_decompositions() -> dict[Any, Any]:
+    """Return PyTorch's decompositions for the operators that nodes do not support."""
+    return {
+        operator: decomposition
+        for operator, decomposition in decomposition_table.items()
+        if name_of(operator) not in operations()
+    }
 
 
-def _mend(graph: fx.GraphModule) -> None:
-    """Let gradients through where autograd made copies for its own use."""
+def _remove_internal_detaches(graph: fx.GraphModule) -> None:
+    """Remove the `detach` calls that autograd inserted for its saved tensors, so that gradients flow through."""
     for node in list(graph.graph.nodes):
-        if node.target is torch.ops.aten.detach.default and "detach" not in str(noted(node).get(FUNCTION)):
+        if node.target is torch.ops.aten.detach.default and "detach" not in str(annotations_of(node).get(FUNCTION)):
             node.replace_all_uses_with(node.args[0])
             graph.graph.erase_node(node)
 
 
-def _untraceable(error: Exception, step: TrainingStep) -> LocalError:
+def _tracing_error(error: Exception, step: TrainingStep) -> LocalError:
     text = str(error)
     field = place_of(error, step.module)
     if ".numpy()" in text:
@@ -96,8 +102,8 @@ def _untraceable(error: Exception, step: TrainingStep) -> LocalError:
     return LocalError(message, field=field, fix="write it with plain PyTorch functions")
 
 
-class _Hushed:
-    """Standard error without what one thread writes: others may have something to say meanwhile."""
+class _ThreadMutedStream:
+    """Wraps a stream to discard the writes of the creating thread, while other threads can still write."""
 
     def __init__(self, stream: TextIO) -> None:
         self._stream = stream
@@ -112,25 +118,31 @@ class _Hushed:
 
 @contextmanager
 def quietly_exporting() -> Iterator[None]:
-    """What PyTorch writes while it traces is for its own authors; what distributions check was checked already."""
-    silent = logging.root.manager.disable
+    """Configure PyTorch for fast and silent tracing.
+
+    Its logs and warnings are meant for PyTorch's developers. Distributions skip argument validation, which the eager
+    run has already done.
+    """
+    previous_log_level = logging.root.manager.disable
     logging.disable(logging.CRITICAL)
-    checked = Distribution._validate_args
+    was_validating = Distribution._validate_args
     Distribution.set_default_validate_args(False)
-    collecting = gc.isenabled()
-    stacks = fx.config.do_not_emit_stack_traces
+    was_collecting = gc.isenabled()
+    omitted_stack_traces = fx.config.do_not_emit_stack_traces
     flags = torch.compiler._is_compiling_flag, torch.compiler._is_exporting_flag
-    gc.disable()  # a quarter of the time would go into looking for garbage where there is none
-    fx.config.do_not_emit_stack_traces = True  # a third of the time, and our own notes say more
-    torch.compiler._is_compiling_flag = torch.compiler._is_exporting_flag = True  # libraries take their plain ways
+    gc.disable()  # Garbage collection would take a quarter of the tracing time and find nothing.
+    # Stack traces would take a third of the time, and our annotations are more useful.
+    fx.config.do_not_emit_stack_traces = True
+    # These flags make libraries choose their traceable code paths.
+    torch.compiler._is_compiling_flag = torch.compiler._is_exporting_flag = True
     try:
-        with warnings.catch_warnings(), redirect_stderr(cast(Any, _Hushed(sys.stderr))):
+        with warnings.catch_warnings(), redirect_stderr(cast(Any, _ThreadMutedStream(sys.stderr))):
             warnings.simplefilter("ignore")
             yield
     finally:
-        logging.disable(silent)
-        Distribution.set_default_validate_args(checked)
-        fx.config.do_not_emit_stack_traces = stacks
+        logging.disable(previous_log_level)
+        Distribution.set_default_validate_args(was_validating)
+        fx.config.do_not_emit_stack_traces = omitted_stack_traces
         torch.compiler._is_compiling_flag, torch.compiler._is_exporting_flag = flags
-        if collecting:
+        if was_collecting:
             gc.enable()

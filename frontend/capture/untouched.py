@@ -1,6 +1,7 @@
-"""Leaves a user's module as it was, whatever its code does while it is captured.
+"""Restores a user's module after capture.
 
-Tracing leaves traces: counters go up, caches fill with tensors that have no numbers, running means move.
+Running and tracing a step has side effects: counters increase, caches fill with fake tensors, and running statistics
+change.
 """
 
 from __future__ import annotations
@@ -18,27 +19,27 @@ from torch.nn.parameter import is_lazy
 from .placeholders import has_numbers
 from .python_state import PythonState
 
-_COPIED_MAX = 1 << 26  # numbers of a tensor outside the module; a larger one is data
-_ARRAY_MAX = 1 << 16  # likewise of a numpy array
+_COPIED_MAX = 1 << 26  # A tensor outside the module with more elements is treated as data, and not restored.
+_ARRAY_MAX = 1 << 16  # The corresponding limit for NumPy arrays.
 
 
 @contextmanager
 def untouched(module: nn.Module) -> Iterator[Callable[[], None]]:
-    """Afterwards modes, `PythonState`, buffers, weights, gradients and all generators are as before.
+    """Restore the module's modes, Python state, buffers, weights, gradients and all random generators on exit.
 
-    What it gives brings that about at any time in between, too.
+    Yields a function that performs the same restoration on demand.
     """
     state = PythonState(module)
-    numbers = [(value, value.detach().clone()) for value in _changeable(module, state) if has_numbers(value)]
-    arrays = [(one, one.copy()) for one in small_arrays(state)]
-    generators = [(one, one.get_state()) for _, one in state.objects.values() if isinstance(one, torch.Generator)]
+    saved_tensors = [(value, value.detach().clone()) for value in _changeable(module, state) if has_numbers(value)]
+    arrays = [(array, array.copy()) for array in small_arrays(state)]
+    generators = [(item, item.get_state()) for _, item in state.objects.values() if isinstance(item, torch.Generator)]
     gradients = [(parameter, parameter.grad, parameter.requires_grad) for parameter in module.parameters()]
-    drawn = torch.get_rng_state(), random.getstate(), np.random.get_state()
+    rng_states = torch.get_rng_state(), random.getstate(), np.random.get_state()
 
     def restore() -> None:
         state.restore()
         with torch.no_grad():
-            for value, before in numbers:
+            for value, before in saved_tensors:
                 if value.shape != before.shape:  # the observers of quantization resize their buffers
                     value.data = before.clone()
                 elif value.layout != torch.strided or not _equal(value, before):
@@ -46,13 +47,13 @@ def untouched(module: nn.Module) -> Iterator[Callable[[], None]]:
         for array, values in arrays:
             if array.tobytes() != values.tobytes():
                 array[...] = values
-        for generator, position in generators:
-            generator.set_state(position)
+        for generator, generator_state in generators:
+            generator.set_state(generator_state)
         for parameter, gradient, trainable in gradients:
             parameter.requires_grad_(trainable).grad = gradient
-        torch.set_rng_state(drawn[0])
-        random.setstate(drawn[1])
-        np.random.set_state(drawn[2])
+        torch.set_rng_state(rng_states[0])
+        random.setstate(rng_states[1])
+        np.random.set_state(rng_states[2])
 
     try:
         yield restore
@@ -62,7 +63,7 @@ def untouched(module: nn.Module) -> Iterator[Callable[[], None]]:
 
 @contextmanager
 def attributes_restored(module: nn.Module) -> Iterator[None]:
-    """Afterwards every part of the module holds the same objects as before. Their numbers are not looked at."""
+    """Restore the attributes of the module and its submodules on exit. Tensor values are not restored."""
     state = PythonState(module)
     try:
         yield
@@ -71,30 +72,33 @@ def attributes_restored(module: nn.Module) -> Iterator[None]:
 
 
 def small_arrays(state: PythonState) -> list[Any]:
-    """The numpy arrays that may be state."""
-    arrays = (one for _, one in state.objects.values() if isinstance(one, np.ndarray))
-    return [one for one in arrays if one.size <= _ARRAY_MAX and one.flags.writeable]
+    """Return the writable NumPy arrays that are small enough to be state rather than data."""
+    arrays = (array for _, array in state.objects.values() if isinstance(array, np.ndarray))
+    return [array for array in arrays if array.size <= _ARRAY_MAX and array.flags.writeable]
 
 
-def _equal(one: Tensor, other: Tensor) -> bool:
-    return torch.equal(one, other) or torch.allclose(one, other, rtol=0, atol=0, equal_nan=True)
+def _equal(tensor: Tensor, other: Tensor) -> bool:
+    return torch.equal(tensor, other) or torch.allclose(tensor, other, rtol=0, atol=0, equal_nan=True)
 
 
 def _changeable(module: nn.Module, state: PythonState) -> Iterator[Tensor]:
     yield from (parameter for parameter in module.parameters() if parameter.requires_grad)
-    yield from written(module).values()
-    registered = {id(one) for one in (*module.parameters(), *module.buffers())}
-    for key, (_, one) in state.objects.items():
-        is_other = isinstance(one, Tensor) and not isinstance(one, nn.Parameter) and key not in registered
-        if is_other and not is_lazy(one) and not one.is_meta and one.numel() <= _COPIED_MAX:
-            yield one
+    yield from mutable_tensors(module).values()
+    registered = {id(tensor) for tensor in (*module.parameters(), *module.buffers())}
+    for key, (_, tensor) in state.objects.items():
+        is_unregistered = isinstance(tensor, Tensor) and not isinstance(tensor, nn.Parameter) and key not in registered
+        if is_unregistered and not is_lazy(tensor) and not tensor.is_meta and tensor.numel() <= _COPIED_MAX:
+            yield tensor
 
 
-def written(module: nn.Module) -> dict[str, Tensor]:
-    """What a step may write to, by name: buffers, and weights of a teacher that follows its student. Other frozen
-    weights can be large, and nobody writes to them; a teacher is not much larger than what is trained."""
+def mutable_tensors(module: nn.Module) -> dict[str, Tensor]:
+    """Return the tensors that a step may modify, by name: buffers, and the weights of a moving-average teacher.
+
+    Frozen weights count as a teacher's only if they are at most twice the size of the trained weights. Larger ones are
+    assumed to stay constant.
+    """
     parameters = dict(module.named_parameters())
-    trained = sum(one.numel() for one in parameters.values() if one.requires_grad)
-    frozen = {name: one for name, one in parameters.items() if not one.requires_grad}
-    followers = frozen if sum(one.numel() for one in frozen.values()) <= 2 * trained else {}
-    return {**dict(module.named_buffers()), **followers}
+    trained_count = sum(parameter.numel() for parameter in parameters.values() if parameter.requires_grad)
+    frozen = {name: parameter for name, parameter in parameters.items() if not parameter.requires_grad}
+    teacher_weights = frozen if sum(parameter.numel() for parameter in frozen.values()) <= 2 * trained_count else {}
+    return {**dict(module.named_buffers()), **teacher_weights}

@@ -1,4 +1,4 @@
-"""A module that is only used, as a program from a batch to one result."""
+"""Captures a module for inference, as a graph from a batch to a single output."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from .decomposing import decompose
 from .encoding import encode
 from .flattening import flatten
 from .folding import fold
-from .holding import Holding, check_here
+from .holding import TensorTable, check_materialized
 from .placeholders import is_shapes_only
 from .reference_run import evaluate
 from .step import TrainingStep, program_name
@@ -32,50 +32,50 @@ Use = Callable[[nn.Module, Mapping[str, Tensor]], Tensor]
 
 
 def capture_model(module: nn.Module, x: Tensor, result: str) -> CapturedTraining:
-    """What `module` makes of `x` in `eval()`, called `result`. Raises LocalError with the user's line."""
+    """Capture `module(x)` in eval mode, as the output named `result`. Raises LocalError with the user's line."""
     return capture_use(module, {"x": x}, lambda module, batch: module(batch["x"]), result)
 
 
 def capture_use(
     module: nn.Module, batch: Mapping[str, Tensor], use: Use, result: str, precision: Precision | None = None
 ) -> CapturedTraining:
-    """What `use` makes of a batch and `module` in `eval()`. Raises the same."""
-    check_here(module)
+    """Capture `use(module, batch)` in eval mode, as the output named `result`. Raises LocalError."""
+    check_materialized(module)
     batch = {name: value.cpu() for name, value in batch.items()}
     step = TrainingStep(
         module, lambda module, batch: {"loss": torch.zeros(()), result: use(module, batch)}, paired=False
     )
     with traceable(step), following_autocast(precision) as autocast, untouched(step) as restore:
 
-        def begin() -> None:
+        def reset() -> None:
             restore()
             module.eval()
 
-        begin()
+        reset()
         watch = StateWatch(step)
         results, answers = evaluate(step, batch)
-        watch.check(batch, begin)
-        begin()
+        watch.check(batch, reset)
+        reset()
         traced = trace(step, batch, answers)
         restore()
-        flat, made = fold(flatten(traced, batch, {result}))
-        flat, held = decompose(flat, {**traced.held, **made}, batch, training=False)
-        for name, place in flat.written().items():
+        flat_graph, constants = fold(flatten(traced, batch, {result}))
+        flat_graph, graph_tensors = decompose(flat_graph, {**traced.tensors, **constants}, batch, training=False)
+        for name, place in flat_graph.written().items():
             message = f"writes to {program_name(name)}, but a model must not change during prediction"
             raise LocalError(message, field=place, fix="skip that write in eval()")
-        holding = Holding.of(step)
-        own = holding.add(held, flat.used())
-        slots = {name: slot for slot, name in enumerate(holding.tensors)}
-        graph = encode(flat, batch, {target: slots[name] for target, name in own.items()}, len(slots))
+        table = TensorTable.of(step)
+        name_map = table.add(graph_tensors, flat_graph.used())
+        slots = {name: slot for slot, name in enumerate(table.tensors)}
+        graph = encode(flat_graph, batch, {target: slots[name] for target, name in name_map.items()}, len(slots))
         document = ProgramDocument(
             version=1,
             torch=".".join(torch.__version__.split(".")[:2]),
-            tensors=tuple(holding.listed(set(), {})),
+            tensors=tuple(table.describe(set(), {})),
             evaluation=graph,
         )
         if not is_shapes_only(step):
-            compare_evaluation(document, holding.tensors, batch, results)
-    document, precision = in_precision(document, autocast, evaluation=flat)
+            compare_evaluation(document, table.tensors, batch, results)
+    document, precision = in_precision(document, autocast, evaluation=flat_graph)
     blob = encode_document(document)
     read_model(blob)
-    return captured_of(step, blob, holding.tensors, precision)
+    return captured_of(step, blob, table.tensors, precision)

@@ -1,1 +1,1 @@
-"""Datasets at the buyer: targets and classes, and named datasets on disk."""
+"""Prepares the buyer's datasets: selects targets, encodes classes and stores named datasets on disk."""

@@ -1,7 +1,7 @@
-"""A dataset on disk, of any size: a folder with a manifest, and a file for each column with one row after another.
+"""Stores a dataset on disk as a folder with a manifest and one row-major file per column.
 
-It is written beside its place and named once it is whole. Read are those pages only that somebody looks at; `verify`
-compares every byte with the manifest.
+The folder is written under a temporary name and renamed when complete. Columns are memory-mapped, so only the pages
+that are accessed are read. `verify` checks every byte against the manifest.
 """
 
 from __future__ import annotations
@@ -28,27 +28,27 @@ MANIFEST = "manifest.json"
 
 
 def write_dataset(folder: Path, pieces: Iterable[Columns]) -> Manifest:
-    """Keep all pieces of a source as the dataset `folder`, which must not exist."""
-    beside = folder.with_name(f".{folder.name}.new")
+    """Write all pieces of a source as a dataset in `folder`, which must not exist yet."""
+    temporary_folder = folder.with_name(f".{folder.name}.new")
     try:
-        shutil.rmtree(beside, ignore_errors=True)
-        beside.mkdir(parents=True)
-        manifest = _write(beside, pieces)
-        (beside / MANIFEST).write_bytes(encode_manifest(manifest))
-        beside.rename(folder)
+        shutil.rmtree(temporary_folder, ignore_errors=True)
+        temporary_folder.mkdir(parents=True)
+        manifest = _write(temporary_folder, pieces)
+        (temporary_folder / MANIFEST).write_bytes(encode_manifest(manifest))
+        temporary_folder.rename(folder)
     except OSError as error:
         raise LocalError(f"cannot be written: {error.strerror}", field=str(folder), fix="choose another") from None
     finally:
-        shutil.rmtree(beside, ignore_errors=True)
+        shutil.rmtree(temporary_folder, ignore_errors=True)
     return manifest
 
 
 def _write(folder: Path, pieces: Iterable[Columns]) -> Manifest:
     first: Columns | None = None
-    tallies = dict[str, RunningMoments]()
+    moments = dict[str, RunningMoments]()
     rows = 0
     size = 0
-    held_out = 0
+    validation_rows = 0
     notes = dict[str, None]()
     for piece in pieces:
         first = first or piece
@@ -64,22 +64,29 @@ def _write(folder: Path, pieces: Iterable[Columns]) -> Manifest:
         size = size + sum(array.nbytes for array in piece.values())
         if rows > EXAMPLES_MAX or size > DATASET_MAX_BYTES:
             raise piece.refusal("is too large", f"at most {EXAMPLES_MAX} examples, and {DATASET_MAX_BYTES >> 30} GiB")
-        held_out += piece.held_out
-        for number, (name, array) in enumerate(piece.items()):
-            tallies.setdefault(name, RunningMoments()).add(array)
-            with (folder / _file(number)).open("ab") as file:
+        validation_rows += piece.held_out
+        for index, (name, array) in enumerate(piece.items()):
+            moments.setdefault(name, RunningMoments()).add(array)
+            with (folder / _column_filename(index)).open("ab") as file:
                 file.write(bytes_of_array(array))
     if first is None:
         raise LocalError("has no examples", field="data", fix="provide at least one")
     columns = [
-        Column(name, type_name(array), array.shape[1:], _cid(folder / _file(number)), tallies[name].statistics(),
-               first.classes.get(name, ()))
-        for number, (name, array) in enumerate(first.items())
-    ]  # fmt: skip
+        Column(
+            name,
+            type_name(array),
+            array.shape[1:],
+            _cid(folder / _column_filename(index)),
+            moments[name].statistics(),
+            first.classes.get(name, ()),
+        )
+        for index, (name, array) in enumerate(first.items())
+    ]
     return Manifest(
         source=first.source.encode(errors="replace").decode(),
         rows=rows,
-        splits={"train": (0, rows - held_out)} | ({"validation": (rows - held_out, rows)} if held_out else {}),
+        splits={"train": (0, rows - validation_rows)}
+        | ({"validation": (rows - validation_rows, rows)} if validation_rows else {}),
         as_tuple=first.as_tuple,
         columns=tuple(columns),
         notes=tuple(notes)[:NOTES_MAX],
@@ -87,7 +94,7 @@ def _write(folder: Path, pieces: Iterable[Columns]) -> Manifest:
     )
 
 
-def _file(column: int) -> str:
+def _column_filename(column: int) -> str:
     return f"{column:04}.column"
 
 
@@ -98,7 +105,7 @@ def _cid(path: Path) -> str:
 
 
 class Dataset:
-    """A dataset that lies in `folder`. Raises LocalError when there is none."""
+    """A dataset stored in `folder`. The constructor raises LocalError if the folder contains none."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -109,40 +116,40 @@ class Dataset:
         self.manifest = decode_manifest(data, str(folder))
 
     def columns(self) -> Columns:
-        """All of it, which is in memory no sooner than it is looked at. Raises LocalError when it is damaged."""
+        """Return all columns, memory-mapped. Raises LocalError if the dataset is damaged."""
         manifest = self.manifest
-        arrays = {column.name: self._array(number, column) for number, column in enumerate(manifest.columns)}
+        arrays = {column.name: self._array(index, column) for index, column in enumerate(manifest.columns)}
         classes = {column.name: column.classes for column in manifest.columns if column.classes}
-        held_out = manifest.rows - manifest.splits.get("validation", (manifest.rows,))[0]
-        columns = Columns(arrays, manifest.source, classes, held_out=held_out, as_tuple=manifest.as_tuple)
+        validation_rows = manifest.rows - manifest.splits.get("validation", (manifest.rows,))[0]
+        columns = Columns(arrays, manifest.source, classes, held_out=validation_rows, as_tuple=manifest.as_tuple)
         return replace(columns, notes=manifest.notes, size=manifest.picture_size)
 
-    def _array(self, number: int, column: Column) -> Array:
-        path = self._folder / _file(number)
+    def _array(self, index: int, column: Column) -> Array:
+        path = self._folder / _column_filename(index)
         size = column.row_bytes * self.manifest.rows
         try:
-            if (found := path.stat().st_size) != size:
-                raise self._damaged(number, f"has {found} bytes and not {size}")
-            # a link in a folder of somebody else's could lead to any file here, and data goes to strangers
+            if (actual_size := path.stat().st_size) != size:
+                raise self._damage_error(index, f"has {actual_size} bytes and not {size}")
+            # A symlink in an untrusted folder could point to any local file, which would then be sent to other nodes.
             if path.is_symlink():
-                raise self._damaged(number, "leads elsewhere, and symbolic links are not followed")
+                raise self._damage_error(index, "leads elsewhere, and symbolic links are not followed")
             data = map_file(os.open(path, os.O_RDONLY | getattr(os, "O_NOFOLLOW", 0)), size)
         except (OSError, ExecutionFailed) as error:
-            raise self._damaged(number, str(error)) from None
+            raise self._damage_error(index, str(error)) from None
         return np.frombuffer(data, TYPES[column.dtype]).reshape(self.manifest.rows, *column.shape)
 
     def pieces(self) -> Iterator[Columns]:
-        """All rows, some at a time."""
+        """Yield all rows in pieces of bounded size."""
         columns = self.columns()
         rows = max(1, PIECE_MAX_BYTES * columns.rows // max(1, self.manifest.size))
         return (columns.take(slice(first, first + rows)) for first in range(0, columns.rows, rows))
 
     def verify(self) -> None:
         """Compare every byte with the manifest. Raises LocalError that names the first file that is damaged."""
-        for number, column in enumerate(self.manifest.columns):
-            self._array(number, column)
-            if _cid(self._folder / _file(number)) != column.cid:
-                raise self._damaged(number, "has changed since it was added")
+        for index, column in enumerate(self.manifest.columns):
+            self._array(index, column)
+            if _cid(self._folder / _column_filename(index)) != column.cid:
+                raise self._damage_error(index, "has changed since it was added")
 
-    def _damaged(self, number: int, reason: str) -> LocalError:
-        return LocalError(f"{_file(number)} {reason}", field=str(self._folder), fix="add the dataset again")
+    def _damage_error(self, index: int, reason: str) -> LocalError:
+        return LocalError(f"{_column_filename(index)} {reason}", field=str(self._folder), fix="add the dataset again")

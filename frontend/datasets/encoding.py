@@ -1,5 +1,7 @@
-"""Reads further data as the training data was read: the same columns in the same order, the same class numbers, and
-pictures of the same size and colours. Validation and prediction both go through here."""
+"""Encodes validation and prediction data in the same way as the training data.
+
+The result has the same columns in the same order, the same class indices, and images of the same size and colour mode.
+"""
 
 from __future__ import annotations
 
@@ -15,15 +17,19 @@ from ...protocol.causes import shortened
 from .joining import renumbered
 from .targets import side_by_side
 
-_LUMA = np.array([19595, 38470, 7471], np.uint32).reshape(1, 3, 1, 1)  # as Pillow's convert("L") has it, scale 2^16
+# The weights of Pillow's convert("L"), times 2^16.
+_LUMA = np.array([19595, 38470, 7471], np.uint32).reshape(1, 3, 1, 1)
 _CHANNELS = (1, 3, 4)
 _GREY_SIDE_MIN = 8
 _GREY_LEVEL_MIN = 32
 
 
 def are_pixels(column: Array) -> bool:
-    """Whether a column holds pictures as bytes, which `ToTensor` would divide by 255: channels first or last and more
-    than 0 and 1, or one plane that is neither tiny nor dark. Tables, one-hot codes and masks are none."""
+    """Return whether a column holds uint8 images, which `ToTensor` would divide by 255.
+
+    An image either has channels, first or last, and values above 1, or is a single plane that is neither tiny nor dark.
+    This excludes tables, one-hot codes and masks.
+    """
     shape = column.shape[1:]
     if column.dtype != np.uint8 or len(shape) < 2:
         return False
@@ -35,27 +41,27 @@ def are_pixels(column: Array) -> bool:
 
 
 def encoding_of(train: Columns) -> Columns:
-    """One example of `train`, which is all that the functions here need of it."""
+    """Return a single example of `train`, which is enough to encode other data in the same way."""
     return train.take(np.zeros(1, np.int64))
 
 
 def text_columns(train: Columns) -> list[str]:
-    """The columns of its source that held class names."""
+    """Return the names of the source columns that contained class names."""
     names = [name for name, labels in train.inputs.items() if labels]
     return [*names, *(train.target if name == "y" and train.target else name for name in train.classes)]
 
 
 def encoded_like(other: Columns, train: Columns) -> Columns:
-    """`other` with the columns of `train`. Raises LocalError for a column or a class that does not match."""
+    """Encode `other` with the columns of `train`. Raises LocalError if a column or a class does not match."""
     is_table = bool(train.inputs) and (not other.as_tuple or set(train.inputs) <= set(other))
     arrays = {}
     for name in train:
-        own = train.target if is_table and name == "y" and train.target else name
+        source_name = train.target if is_table and name == "y" and train.target else name
         if is_table and name == "x":
             arrays[name] = inputs_like(other, train)
         else:
-            _check_present(other, [own])
-            arrays[name] = column_like(other, own, train.classes.get(name, ()), train[name])
+            _check_present(other, [source_name])
+            arrays[name] = column_like(other, source_name, train.classes.get(name, ()), train[name])
     if "x" in arrays and arrays["x"].dtype != train["x"].dtype and (train.pixels or are_pixels(arrays["x"])):
         message = f"has inputs of {arrays['x'].dtype}, and the training data of {train['x'].dtype}"
         raise other.refusal(message, "give both as bytes, or both scaled in the same way")
@@ -63,41 +69,46 @@ def encoded_like(other: Columns, train: Columns) -> Columns:
 
 
 def inputs_like(other: Columns, train: Columns) -> Array:
-    """The `x` that a table gives for a model that has learnt from the columns `train.inputs`."""
+    """Build the input matrix `x` from a table, for a model trained on the columns `train.inputs`."""
     _check_present(other, train.inputs)
     check_finite(other, train.inputs)
     arrays = {name: column_like(other, name, labels, train["x"]) for name, labels in train.inputs.items()}
     return side_by_side(replace(other, arrays=arrays), list(arrays))
 
 
-def column_like(other: Columns, name: str, labels: tuple[str, ...], trained: Array) -> Array:
-    """One column, with the class numbers of `labels`, or the colours of the pictures `trained`."""
+def column_like(other: Columns, name: str, labels: tuple[str, ...], train_column: Array) -> Array:
+    """Convert one column to the class indices of `labels`, or to the colour mode of the images in `train_column`."""
     column = other[name]
-    own = other.classes.get(name, ())
-    if own and not labels:
+    other_labels = other.classes.get(name, ())
+    if other_labels and not labels:
         raise other.refusal(
             f"column {name!r} holds text, but in the training data it holds numbers", "give it the same dtype"
         )
-    if not own or own == labels:
-        return _recoloured(column, trained)
-    numbers = {label: number for number, label in enumerate(labels)}
-    if numbers.keys().isdisjoint(own) and all(label.isdecimal() and int(label) < len(labels) for label in own):
-        numbers = {label: int(label) for label in own}  # the class numbers themselves
-    unknown = np.isin(column, [number for number, label in enumerate(own) if label not in numbers])
+    if not other_labels or other_labels == labels:
+        return _match_channels(column, train_column)
+    indices = {label: index for index, label in enumerate(labels)}
+    if indices.keys().isdisjoint(other_labels) and all(
+        label.isdecimal() and int(label) < len(labels) for label in other_labels
+    ):
+        indices = {label: int(label) for label in other_labels}  # The labels already are class indices.
+    unknown = np.isin(column, [index for index, label in enumerate(other_labels) if label not in indices])
     if unknown.any():
-        at = np.unravel_index(unknown.argmax(), unknown.shape)
-        message = (
-            f"column {name!r} has {own[column[at]]!r} in {other.place(int(at[0]))}, which is not in the training data"
-        )
+        position = np.unravel_index(unknown.argmax(), unknown.shape)
+        unknown_label = other_labels[column[position]]
+        location = other.place(int(position[0]))
+        message = f"column {name!r} has {unknown_label!r} in {location}, which is not in the training data"
         raise other.refusal(message, shortened(f"the known values are {', '.join(labels)}", 200))
-    return renumbered(column, np.array([numbers.get(label, -1) for label in own]))
+    return renumbered(column, np.array([indices.get(label, -1) for label in other_labels]))
 
 
-def _recoloured(column: Array, trained: Array) -> Array:
-    both = (column, trained)
-    if any(one.dtype != np.uint8 or one.ndim != 4 for one in both) or {one.shape[1] for one in both} != {1, 3}:
+def _match_channels(column: Array, train_column: Array) -> Array:
+    both = (column, train_column)
+    if any(array.dtype != np.uint8 or array.ndim != 4 for array in both) or {array.shape[1] for array in both} != {
+        1,
+        3,
+    }:
         return column
-    if trained.shape[1] == 3:
+    if train_column.shape[1] == 3:
         return computed(len(column), lambda rows: column[rows].repeat(3, axis=1))
     return computed(
         len(column), lambda rows: ((column[rows] * _LUMA).sum(1, keepdims=True) + 0x8000 >> 16).astype(np.uint8)

@@ -1,4 +1,4 @@
-"""Datasets as files for other programs, some rows at a time. Classes get their names back."""
+"""Exports stored datasets to common file formats, piece by piece, with class indices converted back to names."""
 
 from __future__ import annotations
 
@@ -18,28 +18,31 @@ from .dataset import Dataset
 from .manifest import Column
 from .optional import import_arrow
 
-_CSV_CELLS = 65_536  # that are Python objects at a time
+_CSV_CELLS = 65_536  # The number of cells converted to Python objects at a time.
 
 
 def export(dataset: Dataset, path: Path) -> None:
-    """Write `path`, whose ending says how. Raises LocalError when it exists, or cannot hold the dataset."""
+    """Write the dataset in the format given by the extension of `path`.
+
+    Raises LocalError if the file exists or the format cannot hold the dataset.
+    """
     write = _WRITERS.get(path.suffix.lower())
     if write is None:
         raise LocalError("has an unknown file extension", field=str(path), fix=f"use {', '.join(_WRITERS)}")
     if path.exists():
         raise LocalError("already exists", field=str(path), fix="choose another file")
-    beside = path.with_name(f".{path.name}.new")
+    temporary_path = path.with_name(f".{path.name}.new")
     try:
-        write(dataset, beside)
-        beside.rename(path)
+        write(dataset, temporary_path)
+        temporary_path.rename(path)
     except OSError as error:
         raise LocalError(f"cannot be written: {error.strerror}", field=str(path), fix="choose another file") from None
     finally:
-        beside.unlink(missing_ok=True)
+        temporary_path.unlink(missing_ok=True)
 
 
-def _spoken(columns: Columns) -> dict[str, Array]:
-    """Columns as others understand them: names for classes, and no types of ours."""
+def _decode_columns(columns: Columns) -> dict[str, Array]:
+    """Return the columns with class names instead of indices, and with standard NumPy dtypes."""
     return {
         name: columns.named(name, array) if name in columns.classes else as_numeric(array)
         for name, array in columns.items()
@@ -53,43 +56,44 @@ def _write_csv(dataset: Dataset, path: Path) -> None:
             raise LocalError(message, field=dataset.manifest.source, fix="use .npz or .parquet")
     with path.open("w", newline="", encoding="utf-8") as file:
         writer = csv.writer(file)
-        writer.writerow(_as_text(column.name) for column in dataset.manifest.columns)
+        writer.writerow(_escape_formula(column.name) for column in dataset.manifest.columns)
         for piece in dataset.pieces():
-            for first in range(0, piece.rows, rows := max(1, _CSV_CELLS // len(piece))):
-                spoken = _spoken(piece.take(slice(first, first + rows)))
+            rows = max(1, _CSV_CELLS // len(piece))
+            for first in range(0, piece.rows, rows):
+                arrays = _decode_columns(piece.take(slice(first, first + rows)))
                 cells = (
-                    map(_as_text, one.tolist()) if name in piece.classes else one.tolist()
-                    for name, one in spoken.items()
+                    map(_escape_formula, array.tolist()) if name in piece.classes else array.tolist()
+                    for name, array in arrays.items()
                 )
                 writer.writerows(zip(*cells, strict=True))
 
 
-def _as_text(text: str) -> str:
-    """A spreadsheet would run a text that begins like a formula; an apostrophe keeps it text."""
+def _escape_formula(text: str) -> str:
+    """Prefix an apostrophe to text that a spreadsheet would otherwise run as a formula."""
     return f"'{text}" if text.lstrip().lstrip("'").startswith(("=", "+", "-", "@")) else text
 
 
 def _write_npz(dataset: Dataset, path: Path) -> None:
     splits = dataset.manifest.splits if len(dataset.manifest.splits) > 1 else {"": (0, dataset.manifest.rows)}
     with zipfile.ZipFile(path, "w") as archive:
-        for column, (part, (first, end)) in itertools.product(dataset.manifest.columns, splits.items()):
-            name = f"{column.name}_{part}.npy" if part else f"{column.name}.npy"
+        for column, (split, (first, end)) in itertools.product(dataset.manifest.columns, splits.items()):
+            name = f"{column.name}_{split}.npy" if split else f"{column.name}.npy"
             with archive.open(name, "w", force_zip64=True) as member:
                 _write_npy(member, dataset, column, first, end)
 
 
 def _write_npy(file: IO[bytes], dataset: Dataset, column: Column, first: int, end: int) -> None:
-    """Rows of one column from `first` up to `end`."""
-    begun = False
-    at = 0
+    """Write the rows `first:end` of one column in the .npy format."""
+    has_header = False
+    offset = 0
     for piece in dataset.pieces():
-        rows = _spoken(piece)[column.name][max(0, first - at) : max(0, end - at)]
-        at += piece.rows
-        if len(rows) and not begun:
+        rows = _decode_columns(piece)[column.name][max(0, first - offset) : max(0, end - offset)]
+        offset += piece.rows
+        if len(rows) and not has_header:
             kind = np.lib.format.dtype_to_descr(rows.dtype)
             header = {"descr": kind, "fortran_order": False, "shape": (end - first, *column.shape)}
             np.lib.format.write_array_header_1_0(file, header)
-            begun = True
+            has_header = True
         file.write(np.ascontiguousarray(rows).tobytes())
 
 
@@ -102,7 +106,7 @@ def _write_parquet(dataset: Dataset, path: Path) -> None:
     from pyarrow import parquet
 
     def table(piece: Columns) -> Any:
-        return arrow.table({name: _nested(arrow, array) for name, array in _spoken(piece).items()})
+        return arrow.table({name: _nested(arrow, array) for name, array in _decode_columns(piece).items()})
 
     pieces: Iterator[Columns] = dataset.pieces()
     first = table(next(pieces))

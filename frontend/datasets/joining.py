@@ -23,7 +23,7 @@ _Layout = tuple[tuple[str, tuple[int, ...]], ...]  # type and shape of one examp
 
 
 def join(pieces: Iterable[Columns], source: str = "data") -> Columns:
-    """All pieces, one after another. Raises LocalError if there is none, or if their columns differ."""
+    """Concatenate the pieces. Raises LocalError if there are none, or if their columns differ."""
     remaining = iter(pieces)
     first = list(islice(remaining, 2))
     if len(first) == 1:
@@ -36,27 +36,27 @@ def join(pieces: Iterable[Columns], source: str = "data") -> Columns:
 
 @contextmanager
 def open_spool(source: str = "data", *, ragged: bool = False) -> Iterator[Spool]:
-    """An empty spool. With `ragged`, examples may differ in shape from piece to piece, and are padded with zeros."""
+    """Open an empty spool. With `ragged`, example shapes may differ between pieces, and are padded with zeros."""
     with tempfile.SpooledTemporaryFile(LOADED_MAX_BYTES, dir=str(folder())) as file:
         yield Spool(file, source, ragged=ragged)
 
 
-class _ClassNumbers:
-    """One numbering for a column whose pieces may each have their own.
+class _ClassIndex:
+    """Merges the class indices of a column whose pieces may each number their classes differently.
 
-    If all training pieces agree, their numbers stay as they are. Otherwise the names are sorted. Classes that only
-    held-out pieces have come last, so they never shift a number that the model learns.
+    If all training pieces agree, their indices are kept. Otherwise the class names are sorted. Classes that occur only
+    in validation pieces come last, so they never shift an index that the model learns.
     """
 
     def __init__(self, labels: tuple[str, ...]) -> None:
         self._first = labels
         self._labels = list(labels)
         self._numbers = {label: number for number, label in enumerate(labels)}
-        self._trained = len(labels)
-        self._agreed = True
+        self._training_class_count = len(labels)
+        self._pieces_agree = True
 
     def add(self, piece: Columns, name: str) -> Array:
-        """The piece's column in provisional numbers."""
+        """Register a piece's classes, and return its column with provisional indices."""
         labels = piece.classes[name]
         if labels is self._first or labels == self._first:
             return piece[name]
@@ -64,25 +64,28 @@ class _ClassNumbers:
             if self._numbers.setdefault(label, len(self._labels)) == len(self._labels):
                 self._labels.append(label)
         if piece.held_out < piece.rows:
-            self._trained = len(self._labels)
-            self._agreed = False
+            self._training_class_count = len(self._labels)
+            self._pieces_agree = False
         return renumbered(piece[name], np.array([self._numbers[label] for label in labels]))
 
     @property
-    def only_held_out(self) -> list[str]:
-        return sorted(self._labels[self._trained :])
+    def validation_only(self) -> list[str]:
+        return sorted(self._labels[self._training_class_count :])
 
     def final(self) -> tuple[tuple[str, ...], Array | None]:
-        """The names in their order, and the final number for each provisional one unless they are the same."""
-        labels = [*(self._first if self._agreed else sorted(self._labels[: self._trained])), *self.only_held_out]
+        """Return the ordered class names, and the table from provisional to final indices (None if they are equal)."""
+        labels = [
+            *(self._first if self._pieces_agree else sorted(self._labels[: self._training_class_count])),
+            *self.validation_only,
+        ]
         numbers = {label: number for number, label in enumerate(labels)}
-        return tuple(labels), None if labels == self._labels else np.array([numbers[one] for one in self._labels])
+        return tuple(labels), None if labels == self._labels else np.array([numbers[name] for name in self._labels])
 
 
 def renumbered(numbers: Array, table: Array) -> Array:
-    """Class numbers looked up in `table`. Those that name no class, such as -1 for an unlabelled example, stay."""
-    known = (numbers >= 0) & (numbers < len(table))
-    return np.where(known, table[np.where(known, numbers, 0).astype(np.int64)], numbers).astype(numbers.dtype)
+    """Map class indices through `table`. Values outside the table, such as -1 for "unlabelled", are kept."""
+    is_class = (numbers >= 0) & (numbers < len(table))
+    return np.where(is_class, table[np.where(is_class, numbers, 0).astype(np.int64)], numbers).astype(numbers.dtype)
 
 
 class Spool:
@@ -96,14 +99,15 @@ class Spool:
         self._pieces: list[tuple[int, _Layout]] = []
         self._layouts: dict[_Layout, _Layout] = {}
         self._widest: _Layout = ()
-        self._classes: dict[str, _ClassNumbers] = {}
+        self._classes: dict[str, _ClassIndex] = {}
         self._places: list[Array] = []
         self._notes: dict[str, None] = {}
-        self.rows = self._held_out = 0
+        self.rows = 0
+        self._validation_rows = 0
 
     @property
     def names(self) -> tuple[str, ...]:
-        """Its columns, in the order of the first piece."""
+        """The column names, in the order of the first piece."""
         return tuple(self._first or ())
 
     @property
@@ -113,30 +117,34 @@ class Spool:
 
     @property
     def row_bytes(self) -> int:
-        """Size of one example, once it is padded."""
-        return sum(TYPES[kind].itemsize * math.prod(shape) for kind, shape in self._widest)
+        """The size of one padded example."""
+        return sum(TYPES[dtype].itemsize * math.prod(shape) for dtype, shape in self._widest)
 
     def add(self, piece: Columns) -> None:
         """Append a piece. Raises LocalError if it does not fit the first one, or if the data grows too large."""
         if self._first is None:
             self._first = piece
-            self._classes = {name: _ClassNumbers(labels) for name, labels in piece.classes.items()}
+            self._classes = {name: _ClassIndex(labels) for name, labels in piece.classes.items()}
         first = self._first
-        if odd := (first.keys() ^ piece.keys()):
+        if mismatched_names := (first.keys() ^ piece.keys()):
             raise first.refusal(
-                f"column {min(odd)!r} is missing in some examples", "give all examples the same columns"
+                f"column {min(mismatched_names)!r} is missing in some examples", "give all examples the same columns"
             )
-        if odd := (first.classes.keys() ^ piece.classes.keys()):
-            raise first.refusal(f"column {min(odd)!r} has both text and numbers", "give it values of one type")
+        if mismatched_names := (first.classes.keys() ^ piece.classes.keys()):
+            raise first.refusal(
+                f"column {min(mismatched_names)!r} has both text and numbers", "give it values of one type"
+            )
         layout = tuple((type_name(piece[name]), piece[name].shape[1:]) for name in first)
         if layout not in self._layouts:
             self._widen(first, layout)
         self._pieces.append((piece.rows, self._layouts.setdefault(layout, layout)))
-        self.rows, self._held_out = self.rows + piece.rows, self._held_out + piece.held_out
+        self.rows += piece.rows
+        self._validation_rows += piece.held_out
         if self.rows > EXAMPLES_MAX or self.rows * self.row_bytes > DATASET_MAX_BYTES:
             raise first.refusal("is too large", f"at most {EXAMPLES_MAX} examples, and {DATASET_MAX_BYTES >> 30} GiB")
         self._notes |= dict.fromkeys(piece.notes)
-        self._places += [] if piece.places is None else [piece.places]
+        if piece.places is not None:
+            self._places.append(piece.places)
         try:
             for name in first:
                 array = self._classes[name].add(piece, name) if name in self._classes else piece[name]
@@ -146,42 +154,42 @@ class Spool:
 
     def _widen(self, first: Columns, layout: _Layout) -> None:
         widest = []
-        for name, (kind, shape), (new_kind, new_shape) in zip(first, self._widest or layout, layout, strict=True):
-            message = f"column {name!r} starts as {kind} {list(shape)} and continues as {new_kind} {list(new_shape)}"
-            if kind != new_kind and {kind, new_kind} != {"int64", "float32"}:
+        for name, (dtype, shape), (new_dtype, new_shape) in zip(first, self._widest or layout, layout, strict=True):
+            message = f"column {name!r} starts as {dtype} {list(shape)} and continues as {new_dtype} {list(new_shape)}"
+            if dtype != new_dtype and {dtype, new_dtype} != {"int64", "float32"}:
                 raise first.refusal(message, "give all examples the same type")
             if len(shape) != len(new_shape) or (shape != new_shape and not self._may_be_ragged):
                 raise first.refusal(message, "pad all examples to one shape, or give a DataLoader that pads each batch")
-            widest.append((kind if kind == new_kind else "float32", tuple(map(max, shape, new_shape))))
+            widest.append((dtype if dtype == new_dtype else "float32", tuple(map(max, shape, new_shape))))
         self._widest = tuple(widest)
 
     def columns(self) -> Columns:
-        """All that was added: in memory if it is small, otherwise on the disk."""
+        """Return all examples added so far: in memory if they are small, and otherwise mapped from disk."""
         if self._first is None:
             raise LocalError("has no examples", field=self._source, fix="provide at least one")
-        empty = allocated(self.rows, [(TYPES[kind], shape) for kind, shape in self._widest])
+        empty = allocated(self.rows, [(TYPES[dtype], shape) for dtype, shape in self._widest])
         arrays = dict(zip(self._first, map(np.asarray, empty), strict=True))
         classes = {name: numbers.final() for name, numbers in self._classes.items()}
         tables = {name: table for name, (_, table) in classes.items() if table is not None}
         self._file.seek(0)
-        at = 0
+        offset = 0
         for rows, layout in self._pieces:
-            for name, (kind, shape) in zip(arrays, layout, strict=True):
-                data = self._file.read(rows * math.prod(shape) * TYPES[kind].itemsize)
-                values = np.frombuffer(data, TYPES[kind]).reshape(rows, *shape)
+            for name, (dtype, shape) in zip(arrays, layout, strict=True):
+                data = self._file.read(rows * math.prod(shape) * TYPES[dtype].itemsize)
+                values = np.frombuffer(data, TYPES[dtype]).reshape(rows, *shape)
                 values = renumbered(values, tables[name]) if name in tables else values
-                arrays[name][at : at + rows, *(slice(side) for side in shape)] = values
-            at += rows
-        unseen = [
-            f"column {name!r} has {some_of(numbers.only_held_out)} only in the validation set"
+                arrays[name][offset : offset + rows, *(slice(side) for side in shape)] = values
+            offset += rows
+        class_notes = [
+            f"column {name!r} has {some_of(numbers.validation_only)} only in the validation set"
             for name, numbers in self._classes.items()
-            if numbers.only_held_out
+            if numbers.validation_only
         ]
         return replace(
             self._first,
             arrays=arrays,
             classes={name: labels for name, (labels, _) in classes.items()},
             places=np.concatenate(self._places) if len(self._places) == len(self._pieces) else None,
-            held_out=self._held_out,
-            notes=(*self._notes, *unseen),
+            held_out=self._validation_rows,
+            notes=(*self._notes, *class_notes),
         )

@@ -1,4 +1,4 @@
-"""What a dataset on disk is, without its examples: columns, parts, statistics."""
+"""The manifest of a stored dataset, which describes its columns, splits and statistics."""
 
 from __future__ import annotations
 
@@ -32,48 +32,48 @@ Count = Annotated[int, Meta(ge=0, le=EXAMPLES_MAX)]
 
 
 class Statistics(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Of all numbers of a column that are there; None where there is none."""
+    """The minimum, maximum, mean and standard deviation of a column's finite values, or None if it has none."""
 
     least: float | None
     most: float | None
     mean: float | None
     deviation: float | None
-    missing: Side  # numbers that are NaN or infinite
+    missing: Side  # The number of NaN or infinite values.
 
 
 class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One column; `shape` is that of one example."""
+    """Describes one column. `shape` is the shape of a single example."""
 
     name: Name
     dtype: str
     shape: Annotated[tuple[Side, ...], Meta(max_length=7)]
-    cid: CidText  # of its file
+    cid: CidText  # The content ID of the column's file.
     statistics: Statistics
     classes: Annotated[tuple[Label, ...], Meta(max_length=CLASSES_MAX)] = ()
 
     @property
     def row_bytes(self) -> int:
-        """Of one example."""
+        """The size of one example in bytes."""
         return TYPES[self.dtype].itemsize * math.prod(self.shape)
 
 
 class Manifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A whole dataset."""
+    """Describes a stored dataset."""
 
     version: Literal[1] = 1
     source: Annotated[str, Meta(max_length=4_096)]
     rows: Annotated[int, Meta(ge=1, le=EXAMPLES_MAX)]
     splits: Annotated[dict[Name, tuple[Count, Count]], Meta(max_length=8)]
-    """Part -> its first row, and the first behind it."""
+    """Maps each split's name to its first row and its exclusive end."""
     as_tuple: bool
     columns: Annotated[tuple[Column, ...], Meta(min_length=1, max_length=COLUMNS_MAX)]
     notes: Annotated[tuple[Annotated[str, Meta(max_length=NOTE_MAX_CHARS)], ...], Meta(max_length=NOTES_MAX)] = ()
-    """What was changed or left out when it was added."""
-    picture_size: tuple[Pixels, Pixels] | None = None  # height and width to which its pictures were resized
+    """Warnings about data that was changed or omitted when the dataset was added."""
+    picture_size: tuple[Pixels, Pixels] | None = None  # The height and width to which images were resized.
 
     @property
     def size(self) -> int:
-        """Bytes of all columns."""
+        """The total size of all columns in bytes."""
         return self.rows * sum(column.row_bytes for column in self.columns)
 
 
@@ -88,12 +88,12 @@ _DECODER = msgspec.json.Decoder(Manifest)
 
 
 def encode_manifest(manifest: Manifest) -> bytes:
-    """The manifest as JSON."""
+    """Encode a manifest as JSON."""
     return msgspec.json.encode(manifest)
 
 
 def decode_manifest(data: bytes, source: str = "manifest") -> Manifest:
-    """A manifest from hostile bytes, whose parts agree with one another. Raises LocalError."""
+    """Decode and validate a manifest from untrusted bytes. Raises LocalError."""
     try:
         if len(data) > MANIFEST_MAX_BYTES:
             raise ValueError(f"has more than {MANIFEST_MAX_BYTES >> 20} MiB")
@@ -109,7 +109,7 @@ def decode_manifest(data: bytes, source: str = "manifest") -> Manifest:
 
 
 def _check(manifest: Manifest) -> None:
-    """What types cannot say. Raises ValueError."""
+    """Check the constraints that the field types cannot express. Raises ValueError."""
     names = [column.name for column in manifest.columns]
     if len(set(names)) != len(names):
         raise ValueError("two columns have the same name")

@@ -14,13 +14,13 @@ class DataWarning(UserWarning):
 
 
 def warn(source: str, notes: Iterable[str]) -> None:
-    """One warning for each note, every time: a second job on the same data is paid for too."""
+    """Emit a DataWarning for each note. Repeats are not suppressed, since each job on the data costs money."""
     for note in notes:
         printable = "".join(char if char.isprintable() else "?" for char in f"{source}: {note}")
         warnings.warn_explicit(printable, DataWarning, "cyxnode", 0)
 
 
-def some_of(names: Sequence[str], shown: int = 3) -> str:
-    """The first few names, and how many more there are."""
-    more = f" and {len(names) - shown:,} more" if len(names) > shown else ""
-    return ", ".join(name[:60] for name in names[:shown]) + more
+def some_of(names: Sequence[str], limit: int = 3) -> str:
+    """Format the first few names, followed by a count of the rest."""
+    suffix = f" and {len(names) - limit:,} more" if len(names) > limit else ""
+    return ", ".join(name[:60] for name in names[:limit]) + suffix

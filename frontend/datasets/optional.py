@@ -9,7 +9,7 @@ from ...protocol.errors import LocalError
 
 
 def import_arrow(source: str) -> Any:
-    """pyarrow, or a LocalError that says how to have it."""
+    """Import and return pyarrow. Raises LocalError with the install command if it is missing."""
     try:
         import pyarrow
     except ImportError:

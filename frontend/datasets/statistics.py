@@ -1,4 +1,4 @@
-"""What is told of a column: its bounds, mean and deviation, found piece by piece."""
+"""Computes a column's minimum, maximum, mean and standard deviation incrementally."""
 
 from __future__ import annotations
 
@@ -9,46 +9,46 @@ import numpy as np
 from ...executor.data.tensors import Array, as_numeric
 from .manifest import Statistics
 
-_TOGETHER = 1 << 20  # numbers that are widened at a time
+_CHUNK_ELEMENTS = 1 << 20  # The number of values converted to float64 at a time.
 
 
 class RunningMoments:
-    """Counts the numbers of one column; the pieces are put together as Chan, Golub and LeVeque do it."""
+    """Accumulates the statistics of one column, merging pieces with the formula of Chan, Golub and LeVeque."""
 
     def __init__(self) -> None:
         self._count = 0
         self._mean = 0.0
-        self._squares = 0.0
-        self._least = math.inf
-        self._most = -math.inf
+        self._squared_deviations = 0.0
+        self._minimum = math.inf
+        self._maximum = -math.inf
         self._missing = 0
 
     def add(self, array: Array) -> None:
-        """More of the column."""
+        """Add the next piece of the column. Non-finite values count as missing."""
         flat = as_numeric(np.ascontiguousarray(array)).reshape(-1)
         if flat.dtype.kind == "c":
             return
-        for first in range(0, len(flat), _TOGETHER):
-            numbers = flat[first : first + _TOGETHER].astype(np.float64)
-            there = numbers[np.isfinite(numbers)]
-            self._missing += len(numbers) - len(there)
-            if len(there):
-                self._join(there)
+        for first in range(0, len(flat), _CHUNK_ELEMENTS):
+            numbers = flat[first : first + _CHUNK_ELEMENTS].astype(np.float64)
+            finite_values = numbers[np.isfinite(numbers)]
+            self._missing += len(numbers) - len(finite_values)
+            if len(finite_values):
+                self._merge(finite_values)
 
-    def _join(self, numbers: Array) -> None:
+    def _merge(self, numbers: Array) -> None:
         count = len(numbers)
         mean = float(numbers.mean())
-        apart = mean - self._mean
+        delta = mean - self._mean
         total = self._count + count
-        self._squares += float(((numbers - mean) ** 2).sum()) + apart**2 * self._count * count / total
-        self._mean += apart * count / total
+        self._squared_deviations += float(((numbers - mean) ** 2).sum()) + delta**2 * self._count * count / total
+        self._mean += delta * count / total
         self._count = total
-        self._least = min(self._least, float(numbers.min()))
-        self._most = max(self._most, float(numbers.max()))
+        self._minimum = min(self._minimum, float(numbers.min()))
+        self._maximum = max(self._maximum, float(numbers.max()))
 
     def statistics(self) -> Statistics:
-        """Of all that was added."""
+        """Return the statistics of all values added so far."""
         if not self._count:
             return Statistics(None, None, None, None, self._missing)
-        deviation = math.sqrt(self._squares / self._count)
-        return Statistics(self._least, self._most, self._mean, deviation, self._missing)
+        deviation = math.sqrt(self._squared_deviations / self._count)
+        return Statistics(self._minimum, self._maximum, self._mean, deviation, self._missing)

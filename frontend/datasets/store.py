@@ -1,4 +1,4 @@
-"""The datasets that a user keeps under names: one folder each, in `datasets/` of the home."""
+"""The store of named datasets. Each dataset is a folder under `datasets/` in the home directory."""
 
 from __future__ import annotations
 
@@ -20,34 +20,34 @@ _NAME = re.compile(rf"\w[\w.-]{{0,{DATASET_NAME_MAX_CHARS - 1}}}")
 
 
 def folder_of(home: Path, name: str) -> Path:
-    """Where a dataset of this name is, or would be. Raises LocalError when it cannot be a name."""
+    """Return the folder for a dataset name, whether or not it exists. Raises LocalError for an invalid name."""
     if _NAME.fullmatch(name) is None:
         raise LocalError(f"{name[:40]!r} is not a valid name", field="name", fix="use letters, digits, dots and dashes")
     return home / FOLDER / name
 
 
 def name_for(source: str) -> str:
-    """What a source is called unless its owner says otherwise: its file's name, without what cannot be in one."""
+    """Return the default dataset name for a source: its file stem, with invalid characters replaced."""
     source = (parse_uri(source).name or source) if is_ipfs(source) else source
     return re.sub(r"[^\w.-]+", "-", Path(source).resolve().stem).strip(".-")[:DATASET_NAME_MAX_CHARS]
 
 
 def names(home: Path) -> list[str]:
-    """All that are kept."""
+    """Return the sorted names of all stored datasets."""
     return sorted(path.parent.name for path in (home / FOLDER).glob(f"*/{MANIFEST}") if path.parent.name[0] != ".")
 
 
 def find(home: Path, name: str) -> Dataset:
-    """One of them. Raises LocalError with the names that exist."""
+    """Open a stored dataset. If it does not exist, raise a LocalError that lists the available names."""
     if not (folder := folder_of(home, name)).is_dir():
-        known = shortened(", ".join(names(home)), 200)
-        fix = f"the datasets are {known}" if known else "cyxnode data add"
+        stored_names = shortened(", ".join(names(home)), 200)
+        fix = f"the datasets are {stored_names}" if stored_names else "cyxnode data add"
         raise LocalError(f"there is not a dataset {name!r}", field="name", fix=fix)
     return Dataset(folder)
 
 
 def source_of(home: Path, source: Any) -> Any:
-    """What `load` takes for `source`, which may also be the name of a dataset that is kept here."""
+    """Resolve the name of a stored dataset to its folder. Any other source is returned unchanged."""
     if not isinstance(source, str) or Path(source).exists() or _NAME.fullmatch(source) is None:
         return source
     folder = folder_of(home, source)
@@ -69,7 +69,7 @@ def keep(home: Path, name: str, pieces: Iterable[Columns]) -> Dataset:
 
 
 def remove(home: Path, name: str) -> None:
-    """Delete one of them, also when it is damaged."""
+    """Delete a stored dataset, even if it is damaged."""
     folder = folder_of(home, name)
     if not folder.is_dir():
         find(home, name)

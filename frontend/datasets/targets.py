@@ -1,7 +1,7 @@
-"""What is to be learnt from what: examples `x` and targets `y`, as a loss and a model's output want them.
+"""Builds inputs `x` and targets `y` from a user's columns, in the form that the model and its loss expect.
 
-Harmless differences are made good: (N,) against (N, 1), whole numbers where a loss takes others. What would train
-without a word and learn something else is refused, in the words of the user's own columns.
+Harmless mismatches are corrected, such as shape (N,) for (N, 1), or integers where a loss needs floats. Data that would
+silently train the wrong thing is rejected with an error that names the user's columns.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from .class_checks import NOT_AVAILABLE, date_fix, first_date, is_perhaps_missin
 from .notes import warn
 
 Aim = Literal["classes", "numbers"]
-"""What a loss compares with: class numbers, as cross_entropy, or numbers of the output's own shape, as mse."""
+"""The targets that a loss expects: class indices (cross entropy), or values shaped like the output (MSE)."""
 
 
 def chosen(
     columns: Columns, target: str | None, inputs: Sequence[str] | None, categorical: Collection[str] = ()
 ) -> Columns:
-    """`x` and `y` if there is a target, otherwise the columns `inputs`, or all."""
+    """Return `x` and `y` if there is a target. Otherwise return the columns in `inputs`, or all columns."""
     if target is not None:
         return pair(columns, target, inputs, categorical)
     if inputs is None:
@@ -45,10 +45,10 @@ def _check_names(columns: Columns, names: Sequence[str]) -> None:
 def pair(
     columns: Columns, target: str, inputs: Sequence[str] | None = None, categorical: Collection[str] = ()
 ) -> Columns:
-    """Columns `x` and `y`: `target` is to be learnt from `inputs`, or from all others.
+    """Return the columns `x` and `y` for predicting `target` from `inputs`, by default from all other columns.
 
-    Single numbers stand side by side in x, in their order; a column of arrays, as images are, can only be alone.
-    The user has declared the texts of the columns `categorical` to be classes.
+    Scalar columns are stacked into `x` in order. An array column, such as images, must be the only input. `categorical`
+    names the columns that the user has declared to hold classes.
     """
     names = [name for name in columns if name != target] if inputs is None else list(inputs)
     _check_names(columns, [target, *names])
@@ -59,12 +59,16 @@ def pair(
     _check_classes(columns, target, names, categorical)
     arrays = {"x": side_by_side(columns, names), "y": columns[target]}
     classes = {"y": columns.classes[target]} if target in columns.classes else {}
-    learnt_from = {name: columns.classes.get(name, ()) for name in names}
-    return replace(columns, arrays=arrays, classes=classes, as_tuple=True, inputs=learnt_from, target=target)
+    input_classes = {name: columns.classes.get(name, ()) for name in names}
+    return replace(columns, arrays=arrays, classes=classes, as_tuple=True, inputs=input_classes, target=target)
 
 
-def _check_target(columns: Columns, target: str, declared: bool) -> None:
-    """A missing value is refused. What may also be a class name, as None, or NA in a declared column, is reported."""
+def _check_target(columns: Columns, target: str, is_categorical: bool) -> None:
+    """Reject missing targets.
+
+    Values that could also be class names, such as "None", or "NA" in a column declared categorical, only cause a
+    warning.
+    """
     labels = columns.classes.get(target, ())
     suspects = [label for label in labels if label.strip() in NOT_AVAILABLE or is_perhaps_missing(label)]
     for label in suspects:
@@ -74,18 +78,20 @@ def _check_target(columns: Columns, target: str, declared: bool) -> None:
         fix = "fill it in, or remove the line"
         if not label.strip():
             raise columns.refusal(f"column {target!r} is empty in {place}", fix)
-        found = f"column {target!r} has {label!r} in {place}"
-        if declared and all(one in suspects or one.lstrip("-").replace(".", "", 1).isdecimal() for one in labels):
+        problem = f"column {target!r} has {label!r} in {place}"
+        if is_categorical and all(
+            other_label in suspects or other_label.lstrip("-").replace(".", "", 1).isdecimal() for other_label in labels
+        ):
             if label.strip() in NOT_AVAILABLE:
-                raise columns.refusal(f"{found}, which is a missing value", fix)
-        elif not declared and label.strip() in NOT_AVAILABLE:
+                raise columns.refusal(f"{problem}, which is a missing value", fix)
+        elif not is_categorical and label.strip() in NOT_AVAILABLE:
             fix += f"; if it is a class name, give categorical=[{target!r}] (--categorical)"
-            raise columns.refusal(f"{found}, which is a missing value", fix)
-        warn(columns.source, [f"{found}, which becomes a class; if it is a missing value, remove those examples"])
+            raise columns.refusal(f"{problem}, which is a missing value", fix)
+        warn(columns.source, [f"{problem}, which becomes a class; if it is a missing value, remove those examples"])
 
 
 def _check_classes(columns: Columns, target: str, names: list[str], categorical: Collection[str]) -> None:
-    """Texts that are no classes: dates, and names that are another one in each row."""
+    """Reject text columns that are not categorical: dates, and identifiers that differ in every row."""
     for name in (*names, target):
         if name not in categorical and (date := first_date(columns.classes.get(name, ()))):
             raise columns.refusal(f"column {name!r} has dates or times, such as {date!r}", date_fix(name))
@@ -97,7 +103,7 @@ def _check_classes(columns: Columns, target: str, names: list[str], categorical:
 
 
 def side_by_side(columns: Columns, names: list[str]) -> Array:
-    """An x of single numbers, in the order of `names`; or one column of arrays as it is."""
+    """Stack scalar columns into a float32 matrix in the order of `names`. A single array column is returned as is."""
     if len(names) == 1 and columns[names[0]].ndim > 1:
         return columns[names[0]]
     for name in names:
@@ -110,16 +116,20 @@ def side_by_side(columns: Columns, names: list[str]) -> Array:
 
 
 def fit_targets(columns: Columns, output: Sequence[int], aim: Aim, ignored: int = IGNORED) -> Columns:
-    """`columns` with a `y` that suits a model whose output for one example has the shape `output`.
+    """Convert `y` to suit a model whose output for one example has the shape `output`.
 
-    For classes, the first side of `output` counts them, as in torch's cross_entropy.
+    For classification, the first dimension of `output` is the class dimension, as in `cross_entropy`.
     """
     y = columns["y"]
-    y = _labels(columns, y, tuple(output), ignored) if aim == "classes" else _numbers(columns, y, tuple(output))
+    y = (
+        _class_targets(columns, y, tuple(output), ignored)
+        if aim == "classes"
+        else _regression_targets(columns, y, tuple(output))
+    )
     return replace(columns, arrays={**columns, "y": y})
 
 
-def _labels(columns: Columns, y: Array, output: tuple[int, ...], ignored: int) -> Array:
+def _class_targets(columns: Columns, y: Array, output: tuple[int, ...], ignored: int) -> Array:
     if y.dtype.kind == "f" and y.shape[1:] == output:
         return y  # a probability for each class
     if y.ndim == 2 and y.shape[1] == 1 and len(output) == 1:
@@ -130,34 +140,34 @@ def _labels(columns: Columns, y: Array, output: tuple[int, ...], ignored: int) -
             "must come first"
         )
         raise columns.refusal(message, "let the model return output.movedim(-1, 1)")
-    odd = rows_where(y, lambda some: some != some.astype(np.int64))
-    if len(odd):
-        message = f"has {y[odd[0]]} in {columns.place(int(odd[0]))}, but this loss expects class indices"
+    fractional_rows = rows_where(y, lambda values: values != values.astype(np.int64))
+    if len(fractional_rows):
+        message = f"has {y[fractional_rows[0]]} in {columns.place(int(fractional_rows[0]))}, but this loss expects class indices"
         raise columns.refusal(message, "use a regression loss, such as mse_loss")
     y = converted(y, np.int64)
     classes = output[0] if output else 0
-    bad = rows_where(y, lambda some: ((some < 0) | (some >= classes)) & (some != ignored))
-    if not len(bad):
+    invalid_rows = rows_where(y, lambda values: ((values < 0) | (values >= classes)) & (values != ignored))
+    if not len(invalid_rows):
         return y
-    seen = y[y != ignored]
-    low = int(seen.min())
-    high = int(seen.max())
-    where = f"{columns.place(int(bad[0]))} is out of range for the model's {classes} outputs"
+    labels = y[y != ignored]
+    low = int(labels.min())
+    high = int(labels.max())
+    problem = f"{columns.place(int(invalid_rows[0]))} is out of range for the model's {classes} outputs"
     if low == 1 and high == classes:
-        message = f"has classes from 1 to {high}, but outputs count from 0: {where}"
+        message = f"has classes from 1 to {high}, but outputs count from 0: {problem}"
         raise columns.refusal(message, "subtract 1 from the targets")
     unlabelled = f"number the classes from 0; if {low} means unlabelled, give a loss with ignore_index={low}"
     fix = unlabelled if low < 0 else f"give the last layer {high + 1} outputs"
-    raise columns.refusal(f"has classes from {low} to {high}: {where}", fix)
+    raise columns.refusal(f"has classes from {low} to {high}: {problem}", fix)
 
 
 def rows_where(array: Array, test: Callable[[Array], Array]) -> Array:
-    """The rows in which `test` holds for any number."""
-    found = (test(array[piece]) for piece in in_pieces(array))
-    return np.flatnonzero(np.concatenate([some.reshape(len(some), -1).any(axis=1) for some in found]))
+    """Return the indices of the rows in which `test` is true for any element."""
+    masks = (test(array[piece]) for piece in in_pieces(array))
+    return np.flatnonzero(np.concatenate([values.reshape(len(values), -1).any(axis=1) for values in masks]))
 
 
-def _numbers(columns: Columns, y: Array, output: tuple[int, ...]) -> Array:
+def _regression_targets(columns: Columns, y: Array, output: tuple[int, ...]) -> Array:
     if "y" in columns.classes:
         names = ", ".join(columns.classes["y"][:3])
         raise columns.refusal(f"targets are classes ({names}, …), not numbers", "use cross_entropy as the loss")
@@ -166,6 +176,8 @@ def _numbers(columns: Columns, y: Array, output: tuple[int, ...]) -> Array:
         return y
     if [side for side in y.shape[1:] if side != 1] == [side for side in output if side != 1]:
         return y.reshape(len(y), *output)
-    have = list(y.shape[1:])
-    want = list(output)
-    raise columns.refusal(f"has targets of shape {have}, but the model outputs {want}", "change the model's last layer")
+    target_shape = list(y.shape[1:])
+    output_shape = list(output)
+    raise columns.refusal(
+        f"has targets of shape {target_shape}, but the model outputs {output_shape}", "change the model's last layer"
+    )

@@ -1,4 +1,4 @@
-"""Tokenized examples without padding, which remember their places in the user's file."""
+"""Stores tokenized examples without padding, together with their positions in the user's file."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ _TOKEN_ID_MAX = np.iinfo(np.int32).max
 
 @dataclass(frozen=True, slots=True, eq=False, kw_only=True)
 class TokenExamples:
-    """Each example is `sequences` consecutive sequences of the stream. The other fields are those of `Columns`."""
+    """Tokenized examples, each of which is `sequences` consecutive sequences of `stream`.
+
+    The other fields have the same meaning as in `Columns`.
+    """
 
     stream: TokenStream
     sequences: int  # A preference pair has two.
@@ -38,11 +41,11 @@ class TokenExamples:
         return self.stream.lengths.reshape(-1, self.sequences)
 
     def place(self, row: int) -> str:
-        """Say where the user finds an example."""
+        """Return an example's location in the user's file, such as "line 12"."""
         return f"{'line' if self.in_lines else 'row'} {self.places[row]}"
 
     def sequence_numbers(self, rows: Array) -> Array:
-        """Return the numbers that the sequences of some examples have in the stream."""
+        """Return the stream indices of the sequences that belong to the examples in `rows`."""
         return (self.sequences * rows[:, None] + np.arange(self.sequences)).reshape(-1)
 
     def take(self, rows: Array) -> TokenExamples:
@@ -106,9 +109,9 @@ def without_padding(columns: Columns) -> TokenExamples:
         kept_ids = token_ids[rows][is_kept].astype(np.int64)
         kept_labels = labels[rows][is_kept].astype(np.int64)
         for name, values in ("input_ids", kept_ids), ("labels", kept_labels[kept_labels != IGNORED]):
-            if len(wrong := values[(values < 0) | (values > _TOKEN_ID_MAX)]):
+            if len(invalid_ids := values[(values < 0) | (values > _TOKEN_ID_MAX)]):
                 fix = f"use the tokenizer's ids, and the label {IGNORED} for a token that is not learnt"
-                raise columns.refusal(f"column {name!r} holds {wrong[0]}, which is not a token", fix)
+                raise columns.refusal(f"column {name!r} holds {invalid_ids[0]}, which is not a token", fix)
         piece = np.stack([kept_ids, kept_labels], axis=1) if labels_differ else masked_tokens(kept_ids, kept_labels)
         tokens[starts[rows.start] :][: len(piece)] = piece
     return TokenExamples(

@@ -1,1 +1,1 @@
-"""From a PEFT adapter to a model that can be used: a merged transformers folder, or a GGUF file for Ollama."""
+"""Exports a PEFT adapter as a usable model: a merged Transformers folder, or a GGUF file for Ollama."""

@@ -1,4 +1,4 @@
-"""A LoRA adapter in a folder, as `finetune` or PEFT writes it, and the base model that it names."""
+"""Loads a LoRA adapter folder, as written by `finetune` or PEFT, and finds its base model."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from ..finetuning.settings import QUANTIZATION_FILE, BaseQuantization
 _CONFIG = "adapter_config.json"
 _WEIGHTS = ("adapter_model.safetensors", "adapter_model.bin")
 _WHOLE_EMBEDDING = re.compile(r"\.(embed_tokens|wte|embed_in|lm_head)(\.token_adapter)?(\.base_layer)?\.weight$")
-_AGAIN = "copy or save the adapter again"
+_DAMAGED_FIX = "copy or save the adapter again"
 
 
 class _Config(msgspec.Struct, frozen=True):
-    """What decides whether an adapter can be merged; PEFT reads the rest."""
+    """The fields of `adapter_config.json` that determine whether and how an adapter can be merged."""
 
     peft_type: str
     task_type: str | None = None
@@ -33,30 +33,32 @@ class _Config(msgspec.Struct, frozen=True):
 
 
 class Adapter:
-    """Reads the adapter, and of its base only the configuration. `base` replaces the model that the adapter names.
-    Raises LocalError."""
+    """A loaded LoRA adapter and the configuration of its base model.
+
+    `base` overrides the base model that the adapter names. The constructor raises LocalError for an unusable adapter.
+    """
 
     def __init__(self, folder: Path, base: str | None = None) -> None:
         self.folder = folder
         if not (folder / _CONFIG).is_file():
             fix = "give the folder that `cyxnode finetune` or PEFT's save_pretrained wrote"
             raise LocalError(f"{folder} has no {_CONFIG}", field="adapter", fix=fix)
-        named = self._json(_CONFIG, _Config)
-        _check_mergeable(named)
+        config = self._read_json(_CONFIG, _Config)
+        _check_mergeable(config)
         self.config = self._peft_config()
-        self.tensors = self._tensors()
+        self.tensors = self._load_tensors()
         self.quantization: BaseQuantization | None = None
         if (folder / QUANTIZATION_FILE).exists():
-            self.quantization = self._json(QUANTIZATION_FILE, BaseQuantization)
-        self.base = _base_model(named, base)
+            self.quantization = self._read_json(QUANTIZATION_FILE, BaseQuantization)
+        self.base = _base_model(config, base)
 
     @property
     def vocabulary_size(self) -> int | None:
-        """Rows of its own embeddings, if it has any. They may be more than the base model's."""
-        return next((len(one) for name, one in self.tensors.items() if _WHOLE_EMBEDDING.search(name)), None)
+        """The number of rows in the adapter's own embedding, if it has one. This may exceed the base model's."""
+        return next((len(tensor) for name, tensor in self.tensors.items() if _WHOLE_EMBEDDING.search(name)), None)
 
     def tokenizer(self) -> Any:
-        """Its own if it has one, else the base model's; with its chat template if it has one."""
+        """Load the adapter's tokenizer, or else the base model's, and apply the adapter's chat template if it has one."""
         from transformers import AutoTokenizer
 
         if not any((self.folder / name).exists() for name in ("tokenizer.json", "tokenizer.model", "vocab.json")):
@@ -64,49 +66,50 @@ class Adapter:
         else:
             try:
                 tokenizer = AutoTokenizer.from_pretrained(self.folder, config=self.base.config, trust_remote_code=False)
-            except Exception as error:  # each reader of a damaged file has an error class of its own
-                raise refusal("its tokenizer cannot be loaded", error) from None
+            except Exception as error:  # Each file format raises its own exception type.
+                raise adapter_error("its tokenizer cannot be loaded", error) from None
         if (self.folder / "chat_template.jinja").exists():
-            tokenizer.chat_template = self._text("chat_template.jinja")
+            tokenizer.chat_template = self._read_text("chat_template.jinja")
             if not tokenizer.chat_template.strip():
-                raise LocalError("chat_template.jinja is empty", field="adapter", fix=f"remove it, or {_AGAIN}")
+                raise LocalError("chat_template.jinja is empty", field="adapter", fix=f"remove it, or {_DAMAGED_FIX}")
         return tokenizer
 
-    def _text(self, name: str) -> str:
+    def _read_text(self, name: str) -> str:
         path = self.folder / name
         try:
             if not path.is_file() or path.stat().st_size > MODEL_TEXTS_MAX_BYTES:
                 raise ValueError(f"it is not a file of at most {MODEL_TEXTS_MAX_BYTES} bytes")
             return path.read_text(encoding="utf-8-sig")
         except (OSError, ValueError) as error:
-            raise refusal(f"{name} cannot be read as UTF-8 text", error) from None
+            raise adapter_error(f"{name} cannot be read as UTF-8 text", error) from None
 
-    def _json(self, name: str, kind: Any) -> Any:
+    def _read_json(self, name: str, kind: Any) -> Any:
         try:
-            return msgspec.json.decode(self._text(name), type=kind)
+            return msgspec.json.decode(self._read_text(name), type=kind)
         except (msgspec.DecodeError, RecursionError) as error:
-            raise refusal(f"{name} is invalid", error) from None
+            raise adapter_error(f"{name} is invalid", error) from None
 
     def _peft_config(self) -> Any:
         from peft import LoraConfig
 
         try:
-            return LoraConfig.from_peft_type(**json.loads(self._text(_CONFIG)) | {"inference_mode": True})
+            return LoraConfig.from_peft_type(**json.loads(self._read_text(_CONFIG)) | {"inference_mode": True})
         except (TypeError, ValueError, AttributeError) as error:
-            raise refusal(f"{_CONFIG} is invalid", error) from None
+            raise adapter_error(f"{_CONFIG} is invalid", error) from None
 
-    def _tensors(self) -> dict[str, Any]:
+    def _load_tensors(self) -> dict[str, Any]:
         from peft import load_peft_weights
 
-        if not any((self.folder / name).is_file() for name in _WEIGHTS):  # or PEFT would look for it on the hub
-            raise LocalError(f"{self.folder} has no {_WEIGHTS[0]}", field="adapter", fix=_AGAIN)
+        # Without this check, PEFT would look for the weights on the Hub.
+        if not any((self.folder / name).is_file() for name in _WEIGHTS):
+            raise LocalError(f"{self.folder} has no {_WEIGHTS[0]}", field="adapter", fix=_DAMAGED_FIX)
         try:
             tensors = dict(load_peft_weights(str(self.folder), device="cpu"))
-            broken = [name for name, one in tensors.items() if not one.isfinite().all()]
-        except Exception as error:  # as above
-            raise refusal("its weights cannot be read", error) from None
-        if broken:
-            raise LocalError(f"{broken[0][:120]} has NaN or infinity", field="adapter", fix="train it again")
+            nonfinite_names = [name for name, tensor in tensors.items() if not tensor.isfinite().all()]
+        except Exception as error:  # Each file format raises its own exception type.
+            raise adapter_error("its weights cannot be read", error) from None
+        if nonfinite_names:
+            raise LocalError(f"{nonfinite_names[0][:120]} has NaN or infinity", field="adapter", fix="train it again")
         return tensors
 
 
@@ -121,19 +124,19 @@ def _check_mergeable(config: _Config) -> None:
             raise LocalError(f"it has {name}, so it cannot be merged", field="adapter", fix="load it with PEFT")
 
 
-def _base_model(config: _Config, given: str | None) -> BaseModel:
+def _base_model(config: _Config, override: str | None) -> BaseModel:
     fix = "name the unquantized base model with `cyxnode export --base`"
-    name = given or config.base_model_name_or_path
+    name = override or config.base_model_name_or_path
     if not name:
         raise LocalError("the adapter does not name its base model", field="base", fix=fix)
     try:
         return BaseModel(name, config.revision if name == config.base_model_name_or_path else None)
     except LocalError as error:
-        if given is not None or "auth" in error.fix:
+        if override is not None or "auth" in error.fix:
             fix = error.fix
         raise LocalError(f"{name[:200]}: {error.message}", field="base", fix=fix) from None
 
 
-def refusal(problem: str, cause: Exception, fix: str = _AGAIN) -> LocalError:
-    """Of an adapter, with a library's reason on one line."""
+def adapter_error(problem: str, cause: Exception, fix: str = _DAMAGED_FIX) -> LocalError:
+    """Return a LocalError about the adapter that includes a one-line summary of `cause`."""
     return LocalError(f"{problem}: {cause_of(cause)}", field="adapter", fix=fix)

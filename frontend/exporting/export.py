@@ -1,4 +1,4 @@
-"""`cyxnode.export`: an adapter and its base model as one model. Importing it does not import torch."""
+"""Implements `cyxnode.export`, which merges an adapter into its base model. This module imports torch lazily."""
 
 from __future__ import annotations
 
@@ -30,10 +30,11 @@ _PROCESSOR_FILES = ("preprocessor_config.json", "processor_config.json", "video_
 
 @dataclass(frozen=True, slots=True)
 class ExportedModel:
-    """What `export` has written."""
+    """The files that `export` has written."""
 
     path: Path
-    modelfile: Path | None = None  # for Ollama; None for a merged folder, or if `notes` says why there is none
+    # Ollama's Modelfile. It is None for a merged folder, or for a reason given in `notes`.
+    modelfile: Path | None = None
     notes: tuple[str, ...] = ()
 
     @property
@@ -41,7 +42,7 @@ class ExportedModel:
         """The command that adds the model to Ollama, if there is a Modelfile."""
         if self.modelfile is None:
             return None
-        name = "".join(one if one.isascii() and one.isalnum() else "-" for one in self.path.stem).strip("-").lower()
+        name = "".join(char if char.isascii() and char.isalnum() else "-" for char in self.path.stem).strip("-").lower()
         return shell_line("ollama", "create", name[:80] or "model", "-f", str(self.modelfile))
 
 
@@ -60,9 +61,9 @@ def export(
     model's). `base` replaces the base model that the adapter names. Nothing is overwritten, and a failure leaves
     nothing behind. Raises LocalError."""
     _check_choice("format", format, FORMATS)
-    for name, value, other in (("quantize", quantize, "gguf"), ("dtype", dtype, "merged")):
-        if value is not None and format != other:
-            raise LocalError(f"applies only to the format {other}", field=name, fix="leave it out")
+    for name, value, required_format in (("quantize", quantize, "gguf"), ("dtype", dtype, "merged")):
+        if value is not None and format != required_format:
+            raise LocalError(f"applies only to the format {required_format}", field=name, fix="leave it out")
     quantize = str(quantize or GGUF_TYPES[0]).lower()
     _check_choice("quantize", quantize, GGUF_TYPES)
     _check_choice("dtype", dtype or DTYPES[0], DTYPES)
@@ -70,45 +71,49 @@ def export(
     if format == "gguf" and not (target.suffix == ".gguf" and is_plain(target.name)):
         fix = "give a file name that ends in .gguf, without quotes or control characters"
         raise LocalError(f"{target.name!r} cannot name a GGUF file", field="output", fix=fix)
-    beside = [target.with_suffix(".Modelfile")] if format == "gguf" else []
-    for path in (target, *beside):
+    extra_files = [target.with_suffix(".Modelfile")] if format == "gguf" else []
+    for path in (target, *extra_files):
         if os.path.lexists(path):
-            raise _exists(path)
+            raise _exists_error(path)
     with _staging(target.parent, "output") as staging:
         from .adapter import Adapter
 
-        read = Adapter(Path(adapter).expanduser(), base)
+        loaded_adapter = Adapter(Path(adapter).expanduser(), base)
         if format == "merged":
-            _write_folder(read, read.tokenizer(), staging / "merged", dtype)
+            _write_folder(loaded_adapter, loaded_adapter.tokenizer(), staging / "merged", dtype)
             for name in _PROCESSOR_FILES:
-                if (found := read.base.file(name)) is not None:
-                    shutil.copyfile(found, staging / "merged" / name)
+                if (source_file := loaded_adapter.base.file(name)) is not None:
+                    shutil.copyfile(source_file, staging / "merged" / name)
             _publish({staging / "merged": target})
-            return ExportedModel(target, notes=_notes(read))
-        text, notes = _write_gguf(read, staging / target.name, quantize.upper())
+            return ExportedModel(target, notes=_notes(loaded_adapter))
+        text, notes = _write_gguf(loaded_adapter, staging / target.name, quantize.upper())
         if text is None:
             _publish({staging / target.name: target})
             return ExportedModel(target, notes=notes)
         (staging / "Modelfile").write_text(text, encoding="utf-8")
-        _publish({staging / target.name: target, staging / "Modelfile": beside[0]})
-        return ExportedModel(target, beside[0], notes)
+        _publish({staging / target.name: target, staging / "Modelfile": extra_files[0]})
+        return ExportedModel(target, extra_files[0], notes)
 
 
-def servable_gguf(place: str, kept: Path, say: Callable[[str], None], quantisation: str = QUANTISATIONS[0]) -> Path:
-    """As `gguf_file`, but `place` may also be the folder of an adapter."""
-    folder = Path(place).expanduser()
+def servable_gguf(
+    source: str, cache_folder: Path, on_progress: Callable[[str], None], quantisation: str = QUANTISATIONS[0]
+) -> Path:
+    """Return a GGUF file for a model, like `gguf_file`, but also accept an adapter folder and merge it first."""
+    folder = Path(source).expanduser()
     if not os.path.isfile(folder / "adapter_config.json") or os.path.exists(folder / "config.json"):
-        return gguf_file(place, kept, say, quantisation)
+        return gguf_file(source, cache_folder, on_progress, quantisation)
     from .adapter import Adapter
 
     adapter = Adapter(folder)
-    with _staging(kept, "home", create=True) as staging:
-        say(f"merging {place} into {adapter.base.name}")
+    with _staging(cache_folder, "home", create=True) as staging:
+        on_progress(f"merging {source} into {adapter.base.name}")
         for note in _write_gguf(adapter, staging / "model.gguf", quantisation, for_ollama=False)[1]:
-            say(f"note: {note}")
+            on_progress(f"note: {note}")
         with (staging / "model.gguf").open("rb") as file:
             digest = file_digest(file, "sha256").hexdigest()[:12]
-        return (staging / "model.gguf").replace(kept / f"{folder.resolve().name[:80]}-{quantisation}-{digest}.gguf")
+        return (staging / "model.gguf").replace(
+            cache_folder / f"{folder.resolve().name[:80]}-{quantisation}-{digest}.gguf"
+        )
 
 
 def _write_folder(adapter: Adapter, tokenizer: Any, folder: Path, dtype: str | None) -> None:
@@ -122,7 +127,10 @@ def _write_folder(adapter: Adapter, tokenizer: Any, folder: Path, dtype: str | N
 def _write_gguf(
     adapter: Adapter, path: Path, quantisation: str, *, for_ollama: bool = True
 ) -> tuple[str | None, tuple[str, ...]]:
-    """Returns the text of its Modelfile, and notes. The merged model is written beside it first."""
+    """Write a GGUF file, and return the text of its Modelfile (if any) and notes for the user.
+
+    The merged model is first saved in a folder next to `path`.
+    """
     try:
         from ...executor.models.hub.writing import check_convertible, write_gguf
     except ImportError as error:
@@ -152,10 +160,10 @@ def _write_gguf(
     if chat is not None and not is_served:
         notes.append(f"{built_in}, because that adds more tokens than a buyer pays for")
     tokens = template.chat_tokens(chat if is_served else None)
-    with _pointing_to_merged(adapter):
+    with _suggest_merged_on_error(adapter):
         check_convertible(folder, tokens)
     _write_folder(adapter, tokenizer, folder, "float32" if quantisation in ("F32", "F16") else None)
-    with _pointing_to_merged(adapter):
+    with _suggest_merged_on_error(adapter):
         write_gguf(folder, path, quantisation, tokens)
     return None if chat is None else modelfile(path.name, chat, end_tokens(tokenizer)), tuple(notes)
 
@@ -167,7 +175,7 @@ def _notes(adapter: Adapter) -> tuple[str, ...]:
 
 
 @contextmanager
-def _pointing_to_merged(adapter: Adapter) -> Iterator[None]:
+def _suggest_merged_on_error(adapter: Adapter) -> Iterator[None]:
     try:
         yield
     except LocalError as error:
@@ -178,7 +186,7 @@ def _pointing_to_merged(adapter: Adapter) -> Iterator[None]:
 
 @contextmanager
 def _staging(parent: Path, field: str, *, create: bool = False) -> Iterator[Path]:
-    """A temporary folder on the disk of the result, so that it can be moved into place."""
+    """Create a temporary folder on the result's file system, so that finished files can be renamed into place."""
     from safetensors import SafetensorError
 
     try:
@@ -192,20 +200,26 @@ def _staging(parent: Path, field: str, *, create: bool = False) -> Iterator[Path
 
 
 def _publish(moves: dict[Path, Path]) -> None:
-    """Move all into place, or none. Each name is claimed first, since a file may have appeared during the export."""
+    """Move all results into place, or none.
+
+    Each target is first created exclusively, since a file may have appeared there during the export.
+    """
     with ExitStack() as undo:
         for source, target in moves.items():
             try:
-                target.mkdir() if source.is_dir() else target.touch(exist_ok=False)
+                if source.is_dir():
+                    target.mkdir()
+                else:
+                    target.touch(exist_ok=False)
             except FileExistsError:
-                raise _exists(target) from None
+                raise _exists_error(target) from None
             undo.callback(target.rmdir if source.is_dir() else target.unlink)
         for source, target in moves.items():
             source.replace(target)
         undo.pop_all()
 
 
-def _exists(path: Path) -> LocalError:
+def _exists_error(path: Path) -> LocalError:
     return LocalError(f"{path} already exists", field="output", fix="remove it, or choose another")
 
 

@@ -1,7 +1,7 @@
 """Merges an adapter into its base model with PEFT, one layer at a time.
 
 The base model's weights stay mapped from their files, in their stored type. A layer is merged in float32, written to a
-scratch file and mapped from there, so only one layer at a time needs memory that the system cannot take back.
+scratch file and mapped from there, so only one layer at a time needs memory that the operating system cannot reclaim.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from ...executor.program.nf4 import quantize
 from ...protocol.errors import LocalError
 from ..finetuning.base_model import progress_if_watched
 from ..finetuning.targets import nf4_layers
-from .adapter import Adapter, refusal
+from .adapter import Adapter, adapter_error
 
-_SHARD = "2GB"  # safetensors holds a whole shard while it writes
-_OTHER_BASE = "give the model that it was trained on with `cyxnode export --base`"
+_SHARD_SIZE = "2GB"  # safetensors holds a whole shard while it writes
+_WRONG_BASE_FIX = "give the model that it was trained on with `cyxnode export --base`"
 
 
 def save_merged(adapter: Adapter, folder: Path, dtype: str | None, end_tokens: list[int]) -> None:
@@ -35,17 +35,19 @@ def save_merged(adapter: Adapter, folder: Path, dtype: str | None, end_tokens: l
         _merge(model, adapter, _Scratch(Path(scratch), model.dtype, target))
         _untie_if_different(model)
         stops = model.generation_config.eos_token_id
-        stops = [] if stops is None else [stops] if isinstance(stops, int) else list(stops)
-        if added := [token for token in end_tokens if token not in stops]:
-            model.generation_config.eos_token_id = stops + added
+        if stops is None:
+            stops = []
+        stops = [stops] if isinstance(stops, int) else list(stops)
+        if new_stops := [token for token in end_tokens if token not in stops]:
+            model.generation_config.eos_token_id = stops + new_stops
         is_from_gguf = vars(model).pop("hf_quantizer", None) is not None  # loading has dequantized it
         vars(model.config).pop("quantization_config", None)
         with progress_if_watched():
-            model.save_pretrained(folder, max_shard_size=_SHARD, save_original_format=not is_from_gguf)
+            model.save_pretrained(folder, max_shard_size=_SHARD_SIZE, save_original_format=not is_from_gguf)
 
 
 class _Scratch:
-    """Keeps finished weights in files."""
+    """Moves merged weights out of memory into memory-mapped files."""
 
     def __init__(self, folder: Path, stored: torch.dtype, target: torch.dtype) -> None:
         self._folder = folder
@@ -54,11 +56,11 @@ class _Scratch:
         self._count = 0
 
     def dtype_for(self, weight: Tensor) -> torch.dtype:
-        """A weight that transformers keeps in float32 within a smaller model stays so."""
+        """Return a weight's output dtype. Weights that Transformers keeps in float32 in a 16-bit model stay float32."""
         return self._target if weight.dtype == self._stored or self._target == torch.float32 else weight.dtype
 
-    def keep(self, weight: nn.Parameter, dtype: torch.dtype) -> None:
-        """Give `weight` its final type, and free its memory."""
+    def offload(self, weight: nn.Parameter, dtype: torch.dtype) -> None:
+        """Convert `weight` to its final dtype, and replace its memory with a mapped file."""
         values = weight.data.to(dtype).contiguous()
         if not values.isfinite().all():
             raise LocalError(f"the merged weights do not fit {dtype}", field="dtype", fix="choose float32")
@@ -73,59 +75,66 @@ def _merge(model: Any, adapter: Adapter, scratch: _Scratch) -> None:
 
     quantized = set(nf4_layers(model)) if adapter.quantization else set()
     dtypes = {name: scratch.dtype_for(weight) for name, weight in model.named_parameters(remove_duplicate=False)}
-    adapted = _with_adapter(model, adapter)
+    peft_model = _with_adapter(model, adapter)
     tuners: dict[nn.Module, list[Any]] = {}
-    for module in adapted.modules():
+    for module in peft_model.modules():
         if isinstance(module, BaseTunerLayer):
             tuners.setdefault(module.get_base_layer(), []).append(module)
-    layers = {one: name for name, one in model.named_modules() if one in tuners or one in quantized}
-    done = set()
+    layers = {
+        submodule: name for name, submodule in model.named_modules() if submodule in tuners or submodule in quantized
+    }
+    merged_weights = set()
     for layer, path in layers.items():
         for name, weight in list(layer.named_parameters(recurse=False)):
             values = weight.data
             if adapter.quantization and layer in quantized and name == "weight":
-                computed = torch.bfloat16 if adapter.quantization.precision == "bf16" else torch.float32
-                values = quantize([values.reshape(-1)], values.shape, computed, values.device).dequantize()
-            # a copy, so that a weight that is tied to this one stays as it is
+                compute_dtype = torch.bfloat16 if adapter.quantization.precision == "bf16" else torch.float32
+                values = quantize([values.reshape(-1)], values.shape, compute_dtype, values.device).dequantize()
+            # Merge into a copy, so that a tied weight is not changed.
             setattr(layer, name, nn.Parameter(values.to(torch.float32, copy=True), requires_grad=False))
         for tuner in tuners.get(layer, ()):
             tuner.merge()
         path = path.replace(".token_adapter", "").replace(".base_layer", "")
         for name, weight in layer.named_parameters(recurse=False):
-            scratch.keep(weight, dtypes.get(f"{path}.{name}", weight.dtype))
-            done.add(weight)
-    with warnings.catch_warnings(action="ignore"):  # that the layers are merged already
-        adapted.merge_and_unload()
+            scratch.offload(weight, dtypes.get(f"{path}.{name}", weight.dtype))
+            merged_weights.add(weight)
+    with warnings.catch_warnings(action="ignore"):  # PEFT warns that the layers are already merged.
+        peft_model.merge_and_unload()
     for name, weight in model.named_parameters():
-        if weight not in done and weight.dtype != dtypes[name]:
-            scratch.keep(weight, dtypes[name])
+        if weight not in merged_weights and weight.dtype != dtypes[name]:
+            scratch.offload(weight, dtypes[name])
 
 
 def _with_adapter(model: Any, adapter: Adapter) -> Any:
-    """PEFT only warns of weights that an adapter lacks, and drops those that fit nothing. Both are refused here."""
+    """Load the adapter into the model.
+
+    Missing and unexpected weights raise LocalError, whereas PEFT only warns about the former and drops the latter.
+    """
     from peft import PeftModel
 
     try:
-        with warnings.catch_warnings(action="ignore"):  # of tied weights, which are handled here
-            adapted = PeftModel(model, adapter.config)
-            for name, weight in adapted.named_parameters():
+        with warnings.catch_warnings(action="ignore"):  # PEFT warns about tied weights, which this module handles.
+            peft_model = PeftModel(model, adapter.config)
+            for name, weight in peft_model.named_parameters():
                 if name.replace(".modules_to_save.default", "") in adapter.tensors:
-                    weight.data = weight.data.float()  # or loading would round what was trained
-            renamed = getattr(model, "_checkpoint_conversion_mapping", None) or None
-            loaded = adapted.load_adapter(str(adapter.folder), "default", torch_device="cpu", key_mapping=renamed)
+                    weight.data = weight.data.float()  # Otherwise loading would round the trained values.
+            key_mapping = getattr(model, "_checkpoint_conversion_mapping", None) or None
+            load_result = peft_model.load_adapter(
+                str(adapter.folder), "default", torch_device="cpu", key_mapping=key_mapping
+            )
     except (ValueError, RuntimeError, KeyError, TypeError) as error:
-        raise refusal(f"it does not fit {adapter.base.name}", error, _OTHER_BASE) from None
+        raise adapter_error(f"it does not fit {adapter.base.name}", error, _WRONG_BASE_FIX) from None
     # PEFT saves a resized embedding that was trained under a second name too
-    if unexpected := [name for name in loaded.unexpected_keys if not name.endswith(".modules_to_save.weight")]:
+    if unexpected := [name for name in load_result.unexpected_keys if not name.endswith(".modules_to_save.weight")]:
         problem = f"{adapter.base.name} has no place for {unexpected[0][:120]}"
-        raise LocalError(problem, field="adapter", fix=_OTHER_BASE)
-    if loaded.missing_keys:
-        raise LocalError(f"it lacks {loaded.missing_keys[0]}", field="adapter", fix=_OTHER_BASE)
-    return adapted
+        raise LocalError(problem, field="adapter", fix=_WRONG_BASE_FIX)
+    if load_result.missing_keys:
+        raise LocalError(f"it lacks {load_result.missing_keys[0]}", field="adapter", fix=_WRONG_BASE_FIX)
+    return peft_model
 
 
 def _untie_if_different(model: Any) -> None:
-    """An adapter may change only one of two tied matrices, and loading would then replace one with the other."""
+    """Untie the embedding and the head if merging made them differ, since loading would overwrite one of them."""
     embedding = model.get_input_embeddings()
     head = model.get_output_embeddings()
     if not getattr(model.config, "tie_word_embeddings", False):

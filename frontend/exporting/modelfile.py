@@ -1,4 +1,4 @@
-"""Ollama's Modelfile for a GGUF file. Ollama applies Go templates, and not the Jinja template in the file."""
+"""Generates Ollama's Modelfile for a GGUF file. Ollama uses Go templates, not the file's Jinja template."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from ...executor.text.chat_format import ChatFormat
 
 
 def modelfile(gguf_name: str, chat: ChatFormat, stops: Sequence[str]) -> str:
-    """Its text, for a GGUF file in the same folder whose name `is_plain`."""
+    """Return the Modelfile for a GGUF file in the same folder. `gguf_name` must satisfy `is_plain`."""
     lines = [f'FROM "./{gguf_name}"', f'TEMPLATE """{_template(chat)}"""']
     default = chat.start.removeprefix(chat.before_system).removesuffix(chat.after_system)
     # The template has the default too, so one that a Modelfile cannot quote is not lost.
@@ -20,7 +20,7 @@ def modelfile(gguf_name: str, chat: ChatFormat, stops: Sequence[str]) -> str:
 
 
 def is_plain(text: str) -> bool:
-    """Whether a Modelfile can hold it between quotes. It has no escapes, and drops unprintable characters."""
+    """Return whether a Modelfile can quote `text`. The format has no escapes, and drops unprintable characters."""
     return bool(text) and text.isprintable() and '"' not in text
 
 
@@ -42,9 +42,14 @@ def _template(chat: ChatFormat) -> str:
 
 
 def _literal(text: str) -> str:
-    """As a string of Go, so that no text can end the template or become an action."""
-    escaped = (
-        "\\n" if one == "\n" else one if one.isascii() and is_plain(one) and one != "\\" else f"\\U{ord(one):08x}"
-        for one in text
-    )
-    return f'{{{{ "{"".join(escaped)}" }}}}'
+    """Quote text as a Go string, so that it can neither end the template nor become a template action."""
+    escaped = "".join(map(_escape, text))
+    return f'{{{{ "{escaped}" }}}}'
+
+
+def _escape(char: str) -> str:
+    if char == "\n":
+        return "\\n"
+    if char.isascii() and is_plain(char) and char != "\\":
+        return char
+    return f"\\U{ord(char):08x}"

@@ -1,1 +1,1 @@
-"""Fine-tuning a language model with LoRA, for `cyxnode finetune`, `cyxnode.finetune` and the gateway alike."""
+"""Builds LoRA fine-tuning jobs for `cyxnode finetune`, `cyxnode.finetune` and the gateway."""

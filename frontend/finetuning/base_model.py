@@ -1,4 +1,4 @@
-"""The model that is fine-tuned: on the hub, in a folder or in a GGUF file. Code of its repository is never run."""
+"""Loads the base model of a fine-tuning job from the Hub, a folder or a GGUF file. Remote code is never run."""
 
 from __future__ import annotations
 
@@ -39,18 +39,18 @@ from ..jobs.hub_index import NoAccess, no_access, read_index
 from ..jobs.hub_model import from_hub, shapes_only
 from ..jobs.hub_names import StoredWeights, WrongCheckpoint
 
-_FIX = "give OWNER/NAME of a model on Hugging Face, or a folder written by save_pretrained"
-_WHOLE = "give a model that was saved as a causal language model"
+_MODEL_FIX = "give OWNER/NAME of a model on Hugging Face, or a folder written by save_pretrained"
+_INCOMPLETE_FIX = "give a model that was saved as a causal language model"
 
 
 class BaseModel:
-    """A causal language model of which only the configuration is loaded so far. Raises LocalError."""
+    """A causal language model. The constructor loads only its configuration, and raises LocalError if that fails."""
 
     def __init__(self, model: str, revision: str | None = None) -> None:
         path = Path(model).expanduser()
         self.is_local = _exists(path)
         if not self.is_local and (model.startswith((".", "/", "~")) or path.suffix == ".gguf"):
-            raise LocalError(f"{model} does not exist", field="model", fix=_FIX)
+            raise LocalError(f"{model} does not exist", field="model", fix=_MODEL_FIX)
         if self.is_local and revision is not None:
             raise LocalError("is only for a model on the hub", field="revision", fix="leave it out")
         if self.is_local and (path / "adapter_config.json").is_file():
@@ -59,43 +59,45 @@ class BaseModel:
         self.revision = revision
         self._source: dict[str, Any] = {"pretrained_model_name_or_path": self.name, "revision": revision or "main"}
         if path.suffix == ".gguf":
-            read_gguf_header(path)  # bounded, unlike the reader of `transformers`
+            read_gguf_header(path)  # Validate the header first, because the reader in Transformers has no size limits.
             self._source = {"pretrained_model_name_or_path": str(path.absolute().parent), "gguf_file": path.name}
         route_hugging_face()
         with _errors_explained(self.name):
-            if not self.is_local:  # one commit for configuration, tokenizer, weights and the adapter
-                found = cached_file(self.name, "config.json", revision=revision)
-                self.revision = self._source["revision"] = extract_commit_hash(found, None) or revision or "main"
+            if not self.is_local:  # Pin one commit for the configuration, tokenizer, weights and adapter.
+                config_path = cached_file(self.name, "config.json", revision=revision)
+                self.revision = extract_commit_hash(config_path, None) or revision or "main"
+                self._source["revision"] = self.revision
             self._config = AutoConfig.from_pretrained(**self._source, trust_remote_code=False)
         self._auto_class, architecture = _classes(self._config)
         if getattr(self._config, "quantization_config", None) and path.suffix != ".gguf":
             raise LocalError("is quantized", field="model", fix="give the unquantized model")
-        # Always named, because a config.json can name an attention kernel on the hub, which is code.
+        # Always set this explicitly, because config.json could name an attention kernel on the Hub, which is remote
+        # code.
         self._attention = "sdpa" if architecture._supports_sdpa else "eager"
 
     @property
     def config(self) -> Any:
-        """Its configuration, as transformers has it."""
+        """The model's Transformers configuration."""
         return self._config
 
     @property
     def context(self) -> int | None:
-        """The most tokens that it takes, if its configuration says so."""
+        """The model's context length in tokens, if its configuration states one."""
         return getattr(self._config.get_text_config(), "max_position_embeddings", None)
 
     def tokenizer(self) -> Any:
-        """Its own."""
+        """Load the model's tokenizer."""
         with _errors_explained(self.name):
             return AutoTokenizer.from_pretrained(**self._source, trust_remote_code=False)
 
     def loaded(self, precision: Precision = "float32") -> Any:
-        """The model with all its weights in memory."""
+        """Load the model with all its weights, and fuse its layers for training."""
         model = self.stored(_dtype(precision))
         fuse_layers(model)
         return model
 
     def file(self, name: str) -> str | None:
-        """The path of one of its files, if it has that."""
+        """Return the local path of one of the model's files, or None if there is no such file."""
         if "gguf_file" in self._source:
             return None
         with _errors_explained(self.name):
@@ -105,8 +107,11 @@ class BaseModel:
             )
 
     def stored(self, dtype: torch.dtype | str = "auto", *, multimodal: bool = False) -> Any:
-        """The model as transformers loads it. In their stored type, its weights stay mapped from their files.
-        `multimodal` keeps the vision tower of a model that can also be loaded without."""
+        """Load the unmodified model with Transformers.
+
+        Weights loaded in their stored dtype stay memory-mapped. `multimodal` keeps the vision tower of a model that can
+        also be loaded without it.
+        """
         auto_class = AutoModelForImageTextToText if multimodal else self._auto_class
         with _errors_explained(self.name), progress_if_watched():
             model, report = auto_class.from_pretrained(
@@ -114,28 +119,30 @@ class BaseModel:
                 dtype=dtype,
                 attn_implementation=self._attention,
                 trust_remote_code=False,
-                use_kernels=False,  # they are code from the hub
+                use_kernels=False,  # Kernels are remote code from the Hub.
                 output_loading_info=True,
             )
         if missing := sorted(report["missing_keys"]):
-            raise _incomplete(missing[0])
+            raise _missing_weight_error(missing[0])
         return model
 
     def shapes(self, precision: Precision) -> Any:
-        """The model from its configuration alone. It can be captured, and not ordered. Raises LocalError also if the
-        hub's safetensors headers do not fit it."""
+        """Build the model from its configuration alone, so that it can be captured but not submitted.
+
+        Raises LocalError, also if the safetensors headers on the Hub do not match the model.
+        """
         settings = {"dtype": _dtype(precision), "attn_implementation": self._attention, "trust_remote_code": False}
         with _errors_explained(self.name):
             model = shapes_only(lambda: self._auto_class.from_config(deepcopy(self.config), **settings))
         try:
             index = read_index(self.name, self.revision or "main")
-        except (LocalError, TransientError):  # other formats tell what they hold only once they are here
+        except (LocalError, TransientError):  # Other formats cannot be inspected before they are downloaded.
             return model
         _check_stored(model, StoredWeights(model, index))
         return model
 
     def for_nodes(self, precision: Precision) -> Any:
-        """The model with its weights left on the hub, or None if nodes cannot fetch them there."""
+        """Return the model with placeholders for its weights on the Hub, or None if nodes cannot fetch them."""
         if self.is_local:
             return None
         try:
@@ -147,7 +154,7 @@ class BaseModel:
                 attn_implementation=self._attention,
             )
         except WrongCheckpoint as error:
-            raise LocalError(error.message, field=error.field, fix=_WHOLE) from None
+            raise LocalError(error.message, field=error.field, fix=_INCOMPLETE_FIX) from None
         except NoAccess:
             raise
         except (LocalError, TransientError) as error:
@@ -155,25 +162,28 @@ class BaseModel:
             text = f"nodes cannot fetch {self.name} from the hub ({reason}): its weights are loaded here and uploaded"
             warnings.warn_explicit(text, UserWarning, "cyxnode", 0)
             return None
-        if new := [name for name, parameter in model.named_parameters() if parameter.requires_grad]:
-            raise _incomplete(new[0])
+        if missing_names := [name for name, parameter in model.named_parameters() if parameter.requires_grad]:
+            raise _missing_weight_error(missing_names[0])
         return model
 
 
 def _classes(config: Any) -> tuple[Any, Any]:
-    """The auto class with which users load it, so that the adapter's names fit, and the class that it picks."""
+    """Return the model's auto class and the architecture that it selects.
+
+    This is the auto class that users load the model with, so the adapter's tensor names will match.
+    """
     if not config.is_encoder_decoder:
         if type(config) in MODEL_FOR_CAUSAL_LM_MAPPING:
             return AutoModelForCausalLM, MODEL_FOR_CAUSAL_LM_MAPPING[type(config)]
-        writes = type(config.get_text_config()) in MODEL_FOR_CAUSAL_LM_MAPPING
-        if writes and type(config) in MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING:
+        generates_text = type(config.get_text_config()) in MODEL_FOR_CAUSAL_LM_MAPPING
+        if generates_text and type(config) in MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING:
             return AutoModelForImageTextToText, MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING[type(config)]
     fix = "use cyxnode.train for other kinds of models"
     raise LocalError(f"is a {config.model_type}, not a causal language model", field="model", fix=fix)
 
 
 def _check_stored(model: Any, checkpoint: StoredWeights) -> None:
-    """Refuses what `from_pretrained` would leave random, or could not load."""
+    """Raise LocalError for a weight that `from_pretrained` would initialize randomly or fail to load."""
     names: dict[int, list[str]] = {}
     for name, weight in model.named_parameters(remove_duplicate=False):
         names.setdefault(id(weight), []).append(name)
@@ -182,10 +192,10 @@ def _check_stored(model: Any, checkpoint: StoredWeights) -> None:
         if (stored := checkpoint.find(names[id(weight)])) is None:
             # a tensor that is rearranged may become several weights
             if not checkpoint.rearranged and not any(re.search(pattern, name) for pattern in optional):
-                raise _incomplete(name)
+                raise _missing_weight_error(name)
         elif stored.shape != weight.shape:
             message = f"has the shape {list(weight.shape)}, and {stored} has {list(stored.shape)}"
-            raise LocalError(message, field=f"model.{name}", fix=_WHOLE)
+            raise LocalError(message, field=f"model.{name}", fix=_INCOMPLETE_FIX)
 
 
 def _dtype(precision: Precision) -> torch.dtype:
@@ -195,17 +205,17 @@ def _dtype(precision: Precision) -> torch.dtype:
 def _exists(path: Path) -> bool:
     try:
         return path.exists()
-    except (OSError, ValueError):  # too long for a path, or with a zero in it
+    except (OSError, ValueError):  # The path is too long or contains a NUL byte.
         return False
 
 
-def _incomplete(name: str) -> LocalError:
-    return LocalError(f"has no weight {name}, which would stay random", field="model", fix=_WHOLE)
+def _missing_weight_error(name: str) -> LocalError:
+    return LocalError(f"has no weight {name}, which would stay random", field="model", fix=_INCOMPLETE_FIX)
 
 
 @contextmanager
 def progress_if_watched() -> Iterator[None]:
-    """transformers draws its progress bar into log files too."""
+    """Hide the progress bars of Transformers in non-interactive runs, where they would clutter log files."""
     bars: Any = logging
     hide = bars.is_progress_bar_enabled() and not is_watched()
     if hide:
@@ -221,10 +231,10 @@ def progress_if_watched() -> Iterator[None]:
 def _errors_explained(name: str) -> Iterator[None]:
     try:
         yield
-    except Exception as error:  # each reader of a damaged file has an error class of its own
+    except Exception as error:  # Each file format raises its own exception type.
         if isinstance(error.__cause__, GatedRepoError):
             raise no_access(name) from None
         if "trust_remote_code" in str(error):
             fix = "use a model that transformers itself implements, or load it yourself and call cyxnode.train"
             raise LocalError("needs code from its repository, which is never run", field="model", fix=fix) from None
-        raise LocalError(f"cannot be loaded: {cause_of(error)}", field="model", fix=_FIX) from None
+        raise LocalError(f"cannot be loaded: {cause_of(error)}", field="model", fix=_MODEL_FIX) from None

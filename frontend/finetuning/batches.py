@@ -31,9 +31,10 @@ from .settings import BATCH_SIZE, FinetuneSettings
 from .widths import Lengths, rounded
 
 STEP_TOKENS = 2_048  # enough to keep a GPU busy
-_STEPS_WANTED = 128  # of an epoch, before a GPU's steps grow beyond BATCH_SIZE conversations
-_CONVERSATIONS_MAX = 32  # of mean length in a step: FlashAttention needs scratch memory for each
-_ATTENTION_WIDTHS = 6  # In a row of about so many times the hidden size, attention costs as much as the other layers.
+_STEPS_WANTED = 128  # On a GPU, batches grow beyond BATCH_SIZE only while an epoch keeps this many steps.
+# The limit on average-length conversations per step. FlashAttention needs scratch memory for each.
+_CONVERSATIONS_MAX = 32
+_ATTENTION_WIDTHS = 6  # At a row width of about this many hidden sizes, attention costs as much as all other layers.
 
 
 def batched(
@@ -44,19 +45,21 @@ def batched(
     settings: FinetuneSettings | None = None,
     gpu_precision: GpuPrecision | None = None,
 ) -> Job:
-    """`job`, whose data are examples for `objective`, with its batches, loss and precision. Raises LocalError.
+    """Return `job` with planned batches, the objective's loss and a precision.
 
-    `config` is that of the model, which need not be loaded yet. `device` is the one that the user requires, if any.
+    Raises LocalError. `config` is the model's configuration; the model need not be loaded yet. `device` is the device
+    that the user requires, if any.
     """
     gpus = job.recipe.gpus
     size = job.batch_size if job.gives_batch_size else None
     loss: ModelLoss = objective.loss(settings or FinetuneSettings())
-    if objective is SFT and (job.loss is not None or not _is_plain(job.data, job.validation)):
+    if objective is SFT and (job.loss is not None or not _has_only_tokens_and_labels(job.data, job.validation)):
         if job.loss is None:
             warn("conversations are not packed, since the data has other columns than input_ids and labels")
         job = replace(job, data=_padded(job.data), validation=_padded(job.validation))
         size = size or BATCH_SIZE
-        tokens = size * (width := job.data["labels"].shape[-1])
+        width = job.data["labels"].shape[-1]
+        tokens = size * width
         job = with_precision(job, _is_large(job, config, device, tokens, width), gpu_precision)
         return replace(job, batch_size=size, loss=loss if job.loss is None else job.loss)
     begin_phase("planning the batches")
@@ -69,7 +72,7 @@ def batched(
         _step_tokens(lengths, for_gpu=device == "cuda") if size is None else min(size, len(lengths)) * lengths.mean()
     )
     tokens = max(tokens, gpus * lengths.mean())
-    large = _is_large(job, config, device, tokens, min(tokens, lengths.max() + QUERIES_MAX))
+    is_large = _is_large(job, config, device, tokens, min(tokens, lengths.max() + QUERIES_MAX))
     family = family_of(config, longest)
     if family.not_packed:
         warn(f"conversations are not packed, since {family.not_packed}: each has its own padded row")
@@ -77,7 +80,7 @@ def batched(
     batching = Batching(
         packed=not family.not_packed,
         size=size,
-        tokens=_step_tokens(lengths, for_gpu=large or device == "cuda"),
+        tokens=_step_tokens(lengths, for_gpu=is_large or device == "cuda"),
         divisible=not family.balances_experts,
         attention_tokens=_ATTENTION_WIDTHS * _hidden_size(config),
         names=("input_ids", "labels", *(name for name, is_needed in optional.items() if is_needed)),
@@ -85,22 +88,22 @@ def batched(
     )
     planner = BatchPlanner(train, job, batching)
     batches = planner.training_batches()
-    held_out = None if validation is None else planner.validation_batches(validation, batches)
+    validation_batches = None if validation is None else planner.validation_batches(validation, batches)
     first_example = train.padded(range(1), int(train.lengths[0].max()))
     preview = preview_of(first_example, job.tokenizer, objective.title, objective.sequences)
-    data = TokenData(batches, held_out, (*notes, *planner.notes), preview)
-    parts = [batches] if held_out is None else [batches, held_out]
+    data = TokenData(batches, validation_batches, (*notes, *planner.notes), preview)
+    parts = [batches] if validation_batches is None else [batches, validation_batches]
     sequences = max(int(part.entries[..., 2].max()) for part in parts) if objective.sequences else 0
     loss = replace(loss, packing=_packing_of(parts) if family.fused else None, sequences=sequences)
     job = replace(job, recipe=replace(job.recipe, accumulation=planner.accumulation))
-    return replace(with_precision(job, large, gpu_precision), data=data, validation=None, loss=loss)
+    return replace(with_precision(job, is_large, gpu_precision), data=data, validation=None, loss=loss)
 
 
 def _step_tokens(lengths: Lengths, *, for_gpu: bool) -> int:
-    """Return the tokens of a batch whose size is not given.
+    """Return the number of tokens per batch when the user gives no batch size.
 
-    They are those of BATCH_SIZE mean conversations, so that small data keeps its steps. On a GPU, larger data gets
-    larger batches.
+    The default is BATCH_SIZE conversations of average length, so that a small dataset still yields enough steps. On a
+    GPU, larger datasets get larger batches.
     """
     tokens = BATCH_SIZE * lengths.mean()
     if for_gpu:
@@ -123,7 +126,7 @@ def _split(job: Job, notes: list[str]) -> tuple[TokenExamples, TokenExamples | N
             fix = "give a fraction such as 0.1, or conversations"
             raise LocalError(f"is {type(job.validation).__name__}", field="validation", fix=fix)
         validation = _unpadded(job.validation)
-    return _labelled(train, "training", notes), validation and _labelled(validation, "validation", notes)
+    return _drop_unlabelled(train, "training", notes), validation and _drop_unlabelled(validation, "validation", notes)
 
 
 def _unpadded(data: Columns | TokenExamples) -> TokenExamples:
@@ -134,19 +137,19 @@ def _padded(data: Any) -> Any:
     return data.padded(range(data.rows), int(data.lengths.max())) if isinstance(data, TokenExamples) else data
 
 
-def _labelled(examples: TokenExamples, part: str, notes: list[str]) -> TokenExamples:
-    """Data that came as tokens may have rows without labels, and a batch of those would have no gradient."""
-    kept = np.flatnonzero(examples.lengths.all(axis=1))
-    if not len(kept):
+def _drop_unlabelled(examples: TokenExamples, part: str, notes: list[str]) -> TokenExamples:
+    """Drop rows without labels, which pre-tokenized data may contain. A batch of them would have no gradient."""
+    labelled_rows = np.flatnonzero(examples.lengths.all(axis=1))
+    if not len(labelled_rows):
         fix = "set labels to the tokens to be learnt"
         raise LocalError(f"has no labelled token for {part}", field=examples.source, fix=fix)
-    if len(kept) < examples.rows:
-        notes.append(f"{examples.rows - len(kept):,} rows for {part} have no labels, and are left out")
-    return examples.take(kept)
+    if len(labelled_rows) < examples.rows:
+        notes.append(f"{examples.rows - len(labelled_rows):,} rows for {part} have no labels, and are left out")
+    return examples.take(labelled_rows)
 
 
 def _packing_of(parts: list[TokenBatches]) -> Packing:
-    """Measure each width by itself, so that a long example does not raise the price of other rows' attention."""
+    """Compute attention bounds per row width, so that one long example does not raise the price of other rows."""
     bounds: dict[int, tuple[int, int]] = {}
     for part in parts:
         shape_numbers, firsts, counts = part.entries.reshape(-1, 3).T
@@ -159,8 +162,8 @@ def _packing_of(parts: list[TokenBatches]) -> Packing:
     return Packing(bounds)
 
 
-def _is_plain(*parts: Any) -> bool:
-    """Whether tokens and labels say all: a mask may only hide the padding behind the last label."""
+def _has_only_tokens_and_labels(*parts: Any) -> bool:
+    """Return whether the data is just tokens and labels. A mask may only hide padding after the last label."""
     for columns in (part for part in parts if isinstance(part, Columns)):
         shapes = {column.shape for column in columns.values()}
         if columns.keys() - {"input_ids", "labels", "attention_mask"} or len(shapes) > 1 or len(shapes.pop()) != 2:
@@ -169,8 +172,8 @@ def _is_plain(*parts: Any) -> bool:
             return False
         if (mask := columns.get("attention_mask")) is not None:
             lengths = labelled_lengths(columns["labels"])
-            places = np.arange(mask.shape[1])
-            if any(((mask[rows] == 0) & (places < lengths[rows, None])).any() for rows in in_pieces(mask)):
+            positions = np.arange(mask.shape[1])
+            if any(((mask[rows] == 0) & (positions < lengths[rows, None])).any() for rows in in_pieces(mask)):
                 return False
     return True
 
@@ -180,17 +183,19 @@ def _hidden_size(config: Any) -> int:
 
 
 def _is_large(job: Job, config: Any, device: str, tokens: float, keys: float) -> bool:
-    """Whether steps of batches of so many tokens go to a large pool of GPUs.
+    """Return whether steps with batches of `tokens` tokens belong in a large GPU pool.
 
-    The model is not captured yet, so its work is estimated from its configuration, as `work_mflop` would weigh it.
-    Attention is charged for so many `keys` a token.
+    The model is not captured yet, so its work is estimated from its configuration, with the weighting of `work_mflop`.
+    Each token is assumed to attend to `keys` keys.
     """
     if device == "cpu":
         return False
-    text = config.get_text_config()
+    text_config = config.get_text_config()
     hidden = _hidden_size(config)
-    inner = getattr(text, "intermediate_size", None)
-    layer = hidden * (4 * hidden + 3 * inner if isinstance(inner, int) else 12 * hidden)
-    layers = getattr(text, "num_hidden_layers", None) or 1
-    forward = 2 * (layers * layer + getattr(text, "vocab_size", 0) * hidden) + 4 * layers * hidden * keys
-    return bool(3 * forward * tokens * job.recipe.accumulation / LARGE_QUICKER / MICRO > LARGE_UNIT_MFLOP)
+    intermediate_size = getattr(text_config, "intermediate_size", None)
+    layer_weights = hidden * (4 * hidden + 3 * intermediate_size if isinstance(intermediate_size, int) else 12 * hidden)
+    layers = getattr(text_config, "num_hidden_layers", None) or 1
+    forward_flop = (
+        2 * (layers * layer_weights + getattr(text_config, "vocab_size", 0) * hidden) + 4 * layers * hidden * keys
+    )
+    return bool(3 * forward_flop * tokens * job.recipe.accumulation / LARGE_QUICKER / MICRO > LARGE_UNIT_MFLOP)

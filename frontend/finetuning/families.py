@@ -1,8 +1,8 @@
-"""Which models can be packed.
+"""Decides which model families support packing several conversations into one row.
 
-Only what the tests compare with the model's own loss and gradient is listed. A recurrent or convolutional layer carries
-state from one conversation into the next whatever attention does, and a new model may have one. Those of Qwen 3.5
-are replaced by ours, which do not (`jobs/fused_layers.py`).
+A family is listed only if tests compare its packed loss and gradient with the model's own. Recurrent and convolutional
+layers leak state from one conversation into the next regardless of the attention mask, and an unknown model may have
+them. In Qwen 3.5, `jobs/fused_layers.py` replaces such layers with ones that do not leak.
 """
 
 from __future__ import annotations
@@ -21,32 +21,36 @@ PACKED = frozenset(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Family:
-    """What is known of a model."""
+    """The properties of a model family that affect batching."""
 
-    not_packed: str = ""  # why not; empty if it can be packed
-    fused: bool = True  # whether our operator may replace its attention
-    balances_experts: bool = False  # whether its loss has the routers' auxiliary loss in it
+    not_packed: str = ""  # The reason why packing is unsupported, or "" if it is supported.
+    fused: bool = True  # Whether our packed attention operator may replace the model's attention.
+    balances_experts: bool = False  # Whether the loss includes the routers' auxiliary loss.
 
 
 def family_of(config: Any, longest: int) -> Family:
-    """By the configuration of a model of transformers, for conversations of up to `longest` tokens."""
-    text = config.get_text_config()
+    """Classify a model by its Transformers configuration, for conversations of up to `longest` tokens."""
+    text_config = config.get_text_config()
     not_packed = ""
     fused = True
-    if unknown := [one for one in (config.model_type, text.model_type) if one not in PACKED]:
+    if unknown := [
+        model_type for model_type in (config.model_type, text_config.model_type) if model_type not in PACKED
+    ]:
         not_packed = f"packing has not been verified for {unknown[0]} models"
         fused = False
-    elif getattr(text, "use_bidirectional_attention", None) in (True, "all") or not getattr(text, "is_causal", True):
+    elif getattr(text_config, "use_bidirectional_attention", None) in (True, "all") or not getattr(
+        text_config, "is_causal", True
+    ):
         not_packed = "the model's attention is not causal"
         fused = False
-    elif longest > _fixed_rotation_tokens(text):
+    elif longest > _fixed_rotation_tokens(text_config):
         not_packed = "the model's rotary embedding depends on the longest conversation of a batch"
     return Family(
-        not_packed=not_packed, fused=fused, balances_experts=bool(getattr(text, "output_router_logits", False))
+        not_packed=not_packed, fused=fused, balances_experts=bool(getattr(text_config, "output_router_logits", False))
     )
 
 
-def _fixed_rotation_tokens(text: Any) -> float:
-    """Beyond so many tokens, LongRoPE takes other frequencies for the whole batch."""
-    rope = getattr(text, "rope_parameters", None) or {}
+def _fixed_rotation_tokens(text_config: Any) -> float:
+    """Return the sequence length above which LongRoPE switches frequencies for the whole batch."""
+    rope = getattr(text_config, "rope_parameters", None) or {}
     return rope["original_max_position_embeddings"] if rope.get("rope_type") == "longrope" else float("inf")

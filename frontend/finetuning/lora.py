@@ -1,4 +1,4 @@
-"""From a model's name and its data to a `Job`: a model with a LoRA adapter, and batches of tokens."""
+"""Builds a fine-tuning `Job` from a model name and data: attaches a LoRA adapter and batches the tokens."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ from .starting_adapter import StartingAdapter, starting_point
 from .targets import lora_targets, nf4_layers
 
 _DEFAULTS = {"learning_rate": LEARNING_RATE, "clip": CLIP, "trim_padding": True}
-_DECIDED_HERE = ("model", "data", "tokenizer", "target", "inputs")
+_RESERVED_SETTINGS = ("model", "data", "tokenizer", "target", "inputs")
 
 
 def lora_job(
@@ -58,19 +58,21 @@ def lora_job(
     check: Callable[[Job, Mapping[str, Any]], None] | None = None,
     gpu_precision: GpuPrecision | None = None,
 ) -> tuple[Job, dict[str, Any], dict[str, Any]]:
-    """The job, the terms among `training`, and what the adapter's configuration file will hold. Raises LocalError.
+    """Return the job, the market terms found in `training`, and the adapter's configuration. Raises LocalError.
 
-    `training` has settings as `train` takes them. They are checked first, then the data: the model may take minutes.
-    `check` gets the job with placeholders, and its terms, before weights are downloaded to be uploaded."""
-    given = resolve_aliases(training)
-    if given.get("batch_size", 0) is None:
-        del given["batch_size"]
-    for name in given.keys() & _DECIDED_HERE:
+    `training` holds the same settings as `train` accepts. They are validated first and the data next, because loading
+    the model may take minutes. If the weights must be downloaded and then uploaded, `check` is first called with a
+    shapes-only job and its terms.
+    """
+    options = resolve_aliases(training)
+    if options.get("batch_size", 0) is None:
+        del options["batch_size"]
+    for name in options.keys() & _RESERVED_SETTINGS:
         raise LocalError("is not a setting of finetune", field=name, fix="leave it out, or use cyxnode.train")
-    defaults = _DEFAULTS | ({} if given.get("max_steps") else {"epochs": EPOCHS})
-    if "recipe" in given:  # it brings its own
+    defaults = _DEFAULTS | ({} if options.get("max_steps") else {"epochs": EPOCHS})
+    if "recipe" in options:  # A recipe has its own defaults.
         defaults = {name: value for name, value in defaults.items() if name in JOB_NAMES}
-    job, terms = job_and_rest({**defaults, "validation": None, **given, "model": None, "data": None}, OTHER_NAMES)
+    job, terms = job_and_rest({**defaults, "validation": None, **options, "model": None, "data": None}, OTHER_NAMES)
     device = terms_of(terms).device
     if job.gives_batch_size:
         whole("batch_size", job.batch_size, 1, 2**31)
@@ -82,70 +84,76 @@ def lora_job(
         fix = "give a Hugging Face model name or a folder; for a loaded model, use cyxnode.train"
         raise LocalError(f"is {type(model).__name__}" if model else "is empty", field="model", fix=fix)
     begin_phase("loading the model's configuration and tokenizer")
-    name, settings, start = starting_point(fspath(model), settings)
+    name, settings, starting_adapter = starting_point(fspath(model), settings)
     base = BaseModel(name, settings.revision)
     terms = {**terms, "run_name": terms.get("run_name") or Path(base.name).name}
-    if start is not None:
-        start.check_revision(base)
+    if starting_adapter is not None:
+        starting_adapter.check_revision(base)
     tokenizer = base.tokenizer()
     length = _max_length(settings.max_length, base.context)
     if settings.chat_template is not None:
         tokenizer.chat_template = settings.chat_template
     begin_phase("reading and tokenising the data")
-    train = _tokenized(data, tokenizer, length, choice := ObjectiveChoice(settings))
+    choice = ObjectiveChoice(settings)
+    train = _tokenize(data, tokenizer, length, choice)
     objective = choice.settle()
-    job = _for_objective(job, objective, given)
+    job = _for_objective(job, objective, options)
     _check_form(train, objective)
     if validation is None:
         validation = train.held_out / train.rows
     elif not isinstance(validation, int | float):
-        validation = _tokenized(validation, tokenizer, length, choice)
+        validation = _tokenize(validation, tokenizer, length, choice)
         _check_form(validation, objective)
     job = replace(job, data=train, validation=validation, tokenizer=tokenizer)
     job = batched(job, base.config, device, objective, settings, gpu_precision)
     begin_phase("building the model")
     precision = job.recipe.precision or "float32"
-    bare = None if settings.upload_base else base.for_nodes(precision)
-    if bare is None:
+    base_module = None if settings.upload_base else base.for_nodes(precision)
+    if base_module is None:
         if check is not None and not base.is_local:
-            check(replace(job, model=_with_adapter(base.shapes(precision), settings, seed, objective, start)), terms)
+            check(
+                replace(job, model=_with_adapter(base.shapes(precision), settings, seed, objective, starting_adapter)),
+                terms,
+            )
         begin_phase("loading the model's weights" if base.is_local else "downloading the model's weights")
-        bare = base.loaded(precision)
-    adapted = _with_adapter(bare, settings, seed, objective, start)
-    config = adapted.peft_config["default"].to_dict()
+        base_module = base.loaded(precision)
+    peft_model = _with_adapter(base_module, settings, seed, objective, starting_adapter)
+    config = peft_model.peft_config["default"].to_dict()
     config |= {"base_model_name_or_path": base.name, "revision": base.revision, "inference_mode": True}
     if settings.chat_template is not None:
         config[TEMPLATE_KEY] = tokenizer.chat_template
     if settings.quantize:
         config[QUANTIZATION_KEY] = {"quantize": settings.quantize, "precision": precision}
-    return with_chunked_loss(replace(job, model=adapted)), terms, json.loads(json.dumps(config, default=sorted))
+    return with_chunked_loss(replace(job, model=peft_model)), terms, json.loads(json.dumps(config, default=sorted))
 
 
-def _for_objective(job: Job, objective: Objective, given: Mapping[str, Any]) -> Job:
-    """With its learning rate, unless the user has chosen one."""
+def _for_objective(job: Job, objective: Objective, options: Mapping[str, Any]) -> Job:
+    """Reject settings that the objective cannot use, and apply its learning rate unless the user gave one."""
     for name in ("loss", "metrics") if objective is not SFT else ():
-        if given.get(name):
+        if options.get(name):
             raise LocalError(f"cannot be given for {objective.noun}", field=name, fix="leave it out")
-    if given.keys() & {"learning_rate", "recipe"}:
+    if options.keys() & {"learning_rate", "recipe"}:
         return job
     return replace(job, recipe=replace(job.recipe, learning_rate=objective.learning_rate))
 
 
 def _check_form(examples: TokenExamples | Columns, objective: Objective) -> None:
-    """Data that is tokenized already has not been through the objective's format."""
+    """Check that pre-tokenized data, which bypasses the record format, has the shape that the objective needs."""
     if isinstance(examples, TokenExamples):
         return
     if objective.sequences and examples["labels"].shape[1:-1] != (len(objective.sequences),):
         raise examples.refusal(f"has no {objective.noun}", "give records of text, not tokens")
 
 
-def _max_length(given: int | None, context: int | None) -> int:
-    if given is not None and context is not None and given > context:
-        raise LocalError(f"{given} exceeds the model's context length", field="max_length", fix=f"at most {context}")
-    return given or min(context or CONTEXT_MAX, CONTEXT_MAX)
+def _max_length(max_length: int | None, context: int | None) -> int:
+    if max_length is not None and context is not None and max_length > context:
+        raise LocalError(
+            f"{max_length} exceeds the model's context length", field="max_length", fix=f"at most {context}"
+        )
+    return max_length or min(context or CONTEXT_MAX, CONTEXT_MAX)
 
 
-def _tokenized(source: Any, tokenizer: Any, length: int, choice: ObjectiveChoice) -> TokenExamples | Columns:
+def _tokenize(source: Any, tokenizer: Any, length: int, choice: ObjectiveChoice) -> TokenExamples | Columns:
     columns = load_tokens(source_of(default_home(), source), tokenizer, length, choice)
     if isinstance(columns, TokenExamples):
         return replace(columns, notes=())
@@ -154,7 +162,7 @@ def _tokenized(source: Any, tokenizer: Any, length: int, choice: ObjectiveChoice
         raise columns.refusal(f"has no conversations, only {shortened(', '.join(columns), 120)}", fix)
     if (width := columns["input_ids"].shape[-1]) > length:
         raise columns.refusal(f"is already tokenized, with {width} tokens per row", f"truncate its rows to {length}")
-    return replace(columns, notes=())  # they have been told
+    return replace(columns, notes=())  # The notes have already been shown.
 
 
 def _quantize(model: Any) -> None:
@@ -166,7 +174,7 @@ def _quantize(model: Any) -> None:
 
 
 def _with_adapter(
-    model: Any, settings: FinetuneSettings, seed: int, objective: Objective, start: StartingAdapter | None
+    model: Any, settings: FinetuneSettings, seed: int, objective: Objective, starting_adapter: StartingAdapter | None
 ) -> Any:
     import torch
     from peft import LoraConfig, get_peft_model
@@ -175,29 +183,29 @@ def _with_adapter(
     if settings.quantize:
         _quantize(model)
     rank = settings.rank or RANK
-    if start is None:
+    if starting_adapter is None:
         targets = lora_targets(model, settings.target_modules or (ALL_LINEAR,))
-        shape: dict[str, Any] = {"r": rank, "lora_alpha": settings.alpha or 2 * rank, "target_modules": targets}
+        lora_options: dict[str, Any] = {"r": rank, "lora_alpha": settings.alpha or 2 * rank, "target_modules": targets}
     else:
-        shape = start.lora_settings(model, settings)
-    inherited = 0.0 if start is None or objective.uses_reference else start.dropout
+        lora_options = starting_adapter.lora_settings(model, settings)
+    default_dropout = 0.0 if starting_adapter is None or objective.uses_reference else starting_adapter.dropout
     config = LoraConfig(
-        **shape,
-        lora_dropout=inherited if settings.dropout is None else settings.dropout,
-        fan_in_fan_out=any(isinstance(one, Conv1D) for one in model.modules()),
+        **lora_options,
+        lora_dropout=default_dropout if settings.dropout is None else settings.dropout,
+        fan_in_fan_out=any(isinstance(module, Conv1D) for module in model.modules()),
         task_type="CAUSAL_LM",
     )
     with torch.random.fork_rng(devices=[]):
         torch.manual_seed(seed)
         try:
-            adapted = get_peft_model(model, config)
+            peft_model = get_peft_model(model, config)
         except ValueError as error:
             reason = cause_of(error)
-            if start is not None:
-                raise start.misfit(reason) from None
+            if starting_adapter is not None:
+                raise starting_adapter.mismatch_error(reason) from None
             raise LocalError(reason, field="target_modules", fix="name linear layers") from None
-        if start is not None:
-            start.load_into(adapted)
+        if starting_adapter is not None:
+            starting_adapter.load_into(peft_model)
             if objective.uses_reference:
-                add_reference(adapted)
-    return adapted.train()
+                add_reference(peft_model)
+    return peft_model.train()

@@ -1,4 +1,4 @@
-"""The loss of a causal language model of transformers, with our operators for its attention and its head."""
+"""Computes the loss of a Transformers causal language model with fused operators for attention and the head."""
 
 from __future__ import annotations
 
@@ -21,39 +21,42 @@ from ..jobs.definition import Job
 from ..jobs.recipe import warn
 from .head import LOSS_FUNCTION, Head, probed_head, replaced
 
-_ATTENTION = "cyxnode_packed"  # transformers builds no mask for an implementation that has no function for masks
+# Transformers builds no attention mask for an implementation that registers no mask function.
+_ATTENTION = "cyxnode_packed"
 
 
 @dataclass(frozen=True, slots=True)
 class Packing:
-    """Describes the rows that have positions."""
+    """The maximum number and length of the sequences in a packed row, for each row width."""
 
     by_width: Mapping[int, tuple[int, int]]
 
     def bounds(self, width: int) -> tuple[int, int]:
-        """Return the most sequences that a row of this width has, and the tokens of the longest."""
+        """Return the maximum number of sequences and the maximum sequence length for rows of this width."""
         sequences, longest = map(max, zip(*self.by_width.values(), strict=True))
         return self.by_width.get(width, (sequences, longest))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ModelLoss(ABC):
-    """The loss of an objective. This base class runs the model and gives it the cross entropy of the next tokens."""
+    """The base class of objectives' losses. It runs the model and computes the next-token cross entropy."""
 
-    is_objective: ClassVar[bool] = True  # lets `capture_training` take its shortcuts
-    packing: Packing | None = None  # without it, the model keeps its attention
-    head: Head | None = None  # without it, the model computes all logits
-    sequences: int = 0  # of a batch, at most, if the batches have SEQUENCE_IDS
+    is_objective: ClassVar[bool] = True  # Lets `capture_training` trace fewer layers and skip comparing large batches.
+    packing: Packing | None = None  # With None, the model uses its own attention.
+    head: Head | None = None  # With None, the model computes all logits.
+    sequences: int = 0  # The maximum number of sequences per batch, if batches have SEQUENCE_IDS.
 
     @abstractmethod
     def __call__(self, module: Any, batch: Mapping[str, Tensor]) -> dict[str, Tensor]:
-        """The loss and the metrics of a batch, and as ITEMS what they are the means of. `module` is PEFT's model."""
+        """Return a batch's loss and metrics, and under ITEMS the count they average over. `module` is a PEFT model."""
 
     def with_fused_head(
         self, model: Any, batch: Mapping[str, Tensor], loss_of: Callable[[Tensor], Tensor], *, per_token: bool = False
     ) -> Tensor:
-        """`loss_of` the summed cross entropy, or that of each token, plus the model's other terms, such as its routers'
-        loss. It needs `head`."""
+        """Return `loss_of(cross entropy)` plus the model's other loss terms, such as its routers' loss.
+
+        The cross entropy is summed unless `per_token` is set. `self.head` must not be None.
+        """
         head = self.head
         layer = model.get_output_embeddings()
         losses = list[Tensor]()
@@ -62,41 +65,41 @@ class ModelLoss(ABC):
 
         def output_layer(hidden: Tensor) -> Tensor:
             inputs, weights = _terms(layer, hidden.flatten(0, -2))
-            weights = [one[: head.classes] if len(one) > head.classes else one for one in weights]
-            named = {"scale": head.scale, "softcap": head.softcap, "per_token": per_token}
-            losses.append(loss_of(fused_linear_cross_entropy(inputs, weights, target, **named)))
+            weights = [tensor[: head.classes] if len(tensor) > head.classes else tensor for tensor in weights]
+            options = {"scale": head.scale, "softcap": head.softcap, "per_token": per_token}
+            losses.append(loss_of(fused_linear_cross_entropy(inputs, weights, target, **options)))
             return hidden.new_zeros(*hidden.shape[:-1], 1)  # logits that nothing depends on
 
         if not head.calls_loss_function:
-            batch = {name: one for name, one in batch.items() if name != "labels"}
+            batch = {name: tensor for name, tensor in batch.items() if name != "labels"}
         with replaced(layer, "forward", output_layer), replaced(model, LOSS_FUNCTION, lambda *_, **__: losses[0]):
             outputs = self.outputs(model, batch)
         return outputs.loss if head.calls_loss_function else losses[0]
 
     def log_probabilities(self, model: Any, batch: Mapping[str, Tensor]) -> tuple[Tensor, Tensor | float]:
-        """Of the token after each of the batch, flat, and 0 where that has no label; and the model's other terms."""
+        """Return the flat next-token log probabilities (0 where there is no label) and the other loss terms."""
         if self.head is None:
-            logits = self.outputs(model, {name: one for name, one in batch.items() if name != "labels"}).logits
+            logits = self.outputs(model, {name: tensor for name, tensor in batch.items() if name != "labels"}).logits
             return -functional.cross_entropy(logits.flatten(0, -2).float(), targets_of(batch), reduction="none"), 0.0
-        found = list[Tensor]()
+        log_probs = list[Tensor]()
 
-        def keep(entropies: Tensor) -> Tensor:
-            found.append(-entropies)
+        def record(entropies: Tensor) -> Tensor:
+            log_probs.append(-entropies)
             return entropies.new_zeros(())
 
-        other_terms = self.with_fused_head(model, batch, keep, per_token=True)
-        return found[0], other_terms
+        other_terms = self.with_fused_head(model, batch, record, per_token=True)
+        return log_probs[0], other_terms
 
     def sums_by_sequence(self, values: Tensor, batch: Mapping[str, Tensor]) -> Tensor:
-        """From a value for each token to `sequences` sums, which are 0 beyond the batch's last sequence."""
+        """Sum per-token values for each sequence. The result is padded with zeros to `self.sequences` entries."""
         ids = batch[SEQUENCE_IDS].flatten()
-        # a comparison, since deterministic scattering on a GPU sorts, and autocast would round a product
-        belongs = ids == torch.arange(1, self.sequences + 1, device=ids.device)[:, None]
-        return torch.where(belongs, values, 0.0).sum(1)
+        # Use a mask: a deterministic scatter sorts on a GPU, and autocast would round a matrix product.
+        in_sequence = ids == torch.arange(1, self.sequences + 1, device=ids.device)[:, None]
+        return torch.where(in_sequence, values, 0.0).sum(1)
 
     def outputs(self, model: Any, batch: Mapping[str, Tensor]) -> Any:
-        """Of the model's own forward pass."""
-        inputs = {"attention_mask" if name == NOT_PADDING else name: one for name, one in batch.items()}
+        """Run the model's forward pass, with packed attention if it is enabled."""
+        inputs = {"attention_mask" if name == NOT_PADDING else name: tensor for name, tensor in batch.items()}
         inputs.pop(SEQUENCE_IDS, None)
         if self.packing is None:
             return model(**inputs, use_cache=False)
@@ -106,17 +109,20 @@ class ModelLoss(ABC):
 
 
 def targets_of(batch: Mapping[str, Tensor]) -> Tensor:
-    """The label that each token predicts, flat."""
+    """Return the label that each token predicts, as a flat tensor."""
     target = batch.get("shift_labels")
     return (functional.pad(batch["labels"][..., 1:], (0, 1), value=IGNORED) if target is None else target).flatten()
 
 
 def with_chunked_loss(job: Job) -> Job:
-    """`job`, which has its model by now, with a loss that never holds all logits. A user's own loss stays."""
+    """Return `job` with a loss that never materializes all logits.
+
+    The job must already have its model. A user's custom loss is left unchanged.
+    """
     if not isinstance(loss := job.loss, ModelLoss):
         return job
-    adapted: Any = job.model
-    model = adapted.get_base_model()
+    peft_model: Any = job.model
+    model = peft_model.get_base_model()
 
     def forward(tokens: Tensor) -> Any:
         positions = {} if loss.packing is None else {POSITIONS: torch.arange(tokens.shape[1])[None]}
@@ -128,7 +134,7 @@ def with_chunked_loss(job: Job) -> Job:
 
 
 def _terms(head: Any, hidden: Tensor) -> tuple[list[Tensor], list[Tensor]]:
-    """Inputs and weights whose products add up to the head's output."""
+    """Return pairs of inputs and weights whose products sum to the head's output."""
     base = head.get_base_layer() if isinstance(head, LoraLayer) else head
     inputs = [hidden]
     weights = [base.weight]
@@ -137,21 +143,21 @@ def _terms(head: Any, hidden: Tensor) -> tuple[list[Tensor], list[Tensor]]:
         weights.append(base.bias[:, None])
     for name in head.active_adapters if isinstance(head, LoraLayer) and not head.disable_adapters else ():
         down = head.lora_A[name]
-        low = down(head.lora_dropout[name](hidden.to(down.weight.dtype))) * head.scaling[name]
-        inputs.append(low.to(hidden.dtype))
+        low_rank = down(head.lora_dropout[name](hidden.to(down.weight.dtype))) * head.scaling[name]
+        inputs.append(low_rank.to(hidden.dtype))
         weights.append(head.lora_B[name].weight)
     return inputs, weights
 
 
 @contextmanager
 def _packed_attention(config: Any) -> Iterator[None]:
-    """Only for a moment, so that the model stays an ordinary one for its owner."""
-    usual = config._attn_implementation
+    """Temporarily select packed attention, so that the user's model is unchanged afterwards."""
+    original = config._attn_implementation
     config._attn_implementation = _ATTENTION
     try:
         yield
     finally:
-        config._attn_implementation = usual
+        config._attn_implementation = original
 
 
 def _attention(
@@ -169,13 +175,21 @@ def _attention(
     **_: Any,
 ) -> tuple[Tensor, None]:
     positions, sequences, longest = packed
-    window = min(sliding_window or longest, longest)  # tells nodes that a wide row costs no more than its parts
-    dtype = value.dtype  # a rotary embedding in float32 may have widened the others
-    mixed = fused_packed_attention(
-        query.to(dtype), key.to(dtype), value, positions,
-        sequences=sequences, scale=scaling, window=window, softcap=softcap, dropout=dropout,
-    )  # fmt: skip
-    return mixed, None
+    # The window tells nodes that a packed row costs no more than its sequences.
+    window = min(sliding_window or longest, longest)
+    dtype = value.dtype  # A float32 rotary embedding may have upcast the query and the key.
+    output = fused_packed_attention(
+        query.to(dtype),
+        key.to(dtype),
+        value,
+        positions,
+        sequences=sequences,
+        scale=scaling,
+        window=window,
+        softcap=softcap,
+        dropout=dropout,
+    )
+    return output, None
 
 
 AttentionInterface.register(_ATTENTION, _attention)

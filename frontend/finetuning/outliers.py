@@ -9,24 +9,26 @@ from ..datasets.notes import some_of
 from ..datasets.token_examples import TokenExamples
 from .widths import Lengths, rounded
 
-_USUAL_SHARE = 0.9
-_OUTLIER_FACTOR = 4  # times the length that this share of the examples does not exceed
+_USUAL_QUANTILE = 0.9
+_OUTLIER_FACTOR = 4  # An outlier is this many times longer than the quantile above.
 _OUTLIER_MIN_TOKENS = 256
 _PLACES_SHOWN = 5
 
 
 def usual_limit(lengths: Lengths) -> int:
-    """Return the length above which an example is an outlier. A few of them do not change it."""
-    return max(_OUTLIER_MIN_TOKENS, _OUTLIER_FACTOR * int(np.quantile(lengths, _USUAL_SHARE, method="lower")))
+    """Return the length above which an example is an outlier. A few outliers do not affect this limit."""
+    return max(_OUTLIER_MIN_TOKENS, _OUTLIER_FACTOR * int(np.quantile(lengths, _USUAL_QUANTILE, method="lower")))
 
 
-def outlier_warning(examples: TokenExamples, outliers: NDArray[np.int64], noun: str, cost: str, usual: int) -> str:
-    """Name the longest outliers, their `cost`, and the maximum length that leaves sequences of `usual` tokens whole."""
+def outlier_warning(
+    examples: TokenExamples, outliers: NDArray[np.int64], noun: str, cost: str, usual_length: int
+) -> str:
+    """Return a warning that lists the longest outliers and their `cost`, and suggests a `--max-length`."""
     lengths = examples.lengths.max(axis=1)
     longest_first = outliers[np.argsort(-lengths[outliers], kind="stable")]
     places = some_of([f"{examples.place(row)} has {lengths[row]:,} tokens" for row in longest_first], _PLACES_SHOWN)
     verb, pronoun = ("is", "it") if len(outliers) == 1 else ("are", "them")
     return (
         f"{len(outliers):,} of {examples.rows:,} {noun} {verb} far longer than the others ({places}): {cost}; "
-        f"to cut {pronoun}, give --max-length {rounded(usual)}"
+        f"to cut {pronoun}, give --max-length {rounded(usual_length)}"
     )

@@ -16,9 +16,9 @@ from numpy.typing import NDArray
 
 from .widths import MULTIPLE, Lengths, rounded
 
-Group = list[int]  # the numbers of the examples of one batch
-Order = NDArray[np.int64]  # the numbers of all examples of an epoch, shuffled
-_LOOKAHEAD = 64  # examples from which a row is filled
+Group = list[int]  # The indices of the examples in one batch.
+Order = NDArray[np.int64]  # The shuffled indices of all examples in an epoch.
+_LOOKAHEAD = 64  # The number of upcoming examples considered when filling a row.
 _ROW_EXAMPLES_MAX = 1_024
 _LONG_WIDTHS_MAX = 3
 _FEW_ROWS = 64  # In an epoch with more rows, a half-empty last one does not matter.
@@ -49,7 +49,7 @@ def pack_by_tokens(order: Order, lengths: Lengths, tokens: int) -> list[Group]:
 
 
 def _capacities(tokens: int, longest: int) -> list[int]:
-    """Return sizes of rows that about double from `tokens` to the longest example."""
+    """Return row widths from `tokens` up to the longest example, each about twice the previous one."""
     if longest <= tokens:
         return [tokens]
     count = min(_LONG_WIDTHS_MAX, max(1, round(math.log2(longest / tokens))))
@@ -57,10 +57,10 @@ def _capacities(tokens: int, longest: int) -> list[int]:
 
 
 def pack_epochs(orders: Sequence[Order], lengths: Lengths, tokens: int, rows_min: int = 1) -> list[list[Group]]:
-    """Pack each epoch into the same number of rows, which is at least `rows_min` if there are so many examples."""
+    """Pack each epoch into the same number of rows, which is at least `rows_min` if there are enough examples."""
     epochs = [pack_by_tokens(order, lengths, tokens) for order in orders]
     count = max(min(rows_min, len(orders[0])), *map(len, epochs))
-    # Search the narrowest rows of which no more are needed, so that the last one is full too.
+    # Find the smallest width that needs no extra rows, so that the last row is full too.
     used_lengths = lengths[orders[0]]
     low = rounded(max(used_lengths.max(), used_lengths.sum() / count)) // MULTIPLE
     high = tokens // MULTIPLE

@@ -1,4 +1,4 @@
-"""Chooses the precision of a fine-tuning for which the user has named none."""
+"""Chooses the default precision of a fine-tuning job."""
 
 from __future__ import annotations
 

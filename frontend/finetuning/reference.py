@@ -14,37 +14,51 @@ from typing import Any
 import torch
 from peft.tuners.lora import LoraLayer
 
-_REFERENCE = "reference"  # the name of that copy
+_REFERENCE = "reference"  # The PEFT adapter name of the frozen copy.
 
 
-def add_reference(adapted: Any) -> None:
-    """Keep a frozen copy of the adapter of PEFT's model."""
-    adapted.add_adapter(_REFERENCE, deepcopy(adapted.peft_config["default"]))
-    parameters = dict(adapted.named_parameters())
+def add_reference(peft_model: Any) -> None:
+    """Add a frozen copy of the current adapter to a PEFT model."""
+    peft_model.add_adapter(_REFERENCE, deepcopy(peft_model.peft_config["default"]))
+    parameters = dict(peft_model.named_parameters())
     for name, parameter in parameters.items():
         if ".lora_" in name and f".{_REFERENCE}" in name:
             parameter.requires_grad_(False).copy_(parameters[name.replace(f".{_REFERENCE}", ".default")].detach())
 
 
 @contextmanager
-def as_reference(adapted: Any) -> Iterator[None]:
-    """Without gradients and without dropout. PEFT's own switches would also change which weights are trained."""
-    layers = [one for one in adapted.modules() if isinstance(one, LoraLayer)]
-    switch = ("_active_adapter", [_REFERENCE]) if _REFERENCE in adapted.peft_config else ("_disable_adapters", True)
-    with torch.no_grad(), _set(layers, *switch), _set(adapted.modules(), "training", False):
+def as_reference(peft_model: Any) -> Iterator[None]:
+    """Temporarily make the model act as the reference, without gradients or dropout.
+
+    PEFT's public switches are avoided because they would also change which weights are trainable.
+    """
+    layers = [module for module in peft_model.modules() if isinstance(module, LoraLayer)]
+    switch = ("_active_adapter", [_REFERENCE]) if _REFERENCE in peft_model.peft_config else ("_disable_adapters", True)
+    with (
+        torch.no_grad(),
+        _override_attribute(layers, *switch),
+        _override_attribute(peft_model.modules(), "training", False),
+    ):
         yield
 
 
 @contextmanager
-def as_policy(adapted: Any) -> Iterator[None]:
-    """Without the base model's dropout, which would be noise in every comparison with the reference."""
-    own = {part for one in adapted.modules() if isinstance(one, LoraLayer) for part in one.lora_dropout.modules()}
-    with _set((one for one in adapted.modules() if one not in own), "training", False):
+def as_policy(peft_model: Any) -> Iterator[None]:
+    """Temporarily disable the base model's dropout, which would add noise to the comparison with the reference."""
+    lora_dropouts = {
+        part
+        for module in peft_model.modules()
+        if isinstance(module, LoraLayer)
+        for part in module.lora_dropout.modules()
+    }
+    with _override_attribute(
+        (module for module in peft_model.modules() if module not in lora_dropouts), "training", False
+    ):
         yield
 
 
 @contextmanager
-def _set(modules: Iterable[Any], name: str, value: object) -> Iterator[None]:
+def _override_attribute(modules: Iterable[Any], name: str, value: object) -> Iterator[None]:
     with ExitStack() as stack:
         for module in modules:
             stack.callback(setattr, module, name, getattr(module, name))

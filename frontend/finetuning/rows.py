@@ -25,26 +25,27 @@ from .outliers import outlier_warning, usual_limit
 from .packing import Group, Order, group_within_steps, pack_by_count, pack_by_tokens, pack_epochs
 from .widths import TRACE_TOKENS, Lengths, few_widths, rounded
 
-_PLANNED_EXAMPLES_MAX = 1 << 21  # in all epochs together; later epochs repeat the plan
+_PLANNED_EXAMPLES_MAX = 1 << 21  # The limit over all planned epochs. Later epochs repeat the plan.
 _PLANNED_EPOCHS_MIN = 4
 _PLANNED_EPOCHS_MAX = 256
 _MICRO_BATCHES_MAX = 4
-_MICRO_BATCH_STEPS_MIN = 16  # of an epoch, so that an incomplete last step loses little
-_MICRO_BATCH_SAVING_MIN = 0.15  # of the tokens, since smaller batches use a GPU less well
+_MICRO_BATCH_STEPS_MIN = 16  # With at least this many steps per epoch, an incomplete last step loses little.
+# Smaller batches use a GPU less efficiently, so they must save this fraction of the tokens.
+_MICRO_BATCH_SAVING_MIN = 0.15
 _GOLDEN_RATIO = 0.6180339887  # Its multiples spread evenly from 0 to 1, however many are taken.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Batching:
-    """Says how examples become batches."""
+    """The settings that determine how examples are grouped into batches."""
 
     packed: bool  # whether a row has several examples
-    size: int | None  # examples in a batch of all GPUs together; None for about `tokens`
+    size: int | None  # Examples per batch across all GPUs. With None, a batch has about `tokens` tokens.
     tokens: int
     divisible: bool  # whether the loss stays the same if a batch is computed in parts
     attention_tokens: float  # the width at which attention costs as much as all other layers
     names: tuple[str, ...]  # the model's inputs
-    noun: str  # what messages call the examples
+    noun: str  # The plural noun for the examples in messages.
 
     def widths_of(self, examples: TokenExamples) -> Lengths:
         """Return the width that each example needs."""
@@ -52,7 +53,7 @@ class Batching:
         return widths
 
     def rows_for(self, sequences: int) -> int:
-        """Return the rows of a batch of so many sequences."""
+        """Return the number of rows in a batch with this number of sequences."""
         return 1 if self.packed else sequences
 
 
@@ -63,7 +64,10 @@ class _Batch:
 
 
 class BatchPlanner:
-    """Plans one job. After `training_batches`, the job must take over `accumulation` and show `notes`."""
+    """Plans the batches of one job.
+
+    After `training_batches`, the caller must apply `accumulation` to the job and show `notes` to the user.
+    """
 
     def __init__(self, examples: TokenExamples, job: Job, batching: Batching) -> None:
         self._examples = examples
@@ -73,18 +77,18 @@ class BatchPlanner:
         self._length = training_length(job)
         self._widths = batching.widths_of(examples)
         self._limit = self._outlier_limit(self._widths)
-        self._usual = np.flatnonzero(self._widths <= self._limit)
+        self._regular_rows = np.flatnonzero(self._widths <= self._limit)
         self._outliers = np.flatnonzero(self._widths > self._limit)
-        self._usual_length = int(examples.lengths[self._usual].max())
+        self._usual_length = int(examples.lengths[self._regular_rows].max())
         self.notes: list[str] = []
 
     @property
     def accumulation(self) -> int:
-        """The batches that each GPU computes in a step."""
+        """The number of batches that each GPU computes per step."""
         return self._length.accumulation
 
     @property
-    def _per_step(self) -> int:
+    def _batches_per_step(self) -> int:
         return self.accumulation * self._gpus
 
     def training_batches(self) -> TokenBatches:
@@ -97,15 +101,17 @@ class BatchPlanner:
             groups = self._packed_by_count(self._batching.size)
         epochs = self._with_shapes(groups)
         count = len(epochs[0]) + len(self._outliers)
-        if count < self._per_step:
+        if count < self._batches_per_step:
             message = f"{self._examples.rows} {self._batching.noun} make {count} batches"
             fix = "use a smaller batch_size, accumulation or gpus"
-            raise LocalError(f"{message}, and a step needs {self._per_step}", field="batch_size", fix=fix)
-        if rest := count % self._per_step:
-            self.notes.append(f"each epoch drops {rest} random batches of {count:,}, which do not fill the last step")
+            raise LocalError(f"{message}, and a step needs {self._batches_per_step}", field="batch_size", fix=fix)
+        if remainder := count % self._batches_per_step:
+            self.notes.append(
+                f"each epoch drops {remainder} random batches of {count:,}, which do not fill the last step"
+            )
         if len(self._outliers):
-            self._insert_outliers(epochs, rest)
-        batches = _indexed(self._examples, [epoch[: count - rest] for epoch in epochs], self._batching)
+            self._insert_outliers(epochs, remainder)
+        batches = _to_token_batches(self._examples, [epoch[: count - remainder] for epoch in epochs], self._batching)
         self.notes.append(self._summary(batches))
         return batches
 
@@ -125,20 +131,20 @@ class BatchPlanner:
             noun = f"validation {self._batching.noun}"
             warn(examples.source, [outlier_warning(examples, np.flatnonzero(is_outlier), noun, cost, usual)])
         shape = self._batching.rows_for(examples.sequences), width
-        return _indexed(examples, [[_Batch(group, shape) for group in groups]], self._batching)
+        return _to_token_batches(examples, [[_Batch(group, shape) for group in groups]], self._batching)
 
     def _outlier_limit(self, widths: Lengths) -> int:
-        """An example that fits into an ordinary packed row is no outlier."""
+        """Return the width above which an example is an outlier. Examples that fit an ordinary packed row never are."""
         limit = usual_limit(widths)
         size = self._batching.size
         tokens = self._batching.tokens if size is None else int(size * widths[widths <= limit].mean())
         return max(limit, tokens // self._gpus) if self._batching.packed else limit
 
     def _order(self, epoch: int) -> Order:
-        return self._usual[permutation(self._seed, epoch, len(self._usual))]
+        return self._regular_rows[permutation(self._seed, epoch, len(self._regular_rows))]
 
     def _orders(self, batches_per_epoch: int) -> list[Order]:
-        limit = min(_PLANNED_EPOCHS_MAX, max(_PLANNED_EPOCHS_MIN, _PLANNED_EXAMPLES_MAX // len(self._usual)))
+        limit = min(_PLANNED_EPOCHS_MAX, max(_PLANNED_EPOCHS_MIN, _PLANNED_EXAMPLES_MAX // len(self._regular_rows)))
         epochs = self._length.epochs_for(batches_per_epoch // self._gpus)
         if epochs > limit and batches_per_epoch > 1:
             self.notes.append(f"the batches repeat after {limit} epochs")
@@ -146,15 +152,17 @@ class BatchPlanner:
 
     def _trained_epochs(self, batches_per_epoch: int) -> float:
         steps = self._length.max_steps
-        return self._length.epochs if steps is None else steps * self._per_step / batches_per_epoch
+        return self._length.epochs if steps is None else steps * self._batches_per_step / batches_per_epoch
 
     def _packed_by_tokens(self) -> list[list[Group]]:
-        total = self._widths[self._usual].sum()
+        total = self._widths[self._regular_rows].sum()
         tokens = rounded(min(self._batching.tokens, total / self.accumulation) / self._gpus)
         orders = self._orders(len(pack_by_tokens(self._order(0), self._widths, tokens)))
-        epochs = pack_epochs(orders, self._widths, tokens, self._per_step)
-        # The rows that were packed last have the examples that fitted nowhere else.
-        return [[rows[at] for at in permutation(self._seed, epoch, len(rows))] for epoch, rows in enumerate(epochs)]
+        epochs = pack_epochs(orders, self._widths, tokens, self._batches_per_step)
+        # Shuffle the rows, because those packed last hold the examples that fitted nowhere else.
+        return [
+            [rows[index] for index in permutation(self._seed, epoch, len(rows))] for epoch, rows in enumerate(epochs)
+        ]
 
     def _packed_by_count(self, batch_size: int) -> list[list[Group]]:
         size, orders = self._whole_batches(batch_size)
@@ -164,42 +172,47 @@ class BatchPlanner:
 
     def _whole_batches(self, batch_size: int) -> tuple[int, list[Order]]:
         """Return the size of a batch on one GPU, and each epoch without the examples that fill no batch."""
-        size = max(1, min(batch_size, len(self._usual)) // self._gpus)
+        size = max(1, min(batch_size, len(self._regular_rows)) // self._gpus)
         if size * self._examples.sequences > BATCH_SEQUENCES_MAX:
             fix = f"at most {BATCH_SEQUENCES_MAX // self._examples.sequences} for each GPU; use accumulation for more"
             raise LocalError(f"{batch_size} is too large", field="batch_size", fix=fix)
-        if rest := len(self._usual) % min(size * self._gpus, len(self._usual)):
-            examples = f"{rest} random {self._batching.noun} of {self._examples.rows:,}"
+        if remainder := len(self._regular_rows) % min(size * self._gpus, len(self._regular_rows)):
+            examples = f"{remainder} random {self._batching.noun} of {self._examples.rows:,}"
             self.notes.append(f"each epoch drops {examples}, which do not fill a batch")
-        return size, [order[rest:] for order in self._orders(len(self._usual) // size)]
+        return size, [order[remainder:] for order in self._orders(len(self._regular_rows) // size)]
 
     def _unpacked_groups(self) -> list[list[Group]]:
         if self._batching.size is None:
-            mean = self._examples.lengths[self._usual].sum(axis=1).mean()
-            size = max(1, min(round(self._batching.tokens / mean / self._gpus), len(self._usual) // self._per_step))
+            mean = self._examples.lengths[self._regular_rows].sum(axis=1).mean()
+            size = max(
+                1,
+                min(
+                    round(self._batching.tokens / mean / self._gpus), len(self._regular_rows) // self._batches_per_step
+                ),
+            )
             if size > _MICRO_BATCHES_MAX:
                 size -= size % _MICRO_BATCHES_MAX
-            orders = self._orders(len(self._usual) // size)
+            orders = self._orders(len(self._regular_rows) // size)
         else:
             size, orders = self._whole_batches(self._batching.size)
         parts = self._micro_batches(orders[0], size)
         if parts > 1:
             self._length = replace(self._length, accumulation=self.accumulation * parts)
             self.notes.append(f"to save padding, each step is sorted by length and has {parts} times as many batches")
-        return [group_within_steps(order, self._widths, size // parts, self._per_step) for order in orders]
+        return [group_within_steps(order, self._widths, size // parts, self._batches_per_step) for order in orders]
 
     def _micro_batches(self, order: Order, size: int) -> int:
-        """Return into how many parts a batch of unpacked rows is best divided."""
+        """Return the number of micro-batches into which an unpacked batch should be split to save padding."""
 
         def padded_tokens(parts: int) -> float:
-            groups = group_within_steps(order, self._widths, size // parts, self._per_step * parts)
+            groups = group_within_steps(order, self._widths, size // parts, self._batches_per_step * parts)
             tokens = size // parts * sum(int(self._widths[group[-1]]) for group in groups)
             return tokens * self._trained_epochs(len(order) // size) + parts * TRACE_TOKENS
 
-        if not self._batching.divisible or len(order) < _MICRO_BATCH_STEPS_MIN * size * self._per_step:
+        if not self._batching.divisible or len(order) < _MICRO_BATCH_STEPS_MIN * size * self._batches_per_step:
             return 1
         best = 1
-        limit = min(_MICRO_BATCHES_MAX, ACCUMULATION_MAX // self._per_step)
+        limit = min(_MICRO_BATCHES_MAX, ACCUMULATION_MAX // self._batches_per_step)
         for parts in range(2, limit + 1):
             if size % parts == 0 and padded_tokens(parts) < (1 - _MICRO_BATCH_SAVING_MIN) * padded_tokens(best):
                 best = parts
@@ -210,32 +223,34 @@ class BatchPlanner:
         rows = self._batching.rows_for(max(map(len, groups)) * self._examples.sequences)
         width_of = self._widths.tolist().__getitem__
         measure = sum if self._batching.packed else max
-        needed = np.array([measure(map(width_of, group)) for group in groups])
+        required_widths = np.array([measure(map(width_of, group)) for group in groups])
         repeats = rows * self._trained_epochs(len(epochs[0])) / len(epochs)
-        widths = iter(few_widths(needed, repeats).tolist())
+        widths = iter(few_widths(required_widths, repeats).tolist())
         return [[_Batch(group, (rows, next(widths))) for group in epoch] for epoch in epochs]
 
     def _insert_outliers(self, epochs: list[list[_Batch]], dropped: int) -> None:
         """Spread the outliers evenly over each epoch, since workers decline a job whose expensive steps come first.
 
-        None is in the first step, which a worker's trial repeats, or among the `dropped` batches at the end.
+        No outlier is in the first step, which a worker's trial repeats, or among the `dropped` batches at the end.
         """
         outliers = self._outliers
         rows = self._batching.rows_for(self._examples.sequences)
         count = len(epochs[0])
-        widths = few_widths(self._widths[outliers], rows * self._trained_epochs(count), self._widths[self._usual].sum())
+        widths = few_widths(
+            self._widths[outliers], rows * self._trained_epochs(count), self._widths[self._regular_rows].sum()
+        )
         batches = [_Batch([int(row)], (rows, int(width))) for row, width in zip(outliers, widths, strict=True)]
         self._warn_of_outliers(epochs[0], batches)
         last = max(0, count - dropped)
-        first = min(self._per_step, last)
+        first = min(self._batches_per_step, last)
         for number, epoch in enumerate(epochs):
             shuffled = permutation(self._seed, number, len(batches))
             widest_first = shuffled[np.argsort(-widths[shuffled], kind="stable")]
             start = permutation(self._seed, number, count)[0] / count
             shares = (start + _GOLDEN_RATIO * np.arange(len(batches))) % 1
-            places = first + (shares * (last - first)).astype(int)
+            positions = first + (shares * (last - first)).astype(int)
             all_batches = epoch + batches
-            epoch[:] = [all_batches[at] for at in np.insert(np.arange(count), places, count + widest_first)]
+            epoch[:] = [all_batches[index] for index in np.insert(np.arange(count), positions, count + widest_first)]
 
     def _warn_of_outliers(self, usual: Sequence[_Batch], outliers: Sequence[_Batch]) -> None:
         def work_and_tokens(batches: Sequence[_Batch]) -> tuple[float, int]:
@@ -265,7 +280,7 @@ class BatchPlanner:
         )
 
 
-def _indexed(examples: TokenExamples, epochs: Sequence[Sequence[_Batch]], batching: Batching) -> TokenBatches:
+def _to_token_batches(examples: TokenExamples, epochs: Sequence[Sequence[_Batch]], batching: Batching) -> TokenBatches:
     batches = list(chain.from_iterable(epochs))
     # Capture learns the most from the widest shape, so that comes first.
     shapes = sorted({batch.shape for batch in batches}, key=lambda shape: shape[::-1], reverse=True)

@@ -1,4 +1,4 @@
-"""Which layers of a model get an adapter."""
+"""Selects the layers of a model that get a LoRA adapter or are quantized."""
 
 from __future__ import annotations
 
@@ -13,37 +13,39 @@ from .settings import ALL_LINEAR
 
 
 def lora_targets(model: Any, targets: tuple[str, ...]) -> str | list[str]:
-    """`target_modules` for PEFT. Raises LocalError.
+    """Return the value of PEFT's `target_modules`.
 
-    Left to itself, PEFT would also adapt the vision and audio towers, which text never trains, and all experts, whose
-    weights it would copy in each step. For such models the layers are named one by one.
+    Raises LocalError. By default PEFT would also adapt vision and audio towers, which text never trains, and all
+    experts, whose weights it would copy in each step. For such models the layers are listed explicitly.
     """
     modules = text_modules(model)
-    spelled_out = _is_multimodal(model) or any(map(is_experts, modules.values()))
-    found = targeted_layers(model, targets)
-    return found if spelled_out else ALL_LINEAR if targets == (ALL_LINEAR,) else list(targets)
+    needs_full_names = _is_multimodal(model) or any(map(is_experts, modules.values()))
+    layer_names = targeted_layers(model, targets)
+    if needs_full_names:
+        return layer_names
+    return ALL_LINEAR if targets == (ALL_LINEAR,) else list(targets)
 
 
 def targeted_layers(model: Any, targets: tuple[str, ...]) -> list[str]:
-    """The full names of those that `targets` stand for. Raises LocalError."""
+    """Return the full names of the layers that match `targets`. Raises LocalError if a target matches nothing."""
     modules = text_modules(model)
-    linear = [name for name, one in modules.items() if isinstance(one, nn.Linear | Conv1D)]
+    linear = [name for name, module in modules.items() if isinstance(module, nn.Linear | Conv1D)]
     if targets == (ALL_LINEAR,):
         return [name for name in linear if modules[name] is not model.get_output_embeddings()]
-    found = []
-    for target in targets:  # PEFT is content if any one matches
+    layer_names = []
+    for target in targets:  # PEFT only checks that at least one target matches.
         if not (names := [name for name in modules if f".{name}".endswith(f".{target}")]):
             fix = f"{ALL_LINEAR}, or some of {', '.join(sorted({name.rpartition('.')[2] for name in linear}))}"
             raise LocalError(f"the model has no module {target!r}", field="target_modules", fix=fix)
-        found += names
-    return found
+        layer_names += names
+    return layer_names
 
 
 def text_modules(model: Any) -> dict[str, nn.Module]:
-    """Those that text passes through, by name."""
+    """Return the modules of the text model by name, excluding vision and audio towers."""
     multimodal = _is_multimodal(model)
-    writing = {*model.get_decoder().modules(), model.get_output_embeddings()} if multimodal else set(model.modules())
-    return {name: one for name, one in model.named_modules() if one in writing}
+    text_parts = {*model.get_decoder().modules(), model.get_output_embeddings()} if multimodal else set(model.modules())
+    return {name: module for name, module in model.named_modules() if module in text_parts}
 
 
 def _is_multimodal(model: Any) -> bool:
@@ -51,9 +53,13 @@ def _is_multimodal(model: Any) -> bool:
 
 
 def nf4_layers(model: Any) -> list[nn.Linear]:
-    """The layers that transformers gives to bitsandbytes, so that the adapter meets the same weights there."""
+    """Return the layers that Transformers quantizes with bitsandbytes, so an adapter sees the same weights there."""
     from transformers.quantizers.base import HfQuantizer
     from transformers.quantizers.quantizers_utils import should_convert_module
 
-    kept = HfQuantizer.get_modules_to_not_convert(model, keep_in_fp32_modules=model._keep_in_fp32_modules)
-    return [one for name, one in model.named_modules() if type(one) is nn.Linear and should_convert_module(name, kept)]
+    excluded_names = HfQuantizer.get_modules_to_not_convert(model, keep_in_fp32_modules=model._keep_in_fp32_modules)
+    return [
+        module
+        for name, module in model.named_modules()
+        if type(module) is nn.Linear and should_convert_module(name, excluded_names)
+    ]

@@ -1,1 +1,1 @@
-"""Models given as JSON graphs: checked without torch, then built as modules."""
+"""Validates models given as JSON graphs, without importing torch, and builds them as modules."""

@@ -1,4 +1,4 @@
-"""Small JSON and TOML documents, read strictly. Errors are LocalError for `field`."""
+"""Reads small JSON and TOML documents strictly. Every error is a LocalError for the given `field`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ...protocol.errors import LocalError
 
 
 def read_text(path: Path, field: str, max_bytes: int) -> str:
-    """In UTF-8, or in UTF-16 as Windows saves it."""
+    """Read a file as UTF-8, or as UTF-16 if it has the byte order mark that Windows writes."""
     try:
         with path.open("rb") as file:
             data = file.read(max_bytes + 1)
@@ -25,10 +25,12 @@ def read_text(path: Path, field: str, max_bytes: int) -> str:
 
 
 def parse_json(text: str | bytes, field: str, max_bytes: int) -> Any:
-    """A key that appears twice, NaN and Infinity are refused. A number such as 16.0 is the integer."""
+    """Parse JSON, rejecting duplicate keys, NaN and Infinity. Whole numbers such as 16.0 become integers."""
     _check_size(len(text), field, max_bytes)
     try:
-        return json.loads(text, object_pairs_hook=_unique, parse_constant=_not_a_number, parse_float=_number)
+        return json.loads(
+            text, object_pairs_hook=_reject_duplicate_keys, parse_constant=_reject_constant, parse_float=_parse_number
+        )
     except (ValueError, RecursionError) as error:
         raise LocalError(f"is not JSON: {cause_of(error)}", field=field, fix="see docs/graph.md") from None
 
@@ -45,19 +47,19 @@ def _check_size(size: int, field: str, max_bytes: int) -> None:
         raise LocalError(f"has more than {max_bytes:,} bytes", field=field, fix="use a Python job file")
 
 
-def _unique(pairs: list[tuple[str, object]]) -> dict[str, object]:
-    found = dict[str, object]()
+def _reject_duplicate_keys(pairs: list[tuple[str, object]]) -> dict[str, object]:
+    result = dict[str, object]()
     for key, value in pairs:
-        if key in found:
+        if key in result:
             raise ValueError(f"the key {key[:40]!a} appears twice")
-        found[key] = value
-    return found
+        result[key] = value
+    return result
 
 
-def _number(text: str) -> float:
+def _parse_number(text: str) -> float:
     number = float(text)
     return int(number) if number.is_integer() and abs(number) < 2**53 else number
 
 
-def _not_a_number(name: str) -> NoReturn:
+def _reject_constant(name: str) -> NoReturn:
     raise ValueError(f"{name} is not a number")

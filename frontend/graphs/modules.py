@@ -26,7 +26,7 @@ class AdaptivePool(nn.Module):
 
 
 class Reshape(nn.Module):
-    """Another shape of each example."""
+    """Reshapes each example of a batch."""
 
     def __init__(self, shape: tuple[int, ...]) -> None:
         super().__init__()
@@ -37,7 +37,7 @@ class Reshape(nn.Module):
 
 
 class Transpose(nn.Module):
-    """Two dimensions exchanged."""
+    """Swaps two dimensions."""
 
     def __init__(self, first: int, second: int) -> None:
         super().__init__()
@@ -49,7 +49,7 @@ class Transpose(nn.Module):
 
 
 class Combine(nn.Module):
-    """A fold over the inputs: sum or product."""
+    """Reduces its inputs with a binary function, such as addition or multiplication."""
 
     def __init__(self, function: Callable[[Tensor, Tensor], Tensor]) -> None:
         super().__init__()
@@ -62,7 +62,7 @@ class Combine(nn.Module):
 
 
 class Concat(nn.Module):
-    """Inputs joined along a dimension."""
+    """Concatenates its inputs along a dimension."""
 
     def __init__(self, dim: int) -> None:
         super().__init__()
@@ -99,10 +99,10 @@ class SelfAttention(nn.Module):
         query, key, value = parts.permute(2, 0, 3, 1, 4).contiguous().unbind(0)
         scores = query @ key.transpose(-2, -1) / math.sqrt(width // self.heads)
         if self.causal:
-            later = torch.ones(length, length, dtype=torch.bool, device=x.device).triu(1)
-            scores = scores.masked_fill(later, float("-inf"))
-        mixed = torch.softmax(scores, -1) @ value
-        return cast(Tensor, self.out(mixed.transpose(1, 2).reshape(batch, length, width)))
+            future_mask = torch.ones(length, length, dtype=torch.bool, device=x.device).triu(1)
+            scores = scores.masked_fill(future_mask, float("-inf"))
+        attended = torch.softmax(scores, -1) @ value
+        return cast(Tensor, self.out(attended.transpose(1, 2).reshape(batch, length, width)))
 
 
 class TransformerBlock(nn.Module):
@@ -126,37 +126,39 @@ class TransformerBlock(nn.Module):
 class ResidualBlock(nn.Module):
     """Two 3x3 convolutions with batch norms around a shortcut, then ReLU; no biases before the norms."""
 
-    def __init__(self, before: int, after: int, stride: int, shortcut: bool) -> None:
+    def __init__(self, in_channels: int, out_channels: int, stride: int, shortcut: bool) -> None:
         super().__init__()
-        self.conv1 = nn.Conv2d(before, after, 3, stride, 1, bias=False)
-        self.conv2 = nn.Conv2d(after, after, 3, 1, 1, bias=False)
-        self.norm1 = nn.BatchNorm2d(after)
-        self.norm2 = nn.BatchNorm2d(after)
+        self.conv1 = nn.Conv2d(in_channels, out_channels, 3, stride, 1, bias=False)
+        self.conv2 = nn.Conv2d(out_channels, out_channels, 3, 1, 1, bias=False)
+        self.norm1 = nn.BatchNorm2d(out_channels)
+        self.norm2 = nn.BatchNorm2d(out_channels)
         self.shortcut: nn.Module | None = None
         if shortcut:
-            self.shortcut = nn.Sequential(nn.Conv2d(before, after, 1, stride, bias=False), nn.BatchNorm2d(after))
+            self.shortcut = nn.Sequential(
+                nn.Conv2d(in_channels, out_channels, 1, stride, bias=False), nn.BatchNorm2d(out_channels)
+            )
 
     def forward(self, x: Tensor) -> Tensor:
-        around = x if self.shortcut is None else self.shortcut(x)
+        residual = x if self.shortcut is None else self.shortcut(x)
         inner = self.norm2(self.conv2(torch.relu(self.norm1(self.conv1(x)))))
-        return torch.relu(inner + around)
+        return torch.relu(inner + residual)
 
 
-def _keywords(kind: Callable[..., nn.Module]) -> Callable[[Args], nn.Module]:
-    """For constructors of torch whose parameters have the names of our arguments."""
+def _keywords(constructor: Callable[..., nn.Module]) -> Callable[[Args], nn.Module]:
+    """Return a factory that passes a node's arguments to a PyTorch constructor as keywords."""
 
     def make(args: Args) -> nn.Module:
-        plain: dict[str, ArgValue | list[int]] = {
+        kwargs: dict[str, ArgValue | list[int]] = {
             name: list(value) if isinstance(value, tuple) else value for name, value in args.items()
         }
-        return kind(**plain)
+        return constructor(**kwargs)
 
     return make
 
 
-def _pool(kind: Callable[..., nn.Module]) -> Callable[[Args], nn.Module]:
+def _pool(constructor: Callable[..., nn.Module]) -> Callable[[Args], nn.Module]:
     def make(args: Args) -> nn.Module:
-        return kind(args["kernel_size"], number(args, "stride") or None, args["padding"])
+        return constructor(args["kernel_size"], number(args, "stride") or None, args["padding"])
 
     return make
 
@@ -229,7 +231,7 @@ class GraphModel(nn.Module):
 
 
 def build_model(graph: JsonGraph, seed: int) -> GraphModel:
-    """With torch's default initialisation, drawn from `seed`."""
+    """Build the graph's module with PyTorch's default initialization, seeded by `seed`."""
     with torch.random.fork_rng(devices=[]):
         torch.manual_seed(seed)
         return GraphModel(graph)

@@ -26,7 +26,7 @@ class OperationError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Arg:
-    """One argument: its kind, inclusive range, and default. Without a default it must be given."""
+    """The specification of an argument: its type, inclusive range and default. Without a default it is required."""
 
     kind: Literal["int", "float", "bool", "ints"]
     low: float = 0
@@ -44,16 +44,16 @@ class Arg:
             # compared before it is converted: an integer may be too large for a float
             if self.low <= value <= self.high:
                 return float(value)
-        elif self.kind == "ints" and isinstance(value, list | tuple) and self._sizes(value):
+        elif self.kind == "ints" and isinstance(value, list | tuple) and self._is_size_list(value):
             return tuple(value)
         raise OperationError(f"{_brief(value)} is not {self.describe()}", arg=name)
 
-    def _sizes(self, value: list[object] | tuple[object, ...]) -> bool:
+    def _is_size_list(self, value: list[object] | tuple[object, ...]) -> bool:
         in_range = (type(item) is int and self.low <= item <= self.high for item in value)
         return 1 <= len(value) <= 5 and all(in_range)
 
     def describe(self) -> str:
-        """What is allowed, in words: used in error messages and in the documentation."""
+        """Describe the allowed values, for error messages and the documentation."""
         if self.kind == "bool":
             return "true or false"
         noun = {"int": "an integer", "float": "a number", "ints": "a list of 1 to 5 integers"}[self.kind]
@@ -62,7 +62,11 @@ class Arg:
 
 @dataclass(frozen=True, slots=True)
 class Op:
-    """One operation. Costs are counts of elements; `scratch` is what it keeps besides its output, per example."""
+    """The specification of an operation.
+
+    `parameters` and `scratch` count elements. `scratch` covers the intermediate values kept per example, excluding the
+    output.
+    """
 
     shape: Callable[[Args, tuple[Shape, ...]], Shape]
     args: Mapping[str, Arg] = field(default_factory=dict)
@@ -73,14 +77,14 @@ class Op:
 
 
 def number(args: Args, name: str) -> int:
-    """An integer argument that `Arg.check` has already accepted."""
+    """Return an integer argument that `Arg.check` has already accepted."""
     value = args[name]
     assert isinstance(value, int)
     return value
 
 
 def numbers(args: Args, name: str) -> tuple[int, ...]:
-    """A list argument that `Arg.check` has already accepted."""
+    """Return a list argument that `Arg.check` has already accepted."""
     value = args[name]
     assert isinstance(value, tuple)
     return value
@@ -99,17 +103,17 @@ def _flag(default: bool) -> Arg:
     return Arg("bool", default=default)
 
 
-def _expect(shape: Shape, rank: int, what: str) -> None:
+def _check_rank(shape: Shape, rank: int, description: str) -> None:
     if len(shape) != rank:
-        raise OperationError(f"takes {what}, and its input has shape {list(shape)}")
+        raise OperationError(f"takes {description}, and its input has shape {list(shape)}")
 
 
-def _match(actual: int, args: Args, name: str) -> None:
+def _check_matches(actual: int, args: Args, name: str) -> None:
     if actual != args[name]:
         raise OperationError(f"is {args[name]}, and the input has {actual}", arg=name)
 
 
-def _same(args: Args, shapes: tuple[Shape, ...]) -> Shape:
+def _same_shape(args: Args, shapes: tuple[Shape, ...]) -> Shape:
     return shapes[0]
 
 
@@ -122,7 +126,7 @@ def _all_equal(args: Args, shapes: tuple[Shape, ...]) -> Shape:
 def _linear(args: Args, shapes: tuple[Shape, ...]) -> Shape:
     if not shapes[0]:
         raise OperationError("takes at least one dimension besides the batch")
-    _match(shapes[0][-1], args, "in_features")
+    _check_matches(shapes[0][-1], args, "in_features")
     return (*shapes[0][:-1], number(args, "out_features"))
 
 
@@ -135,8 +139,8 @@ def _window(length: int, kernel: int, stride: int, padding: int, dilation: int =
 
 def _conv(rank: int) -> Callable[[Args, tuple[Shape, ...]], Shape]:
     def shape(args: Args, shapes: tuple[Shape, ...]) -> Shape:
-        _expect(shapes[0], rank + 1, "channels and " + ("a length" if rank == 1 else "height and width"))
-        _match(shapes[0][0], args, "in_channels")
+        _check_rank(shapes[0], rank + 1, "channels and " + ("a length" if rank == 1 else "height and width"))
+        _check_matches(shapes[0][0], args, "in_channels")
         for name in ("in_channels", "out_channels"):
             if number(args, name) % number(args, "groups"):
                 raise OperationError(f"{args['groups']} does not divide {name} ({args[name]})", arg="groups")
@@ -149,7 +153,7 @@ def _conv(rank: int) -> Callable[[Args, tuple[Shape, ...]], Shape]:
 
 
 def _pool(args: Args, shapes: tuple[Shape, ...]) -> Shape:
-    _expect(shapes[0], 3, "channels, height and width")
+    _check_rank(shapes[0], 3, "channels, height and width")
     kernel = number(args, "kernel_size")
     padding = number(args, "padding")
     if padding > kernel // 2:
@@ -159,7 +163,7 @@ def _pool(args: Args, shapes: tuple[Shape, ...]) -> Shape:
 
 
 def _adaptive_pool(args: Args, shapes: tuple[Shape, ...]) -> Shape:
-    _expect(shapes[0], 3, "channels, height and width")
+    _check_rank(shapes[0], 3, "channels, height and width")
     size = number(args, "output_size")
     if any(side % size for side in shapes[0][1:]):
         raise OperationError(f"{size} does not divide height and width {list(shapes[0][1:])}", arg="output_size")
@@ -170,16 +174,16 @@ def _batch_norm(ranks: tuple[int, ...]) -> Callable[[Args, tuple[Shape, ...]], S
     def shape(args: Args, shapes: tuple[Shape, ...]) -> Shape:
         if len(shapes[0]) not in ranks:
             raise OperationError(f"takes {ranks[0]} dimensions, and its input has shape {list(shapes[0])}")
-        _match(shapes[0][0], args, "num_features")
+        _check_matches(shapes[0][0], args, "num_features")
         return shapes[0]
 
     return shape
 
 
 def _layer_norm(args: Args, shapes: tuple[Shape, ...]) -> Shape:
-    wanted = numbers(args, "normalized_shape")
-    if shapes[0][-len(wanted) :] != wanted:
-        raise OperationError(f"{list(wanted)} is not the end of {list(shapes[0])}", arg="normalized_shape")
+    target_shape = numbers(args, "normalized_shape")
+    if shapes[0][-len(target_shape) :] != target_shape:
+        raise OperationError(f"{list(target_shape)} is not the end of {list(shapes[0])}", arg="normalized_shape")
     return shapes[0]
 
 
@@ -198,10 +202,12 @@ def _flatten(args: Args, shapes: tuple[Shape, ...]) -> Shape:
 
 
 def _reshape(args: Args, shapes: tuple[Shape, ...]) -> Shape:
-    wanted = numbers(args, "shape")
-    if math.prod(wanted) != math.prod(shapes[0]):
-        raise OperationError(f"{list(wanted)} has a different number of elements than {list(shapes[0])}", arg="shape")
-    return wanted
+    target_shape = numbers(args, "shape")
+    if math.prod(target_shape) != math.prod(shapes[0]):
+        raise OperationError(
+            f"{list(target_shape)} has a different number of elements than {list(shapes[0])}", arg="shape"
+        )
+    return target_shape
 
 
 def _transpose(args: Args, shapes: tuple[Shape, ...]) -> Shape:
@@ -231,18 +237,18 @@ def _embedding(args: Args, shapes: tuple[Shape, ...]) -> Shape:
 
 
 def _sequence(args: Args, shapes: tuple[Shape, ...]) -> Shape:
-    _expect(shapes[0], 2, "length and width")
-    _match(shapes[0][1], args, "embed_dim")
+    _check_rank(shapes[0], 2, "length and width")
+    _check_matches(shapes[0][1], args, "embed_dim")
     if "num_heads" in args and number(args, "embed_dim") % number(args, "num_heads"):
         raise OperationError(f"{args['num_heads']} does not divide embed_dim ({args['embed_dim']})", arg="num_heads")
     if "length" in args:
-        _match(shapes[0][0], args, "length")
+        _check_matches(shapes[0][0], args, "length")
     return shapes[0]
 
 
 def _residual(args: Args, shapes: tuple[Shape, ...]) -> Shape:
-    _expect(shapes[0], 3, "channels, height and width")
-    _match(shapes[0][0], args, "in_channels")
+    _check_rank(shapes[0], 3, "channels, height and width")
+    _check_matches(shapes[0][0], args, "in_channels")
     stride = number(args, "stride")
     return (number(args, "out_channels"), *(_window(side, 3, stride, 1) for side in shapes[0][1:]))
 
@@ -281,14 +287,18 @@ def _transformer_scratch(args: Args, shape: Shape) -> int:
 
 
 def has_shortcut(args: Args) -> bool:
-    """Whether a ResidualBlock projects its input with a 1x1 convolution, because its shape changes."""
+    """Return whether a ResidualBlock projects its input with a 1x1 convolution, because its shape changes."""
     return args["stride"] != 1 or args["in_channels"] != args["out_channels"]
 
 
 def _residual_parameters(args: Args) -> int:
-    before = number(args, "in_channels")
-    after = number(args, "out_channels")
-    return after * 9 * (before + after) + 4 * after + int(has_shortcut(args)) * after * (before + 2)
+    in_channels = number(args, "in_channels")
+    out_channels = number(args, "out_channels")
+    return (
+        out_channels * 9 * (in_channels + out_channels)
+        + 4 * out_channels
+        + int(has_shortcut(args)) * out_channels * (in_channels + 2)
+    )
 
 
 def _features(factor: int) -> Callable[[Args], int]:
@@ -328,13 +338,13 @@ OPS: Mapping[str, Op] = {
         {"normalized_shape": Arg("ints", 1, 65536)},
         parameters=lambda args: 2 * math.prod(numbers(args, "normalized_shape")),
     ),
-    "ReLU": Op(_same),
-    "GELU": Op(_same),
-    "SiLU": Op(_same),
-    "Tanh": Op(_same),
-    "Sigmoid": Op(_same),
+    "ReLU": Op(_same_shape),
+    "GELU": Op(_same_shape),
+    "SiLU": Op(_same_shape),
+    "Tanh": Op(_same_shape),
+    "Sigmoid": Op(_same_shape),
     "Softmax": Op(_softmax, {"dim": _integer(-1, 5, -1)}),
-    "Dropout": Op(_same, {"p": Arg("float", 0, 0.95, 0.5)}, scratch=lambda args, shape: math.prod(shape)),
+    "Dropout": Op(_same_shape, {"p": Arg("float", 0, 0.95, 0.5)}, scratch=lambda args, shape: math.prod(shape)),
     "MaxPool2d": Op(_pool, _WINDOW, scratch=lambda args, shape: 2 * math.prod(shape)),
     "AvgPool2d": Op(_pool, _WINDOW),
     "AdaptiveAvgPool2d": Op(_adaptive_pool, {"output_size": _integer(1, 64)}),

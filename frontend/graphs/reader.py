@@ -26,7 +26,7 @@ _SIDE_MAX = 1 << 24
 
 @dataclass(frozen=True, slots=True)
 class JsonGraphNode:
-    """One checked operation. `position` is its place in the file; all defaults are filled in."""
+    """A validated operation with all defaults filled in. `position` is its index in the file."""
 
     id: str
     op: str
@@ -37,17 +37,17 @@ class JsonGraphNode:
 
 @dataclass(frozen=True, slots=True)
 class JsonGraph:
-    """A checked model. Shapes are of one example; counts are of elements."""
+    """A validated model. Shapes describe a single example, and sizes are element counts."""
 
     input_shape: Shape
     input_dtype: Literal["float32", "int64"]
     nodes: tuple[JsonGraphNode, ...]
-    """In an order in which each node follows its inputs."""
+    """The nodes in topological order."""
     output: str
     output_shape: Shape
     parameters: int
     activations: int
-    """Elements that the forward pass of one example keeps."""
+    """The number of elements that the forward pass keeps for one example."""
 
 
 def parse_graph(definition: object) -> JsonGraph:
@@ -63,10 +63,10 @@ def parse_graph(definition: object) -> JsonGraph:
 
 
 def check_batch(graph: JsonGraph, batch_size: int, field: str) -> None:
-    """Raises LocalError for a batch whose activations would be too large."""
-    if (needed := 4 * graph.activations * batch_size) > GRAPH_ACTIVATIONS_MAX_BYTES:
+    """Raise LocalError for a batch whose activations would be too large."""
+    if (size_bytes := 4 * graph.activations * batch_size) > GRAPH_ACTIVATIONS_MAX_BYTES:
         fix = f"at most {GRAPH_ACTIVATIONS_MAX_BYTES // (4 * graph.activations)}"
-        raise LocalError(f"{batch_size} examples need {needed >> 20} MiB of activations", field=field, fix=fix)
+        raise LocalError(f"{batch_size} examples need {size_bytes >> 20} MiB of activations", field=field, fix=fix)
 
 
 def _refuse(path: str, message: str, fix: str) -> NoReturn:
@@ -82,18 +82,20 @@ def _load(definition: object) -> dict[str, object]:
     return document
 
 
-def _check_keys(path: str, value: object, wanted: set[str]) -> None:
+def _check_keys(path: str, value: object, required_keys: set[str]) -> None:
     if not isinstance(value, dict):
-        _refuse(path, "is not an object", f"write an object with {', '.join(sorted(wanted))}")
+        _refuse(path, "is not an object", f"write an object with {', '.join(sorted(required_keys))}")
     for key in value:
-        if key not in wanted:
-            _refuse(f"{path}.{_printable(key)}".lstrip("."), "is not known", f"one of {', '.join(sorted(wanted))}")
-    for key in sorted(wanted - set(value)):
+        if key not in required_keys:
+            _refuse(
+                f"{path}.{_printable(key)}".lstrip("."), "is not known", f"one of {', '.join(sorted(required_keys))}"
+            )
+    for key in sorted(required_keys - set(value)):
         _refuse(f"{path}.{key}".lstrip("."), "is missing", "add it; see docs/graph.md")
 
 
 def _printable(key: str) -> str:
-    """An untrusted key, safe for a one-line message."""
+    """Escape and shorten an untrusted key for a one-line message."""
     return key if len(key) <= 40 and key.isidentifier() and key.isascii() else ascii(key[:40])
 
 
@@ -128,9 +130,9 @@ def _check_nodes(value: object) -> dict[str, JsonGraphNode]:
             _refuse(f"nodes[{position}].id", f"repeats nodes[{first}]", "give it another id")
         nodes[node.id] = node
     for node in nodes.values():
-        for place, source in enumerate(node.inputs):
+        for index, source in enumerate(node.inputs):
             if source != INPUT and source not in nodes:
-                path = f"nodes[{node.position}].in[{place}]"
+                path = f"nodes[{node.position}].in[{index}]"
                 _refuse(path, f"names no node: {source[:48]!a}", f'use "{INPUT}" or the id of a node')
     return nodes
 
@@ -155,46 +157,46 @@ def _check_node(position: int, value: object) -> JsonGraphNode:
     return JsonGraphNode(name, kind, tuple(sources), _check_args(path, kind, value["args"]), position)
 
 
-def _check_args(path: str, kind: str, given: object) -> dict[str, ArgValue]:
-    known = OPS[kind].args
-    if not isinstance(given, dict):
+def _check_args(path: str, kind: str, arguments: object) -> dict[str, ArgValue]:
+    specs = OPS[kind].args
+    if not isinstance(arguments, dict):
         _refuse(f"{path}.args", "is not an object", "write {} when there are none")
-    for name in given:
-        if name not in known:
-            _refuse(f"{path}.args.{_printable(name)}", f"is unknown to {kind}", ", ".join(known) or "it takes none")
-    checked: dict[str, ArgValue] = {}
-    for name, arg in known.items():
-        if name not in given and arg.default is None:
+    for name in arguments:
+        if name not in specs:
+            _refuse(f"{path}.args.{_printable(name)}", f"is unknown to {kind}", ", ".join(specs) or "it takes none")
+    values: dict[str, ArgValue] = {}
+    for name, arg in specs.items():
+        if name not in arguments and arg.default is None:
             _refuse(f"{path}.args.{name}", "is missing", f"add {arg.describe()}")
         try:
-            checked[name] = arg.check(name, given.get(name, arg.default))
+            values[name] = arg.check(name, arguments.get(name, arg.default))
         except OperationError as error:
             _refuse(f"{path}.args.{name}", str(error), f"use {arg.describe()}")
-    return checked
+    return values
 
 
 def _sort(nodes: dict[str, JsonGraphNode], output: str) -> list[JsonGraphNode]:
     """Order nodes after their inputs, without recursion; refuse cycles and nodes that the output does not need."""
-    waiting = {name: len({source for source in node.inputs if source != INPUT}) for name, node in nodes.items()}
+    pending_inputs = {name: len({source for source in node.inputs if source != INPUT}) for name, node in nodes.items()}
     users: dict[str, list[str]] = {name: [] for name in nodes}
     for name, node in nodes.items():
         for source in sorted(set(node.inputs) - {INPUT}):
             users[source].append(name)
-    ready = deque(name for name, count in waiting.items() if count == 0)
+    ready = deque(name for name, count in pending_inputs.items() if count == 0)
     ordered: list[JsonGraphNode] = []
     while ready:
         name = ready.popleft()
         ordered.append(nodes[name])
         for user in users[name]:
-            waiting[user] -= 1
-            if waiting[user] == 0:
+            pending_inputs[user] -= 1
+            if pending_inputs[user] == 0:
                 ready.append(user)
     if len(ordered) < len(nodes):
-        stuck = next(node for name, node in nodes.items() if waiting[name])
+        stuck = next(node for name, node in nodes.items() if pending_inputs[name])
         _refuse(f"nodes[{stuck.position}].in", f"node {stuck.id} depends on its own output", "break the cycle")
-    needed = set(_ancestors(nodes, output))
+    used_ids = set(_ancestors(nodes, output))
     for node in nodes.values():
-        if node.id not in needed:
+        if node.id not in used_ids:
             _refuse(f"nodes[{node.position}]", f"the output of node {node.id} is never used", "use it or remove it")
     return ordered
 
@@ -205,9 +207,9 @@ def _ancestors(nodes: dict[str, JsonGraphNode], output: str) -> Iterator[str]:
     while stack:
         name = stack.pop()
         yield name
-        fresh = [source for source in dict.fromkeys(nodes[name].inputs) if source not in seen]
-        seen.update(fresh)
-        stack.extend(fresh)
+        new_sources = [source for source in dict.fromkeys(nodes[name].inputs) if source not in seen]
+        seen.update(new_sources)
+        stack.extend(new_sources)
 
 
 def _measure(shape: Shape, dtype: Literal["float32", "int64"], ordered: list[JsonGraphNode], output: str) -> JsonGraph:
@@ -220,13 +222,13 @@ def _measure(shape: Shape, dtype: Literal["float32", "int64"], ordered: list[Jso
         sources = tuple(shapes[source] for source in node.inputs)
         indices = dtype == "int64" and INPUT in node.inputs
         if indices != op.takes_indices:
-            wanted = "indices (int64)" if op.takes_indices else "numbers (float32)"
-            _refuse(f"{path}.in", f"{node.op} takes {wanted}", "change input.dtype, or put an Embedding first")
+            expected_type = "indices (int64)" if op.takes_indices else "numbers (float32)"
+            _refuse(f"{path}.in", f"{node.op} takes {expected_type}", "change input.dtype, or put an Embedding first")
         try:
             result = op.shape(node.args, sources)
         except OperationError as error:
-            where = f"{path}.args.{error.arg}" if error.arg else path
-            _refuse(where, f"{node.id} ({node.op}): {error}", "make it fit its input")
+            error_path = f"{path}.args.{error.arg}" if error.arg else path
+            _refuse(error_path, f"{node.id} ({node.op}): {error}", "make it fit its input")
         if len(result) > GRAPH_RANK_MAX:
             _refuse(path, f"has {len(result)} dimensions", f"at most {GRAPH_RANK_MAX}")
         shapes[node.id] = result
@@ -235,8 +237,8 @@ def _measure(shape: Shape, dtype: Literal["float32", "int64"], ordered: list[Jso
         if parameters > GRAPH_PARAMETERS_MAX:
             _refuse(path, f"brings the model to {parameters} parameters", f"at most {GRAPH_PARAMETERS_MAX}")
         if 4 * activations > GRAPH_ACTIVATIONS_MAX_BYTES:
-            needed = 4 * activations >> 20
-            _refuse(path, f"brings one example to {needed} MiB of activations", "make the model smaller")
+            size_mib = 4 * activations >> 20
+            _refuse(path, f"brings one example to {size_mib} MiB of activations", "make the model smaller")
     if parameters == 0:
         _refuse("nodes", "has nothing to train", "add a layer with parameters")
     return JsonGraph(shape, dtype, tuple(ordered), output, shapes[output], parameters, activations)

@@ -1,4 +1,4 @@
-"""A training as plain data: a model graph, a dataset's URI and hyperparameters. Files and the gateway share it."""
+"""A training job as plain data (model graph, dataset URI and hyperparameters), for job files and the gateway."""
 
 from __future__ import annotations
 
@@ -34,7 +34,10 @@ _TOML_KEYS = {
 
 
 class GraphJobRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """`payment_amount` is the most that the job may cost in all, and `budget` bounds its prices alone; both in CYX."""
+    """A request to train a model graph.
+
+    `payment_amount` limits the job's total cost, and `budget` limits only the workers' prices. Both are in CYX.
+    """
 
     model_definition: dict[str, Any] | str
     dataset_uri: str
@@ -49,14 +52,14 @@ class GraphJobRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
 
 
 def read_request(path: Path) -> GraphJobRequest:
-    """From a JSON or TOML file. The graph and the data may be paths relative to it. Raises LocalError."""
+    """Read a request from a JSON or TOML file. Graph and data paths are relative to that file. Raises LocalError."""
     text = read_text(path, "job", JOB_DOCUMENT_MAX_BYTES)
     is_toml = path.suffix.lower() == ".toml"
     fields = parse_toml(text, "job") if is_toml else parse_json(text, "job", JOB_DOCUMENT_MAX_BYTES)
     if not isinstance(fields, dict) or "nodes" in fields:
         fix = 'write {"model_definition": GRAPH, "dataset_uri": DATA}; see docs/graph.md'
         raise LocalError("is not a job", field="job", fix=fix)
-    request = _converted(_from_tables(fields) if is_toml and FIELD not in fields else fields)
+    request = _to_request(_from_tables(fields) if is_toml and FIELD not in fields else fields)
     graph = request.model_definition
     data = request.dataset_uri
     if isinstance(graph, str) and not graph.lstrip().startswith("{"):
@@ -68,23 +71,25 @@ def read_request(path: Path) -> GraphJobRequest:
     return msgspec.structs.replace(request, model_definition=graph, dataset_uri=data)
 
 
-def _converted(fields: Mapping[str, Any]) -> GraphJobRequest:
-    known = GraphJobRequest.__struct_fields__
+def _to_request(fields: Mapping[str, Any]) -> GraphJobRequest:
+    field_names = GraphJobRequest.__struct_fields__
     for name in fields:
-        if name not in known:
-            raise LocalError("is not known", field=ascii(name[:60])[1:-1], fix=f"one of {', '.join(known)}")
+        if name not in field_names:
+            raise LocalError("is not known", field=ascii(name[:60])[1:-1], fix=f"one of {', '.join(field_names)}")
     for name in (FIELD, "dataset_uri"):
         if not fields.get(name):
             raise LocalError("is missing", field=name, fix="add it; see docs/graph.md")
     try:
         return msgspec.convert({name: value for name, value in fields.items() if value is not None}, GraphJobRequest)
     except msgspec.ValidationError as error:
-        message, _, where = str(error).partition(" - at `$.")
-        raise LocalError(shortened(message, 200), field=where.rstrip("`") or "job", fix="see docs/graph.md") from None
+        message, _, field_path = str(error).partition(" - at `$.")
+        raise LocalError(
+            shortened(message, 200), field=field_path.rstrip("`") or "job", fix="see docs/graph.md"
+        ) from None
 
 
 def _from_tables(order: dict[str, Any]) -> dict[str, Any]:
-    """The TOML form with the tables [model], [data], [training], [job] and [verification]."""
+    """Convert the TOML layout with [model], [data], [training], [job] and [verification] to a request's fields."""
     if order.pop("kind", None) != "train":
         raise LocalError('is missing, or is not "train"', field="kind", fix='write kind = "train"')
     for table, values in order.items():
@@ -98,11 +103,12 @@ def _from_tables(order: dict[str, Any]) -> dict[str, Any]:
             raise LocalError("is missing", field=f"{table}.{name}", fix=f'write {name} = "…" under [{table}]')
     job = order.get("job", {})
     unused = [f"job.{name}" for name in job if name not in _TOML_TERMS]
-    if unused := unused + [f"verification.{name}" for name in order.get("verification", {})]:
+    unused += [f"verification.{name}" for name in order.get("verification", {})]
+    if unused:
         message = f"ignored, because the network sets jurors, deadlines and sandboxes: {', '.join(unused)}"
         warnings.warn_explicit(message, UserWarning, "cyxnode", 0)
     terms = {_TOML_TERMS[name]: value for name, value in job.items() if name in _TOML_TERMS}
     if type(terms.get("region")) in (int, float):
         terms["region"] = str(terms["region"])
-    given = {FIELD: order["model"]["graph"], "dataset_uri": order["data"]["source"]}
-    return {**given, "hyperparameters": {"loss": "cross_entropy"} | order.get("training", {}), **terms}
+    sources = {FIELD: order["model"]["graph"], "dataset_uri": order["data"]["source"]}
+    return {**sources, "hyperparameters": {"loss": "cross_entropy"} | order.get("training", {}), **terms}

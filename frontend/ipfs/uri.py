@@ -1,4 +1,4 @@
-"""`ipfs://CID[/path][?filename=NAME]`."""
+"""Parses URIs of the form `ipfs://CID[/path][?filename=NAME]`."""
 
 from __future__ import annotations
 
@@ -10,23 +10,23 @@ from urllib.parse import unquote
 from ...protocol.errors import LocalError
 from .blocks import Cid
 
-_SCHEME = re.compile(r"ipfs:/+", re.IGNORECASE)  # `Path` leaves one slash of the two
+_SCHEME = re.compile(r"ipfs:/+", re.IGNORECASE)  # `Path` collapses the two slashes into one.
 
 
 @dataclass(frozen=True, slots=True)
 class IpfsUri:
     cid: Cid
     path: tuple[str, ...]
-    name: str  # the file's, which tells its format; empty for a bare CID
+    name: str  # The file name, which determines the format. It is empty for a bare CID.
 
 
 def is_ipfs(source: object) -> bool:
-    """Whether a source of data is meant as an IPFS URI."""
+    """Return whether a data source has the `ipfs:` scheme."""
     return isinstance(source, str | PathLike) and _SCHEME.match(str(fspath(source))) is not None
 
 
 def parse_uri(text: str) -> IpfsUri:
-    """Raises LocalError."""
+    """Parse an IPFS URI. Raises LocalError if it is malformed."""
     place, _, query = _SCHEME.sub("", text.strip(), count=1).partition("?")
     cid, *rest = place.removeprefix("ipfs/").split("/")
     path = tuple(unquote(part) for part in rest if part)

@@ -26,9 +26,12 @@ def capture_training(
     recipe: Recipe,
     data: Sequence[Columns | None],
     batch: Mapping[str, Tensor],
-    **more: Any,
+    **capture_options: Any,
 ) -> CapturedTraining:
-    """`data` are the training and validation examples; `batch` and `more` go to `capture`. Raises LocalError."""
+    """Capture a job's training step.
+
+    Raises LocalError. `data` holds the training and validation examples. `batch` and `capture_options` are passed to `capture`.
+    """
     optimizer = optimizer_object(recipe)
     warn_of_unused(recipe)
 
@@ -40,24 +43,30 @@ def capture_training(
     def weights_differ(call: ClassLossCall) -> bool:
         return recipe.accumulation != 1 or recipe.gpus != 1 or occurs(call.ignore_index)
 
-    counted = counting_items(step, weights_differ)
-    options = {"precision": recipe.precision, "train_loss": optimizer is not None, **more}
-    capture = partial(capture_cheaply, model, counted, batch, needs_comparison=not is_objective(step), **options)
-    with training_only(optimizer, CapturedStep(model, counted, paired=False)):
-        if (is_objective(step) or step is model_loss) and more.get("attach") is None:  # `attach` reads every layer
+    counting_step = counting_items(step, weights_differ)
+    options = {"precision": recipe.precision, "train_loss": optimizer is not None, **capture_options}
+    capture = partial(capture_cheaply, model, counting_step, batch, needs_comparison=not is_objective(step), **options)
+    with training_only(optimizer, CapturedStep(model, counting_step, paired=False)):
+        if (is_objective(step) or step is model_loss) and capture_options.get(
+            "attach"
+        ) is None:  # `attach` reads every layer
             return capture_with_few_layers(model, capture)
         return capture()
 
 
 def is_objective(loss: object) -> bool:
-    """Whether this is a loss of `finetune`. Those read no particular layer, and tests compare them with TRL's."""
+    """Return whether `loss` is a fine-tuning objective. Those read no specific layer, and are tested against TRL."""
     return getattr(loss, "is_objective", False)
 
 
 def warn_of_untrained(loss: Any, model: nn.Module, recipe: Recipe) -> None:
-    """An optimizer that is given by name trains the model alone."""
+    """Warn if the loss has trainable parameters, which an optimizer given by name does not update."""
     if isinstance(loss, nn.Module) and optimizer_object(recipe) is None:
-        own = {id(one) for one in model.parameters()}
-        if names := [name for name, one in loss.named_parameters() if one.requires_grad and id(one) not in own]:
+        model_parameter_ids = {id(parameter) for parameter in model.parameters()}
+        if names := [
+            name
+            for name, parameter in loss.named_parameters()
+            if parameter.requires_grad and id(parameter) not in model_parameter_ids
+        ]:
             fix = "optimizer=torch.optim.AdamW([*model.parameters(), *loss.parameters()])"
             warn(f"the loss's parameter {names[0]} is not trained: give {fix}, or freeze it")

@@ -17,7 +17,7 @@ from ...protocol.order import TrainOrder
 from ..capture.autocast import following_autocast
 from ..capture.capture import Attach, CapturedTraining
 from ..capture.equal_layers import few_layers
-from ..capture.holding import check_here
+from ..capture.holding import check_materialized
 from ..capture.placeholders import stays_shapes_only
 from ..capture.step import TrainingStep as CapturedStep
 from ..capture.substitution import traceable
@@ -64,7 +64,7 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
         raise LocalError(f"is {type(job.model).__name__}", field="model", fix="give a torch.nn.Module")
     if job.tokenizer is not None:
         job = replace(job, tokenizer=tokenizer_of(job.tokenizer))
-    check_here(job.model)
+    check_materialized(job.model)
     warn_of_trainer_methods(job)
     tokens = job.data if isinstance(job.data, TokenData) else None
     if tokens is None:

@@ -1,4 +1,7 @@
-"""The objectives of a fine-tuning, of which the data chooses one. A new one is a module, and an entry in OBJECTIVES."""
+"""The fine-tuning objectives.
+
+The format of the data selects one. To add an objective, write a module and list it in OBJECTIVES.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ OBJECTIVES = {"sft": SFT, "dpo": DPO}
 
 
 class ObjectiveChoice:
-    """The `RecordFormat` that reads all records by the objective of the first one, and refuses those of another."""
+    """A `RecordFormat` that infers the objective from the first record, and rejects records for any other."""
 
     def __init__(self, settings: FinetuneSettings) -> None:
         self._settings = settings
@@ -25,7 +28,7 @@ class ObjectiveChoice:
 
     def __call__(self, record: ChatRecord, encoder: ChatEncoder, changes: Changes) -> Examples:
         names = columns_of(record.value).keys()
-        objective = next((one for one in OBJECTIVES.values() if one.columns & names), SFT)
+        objective = next((candidate for candidate in OBJECTIVES.values() if candidate.columns & names), SFT)
         if self._objective is None:
             self._objective = objective
             self._chosen_by = record.place
@@ -35,8 +38,12 @@ class ObjectiveChoice:
         return objective.examples(record, encoder, changes)
 
     def settle(self) -> Objective:
-        """Once the training data is read; tokens that come without records are for SFT. Raises LocalError."""
-        objective = self._objective = self._objective or SFT
+        """Return the objective, after the training data has been read.
+
+        Pre-tokenized data defaults to SFT. Raises LocalError if a setting belongs to another objective.
+        """
+        objective = self._objective or SFT
+        self._objective = objective
         self._chosen_by = "the training data"
         for other in OBJECTIVES.values():
             for name in other.settings:

@@ -1,4 +1,4 @@
-"""Direct preference optimization on pairs of a chosen and a rejected answer, with the tokens and the loss of TRL."""
+"""Direct preference optimization on pairs of a chosen and a rejected answer. Tokenization and loss match TRL's."""
 
 from __future__ import annotations
 
@@ -33,20 +33,26 @@ from .objective import Objective
 _ANSWER_COLUMNS = (("chosen", "rejected"), ("preferred_output", "non_preferred_output"))  # TRL's, OpenAI's
 _PROMPT_COLUMNS = ("prompt", "instruction", "question", "input", *MESSAGE_COLUMNS)
 _OTHER_ANSWERS = ("completion", "output", "response", "answer")
-_FORM = 'write {"prompt": …, "chosen": …, "rejected": …}'
+_FORMAT_FIX = 'write {"prompt": …, "chosen": …, "rejected": …}'
 _EQUAL = "left out, because both answers are the same, as far as they are within the maximum length"
 _UNTEMPLATED = "joined as plain text without the chat template, as in TRL; to apply it, write them as messages"
 _IMPLICIT = "there is no prompt, so the text with which both answers begin is taken as one"
 _NO_ANSWER = "trained on an answer that is empty or looks like a missing value, such as NA or nan"
 _SLOPE_MIN = 1e-10
-"""Is added to the loss's slope by a margin, and is a hundredth of Adam's epsilon. Beyond a margin of about 30, the true
-gradient is so small that nodes would stop at a batch of such pairs as at a dead step."""
+"""A constant added to the loss's slope with respect to each margin: one hundredth of Adam's epsilon.
+
+Above a margin of about 30 the true gradient is so small that nodes would treat a batch of such pairs as a dead step,
+and stop.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PreferenceLoss(ModelLoss):
-    """The mean over a batch's pairs of `-logsigmoid(margin)`. An answer's reward is `beta` times the logarithm of how
-    much likelier it is than under the reference model, and the margin is the chosen one's reward less the other's."""
+    """The mean of `-logsigmoid(margin)` over the pairs of a batch.
+
+    An answer's reward is `beta` times its log-likelihood ratio between the policy and the reference model. The margin
+    is the chosen answer's reward minus the rejected answer's.
+    """
 
     beta: float
 
@@ -56,14 +62,14 @@ class PreferenceLoss(ModelLoss):
             reference, _ = self.log_probabilities(model, batch)
         with as_policy(module):
             policy, other_terms = self.log_probabilities(model, batch)
-        # token by token, since the difference of two long sums would lose digits
+        # Subtract per token, because the difference of two long sums would lose precision.
         rewards = self.beta * self.sums_by_sequence(policy - reference, batch).view(-1, 2)
         margins = rewards[:, 0] - rewards[:, 1]
-        present = self.sums_by_sequence(torch.ones_like(reference), batch)[::2] > 0
-        pairs = present.sum()
+        is_pair = self.sums_by_sequence(torch.ones_like(reference), batch)[::2] > 0
+        pairs = is_pair.sum()
 
         def mean(values: Tensor) -> Tensor:
-            return torch.where(present, values, 0.0).sum() / pairs.clamp(min=1)
+            return torch.where(is_pair, values, 0.0).sum() / pairs.clamp(min=1)
 
         losses = _SLOPE_MIN * (margins.detach() - margins) - functional.logsigmoid(margins)
         return {
@@ -74,93 +80,103 @@ class PreferenceLoss(ModelLoss):
         }
 
 
-def _pairs(record: ChatRecord, encoder: ChatEncoder, changes: Changes) -> Examples:
+def _encode_pair(record: ChatRecord, encoder: ChatEncoder, changes: Changes) -> Examples:
     columns = columns_of(record.value)
     has_prompt = any(columns.get(name) for name in _PROMPT_COLUMNS)
     shared, answers = _split(columns)
     conversations = [parse_conversation(shared | {"completion": answer}) for answer in answers]
     changes.count(record, "preference pair", conversations[0].unused_columns)
-    sides = list[Example]()
+    examples = list[Example]()
     for conversation in conversations:
         if conversation.is_completion and not conversation.tools:
-            prompt, answer = (one["content"] for one in conversation.messages)
+            prompt, answer = (message["content"] for message in conversation.messages)
             changes.add(_UNTEMPLATED, record, encoder.has_template and not encoder.special.has_header(prompt))
             changes.add(_IMPLICIT, record, not has_prompt)
             changes.add(_NO_ANSWER, record, answer.strip() in NOT_AVAILABLE)
-            sides.append(encoder.plain(prompt, answer))
+            examples.append(encoder.plain(prompt, answer))
         else:
-            sides += encoded(conversation, record, encoder, changes)
-    if len(sides) != 2:
+            examples += encoded(conversation, record, encoder, changes)
+    if len(examples) != 2:
         raise ConversationError(": the chat template rewrites earlier turns of an answer", "give answers of one turn")
-    sides = truncated(_from_one_start(sides), record, changes)
-    equal = len(sides) == 2 and sides[0].tokens == sides[1].tokens
+    examples = truncated(_align_label_starts(examples), record, changes)
+    equal = len(examples) == 2 and examples[0].tokens == examples[1].tokens
     changes.add(_EQUAL, record, equal)
-    return [tuple(sides)] if len(sides) == 2 and not equal else []
+    return [tuple(examples)] if len(examples) == 2 and not equal else []
 
 
-def _from_one_start(sides: list[Example]) -> list[Example]:
-    """If the prompt's last token merges with the start of one answer, it counts as part of both."""
-    starts = [next((at for at, label in enumerate(one.labels) if label != IGNORED), len(one.labels)) for one in sides]
+def _align_label_starts(examples: list[Example]) -> list[Example]:
+    """Make the labels of both answers start at the same token.
+
+    If the prompt's last token merges with the start of one answer, that position is labelled in both.
+    """
+    starts = [
+        next((index for index, label in enumerate(example.labels) if label != IGNORED), len(example.labels))
+        for example in examples
+    ]
     first = min(starts)
     return [
-        Example(one.tokens, [*one.labels[:first], *one.tokens[first:start], *one.labels[start:]])
-        for one, start in zip(sides, starts, strict=True)
+        Example(example.tokens, [*example.labels[:first], *example.tokens[first:start], *example.labels[start:]])
+        for example, start in zip(examples, starts, strict=True)
     ]
 
 
 def _split(columns: dict[str, Any]) -> tuple[dict[str, Any], list[Any]]:
-    """Columns that are a conversation with a completion, and the two completions."""
-    named = [names for names in _ANSWER_COLUMNS if columns.keys() & names]
-    if missing := [name for name in named[0] if name not in columns]:
-        raise ConversationError(f" has no {missing[0]}", _FORM)
-    answers = [columns.pop(name) for name in named[0]]
-    if others := [name for name in (*_OTHER_ANSWERS, *named[-1]) if columns.get(name)]:
-        raise ConversationError(f" is ambiguous: it has {named[0][0]} and {others[0]}", "remove one of them")
+    """Split a record into the columns that both answers share, including the prompt, and the two answers."""
+    answer_columns = [names for names in _ANSWER_COLUMNS if columns.keys() & names]
+    if missing := [name for name in answer_columns[0] if name not in columns]:
+        raise ConversationError(f" has no {missing[0]}", _FORMAT_FIX)
+    answers = [columns.pop(name) for name in answer_columns[0]]
+    if others := [name for name in (*_OTHER_ANSWERS, *answer_columns[-1]) if columns.get(name)]:
+        raise ConversationError(f" is ambiguous: it has {answer_columns[0][0]} and {others[0]}", "remove one of them")
     if isinstance(nested := decoded(columns.get("input")), Mapping) and "messages" in nested:  # OpenAI's
         del columns["input"]
-        columns |= {key: one for key, one in nested.items() if one is not None and key != "parallel_tool_calls"}
+        columns |= {key: value for key, value in nested.items() if value is not None and key != "parallel_tool_calls"}
     chosen, rejected = map(as_messages, answers)
     if (chosen is None) != (rejected is None):
         raise ConversationError(" has one answer as messages and the other as text", "write both alike")
     name = next((name for name in _PROMPT_COLUMNS if columns.get(name) not in (None, "", [])), None)
     if chosen is not None and rejected is not None and not all(map(_begins_with_answer, (chosen, rejected))):
-        shared = min(_common_start(chosen, rejected), len(chosen) - 1, len(rejected) - 1)
-        prompt = chosen[:shared]
-        answers = [chosen[shared:], rejected[shared:]]
-        if not shared or not all(map(_begins_with_answer, answers)):
+        prefix_length = min(_common_prefix_length(chosen, rejected), len(chosen) - 1, len(rejected) - 1)
+        prompt = chosen[:prefix_length]
+        answers = [chosen[prefix_length:], rejected[prefix_length:]]
+        if not prefix_length or not all(map(_begins_with_answer, answers)):
             raise ConversationError(": its two conversations differ before the answer", "give both the same prompt")
-        given = as_messages(columns.pop("prompt", None))  # a text only repeats the question, as in UltraFeedback
-        if given is not None and given != prompt[: len(given)]:
+        # A plain-text prompt only repeats the question, as in UltraFeedback.
+        explicit_prompt = as_messages(columns.pop("prompt", None))
+        if explicit_prompt is not None and explicit_prompt != prompt[: len(explicit_prompt)]:
             raise ConversationError(" is ambiguous: its answers have a prompt of their own", "remove one of the two")
     elif name is not None:
         prompt = columns.pop(name)
         if name != "prompt" and as_messages(prompt) is None:  # Alpaca's and Orca's columns are turns of a chat
-            context = [columns.pop(one) for one in ("input", "context") if columns.get(one)]
+            context = [columns.pop(value) for value in ("input", "context") if columns.get(value)]
             prompt = [{"role": "user", "content": "\n\n".join(map(str, [prompt, *context]))}]
     elif all(isinstance(answer, str) for answer in answers) and chosen is None:
-        shared = min(_common_start(*answers), *(max(len(one) - 1, 0) for one in answers))
-        shared -= answers[0][:shared].endswith(" ") and answers[0][shared] != answers[1][shared : shared + 1]
-        prompt = answers[0][:shared]
-        answers = [answer[shared:] for answer in answers]
+        prefix_length = min(_common_prefix_length(*answers), *(max(len(value) - 1, 0) for value in answers))
+        prefix_length -= (
+            answers[0][:prefix_length].endswith(" ")
+            and answers[0][prefix_length] != answers[1][prefix_length : prefix_length + 1]
+        )
+        prompt = answers[0][:prefix_length]
+        answers = [answer[prefix_length:] for answer in answers]
     else:
-        raise ConversationError(" has no prompt", _FORM)
-    # beside a prompt, a column of messages repeats the chosen conversation
-    return {key: one for key, one in columns.items() if key not in MESSAGE_COLUMNS} | {"prompt": prompt}, answers
+        raise ConversationError(" has no prompt", _FORMAT_FIX)
+    # If there is a prompt, a messages column only repeats the chosen conversation.
+    return {key: value for key, value in columns.items() if key not in MESSAGE_COLUMNS} | {"prompt": prompt}, answers
 
 
 def _begins_with_answer(messages: list[Mapping[str, Any]]) -> bool:
     return role_of(messages[0]) in ("assistant", "gpt", "model", "function_call")
 
 
-def _common_start(one: Any, other: Any) -> int:
-    return sum(1 for _ in takewhile(lambda pair: pair[0] == pair[1], zip(one, other, strict=False)))
+def _common_prefix_length(first: Any, second: Any) -> int:
+    return sum(1 for _ in takewhile(lambda pair: pair[0] == pair[1], zip(first, second, strict=False)))
 
 
 DPO = Objective(
     title="direct preference optimization (DPO)",
     noun="preference pairs",
     columns=frozenset(name for names in _ANSWER_COLUMNS for name in names),
-    examples=_pairs,
+    examples=_encode_pair,
     loss=lambda settings: PreferenceLoss(beta=settings.beta or BETA),
     learning_rate=DPO_LEARNING_RATE,
     sequences=("chosen", "rejected"),

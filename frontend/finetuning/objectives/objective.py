@@ -1,4 +1,4 @@
-"""What a fine-tuning objective consists of."""
+"""Defines the interface of a fine-tuning objective."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ class Objective:
     """A record format and the loss that is trained on it."""
 
     title: str
-    noun: str  # what messages call its examples
-    columns: frozenset[str]  # any of which marks a record as its own
+    noun: str  # The plural noun for the examples in messages, such as "preference pairs".
+    columns: frozenset[str]  # A record with any of these columns belongs to this objective.
     examples: RecordFormat
     loss: Callable[[FinetuneSettings], ModelLoss]
-    learning_rate: float  # unless the user gives one
-    sequences: tuple[str, ...] = ()  # the names of those of one example, if it has several
-    settings: tuple[str, ...] = ()  # the fields of FinetuneSettings that not every objective has
-    uses_reference: bool = False  # see reference.py
+    learning_rate: float  # The default learning rate.
+    sequences: tuple[str, ...] = ()  # The names of an example's sequences, if it has several.
+    settings: tuple[str, ...] = ()  # The fields of FinetuneSettings that are specific to this objective.
+    uses_reference: bool = False  # Whether the loss needs a reference model (see reference.py).

@@ -1,4 +1,4 @@
-"""Supervised fine-tuning on conversations or plain texts. `train` reads those too, so their format is a reader's."""
+"""Supervised fine-tuning on conversations or plain text. The record format is in `readers`, as `train` uses it too."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from .objective import Objective
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CausalLoss(ModelLoss):
-    """The mean over a batch's labelled tokens, as the model itself computes it."""
+    """The mean cross entropy over a batch's labelled tokens, equal to the model's built-in loss."""
 
     def __call__(self, module: Any, batch: Mapping[str, Tensor]) -> dict[str, Tensor]:
         model = module.get_base_model()
@@ -31,7 +31,7 @@ class CausalLoss(ModelLoss):
 SFT = Objective(
     title="supervised fine-tuning (SFT)",
     noun="conversations",
-    columns=frozenset(),  # it takes every record that no other objective marks
+    columns=frozenset(),  # SFT takes every record that no other objective claims.
     examples=supervised_examples,
     loss=lambda _: CausalLoss(),
     learning_rate=LEARNING_RATE,
