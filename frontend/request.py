@@ -1,4 +1,4 @@
-"""The entry of the frontend: from a job, or a file that describes one, to the request that the market gets.
+"""The frontend's entry point, which turns a job or a job file into a request for the market.
 
 It imports torch only when there is something to capture.
 """
@@ -25,14 +25,13 @@ if TYPE_CHECKING:
     Orderable = JobRequest | Job | PredictJob | str | PathLike[str]
 
 
-def prepare_request(job: Orderable, **given: Any) -> JobRequest:
-    """Capture and check a job. The terms that are `given` replace its own. Raises LocalError for whatever no node would
-    take."""
+def prepare_request(job: Orderable, **overrides: Any) -> JobRequest:
+    """Capture and check a job. `overrides` replaces the job's own terms. Raises LocalError if nodes would reject it."""
     if isinstance(job, JobRequest):
-        return replace(job, terms=job.terms.updated(given))
-    terms = terms_of(given)
+        return replace(job, terms=job.terms.updated(overrides))
+    terms = terms_of(overrides)
     if isinstance(job, str | PathLike):
-        prepared, terms = read_training(Path(job), given)
+        prepared, terms = read_training(Path(job), overrides)
         if terms.nodes is not None:
             fix = f"run cyxnode submit train {job}, or call cyxnode.train"
             raise LocalError("makes several jobs, and this call submits one", field="nodes", fix=fix)
@@ -49,13 +48,15 @@ def prepare_request(job: Orderable, **given: Any) -> JobRequest:
 
 def read_training(
     path: Path,
-    given: Mapping[str, Any] | None = None,
+    overrides: Mapping[str, Any] | None = None,
     precision: Precision | None = None,
     gpus: int | None = None,
     recipe: Mapping[str, Any] | None = None,
 ) -> tuple[PreparedJob, JobTerms]:
-    """Run a job file and capture its training. The terms that are `given`, `precision`, `gpus` and the fields of
-    `recipe` replace its own."""
+    """Run a job file and capture its training step.
+
+    The terms in `overrides`, `precision`, `gpus` and the fields in `recipe` replace the file's values.
+    """
     import torch
 
     from .graphs.request import SUFFIXES
@@ -63,16 +64,17 @@ def read_training(
     from .jobs.job import prepare
     from .jobs.job_file import read_job
 
-    with seeded(seed := new_seed()):
+    seed = new_seed()
+    with seeded(seed):
         job, terms = read_job(path, precision, gpus)
         job = replace(job, recipe=replace(job.recipe, **recipe or {}))
         record = FrozenRecord(job.model, seed, has_own_seed=torch.initial_seed() != seed)
         attach = None if path.suffix.lower() in SUFFIXES else record  # a graph has its own seed
-        return prepare(job, attach), terms.updated(given or {})
+        return prepare(job, attach), terms.updated(overrides or {})
 
 
 def training_request(prepared: PreparedJob, terms: JobTerms, *, quiet: bool = False) -> JobRequest:
-    """Of a training that is captured. Unless it is `quiet`, it tells the user what was changed in the data."""
+    """Build the request for a prepared job, and show its notes about the data unless `quiet` is set."""
     from .jobs.order import request_of
 
     terms = replace(terms, name=terms.name or type(prepared.model).__name__)

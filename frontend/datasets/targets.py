@@ -142,7 +142,8 @@ def _class_targets(columns: Columns, y: Array, output: tuple[int, ...], ignored:
         raise columns.refusal(message, "let the model return output.movedim(-1, 1)")
     fractional_rows = rows_where(y, lambda values: values != values.astype(np.int64))
     if len(fractional_rows):
-        message = f"has {y[fractional_rows[0]]} in {columns.place(int(fractional_rows[0]))}, but this loss expects class indices"
+        row = int(fractional_rows[0])
+        message = f"has {y[row]} in {columns.place(row)}, but this loss expects class indices"
         raise columns.refusal(message, "use a regression loss, such as mse_loss")
     y = converted(y, np.int64)
     classes = output[0] if output else 0

@@ -54,11 +54,11 @@ class Adapter:
 
     @property
     def vocabulary_size(self) -> int | None:
-        """The number of rows in the adapter's own embedding, if it has one. This may exceed the base model's."""
+        """The number of rows in the adapter's own embedding, if any. This may exceed the base model's."""
         return next((len(tensor) for name, tensor in self.tensors.items() if _WHOLE_EMBEDDING.search(name)), None)
 
     def tokenizer(self) -> Any:
-        """Load the adapter's tokenizer, or else the base model's, and apply the adapter's chat template if it has one."""
+        """Load the adapter's tokenizer, or else the base model's, with the adapter's chat template if any."""
         from transformers import AutoTokenizer
 
         if not any((self.folder / name).exists() for name in ("tokenizer.json", "tokenizer.model", "vocab.json")):

@@ -88,7 +88,7 @@ class Template:
         )
 
     def is_servable(self, candidate: ChatFormat) -> bool:
-        """Return whether nodes can use the format, given that buyers pay for only a limited number of template tokens."""
+        """Return whether nodes can use the format. Buyers pay for only a limited number of template tokens."""
 
         def count(text: str) -> int:
             return len(self.tokenizer.tokenize(text))

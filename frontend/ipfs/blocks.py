@@ -1,4 +1,4 @@
-"""CIDs and UnixFS blocks, parsed from untrusted bytes. Sources: the specifications of CID, dag-pb and UnixFS.
+"""Parses CIDs and UnixFS blocks from untrusted bytes, following the CID, dag-pb and UnixFS specifications.
 
 Malformed input raises ValueError.
 """
@@ -32,7 +32,7 @@ _DECODERS: dict[str, Callable[[str], bytes]] = {
     "b": lambda text: b32decode(text + "=" * (-len(text) % 8), casefold=True),
     "f": bytes.fromhex,
     "k": lambda text: _big_endian(int(text, 36)),
-    "z": lambda text: _big_endian(sum(_BASE58.index(one) * 58**place for place, one in enumerate(reversed(text)))),
+    "z": lambda text: _big_endian(sum(_BASE58.index(char) * 58**power for power, char in enumerate(reversed(text)))),
 }
 
 
@@ -60,19 +60,19 @@ class Cid:
             return cls(DAG_PB, SHA2_256, data[2:])
         if data[:1] != b"\x01":
             raise ValueError("it is not a CID")
-        codec, at = _read_varint(data, 1)
-        hash_code, at = _read_varint(data, at)
-        length, at = _read_varint(data, at)
-        if len(data) - at != length or len(data) > CID_MAX_CHARS:
+        codec, offset = _read_varint(data, 1)
+        hash_code, offset = _read_varint(data, offset)
+        length, offset = _read_varint(data, offset)
+        if len(data) - offset != length or len(data) > CID_MAX_CHARS:
             raise ValueError("the CID is truncated or too long")
         if codec not in (RAW, DAG_PB):
             raise ValueError(f"the CID has the codec {codec:#x}, so it is not a file or directory")
         if hash_code != IDENTITY and (hash_code not in _HASHES or length < DIGEST_MIN_BYTES):
             raise ValueError(f"the CID has a hash that cannot be verified here ({hash_code:#x}, {length} bytes)")
-        return cls(codec, hash_code, data[at:])
+        return cls(codec, hash_code, data[offset:])
 
     def matches(self, block: bytes) -> bool:
-        """Whether this is the CID of `block`."""
+        """Return whether this is the CID of `block`."""
         if self.hash_code == IDENTITY:
             return block == self.digest
         return _HASHES[self.hash_code](block).startswith(self.digest)
@@ -93,13 +93,13 @@ class NodeType(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class UnixFsNode:
-    """One block. A file is its own `data`, then the files of its links, which have `link_sizes` bytes."""
+    """A parsed block. A file's content is `data` followed by its linked parts, whose sizes are `link_sizes`."""
 
     type: NodeType
     data: bytes = b""
     links: tuple[tuple[bytes, Cid], ...] = ()  # name and target
     link_sizes: tuple[int, ...] = ()
-    fanout: int = 0  # of a shard
+    fanout: int = 0  # The number of buckets, if this is a directory shard.
 
     @property
     def is_file(self) -> bool:
@@ -111,12 +111,12 @@ class UnixFsNode:
 
     @property
     def size(self) -> int:
-        """Of a file, in bytes."""
+        """The file's size in bytes."""
         return len(self.data) + sum(self.link_sizes)
 
 
 def parse_block(cid: Cid, block: bytes) -> UnixFsNode:
-    """The node in a block that matches `cid`."""
+    """Parse a block that has already been verified against `cid`."""
     if cid.codec == RAW:
         return UnixFsNode(NodeType.RAW, block)
     links = list[tuple[bytes, Cid]]()
@@ -128,33 +128,33 @@ def parse_block(cid: Cid, block: bytes) -> UnixFsNode:
             link = dict(_fields(_bytes(value)))
             links.append((_bytes(link.get(2, b"")), Cid.from_bytes(_bytes(link.get(1, b"")))))
     fields = list(_fields(unixfs))
-    last = dict(fields)
-    if last.get(1) not in list(NodeType):
+    last_values = dict(fields)
+    if last_values.get(1) not in list(NodeType):
         raise ValueError("a block is not UnixFS")
     sizes = tuple(size for number, value in fields if number == 4 for size in _numbers(value))
-    kind = NodeType(_number(last[1]))
-    fanout = _number(last.get(6, 0))
-    node = UnixFsNode(kind, _bytes(last.get(2, b"")), tuple(links), sizes, fanout)
-    if node.is_file and (len(sizes) != len(links) or last.get(3, node.size) != node.size):
+    kind = NodeType(_number(last_values[1]))
+    fanout = _number(last_values.get(6, 0))
+    node = UnixFsNode(kind, _bytes(last_values.get(2, b"")), tuple(links), sizes, fanout)
+    if node.is_file and (len(sizes) != len(links) or last_values.get(3, node.size) != node.size):
         raise ValueError("the sizes in a block do not add up")
     return node
 
 
 def _fields(message: bytes) -> Iterator[tuple[int, int | bytes]]:
-    """The fields of a protobuf message, with their numbers."""
-    at = 0
-    while at < len(message):
-        key, at = _read_varint(message, at)
+    """Yield the (field number, value) pairs of a protobuf message."""
+    offset = 0
+    while offset < len(message):
+        key, offset = _read_varint(message, offset)
         if key & 7 not in (0, 2):
             raise ValueError("a block is not dag-pb")
-        value, at = _read_varint(message, at)
+        value, offset = _read_varint(message, offset)
         if key & 7 == 0:
             yield key >> 3, value
             continue
-        if at + value > len(message):
+        if offset + value > len(message):
             raise ValueError("a block is truncated")
-        yield key >> 3, message[at : at + value]
-        at += value
+        yield key >> 3, message[offset : offset + value]
+        offset += value
 
 
 def _bytes(value: int | bytes) -> bytes:
@@ -170,22 +170,22 @@ def _number(value: int | bytes) -> int:
 
 
 def _numbers(value: int | bytes) -> Iterator[int]:
-    """One element of a repeated field, or all of them packed."""
+    """Yield the integers of a repeated field's entry, which is either one value or a packed list."""
     if isinstance(value, int):
         yield value
         return
-    at = 0
-    while at < len(value):
-        number, at = _read_varint(value, at)
+    offset = 0
+    while offset < len(value):
+        number, offset = _read_varint(value, offset)
         yield number
 
 
-def _read_varint(data: bytes, at: int) -> tuple[int, int]:
+def _read_varint(data: bytes, offset: int) -> tuple[int, int]:
     number = 0
-    for index, byte in enumerate(data[at : at + 10]):
+    for index, byte in enumerate(data[offset : offset + 10]):
         number |= (byte & 0x7F) << 7 * index
         if byte < 0x80:
-            return number, at + index + 1
+            return number, offset + index + 1
     raise ValueError("a number in it is truncated")
 
 

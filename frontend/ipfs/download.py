@@ -23,8 +23,11 @@ NAME_MAX_BYTES = 255
 
 @dataclass(slots=True)
 class DagReader:
-    """One download. `get` fetches a block, and `pool` runs several such calls at once. Methods raise LocalError,
-    OSError, and ValueError for a malformed DAG."""
+    """Downloads one DAG.
+
+    `get` fetches a block, and `pool` runs such calls concurrently. Methods raise LocalError, OSError, or ValueError for
+    a malformed DAG.
+    """
 
     get: Callable[[Cid], bytes]
     pool: Executor
@@ -34,7 +37,7 @@ class DagReader:
     _blocks: int = 0
 
     def resolve(self, root: Cid, path: Sequence[str]) -> UnixFsNode:
-        """The node at a path below `root`."""
+        """Return the node at a path below `root`."""
         node = self._node(root)
         for name in path:
             entries = self.entries(node) if node.is_directory else {}
@@ -46,13 +49,13 @@ class DagReader:
         return node
 
     def entries(self, directory: UnixFsNode) -> dict[str, Cid]:
-        """By name. Every name is safe as one component of a path."""
-        found = dict[str, Cid]()
-        for raw, cid in self._links(directory, 0):
-            if (name := checked_name(raw)) in found:
+        """Return a directory's entries by name. Every name is validated as a safe path component."""
+        cids = dict[str, Cid]()
+        for raw_name, cid in self._links(directory, 0):
+            if (name := checked_name(raw_name)) in cids:
                 raise ValueError(f"a directory has two entries called {name[:80]!a}")
-            found[name] = cid
-        return found
+            cids[name] = cid
+        return cids
 
     def write(self, node: UnixFsNode, target: Path, depth: int = 0) -> None:
         """Create `target`, which must not exist."""
@@ -79,9 +82,12 @@ class DagReader:
             self._copy(child, file, depth + 1)
 
     def _links(self, node: UnixFsNode, depth: int) -> Iterator[tuple[bytes, Cid]]:
-        """In a shard each name begins with the number of its bucket; a link with no more than that is a sub-shard."""
+        """Yield a directory's links, descending into shards.
+
+        In a shard, each name starts with its bucket number. A name that is only a bucket number links to a sub-shard.
+        """
         _check_depth(depth)
-        self._count(len(node.links) if node.type is NodeType.SHARD else 0)
+        self._count_blocks(len(node.links) if node.type is NodeType.SHARD else 0)
         prefix = len(f"{node.fanout - 1:X}") if node.type is NodeType.SHARD else 0
         yield from ((name[prefix:], cid) for name, cid in node.links if not prefix or len(name) != prefix)
         for shard in self._nodes([cid for name, cid in node.links if prefix and len(name) == prefix]):
@@ -90,22 +96,22 @@ class DagReader:
             yield from self._links(shard, depth + 1)
 
     def _nodes(self, cids: Sequence[Cid]) -> Iterator[UnixFsNode]:
-        self._count(len(cids))
+        self._count_blocks(len(cids))
         for first in range(0, len(cids), IPFS_PARALLEL_REQUESTS):
-            some = cids[first : first + IPFS_PARALLEL_REQUESTS]
-            yield from map(parse_block, some, self.pool.map(self._verified, some))
+            batch = cids[first : first + IPFS_PARALLEL_REQUESTS]
+            yield from map(parse_block, batch, self.pool.map(self._fetch_verified, batch))
 
     def _node(self, cid: Cid) -> UnixFsNode:
         return next(self._nodes([cid]))
 
-    def _verified(self, cid: Cid) -> bytes:
+    def _fetch_verified(self, cid: Cid) -> bytes:
         block = cid.digest if cid.hash_code == IDENTITY else self.get(cid)
         if not cid.matches(block):
             fix = "use your own Kubo, or another gateway that serves raw blocks"
             raise LocalError(f"the IPFS server sent bytes that do not match block {cid}", field="ipfs", fix=fix)
         return block
 
-    def _count(self, links: int) -> None:
+    def _count_blocks(self, links: int) -> None:
         self._blocks += links
         if self._blocks > self.max_blocks:
             fix = "add it to IPFS with larger chunks, or as fewer files"
@@ -119,12 +125,12 @@ class DagReader:
             raise LocalError("does not fit on the disk", field="ipfs", fix=f"free {size >> 20} MiB, or set TMPDIR")
 
 
-def checked_name(raw: bytes) -> str:
-    """A file name that cannot lead out of its directory. Raises ValueError."""
-    unsafe = any(byte < 0x20 or byte in b"/\\\x7f" for byte in raw)
-    if unsafe or raw in (b"", b".", b"..") or len(raw) > NAME_MAX_BYTES:
-        raise ValueError(f"{os.fsdecode(raw[:80])!a} cannot be the name of a file")
-    return os.fsdecode(raw)
+def checked_name(raw_name: bytes) -> str:
+    """Decode a file name. Raises ValueError if it is invalid or could escape its directory."""
+    unsafe = any(byte < 0x20 or byte in b"/\\\x7f" for byte in raw_name)
+    if unsafe or raw_name in (b"", b".", b"..") or len(raw_name) > NAME_MAX_BYTES:
+        raise ValueError(f"{os.fsdecode(raw_name[:80])!a} cannot be the name of a file")
+    return os.fsdecode(raw_name)
 
 
 def _check_depth(depth: int) -> None:

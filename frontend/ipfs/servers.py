@@ -1,4 +1,7 @@
-"""The user's own Kubo, or a gateway that the user names. There is no default gateway, and no redirect is followed."""
+"""Talks to the user's Kubo daemon or chosen IPFS gateway.
+
+There is no default gateway, and redirects are not followed.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +38,7 @@ _ADD_OPTIONS = {
     "trickle": "false",
     "pin": "true",
 }
-"""Whatever Kubo's own import settings are, these give the CID that `cid_of` gives."""
+"""Import options that make Kubo compute the same CID as `cid_of`, regardless of its configuration."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,65 +50,65 @@ class IpfsServer:
     sleep: Callable[[float], object] = time.sleep
 
     def __str__(self) -> str:
-        """Without the password that the URL may hold."""
+        """Describe the server, omitting any password in its URL."""
         host = urlsplit(self.url).netloc.rpartition("@")[2]
         return f"the IPFS gateway at {host}" if self.is_gateway else f"Kubo at {host}"
 
     def connect(self) -> httpx2.Client:
-        """A connection pool. Only a gateway on another machine is reached through the user's proxy."""
+        """Open a connection pool. The user's proxy settings apply only to a remote gateway."""
         remote = self.is_gateway and urlsplit(self.url).hostname not in ("localhost", "127.0.0.1", "::1")
         return httpx2.Client(timeout=IPFS_TIMEOUT_S, trust_env=remote, headers={"accept-encoding": "identity"})
 
     def block(self, http: httpx2.Client, cid: Cid) -> bytes:
-        """One block, not yet verified. Raises LocalError and TransientError."""
+        """Fetch one block, without verifying it. Raises LocalError or TransientError."""
         request: dict[str, Any] = {"method": "POST", "url": f"{self.url}/api/v0/block/get", "params": {"arg": str(cid)}}
         if self.is_gateway:
             request = {"method": "GET", "url": f"{self.url}/ipfs/{cid}", "params": {"format": "raw"}}
             request["headers"] = {"accept": "application/vnd.ipld.raw"}
-        return retry_blocking(lambda: self._ask(http, **request), CLIENT_DELAYS_S, self.sleep)
+        return retry_blocking(lambda: self._request(http, **request), CLIENT_DELAYS_S, self.sleep)
 
     def check_reachable(self) -> None:
-        """Raises LocalError unless Kubo's RPC API answers at this address."""
+        """Raise LocalError unless Kubo's RPC API answers at this address."""
         try:
             with self.connect() as http:
-                self._field(self._ask(http, "POST", f"{self.url}/api/v0/version"), "Version")
+                self._json_field(self._request(http, "POST", f"{self.url}/api/v0/version"), "Version")
         except TransientError as error:
             raise LocalError(str(error), field="pin", fix=START_KUBO) from None
         except LocalError as error:
             raise LocalError(error.message, field="pin", fix=START_KUBO) from None
 
     def pin(self, data: bytes | memoryview) -> str:
-        """Add and pin a result; returns its URI, which is the one in its receipt."""
+        """Add and pin a result, and return its URI, which matches the one in the receipt."""
         cid = cid_of(data)
         view = memoryview(data)
         boundary = cid  # data cannot contain its own hash
 
         def body() -> Iterator[bytes]:
             yield f'--{boundary}\r\nContent-Disposition: form-data; name="file"; filename="result"\r\n\r\n'.encode()
-            yield from (bytes(view[at : at + CHUNK_BYTES]) for at in range(0, len(view), CHUNK_BYTES))
+            yield from (bytes(view[offset : offset + CHUNK_BYTES]) for offset in range(0, len(view), CHUNK_BYTES))
             yield f"\r\n--{boundary}--\r\n".encode()
 
         def add() -> bytes:
             url = f"{self.url}/api/v0/add"
             headers = {"content-type": f"multipart/form-data; boundary={boundary}"}
-            return self._ask(http, "POST", url, params=_ADD_OPTIONS, headers=headers, content=body())
+            return self._request(http, "POST", url, params=_ADD_OPTIONS, headers=headers, content=body())
 
         with self.connect() as http:
-            added = self._field(retry_blocking(add, CLIENT_DELAYS_S, self.sleep), "Hash")
-        if added != cid:
-            message = f"{self} stored the result as {added[:80]!a}, and its receipt names {cid}"
+            added_cid = self._json_field(retry_blocking(add, CLIENT_DELAYS_S, self.sleep), "Hash")
+        if added_cid != cid:
+            message = f"{self} stored the result as {added_cid[:80]!a}, and its receipt names {cid}"
             raise LocalError(message, field="pin", fix="update Kubo")
         return f"ipfs://{cid}"
 
-    def _field(self, answer: bytes, name: str) -> str:
+    def _json_field(self, response: bytes, name: str) -> str:
         try:
-            return str(msgspec.json.decode(answer, type=dict[str, Any])[name])
+            return str(msgspec.json.decode(response, type=dict[str, Any])[name])
         except (msgspec.DecodeError, KeyError, RecursionError):
             raise LocalError(f"{self} does not answer like Kubo's RPC API", field="ipfs", fix=START_KUBO) from None
 
-    def _ask(self, http: httpx2.Client, method: str, url: str, **options: Any) -> bytes:
+    def _request(self, http: httpx2.Client, method: str, url: str, **options: Any) -> bytes:
         body = bytearray()
-        with self._errors_named(), http.stream(method, url, **options) as response:
+        with self._translate_errors(), http.stream(method, url, **options) as response:
             deadline = time.monotonic() + IPFS_TIMEOUT_S
             for piece in response.iter_raw():
                 body += piece
@@ -116,14 +119,14 @@ class IpfsServer:
                     raise httpx2.ReadTimeout("too slow")
         if response.status_code == 200:
             return bytes(body)
-        said = shortened(" ".join(body.decode("ascii", "replace").split()), 200)
-        message = f"{self} answers {response.status_code}: {said or response.reason_phrase!a}"
+        detail = shortened(" ".join(body.decode("ascii", "replace").split()), 200)
+        message = f"{self} answers {response.status_code}: {detail or response.reason_phrase!a}"
         if response.status_code in (429, 502, 503, 504):
             raise TransientError(message)
         raise LocalError(message, field="ipfs", fix="check the CID, and that this IPFS server has it or can find it")
 
     @contextmanager
-    def _errors_named(self) -> Iterator[None]:
+    def _translate_errors(self) -> Iterator[None]:
         try:
             yield
         except (httpx2.ConnectError, httpx2.InvalidURL) as error:
@@ -137,9 +140,9 @@ class IpfsServer:
 
 
 def find_kubo() -> IpfsServer | None:
-    """By the environment, or else by the file that a running daemon leaves in its repository."""
-    if named := os.environ.get(API):
-        return IpfsServer(_url_of(named, API))
+    """Locate Kubo from the environment, or else from the `api` file that a running daemon writes."""
+    if address := os.environ.get(API):
+        return IpfsServer(_url_of(address, API))
     file = Path(os.environ.get("IPFS_PATH") or "~/.ipfs").expanduser() / "api"
     try:
         return IpfsServer(_url_of(file.read_text(errors="replace"), str(file)))
@@ -148,9 +151,9 @@ def find_kubo() -> IpfsServer | None:
 
 
 def block_source() -> IpfsServer:
-    """Where datasets come from. Raises LocalError when the user has named no server and runs no Kubo."""
-    if named := os.environ.get(GATEWAY):
-        return IpfsServer(_url_of(named, GATEWAY).removesuffix("/ipfs"), is_gateway=True)
+    """Return the server to download datasets from. Raises LocalError if none is configured or running."""
+    if address := os.environ.get(GATEWAY):
+        return IpfsServer(_url_of(address, GATEWAY).removesuffix("/ipfs"), is_gateway=True)
     if (kubo := find_kubo()) is None:
         fix = f"{START_KUBO}, or {GATEWAY} to the URL of a gateway"
         raise LocalError("no local Kubo is running, and no gateway is configured", field="ipfs", fix=fix)
@@ -158,7 +161,7 @@ def block_source() -> IpfsServer:
 
 
 def reachable_kubo() -> IpfsServer:
-    """Where results are pinned. Raises LocalError unless it answers now, so call this before money moves."""
+    """Return the Kubo daemon that pins results. Raises LocalError if it is down, so call this before paying."""
     if (kubo := find_kubo()) is None:
         raise LocalError("no local Kubo is running", field="pin", fix=START_KUBO)
     kubo.check_reachable()
@@ -167,10 +170,10 @@ def reachable_kubo() -> IpfsServer:
 
 def _url_of(address: str, field: str) -> str:
     address = address.strip()
-    if found := _MULTIADDR.fullmatch(address):
-        host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(found[1], found[1])
-        scheme = "http" if found[3] in (None, "http") else "https"
-        return f"{scheme}://{f'[{host}]' if ':' in host else host}:{found[2]}"
+    if match := _MULTIADDR.fullmatch(address):
+        host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(match[1], match[1])
+        scheme = "http" if match[3] in (None, "http") else "https"
+        return f"{scheme}://{f'[{host}]' if ':' in host else host}:{match[2]}"
     if re.fullmatch(r"https?://(?:[^\s/\[\]]+|(?:[^\s/\[\]]*@)?\[[0-9a-fA-F:]+\](?::[0-9]+)?)(?:/[^\s?#]*)?", address):
         return address.rstrip("/")
     raise LocalError("is not a URL or a TCP multiaddress", field=field, fix="write it like http://127.0.0.1:5001")

@@ -1,6 +1,6 @@
-"""Other names for the settings of a training: those of Hugging Face's Trainer, and common short forms.
+"""Translates aliases of training settings: the names used by Hugging Face's Trainer, and common abbreviations.
 
-An alias has the meaning that it has where it comes from. Settings that nobody names keep our defaults.
+An alias keeps the meaning that it has in its original library. Omitted settings keep our defaults.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ SYNONYMS: Mapping[str, str] = {
     "evaluation_strategy": "eval_steps", "save_strategy": "save_steps", "load_best_model_at_end": "best",
     "metric_for_best_model": "best",
 }  # fmt: skip
-"""Each alias with the setting that it is about. Those in _TRANSLATED are more than another name."""
+"""Maps each alias to the setting that it affects. Aliases in _TRANSLATED also need their values converted."""
 _TRAINERS_SAVE_STEPS = 500
 _OWN_LOSS = "give loss=function, which takes (module, batch)"
 UNSUPPORTED: Mapping[str, str] = {
@@ -81,7 +81,7 @@ UNSUPPORTED: Mapping[str, str] = {
     "resume_from_checkpoint": "load its weights into the model",
     "callbacks": "leave it out; cyxnode.train(…, watch=function) receives the metrics",
 }
-"""Settings that would change the result, and what to do instead. They are accepted when switched off."""
+"""Unsupported settings that would change the result, with a suggested fix. They are accepted when disabled."""
 _OPTIM = {alias: name for name, kind in OPTIMIZERS.items() for alias in kind.trainer_names}
 
 
@@ -105,7 +105,8 @@ def _warmup_ratio(value: Any) -> Settings:
 
 
 def _optim(value: Any) -> Settings:
-    if not isinstance(value := _enum_value(value), str):
+    value = _enum_value(value)
+    if not isinstance(value, str):
         return {"optimizer": value}
     if value not in _OPTIM:
         raise LocalError(f"{value!r} is not supported", field="optim", fix=f"one of {', '.join(map(repr, _OPTIM))}")
@@ -116,8 +117,8 @@ def _optimizers(value: Any) -> Settings:
     if not isinstance(value, tuple | list) or len(value) != 2:
         raise LocalError("is not a pair", field="optimizers", fix="give (optimizer, scheduler)")
     optimizer, scheduler = value
-    stepped = {} if scheduler is None else {"scheduler": scheduler, "scheduler_interval": "step"}
-    return stepped | ({} if optimizer is None else {"optimizer": optimizer})
+    scheduler_settings = {} if scheduler is None else {"scheduler": scheduler, "scheduler_interval": "step"}
+    return scheduler_settings | ({} if optimizer is None else {"optimizer": optimizer})
 
 
 def _strategy(name: str, value: Any) -> Settings:
@@ -140,7 +141,7 @@ _TRANSLATED: Mapping[str, Callable[[Any], Settings]] = {
     "bf16": lambda value: {"precision": "bf16"} if flag("bf16", value) else {},
     "max_steps": lambda value: {} if type(value) is int and value == -1 else {"max_steps": value},
     "metric_for_best_model": _metric_for_best,
-    # these wait for all others
+    # The following are finished by `resolve_aliases`, once all other settings are known.
     "eval_strategy": partial(_strategy, "eval_strategy"),
     "evaluation_strategy": partial(_strategy, "eval_strategy"),
     "save_strategy": partial(_strategy, "save_strategy"),
@@ -151,22 +152,25 @@ _TRANSLATED: Mapping[str, Callable[[Any], Settings]] = {
 }
 
 
-def resolve_aliases(given: Mapping[str, Any]) -> Settings:
-    """The same settings under our names. Capitals count as small letters. Raises LocalError where two names say
-    different things, and for what is in UNSUPPORTED."""
-    found = Settings()
-    said_by = dict[str, str]()
+def resolve_aliases(options: Mapping[str, Any]) -> Settings:
+    """Return the settings under their canonical names.
+
+    All-uppercase names are treated as lowercase. Raises LocalError for conflicting aliases and for settings in
+    UNSUPPORTED.
+    """
+    result = Settings()
+    source_names = dict[str, str]()
 
     def put(name: str, settings: Settings) -> None:
         for setting, value in settings.items():
-            if setting in found and not _same(found[setting], value):
-                raise LocalError(f"conflicts with {said_by[setting]}", field=name, fix="give only one of the two")
-            found[setting] = value
-            said_by[setting] = name
+            if setting in result and not _same(result[setting], value):
+                raise LocalError(f"conflicts with {source_names[setting]}", field=name, fix="give only one of the two")
+            result[setting] = value
+            source_names[setting] = name
 
-    gpus = next((value for name, value in given.items() if SYNONYMS.get(name.lower(), name.lower()) == "gpus"), None)
-    gpus = getattr(given.get("recipe"), "gpus", 1) if gpus is None else gpus
-    for name, value in given.items():
+    gpus = next((value for name, value in options.items() if SYNONYMS.get(name.lower(), name.lower()) == "gpus"), None)
+    gpus = getattr(options.get("recipe"), "gpus", 1) if gpus is None else gpus
+    for name, value in options.items():
         key = name.lower() if name.isupper() else name
         if key == "per_device_train_batch_size" and type(value) is type(gpus) is int and gpus > 1:
             value *= gpus
@@ -174,67 +178,70 @@ def resolve_aliases(given: Mapping[str, Any]) -> Settings:
             put(name, _TRANSLATED[key](value) if key in _TRANSLATED else {SYNONYMS.get(key, key): value})
         elif value is not None and (key == "ignore_index" or value):
             raise LocalError("is not supported", field=name, fix=UNSUPPORTED[key])
-    if betas := [key for key in ("beta1", "beta2") if key in found]:
-        pair = found.get("betas")
+    if betas := [key for key in ("beta1", "beta2") if key in result]:
+        pair = result.get("betas")
         first, second = pair if isinstance(pair, tuple | list) and len(pair) == 2 else (0.9, 0.999)
-        put(said_by[betas[0]], {"betas": (found.pop("beta1", first), found.pop("beta2", second))})
+        put(source_names[betas[0]], {"betas": (result.pop("beta1", first), result.pop("beta2", second))})
     for strategy in ("eval_strategy", "save_strategy"):
-        if strategy in found:
-            put(said_by[strategy], _trainers_interval(found, strategy))
-    if "lr_scheduler_type" in found:
-        put(said_by["lr_scheduler_type"], _trainers_schedule(found))
-    if "lr_scheduler_kwargs" in found:
+        if strategy in result:
+            put(source_names[strategy], _trainers_interval(result, strategy))
+    if "lr_scheduler_type" in result:
+        put(source_names["lr_scheduler_type"], _trainers_schedule(result))
+    if "lr_scheduler_kwargs" in result:
         raise LocalError("is given without lr_scheduler_type", field="lr_scheduler_kwargs", fix="give that too")
-    return found
+    return result
 
 
-def _same(one: Any, other: Any) -> bool:
-    if isinstance(one, tuple | list) and isinstance(other, tuple | list):
-        return len(one) == len(other) and all(map(_same, one, other))
-    return one is other or (
-        isinstance(one, int | float | str) and isinstance(other, int | float | str) and one == other
+def _same(first: Any, second: Any) -> bool:
+    if isinstance(first, tuple | list) and isinstance(second, tuple | list):
+        return len(first) == len(second) and all(map(_same, first, second))
+    return first is second or (
+        isinstance(first, int | float | str) and isinstance(second, int | float | str) and first == second
     )
 
 
-def _trainers_interval(found: Settings, strategy: str) -> Settings:
-    """What `eval_strategy` or `save_strategy` stands for. It takes that out of `found`."""
-    kind = found.pop(strategy)
+def _trainers_interval(settings: Settings, strategy: str) -> Settings:
+    """Remove `eval_strategy` or `save_strategy` from `settings`, and return the equivalent settings."""
+    kind = settings.pop(strategy)
     name = strategy.replace("strategy", "steps")
-    if found.get(name) is None:
-        found.pop(name, None)
+    if settings.get(name) is None:
+        settings.pop(name, None)
     if kind == "epoch":
         return {name: "epoch"}
     if kind == "no":
-        if found.get("best"):
+        if settings.get("best"):
             raise LocalError('is "no", so there is no best checkpoint', field=strategy, fix='give "steps" or "epoch"')
         return {name: None} | ({"validation": 0} if name == "eval_steps" else {})
-    if name == "eval_steps" and name not in found:  # Trainer would take logging_steps
+    if name == "eval_steps" and name not in settings:  # Trainer would take logging_steps
         raise LocalError('is "steps", but eval_steps is not given', field=strategy, fix="give it too")
-    return {name: found.get(name, _TRAINERS_SAVE_STEPS)}
+    return {name: settings.get(name, _TRAINERS_SAVE_STEPS)}
 
 
-def _trainers_schedule(found: Settings) -> Settings:
-    """What `lr_scheduler_type` stands for. It takes the settings that belong to it out of `found`."""
-    kind = found.pop("lr_scheduler_type")
-    more = found.pop("lr_scheduler_kwargs", None)
-    if kind == "constant" and found.get("warmup"):
+def _trainers_schedule(settings: Settings) -> Settings:
+    """Remove `lr_scheduler_type` and its options from `settings`, and return the equivalent settings."""
+    kind = settings.pop("lr_scheduler_type")
+    scheduler_kwargs = settings.pop("lr_scheduler_kwargs", None)
+    if kind == "constant" and settings.get("warmup"):
         fix = 'give "constant_with_warmup"'
         raise LocalError('"constant" would ignore the warm-up', field="lr_scheduler_type", fix=fix)
-    if not more and kind in ("constant", "constant_with_warmup", "linear", "cosine"):
+    if not scheduler_kwargs and kind in ("constant", "constant_with_warmup", "linear", "cosine"):
         return {"schedule": kind.removesuffix("_with_warmup")}
     try:
         from transformers import SchedulerType, get_scheduler
     except ImportError:
         fix = 'install it, or give "linear", "cosine" or "constant"'
         raise LocalError(f"{kind!r} needs transformers", field="lr_scheduler_type", fix=fix) from None
-    if kind not in (known := [one.value for one in SchedulerType]):
-        raise LocalError(f"{kind!r:.60} is unknown", field="lr_scheduler_type", fix=f"one of {', '.join(known)}")
-    warmup = found.pop("warmup", 0)
-    found.pop("warmup_from_zero", None)
+    supported_types = [member.value for member in SchedulerType]
+    if kind not in supported_types:
+        raise LocalError(
+            f"{kind!r:.60} is unknown", field="lr_scheduler_type", fix=f"one of {', '.join(supported_types)}"
+        )
+    warmup = settings.pop("warmup", 0)
+    settings.pop("warmup_from_zero", None)
 
     def scheduler(optimizer: Optimizer, steps: int) -> LRScheduler:
-        rising = whole("warmup_steps", warmup_steps(warmup, steps), 0, steps)
-        made: LRScheduler = get_scheduler(kind, optimizer, rising, steps, more)
-        return made
+        warmup_count = whole("warmup_steps", warmup_steps(warmup, steps), 0, steps)
+        lr_scheduler: LRScheduler = get_scheduler(kind, optimizer, warmup_count, steps, scheduler_kwargs)
+        return lr_scheduler
 
     return {"scheduler": scheduler}

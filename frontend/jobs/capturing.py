@@ -30,7 +30,8 @@ def capture_training(
 ) -> CapturedTraining:
     """Capture a job's training step.
 
-    Raises LocalError. `data` holds the training and validation examples. `batch` and `capture_options` are passed to `capture`.
+    Raises LocalError. `data` holds the training and validation examples. `batch` and `capture_options` are passed to
+    `capture`.
     """
     optimizer = optimizer_object(recipe)
     warn_of_unused(recipe)

@@ -1,7 +1,7 @@
-"""From a job's data to its training set, its validation set and the batches that nodes train on.
+"""Turns a job's data into a training set, a validation set and a plan of batches.
 
-Whatever has to be decided is decided from the training data and reused. Changes that the user may not expect are
-warnings; routine ones are `notes`. Both come before any money moves.
+Encodings are derived from the training data and reused for other data. Surprising changes to the data cause warnings,
+and routine ones become `notes`. The user sees both before paying.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from .gpus import check_gpus, sharing_note, split_plan
 from .preview import Preview
 from .recipe import flag, whole
 
-_OWN_VALIDATION = "give validation=0 or a separate validation set"
+_VALIDATION_FIX = "give validation=0 or a separate validation set"
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,13 +49,13 @@ class TrainingData:
     train: Columns
     held_out: Columns | None
     plan: BatchPlan | None  # None: nodes shuffle `train` into batches of `batch_size`
-    batch_size: int  # on one GPU
+    batch_size: int  # The batch size per GPU.
     notes: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class TokenData:
-    """The data of a fine-tuning, which has planned its own batches."""
+    """The tokenized data of a fine-tuning job, with its batches already planned."""
 
     train: TokenBatches
     held_out: TokenBatches | None
@@ -65,25 +65,30 @@ class TokenData:
     def first_batches(self) -> TrainingData:
         """Return the first training and validation batch as columns, which show what inputs the model gets."""
         train = Columns(self.train.batch(0))
-        held_out = None if self.held_out is None else Columns(self.held_out.batch(0))
-        return TrainingData(train, held_out, None, train.rows, self.notes)
+        validation_set = None if self.held_out is None else Columns(self.held_out.batch(0))
+        return TrainingData(train, validation_set, None, train.rows, self.notes)
 
 
-def load_named(source: Any, target: str | None = None, **choices: Any) -> Columns:
-    """A source, or what is kept under that name; see `load`."""
-    return load(source_of(default_home(), source), target=target, **choices)
+def load_named(source: Any, target: str | None = None, **options: Any) -> Columns:
+    """Load a source with `load`, also accepting the name of a stored dataset."""
+    return load(source_of(default_home(), source), target=target, **options)
 
 
-def load_like(source: Any, train: Columns, *, with_target: bool, **choices: Any) -> Columns:
-    """A further source, read with the options that `train` was read with. It is not yet encoded like it."""
-    wanted = [*train.inputs, *filter(None, [train.target if with_target else None])]
-    wanted = wanted or (list(train) if with_target and not train.as_tuple else [])
-    choices["size"] = choices.get("size") or train.size
-    return load_named(source, keep=wanted or None, categorical=text_columns(train), learnt=train.target, **choices)
+def load_like(source: Any, train: Columns, *, with_target: bool, **options: Any) -> Columns:
+    """Load another source with the options used for `train`. The result still needs `encoded_like`."""
+    column_names = [*train.inputs, *filter(None, [train.target if with_target else None])]
+    column_names = column_names or (list(train) if with_target and not train.as_tuple else [])
+    options["size"] = options.get("size") or train.size
+    return load_named(
+        source, keep=column_names or None, categorical=text_columns(train), learnt=train.target, **options
+    )
 
 
 def training_encoding(job: Job) -> Columns | None:
-    """What a prediction needs to know of a job's data. None if that is the user's own code, or no longer at hand."""
+    """Return enough of a job's training data to encode prediction inputs in the same way.
+
+    Returns None if the data comes from a DataLoader or an iterator, or no longer exists.
+    """
     if job.target is not None:
         return with_pixels(load_job_data(job))
     source = source_of(default_home(), job.data)
@@ -93,7 +98,9 @@ def training_encoding(job: Job) -> Columns | None:
     first = next(
         pieces(
             source,
-            Reading(_names("inputs", job.inputs), size=job.size, categorical=job.categorical, **text_options(job)),
+            Reading(
+                _column_names("inputs", job.inputs), size=job.size, categorical=job.categorical, **text_options(job)
+            ),
         ),
         None,
     )
@@ -101,10 +108,10 @@ def training_encoding(job: Job) -> Columns | None:
 
 
 def load_job_data(job: Job, *, paired: bool = True) -> Columns:
-    """One pass over all of a job's data. Unless `paired`, its columns are not made into x and y yet."""
-    names = _names("inputs", job.inputs)
+    """Read all of a job's data once. With `paired=False`, the columns are not yet combined into `x` and `y`."""
+    names = _column_names("inputs", job.inputs)
     keep = None if names is None else [*names, *filter(None, [job.target])]
-    categorical = _names("categorical", job.categorical) or ()
+    categorical = _column_names("categorical", job.categorical) or ()
     options: dict[str, Any] = {"size": job.size, "categorical": categorical, "keep": keep, "learnt": job.target}
     columns = load_named(job.data, **options, **text_options(job))
     if job.size is not None and columns.size != height_and_width(job.size):
@@ -116,32 +123,43 @@ def load_job_data(job: Job, *, paired: bool = True) -> Columns:
 
 
 def training_data(job: Job) -> TrainingData:
-    """Read, split and draw. Raises LocalError for whatever could not be trained as it is."""
+    """Read and split a job's data, and plan its batches. Raises LocalError if the data cannot be trained on."""
     if job.gives_batch_size:
         whole("batch_size", job.batch_size, 1, 2**31)
     check_gpus(job)
     share = share_of(job.validation)
     if (splits := transformed_splits(job.data)) is not None:
-        data, held = splits
-        return training_data(replace(job, data=data, validation=held if share and held is not None else job.validation))
+        data, validation_split = splits
+        return training_data(
+            replace(
+                job,
+                data=data,
+                validation=validation_split if share and validation_split is not None else job.validation,
+            )
+        )
     if isinstance(job.data, DataLoader) and (has_indices(job.data) or not share):
-        recorded, held_out = _of_loader(job, share)
+        recording, validation_set = _read_loader(job, share)
     else:
         if isinstance(job.data, DataLoader) and not job.gives_batch_size:
             job = replace(job, batch_size=job.data.batch_size or job.batch_size)
-        recorded, held_out = _of_examples(job, share)
-    names = _names("inputs", job.inputs)
-    train = with_pixels(chosen(recorded.columns, job.target, names, _names("categorical", job.categorical) or ()))
+        recording, validation_set = _read_examples(job, share)
+    names = _column_names("inputs", job.inputs)
+    train = with_pixels(
+        chosen(recording.columns, job.target, names, _column_names("categorical", job.categorical) or ())
+    )
     if share is None:
-        held_out = load_like(job.validation, train, with_target=True, **text_options(job))
-    held_out = None if held_out is None else encoded_like(held_out, train)
-    for part in filter(None, (train, held_out)):
+        validation_set = load_like(job.validation, train, with_target=True, **text_options(job))
+    validation_set = None if validation_set is None else encoded_like(validation_set, train)
+    for part in filter(None, (train, validation_set)):
         check_finite(part)
-    plan = recorded.plan and recorded.plan.following(recorded.columns, train)
+    plan = recording.plan and recording.plan.following(recording.columns, train)
     batch_size = _batch_size_of(job, train.rows)
-    notes = [*_encoding_notes(train), *recorded.notes]
-    if plan is None and (rest := train.rows % (batch_size * training_length(job).accumulation)) not in (0, train.rows):
-        notes.append(f"each epoch drops {rest} random examples of {train.rows:,}, which do not fill the last step")
+    notes = [*_encoding_notes(train), *recording.notes]
+    if plan is None and (remainder := train.rows % (batch_size * training_length(job).accumulation)) not in (
+        0,
+        train.rows,
+    ):
+        notes.append(f"each epoch drops {remainder} random examples of {train.rows:,}, which do not fill the last step")
     if flag("trim_padding", job.trim_padding):
         if plan is not None:
             message = "does not apply to batches from a DataLoader or a random Dataset"
@@ -150,25 +168,29 @@ def training_data(job: Job) -> TrainingData:
         plan = trimmed_plan(train, batch_size, length.epochs_for(train.rows // batch_size), _seed_of(job))
     if (gpus := job.recipe.gpus) > 1:
         plan = plan and split_plan(plan, gpus)
-        notes.append(sharing_note(gpus, batch_size if plan is None else gpus * max(one[0][0] for one in plan.shapes)))
-    return TrainingData(train, held_out, plan, batch_size // gpus, tuple(notes))
+        notes.append(
+            sharing_note(gpus, batch_size if plan is None else gpus * max(shape[0][0] for shape in plan.shapes))
+        )
+    return TrainingData(train, validation_set, plan, batch_size // gpus, tuple(notes))
 
 
 def _batch_size_of(job: Job, rows: int) -> int:
-    """Of all GPUs together, for a training set of `rows` examples."""
-    if rows < (gpus := job.recipe.gpus) > 1:
+    """Return the batch size across all GPUs for a training set of `rows` examples."""
+    gpus = job.recipe.gpus
+    if gpus > 1 and rows < gpus:
         raise LocalError(f"is {gpus}, and there are only {rows} training examples", field="gpus", fix="take fewer")
     return min(int(job.batch_size), rows - rows % gpus)
 
 
 def with_pixels(train: Columns) -> Columns:
-    """With the decision whether its inputs, if they are bytes, are pictures."""
+    """Return `train` with `pixels` set according to whether its uint8 inputs are images."""
     return replace(train, pixels=are_pixels(train["x"])) if "x" in train and train["x"].dtype == np.uint8 else train
 
 
-def _of_loader(job: Job, share: float | None) -> tuple[Recorded, Columns | None]:
+def _read_loader(job: Job, share: float | None) -> tuple[Recorded, Columns | None]:
+    """Record a DataLoader's batches, after splitting off the fraction `share` as a validation set."""
     loader = job.data
-    held_out = None
+    validation_set = None
     notes = []
     if job.size is not None or job.categorical:
         fix = "leave it out, and change the examples in your Dataset"
@@ -182,64 +204,65 @@ def _of_loader(job: Job, share: float | None) -> tuple[Recorded, Columns | None]
         notes.append(f"batch_size={job.batch_size} replaces the DataLoader's own batches")
     if share:
         if not is_plain(loader.batch_sampler):
-            regrouped = "the batch sampler's batches are regrouped without the validation set"
-            warn("data", [f"{regrouped}; to keep them, {_OWN_VALIDATION}"])
-        loader, held = split_loader(loader, share)
-        held_out = load(held)
-        notes.append(f"{held_out.rows:,} examples are used for validation, and the sampler draws from the others")
-    # the split may leave a batch of one where the user's loop has none, and many models cannot take that
+            problem = "the batch sampler's batches are regrouped without the validation set"
+            warn("data", [f"{problem}; to keep them, {_VALIDATION_FIX}"])
+        loader, validation_source = split_loader(loader, share)
+        validation_set = load(validation_source)
+        notes.append(f"{validation_set.rows:,} examples are used for validation, and the sampler draws from the others")
+    # The split may create a batch of one that the user's loop never sees, and many models fail on such a batch.
     rows_min = 2 if share or any(isinstance(part, nn.BatchNorm1d) for part in job.model.modules()) else 1
-    distinct = {id(one): one for one in listeners}.values()
-    recorded = record_loader(loader, training_length(job), distinct, rows_min * job.recipe.gpus)
-    warn("data", recorded.columns.notes)
-    return replace(recorded, notes=(*notes, *recorded.notes)), held_out
+    distinct = {id(listener): listener for listener in listeners}.values()
+    recording = record_loader(loader, training_length(job), distinct, rows_min * job.recipe.gpus)
+    warn("data", recording.columns.notes)
+    return replace(recording, notes=(*notes, *recording.notes)), validation_set
 
 
-def _of_examples(job: Job, share: float | None) -> tuple[Recorded, Columns | None]:
-    """A source that is read once and split. A Dataset that draws anew is then read again for each further epoch."""
+def _read_examples(job: Job, share: float | None) -> tuple[Recorded, Columns | None]:
+    """Read a source once and split it. A Dataset with random augmentation is read again for each later epoch."""
     length = training_length(job)
     notes = list[str]()
     if isinstance(job.data, DataLoader):
         if length.max_steps is not None:
             message = "cannot be a fraction of a stream that may never end"
-            raise LocalError(message, field="validation", fix=_OWN_VALIDATION)
-        once = "a DataLoader over a stream is read once, split at random and shuffled into new batches"
-        warn("data", [f"{once}; to train on its own batches in each epoch, {_OWN_VALIDATION}"])
-    if (indexed := is_indexed_dataset(job.data)) and hasattr(job.data, "set_epoch"):
+            raise LocalError(message, field="validation", fix=_VALIDATION_FIX)
+        problem = "a DataLoader over a stream is read once, split at random and shuffled into new batches"
+        warn("data", [f"{problem}; to train on its own batches in each epoch, {_VALIDATION_FIX}"])
+    is_indexed = is_indexed_dataset(job.data)
+    if is_indexed and hasattr(job.data, "set_epoch"):
         job.data.set_epoch(0)
     before = random_state()
     columns = load_job_data(job, paired=False)
-    drew = random_state() != before
-    origins = origins_of(job.data) if indexed else None
-    held_out: Columns | None
+    used_rng = random_state() != before
+    origins = origins_of(job.data) if is_indexed else None
+    validation_set: Columns | None
     if share and origins is not None:
-        trained, held = split_rows(columns.rows, share, groups=origins)
-        train = columns.take(trained)
-        held_out = columns.take(held)
+        train_rows, validation_rows = split_rows(columns.rows, share, groups=origins)
+        train = columns.take(train_rows)
+        validation_set = columns.take(validation_rows)
     else:
-        train, held_out = split(columns, share or 0)
+        train, validation_set = split(columns, share or 0)
     if columns.held_out and not share:
         notes.append(f"the source's own validation set of {columns.held_out:,} examples is not used")
-    if held_out is not None and columns.source.lower().endswith(".txt"):
+    if validation_set is not None and columns.source.lower().endswith(".txt"):
         notes.append(
             "validation windows of a text overlap the training windows; for an unbiased loss, give a separate file"
         )
     batch_size = _batch_size_of(job, train.rows)
     if length.epochs_for(train.rows // batch_size) > 1:
-        if indexed and (drew or hasattr(job.data, "set_epoch") or differs_when_read_again(job.data, columns)):
+        if is_indexed and (used_rng or hasattr(job.data, "set_epoch") or differs_when_read_again(job.data, columns)):
             rows = np.arange(train.rows) if train.places is None else train.places - 1
-            recorded = record_dataset(job.data, train, rows, length, batch_size, _seed_of(job))
-            warn("data", recorded.columns.notes)
-            return replace(recorded, notes=(*notes, *recorded.notes)), held_out
+            recording = record_dataset(job.data, train, rows, length, batch_size, _seed_of(job))
+            warn("data", recording.columns.notes)
+            return replace(recording, notes=(*notes, *recording.notes)), validation_set
         if isinstance(job.data, IterableDataset):
             notes.append(
-                f"the stream is read once; to draw anew in each epoch, wrap a DataLoader and {_OWN_VALIDATION}"
+                f"the stream is read once; to draw anew in each epoch, wrap a DataLoader and {_VALIDATION_FIX}"
             )
-    return Recorded(train, None, tuple(notes)), held_out
+    return Recorded(train, None, tuple(notes)), validation_set
 
 
 def share_of(validation: Any) -> float | None:
-    """The share that is held out; None if validation data is given."""
+    """Return the validation fraction, or None if `validation` is a separate dataset."""
     if validation is None:
         return 0.0
     if isinstance(validation, bool) or not isinstance(validation, Real):
@@ -249,7 +272,7 @@ def share_of(validation: Any) -> float | None:
 
 
 def training_length(job: Job) -> TrainingLength:
-    """How long it trains. Raises LocalError."""
+    """Return the job's validated epoch and step settings. Raises LocalError."""
     recipe = job.recipe
     return TrainingLength(
         whole("epochs", recipe.epochs, 1, EPOCHS_MAX),
@@ -264,27 +287,27 @@ def _seed_of(job: Job) -> int:
 
 
 def text_options(job: Job) -> Mapping[str, Any]:
-    """How a job reads conversations."""
+    """Return the reader options for a job's conversations."""
     length = None if job.max_length is None else whole("max_length", job.max_length, 1, 2**20)
     return {"tokenizer": job.tokenizer, "length": length, "pad_to_length": False}
 
 
-def _names(setting: str, names: Any) -> Sequence[str] | None:
+def _column_names(setting: str, names: Any) -> Sequence[str] | None:
     if names is None:
         return None
-    listed = [names] if isinstance(names, str) or not hasattr(names, "__iter__") else list(names)
-    if not all(isinstance(name, str) for name in listed):
+    name_list = [names] if isinstance(names, str) or not hasattr(names, "__iter__") else list(names)
+    if not all(isinstance(name, str) for name in name_list):
         raise LocalError(f"{names!r:.60} is not allowed", field=setting, fix="a list of column names")
-    return listed
+    return name_list
 
 
 def _encoding_notes(train: Columns) -> list[str]:
     notes = []
-    if coded := [repr(name) for name, labels in train.inputs.items() if labels]:
-        notes.append(f"the text values of {some_of(coded)} reach the model as class indices, counted from 0")
+    if text_inputs := [repr(name) for name, labels in train.inputs.items() if labels]:
+        notes.append(f"the text values of {some_of(text_inputs)} reach the model as class indices, counted from 0")
     for name, labels in train.classes.items():
-        numbered = some_of([f"{label}={number}" for number, label in enumerate(labels)], 5)
-        notes.append(f"classes of {(train.target or name) if name == 'y' else name!r}: {numbered}")
+        class_list = some_of([f"{label}={number}" for number, label in enumerate(labels)], 5)
+        notes.append(f"classes of {(train.target or name) if name == 'y' else name!r}: {class_list}")
     if train.size is not None:
         notes.append(f"images are resized and center-cropped to {train.size[0]} x {train.size[1]} pixels")
     return notes

@@ -1,4 +1,4 @@
-"""`Job`: a training as its user describes it."""
+"""Defines `Job`, the user's description of a training job."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from .recipe import Recipe
 
 
 class _DefaultSize(int):
-    """A default that can be told from the same number given by the user."""
+    """Marks the default batch size, to distinguish it from the same number passed by the user."""
 
 
 _BATCH_SIZE: int = _DefaultSize(32)
@@ -38,22 +38,21 @@ class Job:
     """
 
     model: nn.Module
-    data: Any  # whatever `cyxnode data add` takes, and arrays, tables, a Dataset or a DataLoader of PyTorch
-    target: str | None = None  # of a table: the column that is to be learnt
-    inputs: Sequence[str] | None = None  # of a table: the columns to learn from; None for all others
-    categorical: Sequence[str] = ()  # of a table: columns that hold class names, even if those look like numbers
-    size: int | tuple[int, int] | None = None  # of picture files: the height and width that all get
-    max_length: int | None = None  # of conversations: the tokens at which longer ones are cut
-    trim_padding: bool = False  # for a causal language model: cut each batch behind its last label
-    tokenizer: ChatTokenizer | str | None = None  # of conversations: the model's, or its folder
+    data: Any
+    target: str | None = None
+    inputs: Sequence[str] | None = None
+    categorical: Sequence[str] = ()  # These columns hold class names, even if they look like numbers.
+    size: int | tuple[int, int] | None = None  # The height and width to which image files are resized.
+    max_length: int | None = None
+    trim_padding: bool = False  # Only for causal language models.
+    tokenizer: ChatTokenizer | str | None = None  # The model's tokenizer, or its folder.
     loss: Measure | Step | str | None = None
-    """A loss of PyTorch's, its name in LOSSES, or a function of the user's own: of (output, target), or of (module,
-    batch)."""
+    """A PyTorch loss, its name in LOSSES, or a custom function of (output, target) or of (module, batch)."""
     metrics: Sequence[str | Measure] | str | None = None
-    """By their names in METRICS and WHOLE_METRICS, or functions (output, target); None for what suits the targets."""
-    validation: Any = HELD_OUT  # a share of the data, or data of its own
-    batch_size: int = _BATCH_SIZE  # unless it is given, a DataLoader keeps its own
-    drawn_epochs: int | None = None  # of a Dataset or DataLoader: at most so many are drawn, and later ones repeat them
+    """Names from METRICS and WHOLE_METRICS, or functions of (output, target). None chooses by the targets."""
+    validation: Any = HELD_OUT
+    batch_size: int = _BATCH_SIZE  # If this is omitted, a DataLoader keeps its own batch size.
+    drawn_epochs: int | None = None
     recipe: Recipe = field(default_factory=Recipe)
 
     @property

@@ -1,4 +1,4 @@
-"""Whether a language model can learn to stop. A base model often ships a chat template that it was never trained on."""
+"""Checks that a language model can learn to stop. Base models often ship a chat template they were never trained on."""
 
 from __future__ import annotations
 
@@ -13,19 +13,21 @@ from ..capture.placeholders import Placeholder
 from ..datasets.notes import warn
 from ..readers.special_tokens import SpecialTokens
 
-_ROWS_COMPARED = 8  # of the output layer: each is downloaded if the weights are on a hub
-_ALIKE = 0.05  # distance between two rows, relative to their norm; rows that were never trained apart are far closer
+_ROWS_COMPARED = 8  # The number of output layer rows to compare. Each is downloaded if the weights are on the Hub.
+_SIMILARITY_THRESHOLD = (
+    0.05  # The relative distance below which two rows count as equal. Rows of untrained tokens are far closer.
+)
 
 
 def check_end_token(model: Any, tokenizer: Any) -> list[str]:
-    """Warns if a frozen output layer cannot tell the end-of-turn token from others. Returns notes."""
+    """Warn if a frozen output layer cannot distinguish the end-of-turn token. Returns notes for the user."""
     closing = SpecialTokens.of(tokenizer).closing
     head = model.get_output_embeddings() if closing and hasattr(model, "get_output_embeddings") else None
     if head is None:
         return []
     ids = tokenizer.convert_tokens_to_ids(list(closing))
-    frozen = not any(parameter.requires_grad for parameter in head.parameters())
-    if frozen and _is_untrained(head.weight, ids[0], tokenizer.added_tokens_decoder):
+    is_frozen = not any(parameter.requires_grad for parameter in head.parameters())
+    if is_frozen and _is_untrained(head.weight, ids[0], tokenizer.added_tokens_decoder):
         problem = (
             f"its output layer is frozen and cannot tell {closing[0]}, which ends each answer, from unused tokens, so "
             "it will not learn to stop; use the model's instruct variant, or a chat template that ends answers with "
@@ -39,23 +41,26 @@ def check_end_token(model: Any, tokenizer: Any) -> list[str]:
 
 
 def _is_untrained(weight: Tensor, token: int, special: dict[int, object]) -> bool:
-    """Tokens that never occurred get the same updates, so their rows end up alike."""
+    """Return whether a token's row nearly equals another row.
+
+    Tokens that never occurred in pretraining got the same updates, so their rows end up alike.
+    """
     count = len(weight)
     if weight.ndim != 2 or token >= count:
         return False
     nearby = {token - 1, token + 1, count - 1, *special} & set(range(count))
-    numbers = sorted({token, count - 1, *sorted(nearby, key=lambda one: abs(one - token))[:_ROWS_COMPARED]})
-    runs = [[number for _, number in run] for _, run in groupby(enumerate(numbers), lambda one: one[1] - one[0])]
-    found = [_rows(weight, run[0], len(run)) for run in runs]
-    if any(part is None for part in found):
+    token_ids = sorted({token, count - 1, *sorted(nearby, key=lambda item: abs(item - token))[:_ROWS_COMPARED]})
+    runs = [[number for _, number in run] for _, run in groupby(enumerate(token_ids), lambda item: item[1] - item[0])]
+    row_blocks = [_read_rows(weight, run[0], len(run)) for run in runs]
+    if any(part is None for part in row_blocks):
         return False
-    rows = torch.cat([part.float() for part in found if part is not None])
-    own = rows[numbers.index(token)]
-    return int(((rows - own).norm(dim=1) <= _ALIKE * own.norm()).sum()) > 1
+    rows = torch.cat([part.float() for part in row_blocks if part is not None])
+    token_row = rows[token_ids.index(token)]
+    return int(((rows - token_row).norm(dim=1) <= _SIMILARITY_THRESHOLD * token_row.norm()).sum()) > 1
 
 
-def _rows(weight: Tensor, first: int, count: int) -> Tensor | None:
-    """None if only their shape is known."""
+def _read_rows(weight: Tensor, first: int, count: int) -> Tensor | None:
+    """Return consecutive rows of a weight, downloading them if necessary, or None if only the shape is known."""
     if not isinstance(weight, Placeholder):
         return weight.detach()[first : first + count].cpu()
     from .hub_index import RemoteTensor

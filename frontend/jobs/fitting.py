@@ -1,5 +1,8 @@
-"""Joins module, data and loss into a step. Loss and metrics follow from the targets unless they are given: whole
-numbers are classes, others are values, and so are all that a single output is to tell."""
+"""Combines a module, its data and a loss into a training step.
+
+If no loss or metrics are given, they are inferred from the targets. Integer targets mean classification. Other targets,
+and any model with a single output, mean regression.
+"""
 
 from __future__ import annotations
 
@@ -21,63 +24,79 @@ from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ..datasets.targets import Aim, fit_targets, rows_where
 from .class_loss import class_loss_call
-from .loss import as_compared, compares, is_torchs, named_loss, reshaped, tells_classes, yes_from
-from .metrics import PERPLEXITY, Measure, ignoring, measures_of, of_yes_or_no
-from .module import main_output, output_of, output_shape, seen_by, takes
+from .loss import (
+    binary_threshold,
+    is_torch_loss,
+    named_loss,
+    needs_reshaped_targets,
+    takes_class_indices,
+    takes_output_and_target,
+    wrap_custom_loss,
+)
+from .metrics import PERPLEXITY, Measure, for_binary_outputs, ignoring, resolve_metrics
+from .module import accepts_columns, input_conversion, main_output, output_of, output_shape
 from .parts import Parts
 
 Step = Callable[[nn.Module, Mapping[str, Tensor]], Mapping[str, Tensor] | Tensor]
-"""From a module and a batch, its columns by name, to the loss, or to {'loss': …} with metrics."""
-_TRIED = 8  # examples from which it is told what a function of the user's own compares
+"""A function from a module and a batch of named columns to the loss, or to a dict of "loss" and metrics."""
+_PROBE_ROWS = 8  # The number of examples used to probe which arguments a custom loss takes.
 
 
 @dataclass(frozen=True, slots=True)
 class Fitted:
-    """The step to capture, targets that suit it, and metrics that are no part of it."""
+    """The step to capture, the data with targets converted for it, and the metrics computed outside it."""
 
     step: Step
     train: Columns
     held_out: Columns | None
     whole_metrics: Mapping[str, Measure | None]
-    """Those that need all held-out examples together; None for what follows from the loss."""
-    notes: tuple[str, ...] = ()  # on what the step does to the inputs
+    """Metrics that need the entire validation set. None marks a metric that is derived from the loss."""
+    notes: tuple[str, ...] = ()  # Notes for the user on how the step converts the inputs.
 
 
 def tensors_of(columns: Mapping[str, Array], rows: slice) -> dict[str, Tensor]:
-    """Some examples, as a step gets them."""
+    """Copy some rows of each column into CPU tensors."""
     return {name: aligned_copy(array[rows], torch.device("cpu")) for name, array in columns.items()}
 
 
 def fitted(
-    model: nn.Module, loss: Any, metrics: Sequence[str | Measure] | str | None, train: Columns, held_out: Columns | None
+    model: nn.Module,
+    loss: Any,
+    metrics: Sequence[str | Measure] | str | None,
+    train: Columns,
+    validation: Columns | None,
 ) -> Fitted:
-    """What is to be captured. Raises LocalError where model, loss and data do not belong together."""
+    """Build the step to capture. Raises LocalError if the model, loss and data are incompatible."""
     loss = named_loss(loss)
-    wanted = [metrics] if isinstance(metrics, str) else metrics
-    loss = as_compared(loss, model, tensors_of(train, slice(2)))
-    pairs = set(train) == {"x", "y"} and (train.as_tuple or (train["x"].ndim > 1 and not takes(model, train)))
-    if not pairs and (is_torchs(loss) or (loss is None and not takes(model, train))):
-        raise _without_targets(train)
-    if pairs and loss is not None and not is_torchs(loss):
-        batch = tensors_of(train, slice(_TRIED))
-        pairs = compares(loss, model, seen_by(model, batch["x"], pixels=bool(train.pixels))(batch["x"]), batch["y"])
-    if pairs:
-        return _compared(model, loss, wanted, train, held_out)
-    if not set(wanted or ()) <= {PERPLEXITY}:
+    metric_list = [metrics] if isinstance(metrics, str) else metrics
+    loss = wrap_custom_loss(loss, model, tensors_of(train, slice(2)))
+    is_paired = set(train) == {"x", "y"} and (
+        train.as_tuple or (train["x"].ndim > 1 and not accepts_columns(model, train))
+    )
+    if not is_paired and (is_torch_loss(loss) or (loss is None and not accepts_columns(model, train))):
+        raise _missing_targets_error(train)
+    if is_paired and loss is not None and not is_torch_loss(loss):
+        batch = tensors_of(train, slice(_PROBE_ROWS))
+        is_paired = takes_output_and_target(
+            loss, model, input_conversion(model, batch["x"], pixels=bool(train.pixels))(batch["x"]), batch["y"]
+        )
+    if is_paired:
+        return _fit_paired_loss(model, loss, metric_list, train, validation)
+    if not set(metric_list or ()) <= {PERPLEXITY}:
         fix = "return them with the loss: {'loss': …, 'accuracy': …}"
         raise LocalError("are for losses that compare outputs with targets", field="metrics", fix=fix)
-    own = loss or model_loss
+    step_loss = loss or model_loss
     if not train.as_tuple:
-        return Fitted(own, train, held_out, dict.fromkeys(map(str, wanted or ())))
+        return Fitted(step_loss, train, validation, dict.fromkeys(map(str, metric_list or ())))
 
-    @wraps(own)
+    @wraps(step_loss)
     def step(module: nn.Module, batch: Mapping[str, Tensor]) -> Mapping[str, Tensor] | Tensor:
-        return own(module, Parts(batch))
+        return step_loss(module, Parts(batch))
 
-    return Fitted(step, train, held_out, dict.fromkeys(map(str, wanted or ())))
+    return Fitted(step, train, validation, dict.fromkeys(map(str, metric_list or ())))
 
 
-def _without_targets(columns: Columns) -> LocalError:
+def _missing_targets_error(columns: Columns) -> LocalError:
     if not columns.as_tuple and len(columns) > 1:
         message = shortened(f"has no target column; its columns are {', '.join(columns)}", 200)
         return columns.refusal(message, f"name it, as target={list(columns)[-1]!r}")
@@ -86,54 +105,63 @@ def _without_targets(columns: Columns) -> LocalError:
 
 
 def model_loss(module: nn.Module, batch: Mapping[str, Tensor]) -> Tensor:
-    """Models that know their loss are asked for it, as those of transformers."""
-    found = getattr(module(**batch), "loss", None)
-    if not isinstance(found, Tensor):
+    """Return the loss that the model computes itself, as Transformers models do."""
+    loss = getattr(module(**batch), "loss", None)
+    if not isinstance(loss, Tensor):
         fix = "give loss=function, which takes (module, batch) and returns the loss"
         raise LocalError("is not given, and the model returns none", field="loss", fix=fix)
-    return found
+    return loss
 
 
-def _compared(
-    model: nn.Module, loss: Any, wanted: Sequence[str | Measure] | None, train: Columns, held_out: Columns | None
+def _fit_paired_loss(
+    model: nn.Module, loss: Any, metric_list: Sequence[str | Measure] | None, train: Columns, validation: Columns | None
 ) -> Fitted:
-    """A loss between outputs and targets."""
-    batch = tensors_of(train, slice(_TRIED))
-    seen = seen_by(model, batch["x"], pixels=bool(train.pixels))
-    # one example of shape () would pass for one feature
-    output = output_shape(model, seen(batch["x"][: 1 if train["x"].ndim > 1 else 2]))
-    whole = _are_classes(train["y"], output)
-    classed = tells_classes(loss) if is_torchs(loss) else whole
-    if loss is None and not classed:
-        _check_clear(train)
-    as_output = is_torchs(loss) or loss is None or classed
-    as_output = as_output or reshaped(loss, _output(model, seen(batch["x"])), batch["y"])
-    aim: Aim = "classes" if classed else "numbers"
-    ignored = _ignored_target(loss, output) if classed else IGNORED
-    train, held_out = (  # type: ignore[assignment]
-        one and (fit_targets(one, output, aim, ignored) if as_output else _numbers(one)) for one in (train, held_out)
+    """Build the step for a loss that takes (output, target)."""
+    batch = tensors_of(train, slice(_PROBE_ROWS))
+    conversion = input_conversion(model, batch["x"], pixels=bool(train.pixels))
+    # Probe scalar inputs with two examples, since one would be mistaken for a single feature.
+    output = output_shape(model, conversion(batch["x"][: 1 if train["x"].ndim > 1 else 2]))
+    looks_like_classes = _are_classes(train["y"], output)
+    is_classification = takes_class_indices(loss) if is_torch_loss(loss) else looks_like_classes
+    if loss is None and not is_classification:
+        _check_unambiguous_targets(train)
+    match_output = is_torch_loss(loss) or loss is None or is_classification
+    match_output = match_output or needs_reshaped_targets(loss, _output(model, conversion(batch["x"])), batch["y"])
+    aim: Aim = "classes" if is_classification else "numbers"
+    ignored = _ignored_target(loss, output) if is_classification else IGNORED
+
+    def convert_targets(columns: Columns) -> Columns:
+        return fit_targets(columns, output, aim, ignored) if match_output else _with_float_targets(columns)
+
+    train = convert_targets(train)
+    validation = validation and convert_targets(validation)
+    loss_function = loss or (functional.cross_entropy if is_classification else functional.mse_loss)
+    threshold = binary_threshold(loss)
+    measures, whole_metrics = resolve_metrics(
+        metric_list, threshold is not None or (is_classification and train["y"].dtype.kind == "i")
     )
-    chosen = loss or (functional.cross_entropy if classed else functional.mse_loss)
-    limit = yes_from(loss)
-    measures, whole_metrics = measures_of(wanted, limit is not None or (classed and train["y"].dtype.kind == "i"))
-    if limit is not None:
-        measures = {name: of_yes_or_no(one, limit) for name, one in measures.items()}
-        whole_metrics = {name: one and of_yes_or_no(one, limit) for name, one in whole_metrics.items()}
-    elif classed:
-        whole_metrics = {name: one and ignoring(one, ignored) for name, one in whole_metrics.items()}
-        if any(len(rows_where(one["y"], lambda y: y == ignored)) for one in (train, held_out) if one is not None):
-            measures = {name: ignoring(one, ignored) for name, one in measures.items()}
+    if threshold is not None:
+        measures = {name: for_binary_outputs(metric, threshold) for name, metric in measures.items()}
+        whole_metrics = {
+            name: metric and for_binary_outputs(metric, threshold) for name, metric in whole_metrics.items()
+        }
+    elif is_classification:
+        whole_metrics = {name: metric and ignoring(metric, ignored) for name, metric in whole_metrics.items()}
+        if any(len(rows_where(part["y"], lambda y: y == ignored)) for part in (train, validation) if part is not None):
+            measures = {name: ignoring(metric, ignored) for name, metric in measures.items()}
 
     def step(module: nn.Module, batch: Mapping[str, Tensor]) -> Mapping[str, Tensor]:
-        found = main_output(module(seen(batch["x"])))
+        prediction = main_output(module(conversion(batch["x"])))
         target = batch["y"]
-        return {"loss": chosen(found, target)} | {name: one(found, target) for name, one in measures.items()}
+        return {"loss": loss_function(prediction, target)} | {
+            name: metric(prediction, target) for name, metric in measures.items()
+        }
 
-    return Fitted(step, train, held_out, whole_metrics, seen.notes)
+    return Fitted(step, train, validation, whole_metrics, conversion.notes)
 
 
 def _ignored_target(loss: Any, output: tuple[int, ...]) -> int:
-    """The `ignore_index` of a loss, wherever in it that is given."""
+    """Return the `ignore_index` that a loss uses, even if it is only passed inside a custom function."""
     if loss is None:
         return IGNORED
     call = class_loss_call(lambda: loss(torch.zeros(2, *output), torch.zeros(2, *output[1:], dtype=torch.int64)))
@@ -142,28 +170,31 @@ def _ignored_target(loss: Any, output: tuple[int, ...]) -> int:
 
 def _output(model: nn.Module, x: Tensor) -> Tensor:
     with torch.no_grad():
-        found = output_of(model, x)
-    assert isinstance(found, Tensor), "output_shape has seen one"
-    return found
+        prediction = output_of(model, x)
+    assert isinstance(prediction, Tensor), "output_shape has already checked that the output is a tensor"
+    return prediction
 
 
 def _are_classes(y: Array, output: tuple[int, ...]) -> bool:
-    """Whether targets are class numbers, when no loss says so. A single output tells no classes apart; several for a
-    single target do nothing else, and then 0.0 and 1.0 are classes, too."""
+    """Infer whether the targets are class indices.
+
+    A single output cannot distinguish classes. Several outputs for a single target imply classes, so whole floats such
+    as 0.0 and 1.0 count as indices too.
+    """
     if output in ((), (1,)):
         return False
     return y.dtype.kind in "iub" or (y.dtype.kind == "f" and y[0].size == 1 and bool((y == np.round(y)).all()))
 
 
-def _check_clear(train: Columns) -> None:
-    """Raises LocalError for what could be yes and no as well as numbers: it is not guessed at."""
+def _check_unambiguous_targets(train: Columns) -> None:
+    """Raise LocalError for targets of 0 and 1, which could mean either binary classification or regression."""
     y = train["y"]
     if y.dtype.kind in "iub" and train.rows > 1 and set(np.unique(y).tolist()) == {0, 1}:
         message = "is not given, and targets of 0 and 1 may be binary labels or regression values"
         raise LocalError(message, field="loss", fix="torch.nn.functional.binary_cross_entropy_with_logits, or 'mse'")
 
 
-def _numbers(columns: Columns) -> Columns:
-    """Targets in their own shape, and as the numbers that outputs are."""
+def _with_float_targets(columns: Columns) -> Columns:
+    """Convert integer and boolean targets to float32, keeping their shape."""
     y = columns["y"]
     return replace(columns, arrays={**columns, "y": converted(y, np.float32) if y.dtype.kind in "iub" else y})

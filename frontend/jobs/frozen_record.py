@@ -1,8 +1,8 @@
-"""Lets a later command rebuild the frozen tensors of a job file, which a result leaves out.
+"""Lets a later command rebuild a job file's frozen tensors, which are not part of the job's result.
 
-They may be random. So `submit train` runs the file under a seed of its own, and the result has one further tensor with
-that seed and a fingerprint of each frozen tensor. Whatever loads the result runs the file under the same seed, and
-refuses it if a fingerprint differs all the same.
+Frozen tensors may be random. `submit train` therefore runs the file under a fresh seed, and adds a tensor to the result
+with that seed and a fingerprint of each frozen tensor. Loading the result runs the file under the same seed, and fails
+if a fingerprint still differs.
 """
 
 from __future__ import annotations
@@ -23,66 +23,80 @@ from ..capture.placeholders import has_numbers
 from .module import unsaved_tensors
 
 RECORD = "cyxnode:frozen"
-"""Rows of three float32: the seed, then for each tensor a hash of its name and shape, and two of its values."""
-_EXACT = 1 << 24  # float32 holds the whole numbers below it
-_SAMPLE = 4_096  # values of a tensor that count
-_ROUNDING = 1e-3  # another machine may compute a table of constants with other last bits
+"""The name of the record, a float32 tensor with three columns.
+
+The first row holds the seed. Each other row holds a hash of a tensor's name and shape, and its two-number fingerprint.
+"""
+_FLOAT32_INTEGER_LIMIT = 1 << 24  # Integers below this are exact in float32.
+_SAMPLE_SIZE = 4_096  # The approximate number of values sampled for a fingerprint.
+_TOLERANCE = 1e-3  # Another machine may round a table of constants differently.
 
 
 def new_seed() -> int:
-    """One that a record can hold. It is drawn by PyTorch, so a program that has seeded that stays reproducible."""
-    return int(torch.randint(_EXACT, ()))
+    """Draw a seed that fits in a record. PyTorch's generator is used, so a seeded program stays reproducible."""
+    return int(torch.randint(_FLOAT32_INTEGER_LIMIT, ()))
 
 
 @contextmanager
 def seeded(seed: int) -> Iterator[None]:
-    """Seeds the generators of PyTorch, numpy and Python, and gives the caller its own back afterwards."""
-    before = torch.get_rng_state(), np.random.get_state(), random.getstate()
+    """Temporarily seed the generators of PyTorch, NumPy and Python, and restore their states on exit."""
+    rng_states = torch.get_rng_state(), np.random.get_state(), random.getstate()
     torch.manual_seed(seed)
     np.random.seed(seed)
     random.seed(seed)
     try:
         yield
     finally:
-        torch.set_rng_state(before[0])
-        np.random.set_state(before[1])
-        random.setstate(before[2])
+        torch.set_rng_state(rng_states[0])
+        np.random.set_state(rng_states[1])
+        random.setstate(rng_states[2])
 
 
 @dataclass(frozen=True, slots=True)
 class FrozenRecord:
-    """Makes the record of a model whose job file has just run under `seed`; an `Attach` for `capture`."""
+    """An `Attach` callback for `capture` that builds the record of a model created under `seed`."""
 
     model: nn.Module
     seed: int
     has_own_seed: bool  # whether the file has replaced the seed of PyTorch
 
     def __call__(self, fixed: Mapping[str, Tensor]) -> dict[str, Tensor]:
-        saved = fixed.keys() & self.model.state_dict(keep_vars=True).keys()
-        # a result that has the whole state dict loads with strict=True, and keeps doing so unless it needs the seed
-        names = saved if self.has_own_seed else saved | {name for name, one in fixed.items() if one.numel() > 1}
+        saved_names = fixed.keys() & self.model.state_dict(keep_vars=True).keys()
+        # A complete state dict loads with strict=True, and a record would break that, so add one only if needed.
+        names = (
+            saved_names
+            if self.has_own_seed
+            else saved_names | {name for name, tensor in fixed.items() if tensor.numel() > 1}
+        )
         if not any(has_numbers(fixed[name]) for name in names):
             return {}
         registered = {name for name, _ in (*self.model.named_parameters(), *self.model.named_buffers())}
-        used = {name: one for name, one in _tensors(self.model).items() if name in fixed or name not in registered}
-        rows = [(self.seed, 0.0, 0.0), *((_key(name, one), *_fingerprint(one)) for name, one in used.items())]
+        recorded_tensors = {
+            name: tensor for name, tensor in _tensors(self.model).items() if name in fixed or name not in registered
+        }
+        rows = [
+            (self.seed, 0.0, 0.0),
+            *((_key(name, tensor), *_fingerprint(tensor)) for name, tensor in recorded_tensors.items()),
+        ]
         return {RECORD: torch.tensor(rows, dtype=torch.float32)}
 
 
 def recorded_seed(weights: Mapping[str, Array]) -> int | None:
-    """None if the result has no record."""
+    """Return the seed stored in a result, or None if the result has no record."""
     return int(rows[0][0]) if (rows := _rows(weights)) else None
 
 
 def check_frozen(model: nn.Module, weights: Mapping[str, Array]) -> None:
-    """Raises LocalError if a frozen tensor of the model is not the one that `weights` were trained with."""
-    recorded: dict[float, list[tuple[float, float]]] = {}
+    """Raise LocalError if a frozen tensor of the model is not the one that `weights` were trained with."""
+    fingerprints: dict[float, list[tuple[float, float]]] = {}
     for key, projection, norm in _rows(weights)[1:]:
-        recorded.setdefault(key, []).append((projection, norm))
+        fingerprints.setdefault(key, []).append((projection, norm))
     for name, tensor in _tensors(model).items():
-        if name not in weights and (known := recorded.get(_key(name, tensor))):
-            own = _fingerprint(tensor)
-            if not any(np.allclose(own, one, rtol=0, atol=_ROUNDING * one[1]) for one in known):
+        if name not in weights and (candidates := fingerprints.get(_key(name, tensor))):
+            fingerprint = _fingerprint(tensor)
+            if not any(
+                np.allclose(fingerprint, candidate, rtol=0, atol=_TOLERANCE * candidate[1]) for candidate in candidates
+            ):
                 message = "is frozen, so the weights file leaves it out, and it has other values than in the training"
                 fix = "build it as the training did; if it is random, give its generator a seed and train again"
                 raise LocalError(message, field=f"model.{name}", fix=fix)
@@ -91,24 +105,29 @@ def check_frozen(model: nn.Module, weights: Mapping[str, Array]) -> None:
 def _rows(weights: Mapping[str, Array]) -> list[list[float]]:
     if (record := weights.get(RECORD)) is None:
         return []
-    if record.dtype != np.float32 or record.shape[1:] != (3,) or not len(record) or not 0 <= record[0, 0] < _EXACT:
+    if (
+        record.dtype != np.float32
+        or record.shape[1:] != (3,)
+        or not len(record)
+        or not 0 <= record[0, 0] < _FLOAT32_INTEGER_LIMIT
+    ):
         raise LocalError(f"its tensor {RECORD} is damaged", field="weights", fix="give the file that the job produced")
     rows: list[list[float]] = record.tolist()
     return rows
 
 
 def _tensors(model: nn.Module) -> dict[str, Tensor]:
-    found = {**dict(model.named_parameters()), **dict(model.named_buffers()), **unsaved_tensors(model)}
-    return {name: one for name, one in found.items() if has_numbers(one) and one.layout == torch.strided}
+    tensors = {**dict(model.named_parameters()), **dict(model.named_buffers()), **unsaved_tensors(model)}
+    return {name: tensor for name, tensor in tensors.items() if has_numbers(tensor) and tensor.layout == torch.strided}
 
 
 def _key(name: str, tensor: Tensor) -> int:
-    return zlib.crc32(f"{name} {list(tensor.shape)}".encode()) % _EXACT
+    return zlib.crc32(f"{name} {list(tensor.shape)}".encode()) % _FLOAT32_INTEGER_LIMIT
 
 
 def _fingerprint(tensor: Tensor) -> tuple[float, float]:
-    """A projection and the norm of some of its values."""
+    """Return a fixed projection and the norm of a sample of the tensor's values."""
     flat = tensor.detach().flatten()
-    sample = flat[:: len(flat) // _SAMPLE | 1].cpu()
+    sample = flat[:: len(flat) // _SAMPLE_SIZE | 1].cpu()
     values = (sample.abs() if sample.is_complex() else sample).float().nan_to_num().double().asinh()
     return float(values @ torch.arange(len(values), dtype=torch.float64).square().cos()), float(values.norm())

@@ -1,4 +1,4 @@
-"""Replaces what a graph cannot hold in a model of transformers: its experts, linear attention and LongRoPE.
+"""Replaces the layers of a Transformers model that cannot be captured: experts, linear attention and LongRoPE.
 
 The model computes the same function afterwards, and keeps the names of its weights.
 """
@@ -19,31 +19,31 @@ _DELTA_NETS = ("Qwen3_5GatedDeltaNet", "Qwen3_5MoeGatedDeltaNet")
 
 
 def fuse_layers(model: nn.Module) -> None:
-    """In place. A model without such layers stays as it is."""
-    for part in model.modules():
-        if is_experts(part):
-            part.forward = MethodType(_experts, part)
-        elif type(part).__name__ in _DELTA_NETS:
-            part.forward = MethodType(_delta_net, part)
-        elif getattr(part, "rope_type", None) == "longrope" and "inv_freq" in part._buffers:
-            part.forward = MethodType(_long_rope, part)
+    """Replace the `forward` of every such layer in place. Other layers are not changed."""
+    for module in model.modules():
+        if is_experts(module):
+            module.forward = MethodType(_experts, module)
+        elif type(module).__name__ in _DELTA_NETS:
+            module.forward = MethodType(_delta_net, module)
+        elif getattr(module, "rope_type", None) == "longrope" and "inv_freq" in module._buffers:
+            module.forward = MethodType(_long_rope, module)
 
 
-def is_experts(part: nn.Module) -> bool:
-    """Whether it holds the gated experts of one layer, in transformers' common form."""
-    flags = vars(part)
+def is_experts(module: nn.Module) -> bool:
+    """Return whether a module holds one layer's gated experts in the standard Transformers layout."""
+    flags = vars(module)
     return bool(flags.get("has_gate")) and "is_transposed" in flags and not flags.get("has_post_expert_norm")
 
 
-def _long_rope(self: Any, *args: Any, **named: Any) -> Any:
-    """transformers keeps each batch's frequencies in the module. On a copy, they do not become training state."""
+def _long_rope(self: Any, *args: Any, **kwargs: Any) -> Any:
+    """Run LongRoPE on a copy of the module, so that its cached frequencies do not become training state."""
     scratch = copy(self)
     scratch._buffers = self._buffers | {"inv_freq": self.inv_freq.clone()}
-    return type(self).forward(scratch, *args, **named)
+    return type(self).forward(scratch, *args, **kwargs)
 
 
 def _experts(self: Any, hidden_states: Tensor, top_k_index: Tensor, top_k_weights: Tensor) -> Tensor:
-    (tokens, chosen) = top_k_index.shape
+    (tokens, top_k) = top_k_index.shape
     experts = top_k_index.reshape(-1)
 
     def project(rows: Tensor, name: str) -> Tensor:
@@ -51,29 +51,29 @@ def _experts(self: Any, hidden_states: Tensor, top_k_index: Tensor, top_k_weight
         result: Tensor = fused_expert_linear(rows, weight.mT if self.is_transposed else weight, experts)
         return result + getattr(self, f"{name}_bias")[experts] if self.has_bias else result
 
-    rows = hidden_states[:, None].expand(-1, chosen, -1).reshape(tokens * chosen, -1)
+    rows = hidden_states[:, None].expand(-1, top_k, -1).reshape(tokens * top_k, -1)
     results = project(self._apply_gate(project(rows, "gate_up_proj")), "down_proj")
-    return (results.view(tokens, chosen, -1) * top_k_weights[..., None]).sum(1).to(hidden_states.dtype)
+    return (results.view(tokens, top_k, -1) * top_k_weights[..., None]).sum(1).to(hidden_states.dtype)
 
 
-def _delta_net(self: Any, hidden_states: Tensor, attention_mask: Tensor | None = None, **named: Any) -> Tensor:
-    """Neither the convolution nor the state reaches back beyond a position 0, so rows may be packed."""
-    caches = (named.get("cache"), named.get("cache_params"))
-    if not self.training and not torch.is_grad_enabled() and any(one is not None for one in caches):  # generation
-        own: Tensor = type(self).forward(self, hidden_states, attention_mask=attention_mask, **named)
-        return own
+def _delta_net(self: Any, hidden_states: Tensor, attention_mask: Tensor | None = None, **kwargs: Any) -> Tensor:
+    """Run a gated delta net whose convolution and state reset at each position 0, so that rows can be packed."""
+    caches = (kwargs.get("cache"), kwargs.get("cache_params"))
+    if not self.training and not torch.is_grad_enabled() and any(cache is not None for cache in caches):  # generation
+        original_output: Tensor = type(self).forward(self, hidden_states, attention_mask=attention_mask, **kwargs)
+        return original_output
     rows, tokens, _ = hidden_states.shape
     unpacked = torch.arange(tokens, device=hidden_states.device).expand(rows, tokens)
-    positions = named["packed"][0] if "packed" in named else unpacked  # as `ModelLoss` passes them
+    positions = kwargs["packed"][0] if "packed" in kwargs else unpacked  # as `ModelLoss` passes them
     if attention_mask is not None:
         hidden_states = (hidden_states * attention_mask[:, :, None]).to(hidden_states.dtype)
 
     projected = self.in_proj_qkv(hidden_states)
     taps = self.conv1d.weight[:, 0].float().unbind(1)
     mixed = projected * taps[-1]
-    for back in range(1, min(len(taps), tokens)):
-        earlier = functional.pad(projected[:, :-back], (0, 0, back, 0)).masked_fill(positions[..., None] < back, 0)
-        mixed = mixed + earlier * taps[-1 - back]
+    for lag in range(1, min(len(taps), tokens)):
+        earlier = functional.pad(projected[:, :-lag], (0, 0, lag, 0)).masked_fill(positions[..., None] < lag, 0)
+        mixed = mixed + earlier * taps[-1 - lag]
     query, key, value = torch.split(functional.silu(mixed), [self.key_dim, self.key_dim, self.value_dim], -1)
 
     def normalized(x: Tensor) -> Tensor:

@@ -1,4 +1,4 @@
-"""Makes a `Job` of a `GraphJobRequest`."""
+"""Converts a `GraphJobRequest` into a `Job`."""
 
 from __future__ import annotations
 
@@ -23,12 +23,18 @@ from .settings import RECIPE_NAMES, job_and_rest, nearest
 
 _COLUMN_NAMES = frozenset({"target", "inputs", "categorical"})
 HYPERPARAMETERS = RECIPE_NAMES | _COLUMN_NAMES | {"batch_size", "loss", "metrics", "validation", "size", "patience"}
-"""A request may come from a stranger, so none of these names a file."""
+"""The settings that a request may contain.
+
+Requests may be untrusted, so no setting names a file. `patience` counts evaluations, not epochs.
+"""
 _DEVICES = {"any": "", "": "", "cpu": "cpu", "cuda": "cuda", "gpu": "cuda"}
 
 
 def graph_job(request: GraphJobRequest) -> tuple[Job, dict[str, Any]]:
-    """The job, and its terms as `terms_of` takes them. The caller vouches for `dataset_uri`. Raises LocalError."""
+    """Return the job and its terms, in the form that `terms_of` accepts.
+
+    Raises LocalError. The caller must have checked that `dataset_uri` is safe to read.
+    """
     if request.job_type.lower() not in ("training", "train"):
         raise LocalError("is not a job type that a model graph supports", field="job_type", fix='write "training"')
     graph = parse_graph(request.model_definition)
@@ -52,7 +58,7 @@ def graph_job(request: GraphJobRequest) -> tuple[Job, dict[str, Any]]:
 
 
 def _with_classes_last(job: Job, graph: JsonGraph) -> Job:
-    """A graph has its classes in the last dimension, and PyTorch's cross entropy expects them in the second."""
+    """Adapt the loss for sequence outputs: a graph puts classes last, but PyTorch expects them in dimension 1."""
     if len(graph.output_shape) == 1 or job.loss not in (None, "cross_entropy"):
         return job
     if job.loss is None and graph.input_dtype != "int64":
@@ -71,18 +77,24 @@ def _sequence_loss(module: nn.Module, batch: Mapping[str, Tensor]) -> dict[str, 
     return {"loss": functional.cross_entropy(logits, targets), "accuracy": accuracy}
 
 
-def _settings(given: dict[str, Any]) -> dict[str, Any]:
-    settings = resolve_aliases({name: one if name in _COLUMN_NAMES else _typed(one) for name, one in given.items()})
+def _settings(hyperparameters: dict[str, Any]) -> dict[str, Any]:
+    settings = resolve_aliases(
+        {
+            name: raw_value if name in _COLUMN_NAMES else _parse_string(raw_value)
+            for name, raw_value in hyperparameters.items()
+        }
+    )
     for name in sorted(settings.keys() - HYPERPARAMETERS):
-        fix = f"rename it to {near}" if (near := nearest(name, HYPERPARAMETERS)) else "leave it out; see docs/graph.md"
+        suggestion = nearest(name, HYPERPARAMETERS)
+        fix = f"rename it to {suggestion}" if suggestion else "leave it out; see docs/graph.md"
         raise LocalError("is not a hyperparameter", field=ascii(name[:60])[1:-1], fix=fix)
     if type(settings.get("validation", 0)) not in (int, float):
         raise LocalError("is not a fraction of the data", field="validation", fix="a number from 0 to below 1")
     return {name: tuple(value) if isinstance(value, list) else value for name, value in settings.items()}
 
 
-def _typed(value: Any) -> Any:
-    """Clients whose maps hold only strings send "0.001" and "true"."""
+def _parse_string(value: Any) -> Any:
+    """Parse a string as JSON if possible, since clients with string-only maps send "0.001" and "true"."""
     if isinstance(value, str):
         with suppress(ValueError, RecursionError):
             return json.loads(value)

@@ -1,4 +1,4 @@
-"""What a repository on Hugging Face holds, from its metadata and safetensors headers. No weights are downloaded.
+"""Lists the tensors of a Hugging Face repository from its safetensors headers, without downloading the weights.
 
 The user's token is sent only for a gated repository, so the buyer sees exactly what a node with access will see.
 """
@@ -39,7 +39,7 @@ except ImportError:
 WEIGHTS = "model.safetensors"
 PARALLEL_REQUESTS = 8
 _INDEX = ".index.json"
-_SKIPPED_MAX_BYTES = 64 << 20  # before a range, where the hub sends the whole file
+_SKIPPED_MAX_BYTES = 64 << 20  # The most that is read and discarded when a server ignores the Range header.
 _RANK_MAX = 64  # PyTorch's own limit
 _Size = Annotated[int, Meta(ge=0, le=STORED_MAX_BYTES)]
 
@@ -53,7 +53,7 @@ class RemoteFile:
     path: str
     sha256: bytes
     size: int
-    header: bytes = field(repr=False)  # all that comes before the first tensor
+    header: bytes = field(repr=False)  # All bytes before the first tensor.
     gated: bool = False
 
     def __deepcopy__(self, memo: object) -> RemoteFile:
@@ -62,7 +62,7 @@ class RemoteFile:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class RemoteTensor:
-    """One tensor in such a file."""
+    """The location, dtype and shape of a tensor in a `RemoteFile`."""
 
     file: RemoteFile
     name: str
@@ -72,16 +72,16 @@ class RemoteTensor:
 
     @property
     def nbytes(self) -> int:
-        """Its size in the file."""
+        """The tensor's size in bytes."""
         return math.prod(self.shape) * TYPES[self.dtype].itemsize
 
     @property
     def parts(self) -> tuple[RemoteTensor, ...]:
-        """Itself; a `StackedTensor` has several."""
+        """A tuple of just this tensor, for compatibility with `StackedTensor`."""
         return (self,)
 
     def download(self) -> bytes:
-        """Its bytes alone. Raises LocalError or TransientError."""
+        """Download only this tensor's bytes. Raises LocalError or TransientError."""
         with _errors_explained(self.file.repository):
             return _read_part(self.file, self.offset, self.nbytes)
 
@@ -103,8 +103,10 @@ class _ShardIndex(msgspec.Struct):
 
 
 def read_index(repository: str, revision: str = "main", weights: str = WEIGHTS) -> dict[str, RemoteTensor]:
-    """The tensors by name in the file `weights`, or in the shards that its `.index.json` lists. Raises LocalError, or
-    TransientError when the hub does not answer."""
+    """Return the tensors by name in the file `weights`, or in the shards that its `.index.json` lists.
+
+    Raises LocalError, or TransientError if the Hub does not respond.
+    """
     if not isinstance(repository, str) or not re.match(REPOSITORY_PATTERN, repository):
         raise LocalError(f"{repository!r} is not a repository", field="hub", fix="give OWNER/NAME, as on Hugging Face")
     with _errors_explained(repository):
@@ -118,20 +120,23 @@ def read_index(repository: str, revision: str = "main", weights: str = WEIGHTS) 
 
 
 def download_file(file: RemoteFile | HubFile) -> Path:
-    """The whole file, in the cache that `from_pretrained` uses too. Raises LocalError or TransientError."""
+    """Download a whole file into the cache shared with `from_pretrained`. Raises LocalError or TransientError."""
     with _errors_explained(file.repository):
         return Path(hf.hf_hub_download(file.repository, file.path, revision=file.revision, token=bool(file.gated)))
 
 
 def read_access_key(order: AnyOrder) -> bytes:
-    """What proves to nodes that this user can read the order's gated files. Raises LocalError or TransientError."""
+    """Compute the key that proves to nodes that the user can read the order's gated files.
+
+    Raises LocalError or TransientError.
+    """
     samples = [(file, *sample) for file in order.gated_files for sample in file.samples(order.secret)]
     with _errors_explained(order.gated_files[0].repository), ThreadPoolExecutor(PARALLEL_REQUESTS) as pool:
         return access_key(pool.map(lambda sample: _read_part(*sample), samples))
 
 
 def no_access(repository: str) -> LocalError:
-    """The refusal of a gated repository."""
+    """Return the error for a gated repository that the user cannot read."""
     fix = f"request access on {hf.constants.ENDPOINT}/{repository}"
     if hf.get_token() is None:
         return NoAccess(f"{repository} is gated", field="model", fix=f"{fix}, and log in with `hf auth login`")
@@ -168,12 +173,12 @@ def _read_file(repository: str, revision: str, path: str, gated: bool) -> Remote
     name = f"{repository}/{path[:200]}"
     if not re.match(PATH_PATTERN, path):
         raise LocalError(f"nodes do not fetch a file named {name}", field="hub", fix="name a .safetensors file")
-    facts = hf.get_hf_file_metadata(
+    metadata = hf.get_hf_file_metadata(
         hf.hf_hub_url(repository, path, revision=revision), token=gated, timeout=HUB_TIMEOUT_S, retry_on_errors=True
     )
-    commit = facts.commit_hash or ""
-    digest = facts.etag or ""
-    size = facts.size or 0
+    commit = metadata.commit_hash or ""
+    digest = metadata.etag or ""
+    size = metadata.size or 0
     if not re.fullmatch(r"[0-9a-f]{64}", digest) or not re.fullmatch(r"[0-9a-f]{40}", commit):
         raise LocalError(
             f"the hub names no SHA-256 and commit for {name}", field="hub", fix="store it with Git LFS or Xet"
@@ -194,35 +199,36 @@ def _read_part(file: RemoteFile | HubFile, start: int, count: int) -> bytes:
 
 
 def _read_range(url: str, start: int, count: int, gated: bool) -> bytes:
-    """`huggingface_hub` retries until a response begins; one that breaks off is resumed here."""
+    """Download a byte range, resuming interrupted responses. `huggingface_hub` only retries until a response starts."""
     data = bytearray()
-    pauses = iter(HUB_PAUSES_S)
-    while (had := len(data)) < count:
-        headers = {"Range": f"bytes={start + had}-{start + count - 1}", "Accept-Encoding": "identity"}
+    retry_delays = iter(HUB_PAUSES_S)
+    while (received_bytes := len(data)) < count:
+        headers = {"Range": f"bytes={start + received_bytes}-{start + count - 1}", "Accept-Encoding": "identity"}
         headers |= hf.utils.build_hf_headers(token=gated)  # httpx drops the token at a redirect to another host
         with hf.utils.http_stream_backoff("GET", url, headers=headers, timeout=HUB_TIMEOUT_S) as response:
             hf.utils.hf_raise_for_status(response)
-            at = start + had if response.status_code == 206 else 0  # a server may ignore Range
-            if start + had - at > _SKIPPED_MAX_BYTES:
+            offset = start + received_bytes if response.status_code == 206 else 0  # a server may ignore Range
+            if start + received_bytes - offset > _SKIPPED_MAX_BYTES:
                 fix = "set HF_ENDPOINT to one that does"
                 raise LocalError("the hub does not support range requests", field="hub", fix=fix)
             with suppress(httpx2.TransportError):
                 for piece in response.iter_bytes():
-                    data += piece[max(0, start + len(data) - at) : start + count - at]
-                    if (at := at + len(piece)) > start + count:
+                    data += piece[max(0, start + len(data) - offset) : start + count - offset]
+                    offset += len(piece)
+                    if offset > start + count:
                         break
         if len(data) < count:
-            pauses = iter(HUB_PAUSES_S) if len(data) > had else pauses
-            if (pause_s := next(pauses, None)) is None:
+            retry_delays = iter(HUB_PAUSES_S) if len(data) > received_bytes else retry_delays
+            if (delay_s := next(retry_delays, None)) is None:
                 raise OSError("its responses break off")
-            time.sleep(pause_s)
+            time.sleep(delay_s)
     return bytes(data)
 
 
 def _tensors_in(file: RemoteFile) -> Iterator[RemoteTensor]:
-    """Those of a dtype that nodes know."""
+    """Yield the file's tensors whose dtype nodes support."""
     try:
-        table = read_json(file.header[8:].decode())  # as the format has it: UTF-8, and no name twice
+        table = read_json(file.header[8:].decode())  # The format requires UTF-8 and unique names.
         if isinstance(table, dict):
             table.pop("__metadata__", None)
         entries = msgspec.convert(table, dict[str, _Entry])

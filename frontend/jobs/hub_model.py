@@ -1,4 +1,4 @@
-"""`from_hub` and `link_to_hub`: models whose frozen weights nodes fetch from Hugging Face, and not from the buyer."""
+"""Implements `from_hub` and `link_to_hub`, which let nodes fetch frozen weights directly from Hugging Face."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from .hub_weights import FLOAT_TYPES, LINK
 from .model_notes import LOADED
 
 Module = TypeVar("Module", bound=nn.Module)
-_LOAD_IT = "load the model yourself, and call cyxnode.link_to_hub(model, repository)"
+_LOAD_LOCALLY_FIX = "load the model yourself, and call cyxnode.link_to_hub(model, repository)"
 
 
 def from_hub(
@@ -47,15 +47,15 @@ def from_hub(
 
     Raises LocalError, or TransientError when the hub does not answer.
     """
-    if dtype is not None and _name(dtype) not in FLOAT_TYPES:
+    if dtype is not None and _dtype_name(dtype) not in FLOAT_TYPES:
         raise LocalError(f"{dtype!r} is not allowed", field="dtype", fix="torch.float32, bfloat16 or float16")
     for name in config.keys() & {"token", "trust_remote_code", "gguf_file", "quantization_config"}:
         if config.pop(name):
-            raise LocalError("is not supported by from_hub", field=name, fix=f"leave it out, or {_LOAD_IT}")
+            raise LocalError("is not supported by from_hub", field=name, fix=f"leave it out, or {_LOAD_LOCALLY_FIX}")
     folder = f"{config['subfolder']}/" if config.get("subfolder") and "/" not in weights else ""
     index = _index(repository, revision, folder + weights)
-    make = getattr(architecture, "from_config", None) or getattr(architecture, "_from_config", None)
-    if make is None:
+    factory = getattr(architecture, "from_config", None) or getattr(architecture, "_from_config", None)
+    if factory is None:
         if config or not callable(architecture) or isinstance(architecture, nn.Module):
             fix = "give a model class of transformers, or a function without arguments that builds the module"
             raise LocalError("cannot be built with these arguments", field="architecture", fix=fix)
@@ -63,11 +63,11 @@ def from_hub(
     else:
         file = next(iter(index.values())).file
         settings = _configuration(architecture, file, config)
-        if weights == WEIGHTS and (named := getattr(settings, "transformers_weights", None)):
-            index = _index(repository, file.revision, folder + named.removesuffix(".index.json"))
+        if weights == WEIGHTS and (weights_name := getattr(settings, "transformers_weights", None)):
+            index = _index(repository, file.revision, folder + weights_name.removesuffix(".index.json"))
         dtype = dtype or _default_dtype(settings, index)
-        model = _without_weights(lambda: make(settings, dtype=dtype))
-    _fill(model, index, dtype, [load] if isinstance(load, str) else load)
+        model = _without_weights(lambda: factory(settings, dtype=dtype))
+    _fill_weights(model, index, dtype, [load] if isinstance(load, str) else load)
     return model
 
 
@@ -78,17 +78,17 @@ def _index(repository: str, revision: str, weights: str) -> dict[str, RemoteTens
 
 
 def shapes_only(build: Callable[[], object]) -> nn.Module:
-    """What `build` returns, with placeholders that name no real file: to check a job, never to order it."""
+    """Build a model whose placeholders refer to no real file. It serves to check a job, but cannot be submitted."""
     model = _without_weights(build)
     file = RemoteFile("none/none", "0" * 40, WEIGHTS, bytes(32), STORED_MAX_BYTES, b"")
     for tensor, names in _with_names(model.named_parameters(remove_duplicate=False)):
-        remote = RemoteTensor(file, names[0], _name(tensor.dtype), tuple(tensor.shape), 0)
+        remote = RemoteTensor(file, names[0], _dtype_name(tensor.dtype), tuple(tensor.shape), 0)
         _assign(model, names, nn.Parameter(Placeholder(tensor.shape, tensor.dtype, remote, tensor.dtype), False))
     return model
 
 
 def _without_weights(build: Callable[[], object]) -> nn.Module:
-    """What `build` returns, with its parameters on the meta device. Raises LocalError."""
+    """Call `build` with all parameters created on the meta device. Raises LocalError."""
     with _parameters_on_meta():
         model = build()
     if not isinstance(model, nn.Module):
@@ -106,28 +106,33 @@ def link_to_hub(model: Module, repository: str, *, revision: str = "main", weigh
     LocalError, or TransientError if the hub does not respond.
     """
     checkpoint = StoredWeights(model, read_index(repository, revision, weights))
-    linked = 0
+    linked_count = 0
     for tensor, names in _with_names(model.named_parameters(remove_duplicate=False)):
         remote = checkpoint.find(names)
         if isinstance(remote, RemoteTensor) and remote.shape == tensor.shape and remote.dtype in FLOAT_TYPES:
             setattr(tensor, LINK, remote)
-            linked += 1
-    if not linked:
+            linked_count += 1
+    if not linked_count:
         fix = "give the repository that it was loaded from, before adding adapters"
         raise LocalError(f"has none of the weights of {repository}", field="model", fix=fix)
     return model
 
 
 def _configuration(architecture: Any, file: RemoteFile, config: dict[str, Any]) -> Any:
-    """As `architecture.from_pretrained` reads it. Raises LocalError where that would do more than load weights."""
+    """Load the configuration as `from_pretrained` does.
+
+    Raises LocalError if `from_pretrained` would also quantize the model or add an adapter.
+    """
     from transformers import AutoConfig
     from transformers.utils import find_adapter_config_file
 
     repository = file.repository
     source = {"revision": file.revision, "token": file.gated}
     reader = getattr(architecture, "config_class", None) or AutoConfig
-    safely = {"trust_remote_code": False} if reader is AutoConfig else {}
-    settings, unknown = reader.from_pretrained(repository, return_unused_kwargs=True, **source, **safely, **config)
+    safety_options = {"trust_remote_code": False} if reader is AutoConfig else {}
+    settings, unknown = reader.from_pretrained(
+        repository, return_unused_kwargs=True, **source, **safety_options, **config
+    )
     if misspelt := sorted(unknown.keys() & config.keys()):
         raise LocalError(f"is not a setting of {repository}", field=misspelt[0], fix="see its config.json")
     if getattr(settings, "quantization_config", None):
@@ -140,19 +145,32 @@ def _configuration(architecture: Any, file: RemoteFile, config: dict[str, Any]) 
 
 
 def _default_dtype(settings: Any, index: Mapping[str, RemoteTensor]) -> torch.dtype:
-    """The configuration's, or else the first weight's. Nothing is cast to float16, in which nodes do not compute."""
+    """Return the configuration's dtype, or else the first weight's.
+
+    Weights are never cast to float16, because nodes do not compute in it.
+    """
     floats = [index[name] for name in sorted(index) if index[name].dtype in FLOAT_TYPES]
-    stored: torch.dtype = getattr(torch, min(floats, key=lambda one: one.file.path).dtype) if floats else torch.float32
-    named: torch.dtype = getattr(torch, settings.dtype) if isinstance(settings.dtype, str) else settings.dtype or stored
-    if named == stored or named in (torch.float32, torch.bfloat16):
-        return named
-    warnings.warn(f"weights stay {_name(stored)}, which from_pretrained would make {_name(named)}", stacklevel=3)
-    return stored
+    stored_dtype: torch.dtype = (
+        getattr(torch, min(floats, key=lambda tensor: tensor.file.path).dtype) if floats else torch.float32
+    )
+    config_dtype: torch.dtype = (
+        getattr(torch, settings.dtype) if isinstance(settings.dtype, str) else settings.dtype or stored_dtype
+    )
+    if config_dtype == stored_dtype or config_dtype in (torch.float32, torch.bfloat16):
+        return config_dtype
+    warnings.warn(
+        f"weights stay {_dtype_name(stored_dtype)}, which from_pretrained would make {_dtype_name(config_dtype)}",
+        stacklevel=3,
+    )
+    return stored_dtype
 
 
 @contextmanager
 def _parameters_on_meta() -> Iterator[None]:
-    """Parameters lose their memory before they are initialised. Buffers stay real: no checkpoint has some of them."""
+    """Move new parameters to the meta device before they are initialized.
+
+    Buffers stay real, because checkpoints omit some of them.
+    """
 
     def to_meta(module: nn.Module, name: str, parameter: nn.Parameter) -> nn.Parameter | None:
         return None if parameter.is_meta else nn.Parameter(parameter.to("meta"), parameter.requires_grad)
@@ -161,100 +179,115 @@ def _parameters_on_meta() -> Iterator[None]:
         yield
 
 
-def _fill(model: nn.Module, index: Mapping[str, RemoteTensor], dtype: torch.dtype | None, load: Sequence[str]) -> None:
+def _fill_weights(
+    model: nn.Module, index: Mapping[str, RemoteTensor], dtype: torch.dtype | None, load: Sequence[str]
+) -> None:
     """Replace every meta parameter, and download the buffers that the repository has."""
     parameters = _with_names(model.named_parameters(remove_duplicate=False))
     for pattern in load:
         if not any(fnmatchcase(name, pattern) for _, names in parameters for name in names):
             raise LocalError(f"{pattern!r} matches no weight", field="load", fix="see model.named_parameters()")
     checkpoint = StoredWeights(model, index)
-    new = []
+    missing_names = []
     _check_fit(model, checkpoint, next(iter(index.values())).file.repository)
     if checkpoint.rearranged:
         message = "is stored in a layout that only from_pretrained can convert"
-        raise LocalError(message, field=f"model.{min(checkpoint.rearranged)}", fix=_LOAD_IT)
-    for tensor, shared in parameters:
-        loaded = any(fnmatchcase(name, pattern) for name in shared for pattern in load)
-        for names, remote in _sources(model, checkpoint, shared, compare=loaded):
-            if _checked(remote, tensor, names[0]) is None or remote is None:
-                new += names
+        raise LocalError(message, field=f"model.{min(checkpoint.rearranged)}", fix=_LOAD_LOCALLY_FIX)
+    for tensor, tied_names in parameters:
+        should_load = any(fnmatchcase(name, pattern) for name in tied_names for pattern in load)
+        for names, remote in _sources(model, checkpoint, tied_names, compare=should_load):
+            if _check_shape(remote, tensor, names[0]) is None or remote is None:
+                missing_names += names
                 continue
-            if loaded and tensor.is_floating_point():
-                parameter = nn.Parameter(_downloaded(remote).float())
+            if should_load and tensor.is_floating_point():
+                parameter = nn.Parameter(_download(remote).float())
             elif remote.dtype not in FLOAT_TYPES:
-                parameter = nn.Parameter(_downloaded(remote).to(tensor.dtype), requires_grad=False)
+                parameter = nn.Parameter(_download(remote).to(tensor.dtype), requires_grad=False)
             else:
-                stored = getattr(torch, remote.dtype)
-                own = _planned_dtype(model, names[0], tensor, dtype) if is_pretrained(model) else dtype or stored
-                parameter = nn.Parameter(Placeholder(remote.shape, own, remote, stored), False)
+                stored_dtype = getattr(torch, remote.dtype)
+                model_dtype = (
+                    _planned_dtype(model, names[0], tensor, dtype) if is_pretrained(model) else dtype or stored_dtype
+                )
+                parameter = nn.Parameter(Placeholder(remote.shape, model_dtype, remote, stored_dtype), False)
             setattr(parameter, LOADED, True)
             _assign(model, names, parameter)
     persistent = model.state_dict(keep_vars=True)
     buffers = {
         names[0]: remote
         for buffer, names in _with_names(model.named_buffers(remove_duplicate=False))
-        if names[0] in persistent and (remote := _checked(checkpoint.find(names), buffer, names[0])) is not None
+        if names[0] in persistent and (remote := _check_shape(checkpoint.find(names), buffer, names[0])) is not None
     }
-    with ThreadPoolExecutor(PARALLEL_REQUESTS) as pool:  # Gemma 4 has hundreds of buffers of one number
-        for name, values in zip(buffers, pool.map(_downloaded, buffers.values()), strict=True):
+    with ThreadPoolExecutor(PARALLEL_REQUESTS) as pool:  # Gemma 4 has hundreds of scalar buffers.
+        for name, values in zip(buffers, pool.map(_download, buffers.values()), strict=True):
             buffer = persistent[name]
             buffer.data = values.to(
                 _planned_dtype(model, name, buffer, dtype) if is_pretrained(model) else buffer.dtype
             )
-    if new:
-        _initialise_head(model, new, next(iter(index.values())).file.repository)
+    if missing_names:
+        _initialise_head(model, missing_names, next(iter(index.values())).file.repository)
 
 
 def _sources(
     model: Any, checkpoint: StoredWeights, names: list[str], *, compare: bool
 ) -> list[tuple[list[str], StoredWeight | None]]:
-    """Where the names of one tied weight get their values from.
+    """Group the names of one tied weight by the stored tensor that provides their values.
 
-    If several are stored, `load_state_dict` keeps the last, and `from_pretrained` unties those that differ. Only a
-    download can tell, so unless `compare` they are all untied, which gives the same values.
+    If several names are stored, `load_state_dict` keeps the last, and `from_pretrained` unties those that differ.
+    Comparing them needs a download, so without `compare` they are all untied, which yields the same values.
     """
     if not is_pretrained(model):
         return [(names, checkpoint.find(names[::-1]))]
     targets = [name for name in names if name in model.all_tied_weights_keys]
-    rest = [name for name in names if name not in targets or checkpoint.find([name]) is None]
-    if (source := checkpoint.find(rest)) is None:
+    tied_names = [name for name in names if name not in targets or checkpoint.find([name]) is None]
+    if (source := checkpoint.find(tied_names)) is None:
         return [(names, checkpoint.find(names))]
-    apart: list[tuple[list[str], StoredWeight | None]] = []
+    untied_groups: list[tuple[list[str], StoredWeight | None]] = []
     for name in targets:
-        if (own := checkpoint.find([name])) is None:
+        if (stored_weight := checkpoint.find([name])) is None:
             continue
-        if own is source or (compare and torch.equal(_downloaded(own), _downloaded(source))):
-            rest.append(name)
+        if stored_weight is source or (compare and torch.equal(_download(stored_weight), _download(source))):
+            tied_names.append(name)
         else:
             del model.all_tied_weights_keys[name]
-            apart.append(([name], own))
-    return [(rest, source), *apart]
+            untied_groups.append(([name], stored_weight))
+    return [(tied_names, source), *untied_groups]
 
 
 def _planned_dtype(model: Any, name: str, tensor: Tensor, dtype: torch.dtype | None) -> torch.dtype:
-    """That which the model's code gave it, unless transformers keeps it in float32."""
-    kept = any(re.search(pattern.replace("*", ".*"), name) for pattern in model._get_dtype_plan(dtype))
-    return torch.float32 if kept else tensor.dtype
+    """Return the dtype that the model gave a tensor, or float32 if Transformers keeps it in float32."""
+    keeps_float32 = any(re.search(pattern.replace("*", ".*"), name) for pattern in model._get_dtype_plan(dtype))
+    return torch.float32 if keeps_float32 else tensor.dtype
 
 
 def _check_fit(model: nn.Module, checkpoint: StoredWeights, repository: str) -> None:
-    """By the headers, before any download. Only a head may be missing: no other weight becomes random numbers."""
+    """Check the model against the checkpoint's headers, before any download.
+
+    Only a task head may be missing, so no other weight is ever initialized randomly.
+    """
     parameters = _with_names(model.named_parameters(remove_duplicate=False))
-    missing = {id(one): names for one, names in parameters if _checked(checkpoint.find(names), one, names[0]) is None}
+    missing = {
+        id(parameter): names
+        for parameter, names in parameters
+        if _check_shape(checkpoint.find(names), parameter, names[0]) is None
+    }
     persistent = model.state_dict(keep_vars=True)
     base = getattr(model, "base_model_prefix", "")
     for buffer, names in _with_names(model.named_buffers(remove_duplicate=False)):
         if names[0] in persistent:
-            _checked(checkpoint.find(names), buffer, names[0])
+            _check_shape(checkpoint.find(names), buffer, names[0])
     for name in () if checkpoint.rearranged else (name for names in missing.values() for name in names):
         owner = model.get_submodule(name.rpartition(".")[0])
-        is_layer = all(id(one) in missing for one in owner.parameters()) and hasattr(owner, "reset_parameters")
+        is_layer = all(id(parameter) in missing for parameter in owner.parameters()) and hasattr(
+            owner, "reset_parameters"
+        )
         if not is_layer or not hasattr(model, base) or name.startswith(f"{base}."):
-            raise WrongCheckpoint(f"{repository} has no weight of this name", field=f"model.{name}", fix=_LOAD_IT)
+            raise WrongCheckpoint(
+                f"{repository} has no weight of this name", field=f"model.{name}", fix=_LOAD_LOCALLY_FIX
+            )
 
 
 def _initialise_head(model: nn.Module, names: list[str], repository: str) -> None:
-    """As `from_pretrained` does for a new task."""
+    """Initialize the layers of a new task head as `from_pretrained` does."""
     for path in dict.fromkeys(name.rpartition(".")[0] for name in names):
         layer: Any = model.get_submodule(path).to_empty(device="cpu").float()
         layer.reset_parameters()
@@ -265,15 +298,15 @@ def _initialise_head(model: nn.Module, names: list[str], repository: str) -> Non
     warnings.warn(f"{repository} has no {', '.join(names)}: newly initialised, in float32", stacklevel=4)
 
 
-def _with_names(named: Iterator[tuple[str, Tensor]]) -> list[tuple[Tensor, list[str]]]:
-    """Each tensor once, with all names that it has."""
-    found: dict[int, tuple[Tensor, list[str]]] = {}
-    for name, tensor in named:
-        found.setdefault(id(tensor), (tensor, []))[1].append(name)
-    return list(found.values())
+def _with_names(named_tensors: Iterator[tuple[str, Tensor]]) -> list[tuple[Tensor, list[str]]]:
+    """Return each distinct tensor with all its names."""
+    by_id: dict[int, tuple[Tensor, list[str]]] = {}
+    for name, tensor in named_tensors:
+        by_id.setdefault(id(tensor), (tensor, []))[1].append(name)
+    return list(by_id.values())
 
 
-def _checked(remote: StoredWeight | None, tensor: Tensor, name: str) -> StoredWeight | None:
+def _check_shape(remote: StoredWeight | None, tensor: Tensor, name: str) -> StoredWeight | None:
     if remote is not None and remote.shape != tensor.shape:
         message = f"has the shape {list(tensor.shape)}, and {remote} has {list(remote.shape)}"
         raise WrongCheckpoint(message, field=f"model.{name}", fix="build the architecture of this repository")
@@ -282,11 +315,11 @@ def _checked(remote: StoredWeight | None, tensor: Tensor, name: str) -> StoredWe
 
 def _assign(model: nn.Module, names: list[str], parameter: nn.Parameter) -> None:
     for name in names:
-        path, _, last = name.rpartition(".")
-        setattr(model.get_submodule(path), last, parameter)
+        path, _, attribute = name.rpartition(".")
+        setattr(model.get_submodule(path), attribute, parameter)
 
 
-def _downloaded(remote: StoredWeight) -> Tensor:
+def _download(remote: StoredWeight) -> Tensor:
     dtype = getattr(torch, remote.dtype)
     data = bytearray().join(part.download() for part in remote.parts)
     if not data:
@@ -294,5 +327,5 @@ def _downloaded(remote: StoredWeight) -> Tensor:
     return torch.frombuffer(data, dtype=dtype).reshape(remote.shape)
 
 
-def _name(dtype: object) -> str:
+def _dtype_name(dtype: object) -> str:
     return str(dtype).removeprefix("torch.") if isinstance(dtype, torch.dtype) else ""

@@ -26,7 +26,7 @@ class StackedTensor:
 
     @property
     def dtype(self) -> str:
-        """That of all its parts."""
+        """The dtype shared by all parts."""
         return self.parts[0].dtype
 
     def __str__(self) -> str:
@@ -40,7 +40,7 @@ StoredWeight = RemoteTensor | StackedTensor
 
 
 def is_pretrained(model: nn.Module) -> bool:
-    """Whether it is a model of transformers."""
+    """Return whether `model` is a Transformers `PreTrainedModel`."""
     library = sys.modules.get("transformers")
     return library is not None and isinstance(model, library.PreTrainedModel)
 
@@ -50,56 +50,61 @@ class StoredWeights:
 
     def __init__(self, model: nn.Module, index: Mapping[str, RemoteTensor]) -> None:
         self._prefix = f"{getattr(model, 'base_model_prefix', '')}."
-        self._found: dict[str, StoredWeight] = dict(index)
+        self._weights: dict[str, StoredWeight] = dict(index)
         self.rearranged: set[str] = set()
-        """Weights whose numbers are stored in another order, which nodes cannot undo."""
+        """The names of weights stored in a layout that nodes cannot convert."""
         if is_pretrained(model):
             self._convert(model, index)
 
     def find(self, names: Sequence[str]) -> StoredWeight | None:
-        """For a weight with these names. Checkpoints are stored with or without the prefix of the base model."""
+        """Return the stored weight for any of `names`, with or without the base model's prefix."""
         prefix = self._prefix
         candidates = (*names, *(name.removeprefix(prefix) for name in names), *(prefix + name for name in names))
-        return next((self._found[name] for name in candidates if name in self._found), None)
+        return next((self._weights[name] for name in candidates if name in self._weights), None)
 
     def _convert(self, model: Any, index: Mapping[str, RemoteTensor]) -> None:
         from transformers import core_model_loading as loading
         from transformers.conversion_mapping import get_model_conversion_mapping
 
         mapping = get_model_conversion_mapping(model)
-        own = model.state_dict(keep_vars=True)
-        renamings = [one for one in mapping if isinstance(one, loading.WeightRenaming)]
-        converters = [one for one in mapping if isinstance(one, loading.WeightConverter)]
-        by_pattern = {pattern: one for one in converters for pattern in one.source_patterns}
-        collected: dict[str, dict[str, list[RemoteTensor]]] = {}
-        for stored in sorted(index, key=loading.dot_natural_key):
-            name, pattern = loading.rename_source_key(stored, renamings, converters, model.base_model_prefix, own)
-            if name not in own:
+        state_dict = model.state_dict(keep_vars=True)
+        renamings = [rule for rule in mapping if isinstance(rule, loading.WeightRenaming)]
+        converters = [rule for rule in mapping if isinstance(rule, loading.WeightConverter)]
+        by_pattern = {pattern: rule for rule in converters for pattern in rule.source_patterns}
+        groups_by_name: dict[str, dict[str, list[RemoteTensor]]] = {}
+        for stored_name in sorted(index, key=loading.dot_natural_key):
+            name, pattern = loading.rename_source_key(
+                stored_name, renamings, converters, model.base_model_prefix, state_dict
+            )
+            if name not in state_dict:
                 continue
-            del self._found[stored]
+            del self._weights[stored_name]
             if pattern is None:
-                self._found[name] = index[stored]
+                self._weights[name] = index[stored_name]
             else:
-                collected.setdefault(name, {}).setdefault(pattern, []).append(index[stored])
-        for name, groups in collected.items():
+                groups_by_name.setdefault(name, {}).setdefault(pattern, []).append(index[stored_name])
+        for name, groups in groups_by_name.items():
             converter = by_pattern[next(iter(groups))]
-            stacked = _stacked(converter.operations, [groups.get(one, []) for one in converter.source_patterns])
+            stacked = _stacked(converter.operations, [groups.get(rule, []) for rule in converter.source_patterns])
             if stacked is None:
                 self.rearranged.add(name)
             else:
-                self._found[name] = stacked
+                self._weights[name] = stacked
 
 
 def _stacked(operations: Sequence[Any], groups: Sequence[Sequence[RemoteTensor]]) -> StackedTensor | None:
-    """What the operations make of one list of tensors for each projection, if they only lay them end to end."""
-    steps = [(type(one).__name__, getattr(one, "dim", None)) for one in operations]
+    """Return the stacked weight if the conversion only concatenates the stored bytes, or else None.
+
+    `groups` holds one list of per-expert tensors for each projection.
+    """
+    steps = [(type(operation).__name__, getattr(operation, "dim", None)) for operation in operations]
     if steps != [("MergeModulelist", 0), ("Concatenate", 1)][: 1 + (len(groups) > 1)]:
         return None
     if len({len(group) for group in groups}) > 1:
-        first = next(one for group in groups for one in group)
+        first = next(tensor for group in groups for tensor in group)
         raise WrongCheckpoint(f"lacks some experts beside {first}", field="model", fix="choose another revision")
-    parts = tuple(one for expert in zip(*groups, strict=True) for one in expert)
-    if len({(one.dtype, one.shape) for one in parts}) > 1 or not parts[0].shape:
+    parts = tuple(tensor for expert in zip(*groups, strict=True) for tensor in expert)
+    if len({(tensor.dtype, tensor.shape) for tensor in parts}) > 1 or not parts[0].shape:
         return None
     rows, *rest = parts[0].shape
     return StackedTensor(parts, (len(groups[0]), len(groups) * rows, *rest))

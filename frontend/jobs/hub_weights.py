@@ -1,6 +1,6 @@
 """Divides the frozen tensors of a captured model into those that the buyer uploads and those that a hub serves.
 
-A tensor whose numbers are on this machine is left to the hub only if the hub's file provably holds the same numbers.
+A tensor that is loaded locally is fetched from the Hub only if the Hub's file provably holds the same values.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ if TYPE_CHECKING:
 
 FLOAT_TYPES: tuple[str, ...] = get_args(StoredType)
 LINK = "_cyxnode_hub_tensor"  # the attribute by which `link_to_hub` marks a parameter
-_NAMED_MAX_BYTES = SPEC_MAX_BYTES - 2_048  # the rest of an order is smaller than that
+_FILE_LIST_MAX_BYTES = SPEC_MAX_BYTES - 2_048  # 2,048 bytes are enough for the rest of an order.
 
 
 @dataclass(frozen=True, slots=True)
 class FrozenSources:
-    """As an order has them."""
+    """The blob of frozen tensors to upload, and the Hub files that provide the others."""
 
     upload: memoryview | None
     hub: tuple[HubFile, ...] | UnsetType
@@ -48,57 +48,62 @@ class FrozenSources:
 def frozen_sources(
     document: ProgramDocument, tensors: Mapping[str, Tensor], parameters: Mapping[str, nn.Parameter]
 ) -> FrozenSources:
-    """Raises LocalError, or TransientError when a file is needed for comparison and the hub does not answer."""
-    frozen = {held.name: index for index, held in enumerate(document.tensors) if held.kind == "fixed"}
+    """Decide where nodes get each frozen tensor from.
+
+    Raises LocalError, or TransientError if a file is needed for comparison and the Hub does not respond.
+    """
+    frozen = {spec.name: index for index, spec in enumerate(document.tensors) if spec.kind == "fixed"}
     remote = _on_hub(parameters, frozen)
     by_file: dict[bytes, tuple[RemoteFile, list[HubTensor], list[int]]] = {}
     for name, weight in remote.items():
-        for part, one in enumerate(weight.parts):
-            _, used, parts = by_file.setdefault(one.file.sha256, (one.file, [], []))
-            used.append(HubTensor(frozen[name], cast(StoredType, one.dtype), one.offset))
+        for part, tensor in enumerate(weight.parts):
+            _, hub_tensors, parts = by_file.setdefault(tensor.file.sha256, (tensor.file, [], []))
+            hub_tensors.append(HubTensor(frozen[name], cast(StoredType, tensor.dtype), tensor.offset))
             parts.append(part)
     if len(by_file) > HUB_FILES_MAX:
         raise LocalError(f"uses {len(by_file)} files on a hub", field="model", fix=f"at most {HUB_FILES_MAX}")
     files = tuple(
         HubFile(
-            repository=f.repository,
-            revision=f.revision,
-            path=f.path,
-            sha256=f.sha256,
-            size=f.size,
-            tensors=tuple(used),
-            gated=f.gated or UNSET,
+            repository=file.repository,
+            revision=file.revision,
+            path=file.path,
+            sha256=file.sha256,
+            size=file.size,
+            tensors=tuple(hub_tensors),
+            gated=file.gated or UNSET,
             parts=tuple(parts) if any(parts) else UNSET,
         )
-        for f, used, parts in by_file.values()
+        for file, hub_tensors, parts in by_file.values()
     )
-    if (size := len(msgpack.encode(files))) > _NAMED_MAX_BYTES:
-        message = f"has so many tensors that naming them takes {size} bytes, and {_NAMED_MAX_BYTES} are allowed"
+    if (size := len(msgpack.encode(files))) > _FILE_LIST_MAX_BYTES:
+        message = f"has so many tensors that naming them takes {size} bytes, and {_FILE_LIST_MAX_BYTES} are allowed"
         raise LocalError(message, field="model", fix="use a model with fewer experts")
-    own = {name: tensors[name] for name in frozen if name not in remote}
-    arrays = {name: array_of(_narrowed(one) if name in parameters else one) for name, one in own.items()}
-    check_upload_size(sum(one.nbytes for one in arrays.values()))
+    local_tensors = {name: tensors[name] for name in frozen if name not in remote}
+    arrays = {
+        name: array_of(_narrowed(tensor) if name in parameters else tensor) for name, tensor in local_tensors.items()
+    }
+    check_upload_size(sum(tensor.nbytes for tensor in arrays.values()))
     return FrozenSources(spooled_tensors(arrays) if arrays else None, files or UNSET)
 
 
 def check_upload_size(size_bytes: int) -> None:
-    """Raises LocalError unless frozen weights of this size fit into their one blob."""
+    """Raise LocalError unless frozen weights of this size fit into a single blob."""
     if size_bytes > STORED_MAX_BYTES:
         message = f"has {size_bytes / 2**30:.1f} GiB of weights to upload, and {STORED_MAX_BYTES >> 30} are allowed"
         raise LocalError(message, field="model", fix="let nodes fetch them from the hub, or use a smaller model")
 
 
 def _narrowed(weight: Tensor) -> Tensor:
-    """A float32 matrix in the 16-bit type that its checkpoint had, if that holds every number exactly."""
+    """Convert a float32 matrix to a 16-bit dtype if that is lossless, as it is after loading a 16-bit checkpoint."""
     if weight.dtype == torch.float32 and weight.dim() > 1:
         for dtype in (torch.bfloat16, torch.float16):
-            if _same(narrow := weight.detach().to("cpu", dtype), weight):
+            if _equal_after_cast(narrow := weight.detach().to("cpu", dtype), weight):
                 return narrow
     return weight
 
 
 def access_key_of(order: AnyOrder) -> bytes:
-    """For its `JobRequest`. Raises LocalError or TransientError."""
+    """Return the access key for an order's gated files, or b"" if it has none. Raises LocalError or TransientError."""
     if not order.gated_files:
         return b""
     from .hub_index import read_access_key
@@ -107,7 +112,7 @@ def access_key_of(order: AnyOrder) -> bytes:
 
 
 def hub_commit(model: nn.Module, repository: str | None) -> str | None:
-    """The commit of `repository` from which the model has its weights, if it knows."""
+    """Return the commit of `repository` that the model's weights came from, if it is known."""
     for parameter in model.parameters():
         source: Any = parameter.source if isinstance(parameter, Placeholder) else getattr(parameter, LINK, None)
         if source is not None and (file := source.parts[0].file).repository == repository:
@@ -115,72 +120,77 @@ def hub_commit(model: nn.Module, repository: str | None) -> str | None:
     return None
 
 
-def pin_base_revision(adapted: nn.Module, trained: nn.Module) -> None:
-    """Have the adapters of a PEFT model name the commit on which they were trained."""
-    for config in getattr(adapted, "peft_config", {}).values():
-        config.revision = hub_commit(trained, config.base_model_name_or_path) or config.revision
+def pin_base_revision(peft_model: nn.Module, trained_model: nn.Module) -> None:
+    """Record in a PEFT model's adapter configurations the base model commit that they were trained on."""
+    for config in getattr(peft_model, "peft_config", {}).values():
+        config.revision = hub_commit(trained_model, config.base_model_name_or_path) or config.revision
 
 
 def _on_hub(parameters: Mapping[str, nn.Parameter], frozen: Mapping[str, int]) -> dict[str, StoredWeight]:
-    """The frozen parameters that a hub has exactly, by name."""
-    found = dict[str, "StoredWeight"]()
-    linked = dict["RemoteFile", dict[str, Tensor]]()
+    """Return, by name, the frozen parameters of which the Hub has an exact copy."""
+    weights = dict[str, "StoredWeight"]()
+    by_file = dict["RemoteFile", dict[str, Tensor]]()
     for name, parameter in parameters.items():
         if isinstance(parameter, Placeholder):
-            found[name] = cast("StoredWeight", parameter.source)
+            weights[name] = cast("StoredWeight", parameter.source)
         elif hasattr(parameter, LINK):
-            linked.setdefault(getattr(parameter, LINK).file, {})[name] = parameter
-    changed = []
-    for file, tensors in linked.items():
-        if used := [name for name in tensors if name in frozen]:
-            equal = set(used) if _rebuilds(file, tensors) else _compared(file, {name: tensors[name] for name in used})
-            found |= {name: getattr(tensors[name], LINK) for name in used if name in equal}
-            changed += [name for name in used if name not in equal]
-    if changed:
+            by_file.setdefault(getattr(parameter, LINK).file, {})[name] = parameter
+    changed_names = []
+    for file, tensors in by_file.items():
+        if used_names := [name for name in tensors if name in frozen]:
+            equal_names = (
+                set(used_names)
+                if _matches_file_hash(file, tensors)
+                else _compare_with_download(file, {name: tensors[name] for name in used_names})
+            )
+            weights |= {name: getattr(tensors[name], LINK) for name in used_names if name in equal_names}
+            changed_names += [name for name in used_names if name not in equal_names]
+    if changed_names:
         warnings.warn(
-            f"{len(changed)} frozen weights differ from the hub's and are uploaded, first {changed[0]}", stacklevel=2
+            f"{len(changed_names)} frozen weights differ from the hub's and are uploaded, first {changed_names[0]}",
+            stacklevel=2,
         )
-    return {name: one for name, one in found.items() if name in frozen}
+    return {name: weight for name, weight in weights.items() if name in frozen}
 
 
-def _rebuilds(file: RemoteFile, tensors: Mapping[str, Tensor]) -> bool:
-    """Whether the header and these tensors hash to the file's SHA-256, which spares the download."""
-    pairs = sorted(((getattr(one, LINK), one) for one in tensors.values()), key=lambda pair: pair[0].offset)
+def _matches_file_hash(file: RemoteFile, tensors: Mapping[str, Tensor]) -> bool:
+    """Return whether the header and these tensors hash to the file's SHA-256, which avoids a download."""
+    pairs = sorted(((getattr(weight, LINK), weight) for weight in tensors.values()), key=lambda pair: pair[0].offset)
     if len(file.header) + sum(remote.nbytes for remote, _ in pairs) != file.size:
         return False
     digest = hashlib.sha256(file.header)
     for remote, tensor in pairs:
         stored = tensor.detach().to("cpu", getattr(torch, remote.dtype))
-        if not _same(stored, tensor) or stored.shape != remote.shape:
+        if not _equal_after_cast(stored, tensor) or stored.shape != remote.shape:
             return False
         digest.update(bytes_of_array(array_of(stored)))
     return digest.digest() == file.sha256
 
 
 def verified_file(file: RemoteFile | HubFile) -> np.memmap:
-    """Its bytes, downloaded unless they are cached. Raises LocalError or TransientError."""
+    """Download a file unless it is cached, check its SHA-256 and map it. Raises LocalError or TransientError."""
     from .hub_index import download_file
 
     path = download_file(file)
-    with path.open("rb") as opened:
-        if hashlib.file_digest(opened, "sha256").digest() != file.sha256:
+    with path.open("rb") as stream:
+        if hashlib.file_digest(stream, "sha256").digest() != file.sha256:
             raise LocalError(f"{path} is not the file that the hub names", field="hub", fix="delete it, and try again")
     return np.memmap(path, np.uint8, "r")
 
 
-def _compared(file: RemoteFile, tensors: Mapping[str, Tensor]) -> set[str]:
-    """Names of those that equal the file's."""
+def _compare_with_download(file: RemoteFile, tensors: Mapping[str, Tensor]) -> set[str]:
+    """Download the file, and return the names of the tensors that equal their stored copies."""
     data = verified_file(file)
-    equal = set()
+    equal_names = set()
     for name, tensor in tensors.items():
         remote: RemoteTensor = getattr(tensor, LINK)
         stored = np.asarray(data[remote.offset : remote.offset + remote.nbytes]).view(TYPES[remote.dtype])
-        if _same(shared_tensor(stored.reshape(remote.shape)), tensor):
-            equal.add(name)
-    return equal
+        if _equal_after_cast(shared_tensor(stored.reshape(remote.shape)), tensor):
+            equal_names.add(name)
+    return equal_names
 
 
-def _same(stored: Tensor, own: Tensor) -> bool:
-    """Whether a node that casts `stored` gets the buyer's numbers."""
-    castable = str(own.dtype).removeprefix("torch.") in FLOAT_TYPES
-    return castable and torch.equal(stored.to(own.dtype), own.detach().cpu())
+def _equal_after_cast(stored: Tensor, local: Tensor) -> bool:
+    """Return whether casting `stored`, as a node does, yields exactly the buyer's values."""
+    castable = str(local.dtype).removeprefix("torch.") in FLOAT_TYPES
+    return castable and torch.equal(stored.to(local.dtype), local.detach().cpu())

@@ -1,4 +1,4 @@
-"""`prepare` makes of a `Job` all that is sent and paid for."""
+"""Prepares a `Job` for submission: reads its data, captures its step, and builds the order and its blobs."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ from .verifiability import check_training
 
 @dataclass(frozen=True, slots=True)
 class PreparedJob:
-    """All that nodes get of a job, and what this machine needs to measure and use what comes back."""
+    """The order and blobs for the nodes, and the local objects needed to evaluate and use the result."""
 
     model: nn.Module
     captured: CapturedTraining
@@ -52,14 +52,16 @@ class PreparedJob:
     whole_metrics: Mapping[str, Measure | None]  # see `Fitted`
     plan: BatchPlan | None = None
     notes: tuple[str, ...] = ()  # routine changes to the data, for the user
-    preview: Preview | None = None  # of conversations: one of them
+    preview: Preview | None = None  # One decoded example, if the data are conversations.
     tokens: TokenData | None = None
-    """All data of a fine-tuning. With it, `train` and `held_out` are only its first batches."""
+    """The complete data of a fine-tuning job. If it is set, `train` and `held_out` hold only the first batches."""
 
 
 def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
-    """Capture one step, and pack everything. Raises LocalError for whatever could not be trained as it is.
-    `attach`: see `capture`."""
+    """Capture the job's step and pack its order.
+
+    Raises LocalError if the job cannot be trained. `attach` is passed to `capture`.
+    """
     if not isinstance(job.model, nn.Module):
         raise LocalError(f"is {type(job.model).__name__}", field="model", fix="give a torch.nn.Module")
     if job.tokenizer is not None:
@@ -76,8 +78,8 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
     with layers, traceable(step), following_autocast(job.recipe.precision), untouched(step):
         fit = fitted(job.model, job.loss, job.metrics, data.train, data.held_out)
     train = fit.train
-    held_out = fit.held_out
-    if fit.whole_metrics and held_out is not None and stays_shapes_only(job.model):
+    validation = fit.held_out
+    if fit.whole_metrics and validation is not None and stays_shapes_only(job.model):
         message = f"{next(iter(fit.whole_metrics))} is computed on this machine, where the model cannot run"
         raise LocalError(message, field="metrics", fix="leave it out, or return it from your loss for each batch")
     preview = preview_of(data.train, job.tokenizer) if tokens is None else tokens.preview
@@ -85,26 +87,36 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
     notes += eval_mode_notes(job.model)
     plan = data.plan and data.plan.following(data.train, train)
     if tokens is None:
-        first, *others = _first_batches(train, plan, data.batch_size)
+        first_batch, *other_batches = _first_batches(train, plan, data.batch_size)
     else:
-        first, *others = (tensors_of(batch, slice(None)) for batch in tokens.train.first_of_each_shape())
-    tried = None
-    if held_out is not None:
-        batch_size = max(len(next(iter(one.values()))) for one in (first, *others))
-        rows = _rows_evaluated(held_out.rows, batch_size) if tokens is None else held_out.rows
-        tried = _batch(held_out, rows)
-        if rest := held_out.rows % rows:
-            notes.append(f"validation drops the last {rest} of {held_out.rows:,} examples, which do not fill a batch")
+        first_batch, *other_batches = (tensors_of(batch, slice(None)) for batch in tokens.train.first_of_each_shape())
+    validation_batch = None
+    if validation is not None:
+        batch_size = max(len(next(iter(batch.values()))) for batch in (first_batch, *other_batches))
+        rows = _validation_batch_size(validation.rows, batch_size) if tokens is None else validation.rows
+        validation_batch = _batch(validation, rows)
+        if remainder := validation.rows % rows:
+            notes.append(
+                f"validation drops the last {remainder} of {validation.rows:,} examples, which do not fill a batch"
+            )
     warn_of_untrained(job.loss, job.model, job.recipe)
     captured = capture_training(
-        job.model, fit.step, job.recipe, (train, held_out), first, validation=tried, other_shapes=others, attach=attach
+        job.model,
+        fit.step,
+        job.recipe,
+        (train, validation),
+        first_batch,
+        validation=validation_batch,
+        other_shapes=other_batches,
+        attach=attach,
     )
     warn_of_incomplete_adapter(job.model, captured)
     captured = with_quantization(captured)
     begin_phase("packing and checking the job")
-    uploaded = fit if tokens is None else tokens
-    order, blobs = order_of(captured, uploaded.train, uploaded.held_out, job.recipe, plan)
-    if order.precision == "bf16" and not order.hub_files:  # else the worker's trial finds out
+    datasets = fit if tokens is None else tokens
+    order, blobs = order_of(captured, datasets.train, datasets.held_out, job.recipe, plan)
+    # With weights on the Hub, the worker's trial makes this check.
+    if order.precision == "bf16" and not order.hub_files:
         check_training(check_order(order, blobs))
     return PreparedJob(
         job.model,
@@ -113,7 +125,7 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
         blobs,
         fit.step,
         train,
-        held_out,
+        validation,
         fit.whole_metrics,
         plan,
         tuple(notes),
@@ -123,21 +135,21 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
 
 
 def _first_batches(train: Columns, plan: BatchPlan | None, batch_size: int) -> list[dict[str, Tensor]]:
-    """One batch of each shape."""
+    """Return one batch of each shape."""
     if plan is None:
         return [_batch(train, batch_size)]
     return [tensors_of(plan.batch(train, entry), slice(None)) for entry in plan.first_of_each_shape()]
 
 
 def rows_of(job: Job, count: int) -> dict[str, Tensor]:
-    """The first examples of its data."""
+    """Return the first `count` examples of a job's data as tensors."""
     return _batch(load_job_data(job), count)
 
 
-def _rows_evaluated(rows: int, batch_size: int) -> int:
-    """Of a validation batch: at most as many as in training and at least half, so that fewest are left over."""
-    most = min(rows, batch_size)
-    return min(range(most, most // 2, -1), key=lambda size: rows % size)
+def _validation_batch_size(rows: int, batch_size: int) -> int:
+    """Return the batch size that drops the fewest validation examples, between half and all of `batch_size`."""
+    limit = min(rows, batch_size)
+    return min(range(limit, limit // 2, -1), key=lambda size: rows % size)
 
 
 def _batch(columns: Columns, rows: int) -> dict[str, Tensor]:

@@ -1,6 +1,6 @@
-"""A job as a Python file: what it calls `model`, `data` and so on is trained.
+"""Reads a job from a Python file whose top-level variables, such as `model` and `data`, are the settings.
 
-The file runs on this machine only, like any script of the user's. Nodes get what was captured of it.
+The file runs only on this machine, like any other script. Nodes receive the captured graph, never the code.
 """
 
 from __future__ import annotations
@@ -28,12 +28,15 @@ from .module import load_weights, read_weights
 from .recipe import Recipe
 from .settings import job_and_rest
 
-OTHER_NAMES = (*TERMS, "pin")  # settings of `train` that are no part of a Job
+OTHER_NAMES = (*TERMS, "pin")  # The settings of `train` that are not fields of a Job.
 
 
 def read_job(path: Path, precision: Precision | None = None, gpus: int | None = None) -> tuple[Job, JobTerms]:
-    """Run the file, and take what it names. Raises LocalError with the line that failed, or the name that is wrong.
-    `precision` and `gpus` replace the file's own. A JSON or TOML file describes a model graph, and is not run."""
+    """Run a job file and return its job and terms.
+
+    `precision` and `gpus` override the file's values. A JSON or TOML file describes a model graph, and is parsed
+    instead of run. Raises LocalError with the failing line or setting.
+    """
     job, terms = graph_job(read_request(path)) if path.suffix.lower() in SUFFIXES else _python_job(path, gpus)
     if gpus is not None:
         job = replace(job, recipe=replace(job.recipe, gpus=gpus))
@@ -43,7 +46,7 @@ def read_job(path: Path, precision: Precision | None = None, gpus: int | None = 
 
 
 def read_trained_job(path: Path, weights: Path, precision: Precision | None = None) -> tuple[Job, JobTerms]:
-    """The same, with the model as a training of the file has left it in `weights`."""
+    """Read a job file like `read_job`, and load the trained `weights` into its model."""
     _check_exists(path)
     tensors = read_weights(weights)
     seed = recorded_seed(tensors)
@@ -57,12 +60,12 @@ def read_trained_job(path: Path, weights: Path, precision: Precision | None = No
 
 
 def _python_job(path: Path, gpus: int | None) -> tuple[Job, dict[str, Any]]:
-    found = _run(path)
-    if callable(found.get("precision")):  # a function of that name is a metric
-        del found["precision"]
-    if gpus is not None:  # here already, since per_device_train_batch_size depends on it
-        found = {name: value for name, value in found.items() if name.lower() != "gpus"}
-    settings = settings_in(found, path, TERMS) | ({} if gpus is None else {"gpus": gpus})
+    variables = _run(path)
+    if callable(variables.get("precision")):  # a function of that name is a metric
+        del variables["precision"]
+    if gpus is not None:  # Override it before resolving aliases, since per_device_train_batch_size depends on it.
+        variables = {name: value for name, value in variables.items() if name.lower() != "gpus"}
+    settings = settings_in(variables, path, TERMS) | ({} if gpus is None else {"gpus": gpus})
     if gpus is not None and isinstance(settings.get("recipe"), Recipe):
         settings["recipe"] = replace(settings["recipe"], gpus=gpus)
     return job_and_rest(settings, TERMS, f"the top level of {path}")
@@ -76,18 +79,21 @@ def _check_exists(path: Path) -> None:
 def _run(path: Path) -> dict[str, Any]:
     _check_exists(path)
     folder = str(path.resolve().parent)
-    sys.path.insert(0, folder)  # as for any script: it may import its neighbours
-    arguments, sys.argv = sys.argv, [str(path)]  # ours are not meant for its argparse
+    sys.path.insert(0, folder)  # Like any script, the file may import modules next to it.
+    arguments = sys.argv
+    sys.argv = [str(path)]  # Hide our own arguments from the file's argparse.
     try:
         return runpy.run_path(str(path), run_name="job")
     except LocalError:
         raise
     except SystemExit as error:
         fix = "a job file gets no command line arguments and must not exit: give its options defaults"
-        raise LocalError(shortened(f"SystemExit: {error}", 300), field=_line(path, error), fix=fix) from error
+        raise LocalError(shortened(f"SystemExit: {error}", 300), field=_error_location(path, error), fix=fix) from error
     except Exception as error:
         raise LocalError(
-            shortened(f"{type(error).__name__}: {error}", 300), field=_line(path, error), fix="fix the job file"
+            shortened(f"{type(error).__name__}: {error}", 300),
+            field=_error_location(path, error),
+            fix="fix the job file",
         ) from error
     finally:
         sys.argv = arguments
@@ -95,8 +101,8 @@ def _run(path: Path) -> dict[str, Any]:
             sys.path.remove(folder)
 
 
-def _line(path: Path, error: BaseException) -> str:
-    """The line of the file at which it failed."""
+def _error_location(path: Path, error: BaseException) -> str:
+    """Return the location in the job file at which `error` was raised."""
     if isinstance(error, SyntaxError) and error.filename == str(path):
         return f"{path}:{error.lineno}"
     lines = [frame.lineno for frame in traceback.extract_tb(error.__traceback__) if frame.filename == str(path)]

@@ -1,7 +1,7 @@
-"""What a training can be measured by, by name.
+"""The built-in metrics of a training job.
 
-A mean over batches is an output of the program, so the worker tells it all along. Others follow from all held-out
-examples together, and no mean of theirs is right: this machine computes them in the end, with the trained model.
+Metrics that can be averaged over batches are outputs of the graph, and the worker reports them during training. The
+others need the entire validation set, so this machine computes them afterwards with the trained model.
 """
 
 from __future__ import annotations
@@ -17,50 +17,49 @@ Measure = Callable[[Tensor, Tensor], Tensor]  # from outputs and targets to one 
 
 
 def accuracy(output: Tensor, target: Tensor) -> Tensor:
-    """Share of targets that are the likeliest class. Classes lie along the second side, as in cross_entropy."""
+    """Return the fraction of targets that are the most likely class. Dimension 1 is the class dimension."""
     return (output.argmax(1 if output.dim() > 1 else 0) == target).float().mean()
 
 
 def mae(output: Tensor, target: Tensor) -> Tensor:
-    """Mean absolute error."""
+    """Return the mean absolute error."""
     return (output - target).abs().mean()
 
 
 def f1(output: Tensor, target: Tensor) -> Tensor:
-    """Harmonic mean of precision and recall: of class 1 when there are two, else the mean over the classes that there
-    are among outputs or targets."""
-    found = output.argmax(1)
+    """Return the F1 score of class 1 for two classes, or else the macro average over the classes that occur."""
+    predictions = output.argmax(1)
     classes = output.shape[1]
     scores = []
     for label in range(classes) if classes > 2 else (1,):
-        said = found == label
-        true = target == label
-        if bool(said.any() | true.any()):
-            scores.append(2 * (said & true).sum() / (said.sum() + true.sum()))
+        is_predicted = predictions == label
+        is_actual = target == label
+        if bool(is_predicted.any() | is_actual.any()):
+            scores.append(2 * (is_predicted & is_actual).sum() / (is_predicted.sum() + is_actual.sum()))
     return torch.stack(scores).mean() if scores else torch.tensor(0.0)
 
 
 def auc(output: Tensor, target: Tensor) -> Tensor:
-    """Area under the ROC curve: of class 1 when there are two, else the mean of each class against all others."""
-    shares = output.double().softmax(1)
+    """Return the area under the ROC curve of class 1 for two classes, or else the one-vs-rest average."""
+    probabilities = output.double().softmax(1)
     labels = range(output.shape[1]) if output.shape[1] > 2 else (1,)
-    areas = [_area(shares[:, label], target == label) for label in labels]
+    areas = [_area(probabilities[:, label], target == label) for label in labels]
     return torch.stack(areas).nanmean()
 
 
 def _area(score: Tensor, positive: Tensor) -> Tensor:
-    """How often a positive one has the higher score, out of all pairs; half where both have the same."""
+    """Return the fraction of positive-negative pairs in which the positive scores higher. Ties count as half."""
     score = score.contiguous()
     ordered = score.sort().values
     ranks = (torch.searchsorted(ordered, score) + torch.searchsorted(ordered, score, right=True) + 1) / 2
-    yes = positive.sum()
-    no = (~positive).sum()
-    area: Tensor = (ranks[positive].sum() - yes * (yes + 1) / 2) / (yes * no)
+    positives = positive.sum()
+    negatives = (~positive).sum()
+    area: Tensor = (ranks[positive].sum() - positives * (positives + 1) / 2) / (positives * negatives)
     return area
 
 
 def r2(output: Tensor, target: Tensor) -> Tensor:
-    """Share of the targets' variance that the outputs explain; the mean over several targets."""
+    """Return the coefficient of determination, averaged over the target columns."""
     output = output.double().flatten(1)
     target = target.double().flatten(1)
     return (1 - (output - target).square().sum(0) / (target - target.mean(0)).square().sum(0)).mean()
@@ -68,56 +67,57 @@ def r2(output: Tensor, target: Tensor) -> Tensor:
 
 METRICS: Mapping[str, Measure] = {"accuracy": accuracy, "mae": mae}
 WHOLE_METRICS: Mapping[str, Measure] = {"f1": f1, "auc": auc, "r2": r2}
-PERPLEXITY = "perplexity"  # follows from the held-out loss, so it is there for losses of the user's own, too
+PERPLEXITY = "perplexity"  # Derived from the validation loss, so it also works with custom losses.
 _FOR_CLASSES = ("accuracy", "f1", "auc", PERPLEXITY)
 
 
-def ignoring(measure: Measure, ignored: int) -> Measure:
-    """A metric of classes that leaves out targets equal to `ignored`, as the loss does."""
+def ignoring(measure: Measure, ignore_index: int) -> Measure:
+    """Wrap a classification metric so that it skips targets equal to `ignore_index`, as the loss does."""
     if measure is accuracy:
-
-        def counted_accuracy(output: Tensor, target: Tensor) -> Tensor:  # a graph cannot select by value
-            counted = target != ignored
-            return ((output.argmax(1) == target) & counted).sum().float() / counted.sum().clamp(min=1)
+        # This uses a mask, because a graph cannot select rows by value.
+        def counted_accuracy(output: Tensor, target: Tensor) -> Tensor:
+            mask = target != ignore_index
+            return ((output.argmax(1) == target) & mask).sum().float() / mask.sum().clamp(min=1)
 
         return counted_accuracy
     if measure not in (f1, auc):
         return measure
-    return lambda output, target: measure(output.movedim(1, -1)[target != ignored], target[target != ignored])
+    return lambda output, target: measure(output.movedim(1, -1)[target != ignore_index], target[target != ignore_index])
 
 
-def of_yes_or_no(measure: Measure, limit: float) -> Measure:
-    """The same for outputs that say yes or no each: yes from `limit` on."""
+def for_binary_outputs(measure: Measure, threshold: float) -> Measure:
+    """Adapt a classification metric to binary outputs, which are positive above `threshold`."""
 
-    def measured(output: Tensor, target: Tensor) -> Tensor:
-        yes = output.flatten() - limit
-        return measure(torch.stack([-yes, yes], 1), target.flatten().round().long())
+    def binary_metric(output: Tensor, target: Tensor) -> Tensor:
+        score = output.flatten() - threshold
+        return measure(torch.stack([-score, score], 1), target.flatten().round().long())
 
-    return measured
+    return binary_metric
 
 
-def measures_of(
-    wanted: Sequence[str | Measure] | None, classed: bool
+def resolve_metrics(
+    metrics: Sequence[str | Measure] | None, is_classification: bool
 ) -> tuple[dict[str, Measure], dict[str, Measure | None]]:
-    """Those of each batch, and those of all held-out examples. `classed`: targets are classes."""
-    if wanted is None:
-        return ({"accuracy": accuracy} if classed else {}), {}
-    found = dict[str, Measure]()
-    whole = dict[str, Measure | None]()
-    for one in wanted:
-        if not isinstance(one, str):
-            found[getattr(one, "__name__", f"metric{len(found)}")] = one
+    """Resolve the requested metrics into per-batch metrics and those that need the entire validation set."""
+    if metrics is None:
+        return ({"accuracy": accuracy} if is_classification else {}), {}
+    batch_metrics = dict[str, Measure]()
+    dataset_metrics = dict[str, Measure | None]()
+    for metric in metrics:
+        if not isinstance(metric, str):
+            batch_metrics[getattr(metric, "__name__", f"metric{len(batch_metrics)}")] = metric
             continue
-        if one not in (known := (*METRICS, *WHOLE_METRICS, PERPLEXITY)):
-            fix = f"one of {', '.join(known)}, or a function (output, target)"
-            raise LocalError(f"{one!r} is unknown", field="metrics", fix=fix)
-        if (one in _FOR_CLASSES) != classed:
-            fix = f"use one of {', '.join(name for name in known if (name in _FOR_CLASSES) == classed)}"
+        names = (*METRICS, *WHOLE_METRICS, PERPLEXITY)
+        if metric not in names:
+            fix = f"one of {', '.join(names)}, or a function (output, target)"
+            raise LocalError(f"{metric!r} is unknown", field="metrics", fix=fix)
+        if (metric in _FOR_CLASSES) != is_classification:
+            fix = f"use one of {', '.join(name for name in names if (name in _FOR_CLASSES) == is_classification)}"
             raise LocalError(
-                f"{one!r} is for {'regression' if classed else 'classification'}", field="metrics", fix=fix
+                f"{metric!r} is for {'regression' if is_classification else 'classification'}", field="metrics", fix=fix
             )
-        if one in METRICS:
-            found[one] = METRICS[one]
+        if metric in METRICS:
+            batch_metrics[metric] = METRICS[metric]
         else:
-            whole[one] = WHOLE_METRICS.get(one)
-    return found, whole
+            dataset_metrics[metric] = WHOLE_METRICS.get(metric)
+    return batch_metrics, dataset_metrics

@@ -1,4 +1,4 @@
-"""Tells before paying what `model.train()`, Lightning or PEFT would do with a model, and a job does not."""
+"""Warns, before payment, where a job treats a model differently from `model.train()`, Lightning or PEFT."""
 
 from __future__ import annotations
 
@@ -21,79 +21,98 @@ _HOOKS = (
     "setup", "configure_model", "configure_callbacks", "configure_gradient_clipping", "backward", "optimizer_step",
     "validation_step", "transfer_batch_to_device",
 )  # fmt: skip
-_OF_TRAINER = ("current_epoch", "global_step")
+_TRAINER_COUNTERS = ("current_epoch", "global_step")
 _NAMED_MAX = 3
 
 
 def eval_mode_notes(model: nn.Module) -> list[str]:
-    """Parts that stay in eval mode where that matters. `from_pretrained` returns its models so."""
-    if not model.training or all(part.training for part in model.modules()):
+    """Return a note about submodules that stay in eval mode and behave differently there.
+
+    This is common, because `from_pretrained` returns models in eval mode.
+    """
+    if not model.training or all(module.training for module in model.modules()):
         return []
     with untouched(model):
         begin_training(model)
-        kept = {part for part in model.modules() if not part.training}
+        eval_modules = {module for module in model.modules() if not module.training}
         model.train()
-        names = [name for name, part in model.named_modules() if part in kept and part.training and _has_modes(part)]
+        names = [
+            name
+            for name, module in model.named_modules()
+            if module in eval_modules and module.training and _depends_on_mode(module)
+        ]
     if not names:
         return []
     return [
-        f"eval mode is kept for {_some(names)}, so without dropout or batch statistics; "
+        f"eval mode is kept for {_summary(names)}, so without dropout or batch statistics; "
         "to train as Trainer does, call model.train() first"
     ]
 
 
-def _has_modes(part: nn.Module) -> bool:
-    if isinstance(part, nn.modules.dropout._DropoutNd):
-        return part.p > 0
-    code = getattr(part.forward, "__code__", None)
+def _depends_on_mode(module: nn.Module) -> bool:
+    if isinstance(module, nn.modules.dropout._DropoutNd):
+        return module.p > 0
+    code = getattr(module.forward, "__code__", None)
     return (
-        bool(getattr(part, "track_running_stats", False))
-        or any("drop" in name and isinstance(value, float) and value > 0 for name, value in vars(part).items())
+        bool(getattr(module, "track_running_stats", False))
+        or any("drop" in name and isinstance(value, float) and value > 0 for name, value in vars(module).items())
         or (code is not None and is_users(code.co_filename) and "training" in code.co_names)
     )
 
 
 def warn_of_trainer_methods(job: Job) -> None:
-    """Those that Lightning would call. The model need not be a LightningModule to have them."""
-    kinds = type(getattr(job.model, "_orig_mod", job.model)).__mro__
-    library = [kind for kind in kinds if kind.__module__.partition(".")[0] in ("lightning", "pytorch_lightning")]
-    own = {name: one for kind in reversed(kinds) if kind not in library for name, one in vars(kind).items()}
-    if "training_step" in own and job.loss is None:
+    """Warn about methods that Lightning would call but a job does not, even if the model is no LightningModule."""
+    classes = type(getattr(job.model, "_orig_mod", job.model)).__mro__
+    lightning_classes = [
+        kind for kind in classes if kind.__module__.partition(".")[0] in ("lightning", "pytorch_lightning")
+    ]
+    members = {
+        name: member
+        for kind in reversed(classes)
+        if kind not in lightning_classes
+        for name, member in vars(kind).items()
+    }
+    if "training_step" in members and job.loss is None:
         fix = "loss=lambda module, batch: module.training_step(batch, 0)"
         warn(f"the model's training_step is not used: to train with its loss, give {fix}")
-    if "configure_optimizers" in own and isinstance(job.recipe.optimizer, str):
+    if "configure_optimizers" in members and isinstance(job.recipe.optimizer, str):
         warn(
             "the model's configure_optimizers is not used: call it, and give what it returns as optimizer and scheduler"
         )
-    if not library:
+    if not lightning_classes:
         return
-    if hooks := [name for name, one in own.items() if callable(one) and (name.startswith("on_") or name in _HOOKS)]:
+    if hooks := [
+        name for name, member in members.items() if callable(member) and (name.startswith("on_") or name in _HOOKS)
+    ]:
         warn(f"Lightning's hooks are not called: {', '.join(hooks)}")
-    read = {name for one in own.values() for name in getattr(getattr(one, "__code__", None), "co_names", ())}
-    if counters := [name for name in _OF_TRAINER if name in read]:
+    used_names = {
+        name for member in members.values() for name in getattr(getattr(member, "__code__", None), "co_names", ())
+    }
+    if counters := [name for name in _TRAINER_COUNTERS if name in used_names]:
         warn(f"the model's {' and '.join(counters)} will stay 0: count steps in a buffer")
 
 
 def warn_of_incomplete_adapter(model: nn.Module, captured: CapturedTraining) -> None:
-    """What PEFT's `save_pretrained` would leave out although the trained model needs it, or could not write."""
+    """Warn about tensors that the trained model needs but PEFT's `save_pretrained` would omit or fail to write."""
     peft = sys.modules.get("peft")
     if peft is None or not isinstance(model, peft.PeftModel):
         return
     document = decode_document(captured.document)
     tensors = model.state_dict(keep_vars=True)
-    saved = set(map(id, _saved_by_peft(peft, model, tensors)))
-    left_out = {name: one for name, one in tensors.items() if id(one) not in saved}
+    saved_ids = set(map(id, _saved_by_peft(peft, model, tensors)))
+    unsaved = {name: tensor for name, tensor in tensors.items() if id(tensor) not in saved_ids}
     fix = "name the module in modules_to_save, or keep run.state_dict() too"
     # prompt tuning saves what its encoder computes, and the other wrappers save copies
-    changed = [name for name in (*document.names("trained"), *document.names("written")) if name in left_out]
-    if changed := [name for name in changed if not name.startswith("prompt_encoder.")]:
-        warn(f"the job changes {_some(changed)}, which PEFT does not save with an adapter: {fix}")
-    if any(hasattr(one, LOADED) for one in model.parameters()):
-        fixed = [name for name in document.names("fixed") if isinstance(left_out.get(name), nn.Parameter)]
+    changed = [name for name in (*document.names("trained"), *document.names("written")) if name in unsaved]
+    changed = [name for name in changed if not name.startswith("prompt_encoder.")]
+    if changed:
+        warn(f"the job changes {_summary(changed)}, which PEFT does not save with an adapter: {fix}")
+    if any(hasattr(tensor, LOADED) for tensor in model.parameters()):
+        fixed = [name for name in document.names("fixed") if isinstance(unsaved.get(name), nn.Parameter)]
         if new := [name for name in fixed if not hasattr(tensors[name], LOADED) and not _is_embedding(name)]:
-            warn(f"the checkpoint has no {_some(new)}, and PEFT does not save frozen weights with an adapter: {fix}")
-    for name, one in tensors.items():
-        if isinstance(one, Placeholder) and name.endswith(".base_layer.weight") and _is_embedding(name):
+            warn(f"the checkpoint has no {_summary(new)}, and PEFT does not save frozen weights with an adapter: {fix}")
+    for name, tensor in tensors.items():
+        if isinstance(tensor, Placeholder) and name.endswith(".base_layer.weight") and _is_embedding(name):
             warn(f"PEFT would save {name}, which is on the hub: call save_pretrained(..., save_embedding_layers=False)")
             break
 
@@ -104,9 +123,9 @@ def _saved_by_peft(peft: Any, model: Any, tensors: dict[str, Any]) -> Iterator[A
 
 
 def _is_embedding(name: str) -> bool:
-    """As PEFT tells them. It saves them if they are adapted or resized."""
+    """Return whether PEFT treats a tensor as an embedding, which it saves if it is adapted or resized."""
     return not {"embed_tokens", "lm_head"}.isdisjoint(name.split("."))
 
 
-def _some(names: list[str]) -> str:
+def _summary(names: list[str]) -> str:
     return ", ".join(names[:_NAMED_MAX]) + (f" and {len(names) - _NAMED_MAX} more" if names[_NAMED_MAX:] else "")

@@ -19,7 +19,7 @@ Group = Mapping[str, Any]  # an entry of `param_groups`
 _CLASSES = tuple(kind.torch_class for kind in OPTIMIZERS.values())
 _OPTIONS = tuple(dict.fromkeys(option for kind in OPTIMIZERS.values() for option in kind.options))
 OPTIMIZER_SETTINGS = {"learning_rate": "lr"} | {name: name for name in ("weight_decay", *_OPTIONS)}
-"""The fields of a recipe that an optimizer object brings along, with their keys in its groups."""
+"""Maps the recipe fields that an optimizer object defines itself to their keys in `param_groups`."""
 _UNSUPPORTED = {
     "amsgrad": "leave it out",
     "maximize": "leave it out, and negate the loss",
@@ -28,26 +28,26 @@ _UNSUPPORTED = {
 
 
 def optimizer_object(recipe: Recipe) -> Optimizer | None:
-    """The user's optimizer, or that of its scheduler; None if there is only a name. Raises LocalError."""
-    own = getattr(recipe.scheduler, "optimizer", None)
-    if own is not None and recipe.gives("optimizer") and own is not recipe.optimizer:
+    """Return the recipe's or its scheduler's optimizer object, or None if only a name is given. Raises LocalError."""
+    scheduler_optimizer = getattr(recipe.scheduler, "optimizer", None)
+    if scheduler_optimizer is not None and recipe.gives("optimizer") and scheduler_optimizer is not recipe.optimizer:
         fix = "give the optimizer that the scheduler was made with"
         raise LocalError("belongs to another optimizer", field="scheduler", fix=fix)
-    found: Any = recipe.optimizer if own is None else own
-    if isinstance(found, str):
+    optimizer: Any = recipe.optimizer if scheduler_optimizer is None else scheduler_optimizer
+    if isinstance(optimizer, str):
         return None
-    if isinstance(found, type) and found in _CLASSES:
-        raise LocalError("is a class", field="optimizer", fix=f"torch.optim.{found.__name__}(model.parameters())")
-    if type(found) not in _CLASSES:
-        kind = found if isinstance(found, type) else type(found)
+    if isinstance(optimizer, type) and optimizer in _CLASSES:
+        raise LocalError("is a class", field="optimizer", fix=f"torch.optim.{optimizer.__name__}(model.parameters())")
+    if type(optimizer) not in _CLASSES:
+        kind = optimizer if isinstance(optimizer, type) else type(optimizer)
         message = (
             f"{kind.__module__}.{kind.__name__} is not supported, because jurors verify the optimizer's update rule"
         )
-        *others, last = (one.__name__ for one in _CLASSES)
+        *others, last = (optimizer_class.__name__ for optimizer_class in _CLASSES)
         raise LocalError(message, field="optimizer", fix=f"use one torch.optim.{', '.join(others)} or {last}")
-    assert isinstance(found, Optimizer)
-    _check_object(found, recipe)
-    return found
+    assert isinstance(optimizer, Optimizer)
+    _check_object(optimizer, recipe)
+    return optimizer
 
 
 def _check_object(optimizer: Optimizer, recipe: Recipe) -> None:
@@ -67,9 +67,16 @@ def _check_object(optimizer: Optimizer, recipe: Recipe) -> None:
         raise LocalError("has a scheduler that was not given", field="optimizer", fix=fix)
     for name, key in OPTIMIZER_SETTINGS.items():
         keys = ("lr", "initial_lr", "max_lr") if key == "lr" else (key,)
-        own = [_plain(group[one]) for group in (optimizer.defaults, *groups) for one in keys if one in group]
-        if recipe.gives(name) and _plain(getattr(recipe, name)) not in own:
-            message = f"is {getattr(recipe, name)!r:.60}, and the optimizer has {own[-1] if own else 'no such setting'}"
+        values = [
+            _plain(group[group_key])
+            for group in (optimizer.defaults, *groups)
+            for group_key in keys
+            if group_key in group
+        ]
+        if recipe.gives(name) and _plain(getattr(recipe, name)) not in values:
+            message = (
+                f"is {getattr(recipe, name)!r:.60}, and the optimizer has {values[-1] if values else 'no such setting'}"
+            )
             raise LocalError(message, field=name, fix="leave it out: the optimizer brings its own settings")
 
 
@@ -80,7 +87,7 @@ def _plain(value: Any) -> Any:
 
 
 def optimizer_name(recipe: Recipe, optimizer: Optimizer | None) -> OptimizerName:
-    """What an order calls it. Raises LocalError."""
+    """Return the name by which an order refers to the optimizer. Raises LocalError."""
     return (
         word("optimizer", str(recipe.optimizer).lower(), tuple(OPTIMIZERS)) if optimizer is None else _name(optimizer)
     )
@@ -94,7 +101,7 @@ def _name(optimizer: Optimizer) -> OptimizerName:
 
 
 def named_group(recipe: Recipe, name: OptimizerName) -> dict[str, Any]:
-    """The single group of an optimizer that is given by name. Raises LocalError with the recipe's field."""
+    """Build the single parameter group of an optimizer given by name. Raises LocalError for an invalid setting."""
     kind = OPTIMIZERS[name]
     ranges = {kind.torch_names.get(setting, setting): bounds for setting, bounds in kind.ranges.items()}
     group: dict[str, Any] = {"lr": number("learning_rate", _plain(recipe.learning_rate), 1e-12, ranges["lr"][1])}
@@ -111,50 +118,64 @@ def _option(name: str, value: Any, ranges: Ranges) -> Any:
         return flag(name, value) if name == "nesterov" else number(name, value, *ranges[name])
     if not isinstance(value, Sequence) or len(value) != 2:
         raise LocalError(f"{value!r:.60} is not allowed", field="betas", fix="two numbers, as (0.9, 0.999)")
-    return tuple(number("betas", beta, *ranges[f"beta{at}"]) for at, beta in enumerate(value, 1))
+    return tuple(number("betas", beta, *ranges[f"beta{index}"]) for index, beta in enumerate(value, 1))
 
 
 def dummy_optimizer(name: OptimizerName, group: Group) -> Optimizer:
-    """An optimizer with these settings and no real parameter, for a scheduler to act on."""
+    """Create an optimizer with these settings and no real parameter, for a scheduler to act on."""
     return OPTIMIZERS[name].torch_class([torch.zeros(())], **group)
 
 
 def table_rows(optimizer: Optimizer) -> list[dict[str, float]]:
-    """The settings of each group under the names that `OptimizerTable` has."""
+    """Return each parameter group's settings under the names that `OptimizerTable` uses."""
     return list(map(OPTIMIZERS[_name(optimizer)].row_of, optimizer.param_groups))
 
 
 def warn_of_unused(recipe: Recipe) -> None:
-    """Settings of other optimizers were always accepted, so they only get a warning."""
+    """Warn about settings that belong to another optimizer. Earlier releases accepted them, so they are not errors."""
     if optimizer_object(recipe) is None:
         name = optimizer_name(recipe, None)
-        for setting in (one for one in _OPTIONS if recipe.gives(one) and one not in OPTIMIZERS[name].options):
+        for setting in (
+            option for option in _OPTIONS if recipe.gives(option) and option not in OPTIMIZERS[name].options
+        ):
             other = next(other for other, kind in OPTIMIZERS.items() if setting in kind.options)
             warn(f"{setting} has no effect with optimizer={name!r}: leave it out, or give optimizer={other!r}")
 
 
 @contextmanager
 def training_only(optimizer: Optimizer | None, step: nn.Module) -> Iterator[None]:
-    """While it is open, the parameters of `step` that the optimizer does not hold are frozen. Raises LocalError if it
-    holds one that is not the step's."""
+    """Temporarily freeze the parameters of `step` that the optimizer does not update.
+
+    Raises LocalError if the optimizer has a trainable parameter that does not belong to the step.
+    """
     if optimizer is None:
         yield
         return
-    held = {id(one): one for group in optimizer.param_groups for one in group["params"]}
-    own = {id(one): one for one in step.parameters()}
-    if foreign := [one for key, one in held.items() if key not in own and one.requires_grad]:
+    optimizer_parameters = {
+        id(parameter): parameter for group in optimizer.param_groups for parameter in group["params"]
+    }
+    step_parameters = {id(parameter): parameter for parameter in step.parameters()}
+    if foreign := [
+        parameter
+        for key, parameter in optimizer_parameters.items()
+        if key not in step_parameters and parameter.requires_grad
+    ]:
         message = f"holds a tensor of shape {list(foreign[0].shape)} that is not a parameter of the model or the loss"
         fix = "create the optimizer from this model; a tensor of the loss must be a Parameter of a loss module"
         raise LocalError(message, field="optimizer", fix=fix)
-    if not any(one.requires_grad for one in held.values()):
+    if not any(parameter.requires_grad for parameter in optimizer_parameters.values()):
         raise LocalError(
             "holds only frozen parameters", field="optimizer", fix="set requires_grad on the parameters to train"
         )
-    left_out = [one for key, one in own.items() if key not in held and one.requires_grad]
-    for one in left_out:
-        one.requires_grad_(False)
+    other_parameters = [
+        parameter
+        for key, parameter in step_parameters.items()
+        if key not in optimizer_parameters and parameter.requires_grad
+    ]
+    for parameter in other_parameters:
+        parameter.requires_grad_(False)
     try:
         yield
     finally:
-        for one in left_out:
-            one.requires_grad_(True)
+        for parameter in other_parameters:
+            parameter.requires_grad_(True)

@@ -1,6 +1,6 @@
-"""From a captured module, its data and a recipe to an order, and to the request for it.
+"""Builds a training order and its job request from a captured module, its data and a recipe.
 
-Everything that a node would refuse is refused here first, in the user's own words, before any money moves.
+Anything that a node would reject is rejected here first, before payment, with an error that names the user's setting.
 """
 
 from __future__ import annotations
@@ -45,8 +45,8 @@ from .optimization import optimization_of
 from .recipe import Recipe as Recipe
 from .recipe import flag, number, warn, whole
 
-MEMORY_LEAST_MB = 1_024
-_SURCHARGE_SHOWN = 1.01
+MEMORY_MIN_MB = 1_024
+_SURCHARGE_WARNING_MIN = 1.01
 
 
 def order_of(
@@ -56,38 +56,43 @@ def order_of(
     recipe: Recipe,
     plan: BatchPlan | None = None,
 ) -> tuple[TrainOrder, dict[str, bytes | memoryview]]:
-    """The order and its blobs, by CID; not yet checked as a whole. Raises LocalError with the recipe's field."""
+    """Return the order and its blobs by CID.
+
+    Raises LocalError for an invalid setting. The order as a whole is checked later, by `request_of`.
+    """
     program = read_program(captured.document)
-    changing = (held.name for held in program.document.tensors if held.kind != "fixed")
-    state = state_of(program.document, {name: array_of(captured.tensors[name]) for name in changing})
+    state_names = (spec.name for spec in program.document.tensors if spec.kind != "fixed")
+    state = state_of(program.document, {name: array_of(captured.tensors[name]) for name in state_names})
     frozen = frozen_sources(program.document, captured.tensors, captured.parameters)
     gpus = gpus_of(recipe)
     accumulation = gpus * whole("accumulation", recipe.accumulation, 1, ACCUMULATION_MAX // gpus)
     rows = program.training.rows * accumulation
     if isinstance(train, TokenBatches):
-        per_epoch = train.batches_per_epoch // accumulation
-    elif not (per_epoch := train.rows // rows if plan is None else plan.batches_per_epoch // accumulation):
-        message = f"{train.rows} examples make 0 steps of {rows} in {recipe.epochs} epochs"
-        raise LocalError(message, field="batch_size", fix="use a smaller batch_size or accumulation")
-    epochs, steps = _length_of(recipe, per_epoch)
+        steps_per_epoch = train.batches_per_epoch // accumulation
+    else:
+        steps_per_epoch = train.rows // rows if plan is None else plan.batches_per_epoch // accumulation
+        if not steps_per_epoch:
+            message = f"{train.rows} examples make 0 steps of {rows} in {recipe.epochs} epochs"
+            raise LocalError(message, field="batch_size", fix="use a smaller batch_size or accumulation")
+    epochs, steps = _length_of(recipe, steps_per_epoch)
     parameters = [captured.parameters.get(name) for name in program.document.names("trained")]
-    optimization, table = optimization_of(recipe, parameters, steps, per_epoch)
+    optimization, table = optimization_of(recipe, parameters, steps, steps_per_epoch)
     data = _data_blob(train, plan), None if validation is None else _data_blob(validation, None)
     cids, blobs = named_blobs(
         (captured.document, state, frozen.upload, *data, None if table is None else table.encode())
     )
-    document, first, held, trained, tested, settings = cids
-    assert document is not None and first is not None and trained is not None
+    program_cid, state_cid, frozen_cid, train_cid, validation_cid, table_cid = cids
+    assert program_cid is not None and state_cid is not None and train_cid is not None
     order = TrainOrder(
-        program=document,
-        fixed=held,
+        program=program_cid,
+        fixed=frozen_cid,
         hub=frozen.hub,
-        train=trained,
-        validation=tested,
-        first_state=first,
+        train=train_cid,
+        validation=validation_cid,
+        first_state=state_cid,
         **optimization,
-        **intervals_of(recipe, steps, per_epoch, validates=validation is not None),
-        optimizer_table=settings or UNSET,
+        **intervals_of(recipe, steps, steps_per_epoch, validates=validation is not None),
+        optimizer_table=table_cid or UNSET,
         clip_micro=0 if recipe.clip is None else round(MICRO * number("clip", recipe.clip, 1e-6, 1e6)),
         accumulation=accumulation,
         epochs=epochs,
@@ -109,7 +114,7 @@ def _data_blob(data: Columns | TokenBatches, plan: BatchPlan | None) -> bytes | 
 
 
 def _warn_of_surcharge(costs: Array) -> None:
-    if (factor := priced_mflop(costs) / costs.mean()) >= _SURCHARGE_SHOWN:
+    if (factor := priced_mflop(costs) / costs.mean()) >= _SURCHARGE_WARNING_MIN:
         warn(
             f"the longest step costs {costs.max() / costs.mean():.0f} times the mean, and jurors must be able to "
             f"verify it, so the steps are priced at {factor:.2f} times their work; a lower --max-length avoids that"
@@ -117,7 +122,7 @@ def _warn_of_surcharge(costs: Array) -> None:
 
 
 def _length_of(recipe: Recipe, steps_per_epoch: int) -> tuple[int, int]:
-    """Epochs, of which the last may end early, and steps."""
+    """Return the numbers of epochs and steps. With `max_steps`, the last epoch may end early."""
     epochs = whole("epochs", recipe.epochs, 1, EPOCHS_MAX)
     if recipe.max_steps is None:
         if epochs * steps_per_epoch > STEPS_MAX:
@@ -125,47 +130,51 @@ def _length_of(recipe: Recipe, steps_per_epoch: int) -> tuple[int, int]:
             raise LocalError(message, field="batch_size", fix="use a larger batch_size, or fewer epochs")
         return epochs, epochs * steps_per_epoch
     steps = whole("max_steps", recipe.max_steps, 1, min(STEPS_MAX, EPOCHS_MAX * steps_per_epoch))
-    if recipe.gives("epochs") and steps > epochs * steps_per_epoch:  # Trainer would go on, and Lightning would stop
+    # This is ambiguous: Trainer would continue, and Lightning would stop.
+    if recipe.gives("epochs") and steps > epochs * steps_per_epoch:
         message = f"is {steps}, and epochs={epochs} ends after {epochs * steps_per_epoch} steps"
         raise LocalError(message, field="max_steps", fix="give only one of the two")
     return -(-steps // steps_per_epoch), steps
 
 
 def named_blobs(parts: Sequence[bytes | memoryview | None]) -> tuple[list[str | None], dict[str, bytes | memoryview]]:
-    """The CID of each part that exists, and those parts by their CIDs. Each is hashed once."""
+    """Return each part's CID (None for a missing part), and the parts by CID. Each part is hashed only once."""
     cids = [None if part is None else cid_of(part) for part in parts]
     return cids, {cid: part for cid, part in zip(cids, parts, strict=True) if cid is not None and part is not None}
 
 
 def memory_of(needed_bytes: int, terms: JobTerms) -> dict[str, int]:
-    """Two fields of `OrderSize`. A user may ask workers for more than the order needs; jurors need only that."""
+    """Return the memory fields of `OrderSize`. A user may require extra memory of workers, but not of jurors."""
     needed_mb = -(-needed_bytes // MICRO)
-    juror_mb = max(MEMORY_LEAST_MB, needed_mb)
-    asked_mb = terms.min_memory_mb
+    juror_mb = max(MEMORY_MIN_MB, needed_mb)
+    requested_mb = terms.min_memory_mb
     return {
-        "memory_mb": max(asked_mb or MEMORY_LEAST_MB, needed_mb),
-        "juror_memory_mb": juror_mb if asked_mb > juror_mb else 0,
+        "memory_mb": max(requested_mb or MEMORY_MIN_MB, needed_mb),
+        "juror_memory_mb": juror_mb if requested_mb > juror_mb else 0,
     }
 
 
-def state_of(document: ProgramDocument, named: Mapping[str, Array]) -> memoryview:
-    """What a training begins with, from its tensors by name: without moments, which are zero."""
-    return joined([named[name] for name in (*document.names("trained"), *document.names("written"))])
+def state_of(document: ProgramDocument, tensors: Mapping[str, Array]) -> memoryview:
+    """Serialize the initial training state. The optimizer state is omitted, because it starts at zero."""
+    return joined([tensors[name] for name in (*document.names("trained"), *document.names("written"))])
 
 
 def request_of(order: TrainOrder, blobs: Mapping[str, bytes | memoryview], terms: JobTerms | None = None) -> JobRequest:
-    """What a buyer asks the market for. Checks the order as nodes do."""
+    """Check an order as nodes do, and return the request to put on the market.
+
+    `terms.patience` counts evaluations, not epochs, and so needs a validation set.
+    """
     terms = terms or JobTerms()
     if terms.patience is not None and order.validation is None:
         raise LocalError("needs a validation set", field="patience", fix="give validation = 0.2, or no patience")
-    checked = check_order(order, blobs)
+    checked_order = check_order(order, blobs)
     size = OrderSize(
-        work_mflop=work_mflop(checked),
-        evaluation_mflop=evaluation_mflop(checked),
-        state_bytes=state_bytes(checked.program, order.optimizer),
-        checkpoint_bytes=checkpoint_bytes(checked.program) if order.save_steps else 0,
-        judged_bytes=judged_bytes(checked),
-        **memory_of(memory_bytes(checked), terms),
+        work_mflop=work_mflop(checked_order),
+        evaluation_mflop=evaluation_mflop(checked_order),
+        state_bytes=state_bytes(checked_order.program, order.optimizer),
+        checkpoint_bytes=checkpoint_bytes(checked_order.program) if order.save_steps else 0,
+        judged_bytes=judged_bytes(checked_order),
+        **memory_of(memory_bytes(checked_order), terms),
     )
-    metrics = checked.program.training.metrics
+    metrics = checked_order.program.training.metrics
     return JobRequest(order, size, terms, blobs=blobs, metrics=metrics, access_key=access_key_of(order))

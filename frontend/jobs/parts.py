@@ -1,4 +1,4 @@
-"""A batch of data that came as a tuple, as its user would take it from a DataLoader."""
+"""Presents a batch of tuple data to the user's loss as a DataLoader would."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from torch import Tensor
 
 
 class Parts(dict[str, Tensor]):
-    """Taken apart and counted like a tuple, `x, y = batch`; and a dictionary all the same, `batch["x"]`."""
+    """A batch that unpacks and indexes like a tuple (`x, y = batch`), and also works as a dict (`batch["x"]`)."""
 
     def __iter__(self) -> Iterator[Tensor]:  # type: ignore[override]
         return iter(self.values())
 
-    def __missing__(self, at: object) -> Tensor:
-        if isinstance(at, int):
-            return tuple(self.values())[at]
-        raise KeyError(at)
+    def __missing__(self, key: object) -> Tensor:
+        if isinstance(key, int):
+            return tuple(self.values())[key]
+        raise KeyError(key)

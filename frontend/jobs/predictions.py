@@ -1,7 +1,7 @@
-"""Predictions as their user thinks of them: a module, and examples. `prediction_request` makes all of it that is sent.
+"""Builds the request for a batch prediction job from a module and its input data.
 
-Examples come to a module as they did in its training: pictures as numbers from 0 to 1 unless it takes bytes, and
-columns of a table in the order in which it has learnt them.
+Inputs are prepared as in training: images are scaled to the range 0 to 1 unless the module accepts bytes, and table
+columns are put in their training order.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from .data import load_job_data, load_like, load_named, text_options, training_e
 from .fitting import tensors_of
 from .hub_weights import access_key_of, frozen_sources
 from .job_file import read_job, read_trained_job
-from .module import main_output, output_of, seen_by, takes
+from .module import accepts_columns, input_conversion, main_output, output_of
 from .order import memory_of, named_blobs
 from .verifiability import check_outputs
 
@@ -42,9 +42,9 @@ class PredictJob:
     """A batch prediction job for `Client.submit`: a model and its input data."""
 
     model: nn.Module
-    data: Any  # whatever a training takes, with targets or without
-    size: int | None = None  # height and width that pictures get
-    batch_size: int = BATCH  # examples that are computed, judged and paid together
+    data: Any  # Any source that a training job accepts. Targets are optional.
+    size: int | None = None  # The height and width to which images are resized.
+    batch_size: int = BATCH  # The number of examples that are computed, verified and paid for together.
     precision: Precision | None = None  # as in `Recipe`
 
 
@@ -53,63 +53,74 @@ def read_predictions(
     weights: Path | None,
     data: str | None,
     size: int | None,
-    given: Mapping[str, Any],
+    overrides: Mapping[str, Any],
     precision: Precision | None = None,
 ) -> JobRequest:
-    """What the model of a job file gives for its examples or for other `data`, with `weights` that a training of it has
-    brought. The terms that are `given` replace its own. Raises LocalError."""
+    """Build a prediction request for a job file's model, on `data` or else on the file's own data.
+
+    `weights` is the result of training that file. The terms in `overrides` override the file's. Raises LocalError.
+    """
     job, terms = read_job(path, precision) if weights is None else read_trained_job(path, weights, precision)
     if data is None:
         examples = model_inputs(job.model, load_job_data(job))
     else:
         train = training_encoding(job)
-        choices = {"size": size or job.size, **text_options(job)}
-        columns = load_named(data, **choices) if train is None else load_like(data, train, with_target=False, **choices)
+        options = {"size": size or job.size, **text_options(job)}
+        columns = load_named(data, **options) if train is None else load_like(data, train, with_target=False, **options)
         examples = model_inputs(job.model, columns, train)
-    terms = terms.updated(given)
+    terms = terms.updated(overrides)
     batch_size = job.batch_size if job.gives_batch_size else BATCH
     return prediction_request(job.model, examples, batch_size, terms, job.recipe.precision)
 
 
 @dataclass(frozen=True, slots=True)
 class ModelInputs:
-    """Examples as a module takes them: column by column for the parameters of its `forward`, or one `x`."""
+    """Examples prepared for a module: either one column per parameter of `forward`, or a single `x`."""
 
     columns: Columns
-    seen: Callable[[Tensor], Tensor] | None  # what is made of `x` first; None where columns have names of their own
+    # The conversion applied to `x`, or None if the columns are passed by keyword.
+    conversion: Callable[[Tensor], Tensor] | None
 
     def use(self, module: nn.Module, batch: Mapping[str, Tensor]) -> Tensor:
-        """What the module gives for some of them. Raises whatever it raises."""
-        return _tensor(module(**batch) if self.seen is None else module(self.seen(batch["x"])))
+        """Run the module on a batch. The module's exceptions propagate unchanged."""
+        return _tensor(module(**batch) if self.conversion is None else module(self.conversion(batch["x"])))
 
     def try_out(self, module: nn.Module, batch: Mapping[str, Tensor]) -> Tensor:
-        """The same; of a module that cannot take them, LocalError says why."""
-        return self.use(module, batch) if self.seen is None else _tensor(output_of(module, self.seen(batch["x"])))
+        """Run the module on a batch like `use`, but explain a failure on `x` with a LocalError."""
+        return (
+            self.use(module, batch)
+            if self.conversion is None
+            else _tensor(output_of(module, self.conversion(batch["x"])))
+        )
 
 
 def model_inputs(module: nn.Module, columns: Columns, train: Columns | None = None) -> ModelInputs:
-    """How a module gets these examples. `train`: what it was trained on, or `encoding_of` that."""
+    """Prepare examples for a module. `train` is its training data, or the result of `encoding_of` for that data."""
     if not isinstance(module, nn.Module):
         raise LocalError(f"is {type(module).__name__}", field="model", fix="give a torch.nn.Module")
     is_table = train is not None and bool(train.inputs) and not columns.as_tuple
-    if not columns.as_tuple and not is_table and takes(module, columns):
+    if not columns.as_tuple and not is_table and accepts_columns(module, columns):
         if train is None:
             return ModelInputs(columns, None)
-        known = columns.keys() & train.keys()
-        arrays = {name: column_like(columns, name, train.classes.get(name, ()), train[name]) for name in known}
+        shared_names = columns.keys() & train.keys()
+        arrays = {name: column_like(columns, name, train.classes.get(name, ()), train[name]) for name in shared_names}
         return ModelInputs(replace(columns, arrays={**columns, **arrays}), None)
     x = inputs_like(columns, train) if train is not None and is_table else _inputs(columns, train)
-    taken = replace(columns, arrays={"x": x}, classes={}, inputs={})
+    inputs = replace(columns, arrays={"x": x}, classes={}, inputs={})
     pixels = (columns if train is None else train).pixels
     with traceable(module):
-        first = tensors_of(taken, slice(1))["x"]
-        return ModelInputs(taken, seen_by(module, first, pixels=are_pixels(x) if pixels is None else pixels))
+        first = tensors_of(inputs, slice(1))["x"]
+        return ModelInputs(inputs, input_conversion(module, first, pixels=are_pixels(x) if pixels is None else pixels))
 
 
 def _inputs(columns: Columns, train: Columns | None) -> Any:
     if "x" in columns:
-        known = train is not None and "x" in train
-        return column_like(columns, "x", train.classes.get("x", ()), train["x"]) if train and known else columns["x"]
+        has_training_x = train is not None and "x" in train
+        return (
+            column_like(columns, "x", train.classes.get("x", ()), train["x"])
+            if train and has_training_x
+            else columns["x"]
+        )
     if columns.classes:
         message = f"has text in column {next(iter(columns.classes))!r}, whose class indices only the training run knows"
         raise columns.refusal(message, "use run.predict(…), or give numbers")
@@ -118,16 +129,16 @@ def _inputs(columns: Columns, train: Columns | None) -> Any:
 
 
 def _tensor(output: Any) -> Tensor:
-    found = main_output(output)
-    if not isinstance(found, Tensor):
-        raise LocalError(f"returns {type(found).__name__}, not a tensor", field="model", fix="run the model yourself")
-    return found
+    tensor = main_output(output)
+    if not isinstance(tensor, Tensor):
+        raise LocalError(f"returns {type(tensor).__name__}, not a tensor", field="model", fix="run the model yourself")
+    return tensor
 
 
 def prediction_request(
     module: nn.Module, examples: ModelInputs, batch_size: int, terms: JobTerms, precision: Precision | None = None
 ) -> JobRequest:
-    """What a buyer asks the market for. Captures the module, and checks the order as nodes do."""
+    """Capture the module, check the order as nodes do, and return the request to put on the market."""
     if type(batch_size) is not int or batch_size < 1:
         raise LocalError(f"{batch_size!r} is not allowed", field="batch_size", fix="a whole number from 1")
     columns = examples.columns
@@ -146,14 +157,15 @@ def prediction_request(
         secret=os.urandom(32),
         mixed_precision=mixed_precision_of(captured.precision),
     )
-    checked = check_predictions(order, blobs)
-    if order.precision == "bf16" and not order.hub_files:  # else the worker's trial finds out
-        check_outputs(checked)
+    checked_order = check_predictions(order, blobs)
+    # With weights on the Hub, the worker's trial makes this check.
+    if order.precision == "bf16" and not order.hub_files:
+        check_outputs(checked_order)
     size = OrderSize(
-        work_mflop=checked.work_mflop,
-        state_bytes=checked.result_bytes,
-        judged_bytes=checked.judged_bytes,
-        **memory_of(checked.memory_bytes, terms),
+        work_mflop=checked_order.work_mflop,
+        state_bytes=checked_order.result_bytes,
+        judged_bytes=checked_order.judged_bytes,
+        **memory_of(checked_order.memory_bytes, terms),
     )
-    terms = replace(terms, patience=None, name="")  # a job file has them for its training
+    terms = replace(terms, patience=None, name="")  # These terms of a job file apply only to training.
     return JobRequest(order, size, terms, blobs=blobs, metrics=(), access_key=access_key_of(order))

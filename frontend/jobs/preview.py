@@ -1,4 +1,4 @@
-"""One training example as text, decoded from the tokens that are sent."""
+"""Decodes one training example from its tokens, to show the user which text the loss covers."""
 
 from __future__ import annotations
 
@@ -19,46 +19,48 @@ _RUNS_MAX = 12
 
 @dataclass(frozen=True, slots=True)
 class Preview:
-    """The sequences of one example, by name. The name of an only one is empty."""
+    """The decoded sequences of one example, by name. A single sequence has the name ""."""
 
     sequences: dict[str, Runs]
-    objective: str = ""  # of a fine-tuning
+    objective: str = ""  # The title of the fine-tuning objective, if any.
 
 
 def preview_of(train: Columns, tokenizer: Any, objective: str = "", names: Sequence[str] = ()) -> Preview | None:
-    """The first example, if the data are tokens. With `names`, an example has a sequence for each."""
+    """Decode the first example, or return None if the data are not tokens. `names` labels its sequences, if several."""
     if not hasattr(tokenizer, "decode") or not {"input_ids", "labels"} <= train.keys():
         return None
     if train["labels"].ndim != (3 if names else 2):
         return None
     first = {name: column[0] for name, column in train.items()}
-    rows = {name: {key: one[at] for key, one in first.items()} for at, name in enumerate(names)} or {"": first}
+    rows = {name: {key: array[index] for key, array in first.items()} for index, name in enumerate(names)} or {
+        "": first
+    }
     sequences = {name: _runs(row, tokenizer) for name, row in rows.items()}
     return Preview(sequences, objective) if all(sequences.values()) else None
 
 
 def _runs(row: dict[str, Array], tokenizer: Any) -> Runs:
-    """The first conversation of a row, up to its last label."""
+    """Decode a row's first conversation, up to its last label, into runs of trained and untrained text."""
     tokens = row["input_ids"]
-    trained = row["labels"] != IGNORED
-    trained[0] = False  # nothing predicts the first token
-    if not trained.any():
+    has_label = row["labels"] != IGNORED
+    has_label[0] = False  # nothing predicts the first token
+    if not has_label.any():
         return ()
     starts = np.flatnonzero(row["position_ids"] == 0).tolist() if "position_ids" in row else []
-    start = max((at for at in starts if at <= trained.argmax()), default=0)
-    end = min((at for at in starts if at > start), default=len(tokens))
-    end = int(np.flatnonzero(trained[:end])[-1]) + 1
+    start = max((index for index in starts if index <= has_label.argmax()), default=0)
+    end = min((index for index in starts if index > start), default=len(tokens))
+    end = int(np.flatnonzero(has_label[:end])[-1]) + 1
     runs = list[tuple[str, bool]]()
-    at = start
-    shown = 0
-    for is_trained, run in groupby(trained[start:end].tolist()):
+    index = start
+    decoded_chars = 0
+    for is_trained, run in groupby(has_label[start:end].tolist()):
         if len(runs) == _RUNS_MAX:
             return (*runs, ("…", False))
-        at += len(list(run))
-        # from the start each time, since a tokenizer may drop the space before the first word that it decodes
-        text = tokenizer.decode(tokens[start:at].tolist(), clean_up_tokenization_spaces=False)
-        runs.append((_shortened(text[shown:]), is_trained))
-        shown = len(text)
+        index += len(list(run))
+        # Always decode from the start, since a tokenizer may drop the space before the first decoded word.
+        text = tokenizer.decode(tokens[start:index].tolist(), clean_up_tokenization_spaces=False)
+        runs.append((_shortened(text[decoded_chars:]), is_trained))
+        decoded_chars = len(text)
     return tuple(runs)
 
 

@@ -1,4 +1,4 @@
-"""`Recipe`: the settings of a training, and the checks of single values."""
+"""Defines `Recipe`, the hyperparameters of a training job, and validators for single settings."""
 
 from __future__ import annotations
 
@@ -25,34 +25,41 @@ class Recipe:
     """The hyperparameters of a training job. They have the same meaning as in PyTorch."""
 
     epochs: int = 1
-    max_steps: int | None = None  # optimizer steps in all, over as many epochs as they need
+    max_steps: int | None = None  # The total number of optimizer steps, over as many epochs as they need.
     optimizer: OptimizerName | Optimizer = "adamw"
-    """A name, or a new AdamW, Adam or SGD of `torch.optim`, which then brings its own settings and parameters."""
-    learning_rate: float = 1e-3  # the peak
+    """A name, or an unused `torch.optim` AdamW, Adam or SGD, whose own settings and parameters then apply."""
+    learning_rate: float = 1e-3  # The peak of the schedule.
     schedule: Literal["constant", "linear", "cosine"] = "constant"
-    warmup: int | float = 0  # steps in which the learning rate rises; below 1, their share of all steps
-    warmup_from_zero: bool = False  # the first step has a rate of 0, as in transformers; else 1 / warmup of the peak
+    warmup: int | float = 0  # The number of warm-up steps, or below 1, their fraction of all steps.
+    warmup_from_zero: bool = False  # Start at a rate of 0, as Transformers does, instead of 1 / warmup of the peak.
     scheduler: Scheduler | None = None
-    """One of `torch.optim.lr_scheduler`, or a function `(optimizer, steps)` that makes one. It is never advanced."""
+    """A PyTorch scheduler, or a function `(optimizer, steps)` that creates one. Only a copy is stepped."""
     scheduler_interval: Literal["step", "epoch"] | None = None  # when a loop would call `scheduler.step()`
     weight_decay: float = 0.0
-    betas: tuple[float, float] = (0.9, 0.999)  # of Adam and AdamW
-    eps: float = 1e-8  # likewise
-    momentum: float = 0.0  # of SGD
-    dampening: float = 0.0  # likewise
-    nesterov: bool = False  # likewise
+    betas: tuple[float, float] = (0.9, 0.999)  # Adam and AdamW only.
+    eps: float = 1e-8  # Adam and AdamW only.
+    momentum: float = 0.0  # SGD only.
+    dampening: float = 0.0  # SGD only.
+    nesterov: bool = False  # SGD only.
     clip: float | None = None  # maximum gradient norm, as in `clip_grad_norm_`
     stop_on_dead_gradient: bool = True
-    """End the job before a step that has a gradient for under an eighth as many weights as the first step."""
-    accumulation: int = 1  # batches whose gradients make one step
+    """End the job before a step in which fewer than an eighth as many weights get a gradient as in the first."""
+    accumulation: int = 1  # The number of batches whose gradients are accumulated per step.
     gpus: int = 1
-    """GPUs of one node that share each batch. `batch_size` is that of all together, and must be a multiple of it."""
+    """The number of GPUs on one node that share each batch. `batch_size` must be a multiple of it."""
     seed: int = 0
     precision: Precision | None = None
-    """Mixed precision if "bf16". None: float32, unless the step itself uses autocast or multiplies in bf16."""
+    """The value "bf16" selects mixed precision.
+
+    None means float32, unless the step itself uses autocast or multiplies in bf16.
+    """
     eval_steps: int | float | Literal["epoch"] | None = None
-    """Steps between two evaluations, instead of one after each epoch; below 1, their share of all steps."""
-    save_steps: int | float | Literal["epoch"] | None = None  # the same between two saved checkpoints
+    """The steps between evaluations, or below 1, a fraction of all steps.
+
+    The default is once per epoch. Early stopping's `patience` counts these evaluations, not epochs.
+    """
+    save_steps: int | float | Literal["epoch"] | None = None
+    """The steps between saved checkpoints, or below 1, a fraction of all steps."""
     best: bool = False  # the result is the saved checkpoint with the lowest validation loss
     explicit: frozenset[str] = field(default=frozenset(), compare=False, repr=False)
     """Names that count as given even where they have their default value."""
@@ -62,12 +69,12 @@ class Recipe:
         return name in self.explicit or bool(getattr(self, name) != self.__dataclass_fields__[name].default)
 
 
-def word(name: str, value: Any, known: tuple[Word, ...]) -> Word:
-    """Return `value` if it is one of the `known` words. Raises LocalError."""
-    if not isinstance(value, str) or value not in known:
-        said = repr(value) if isinstance(value, str) else getattr(value, "__name__", type(value).__name__)
-        raise LocalError(f"{said} is unknown", field=name, fix=f"one of {', '.join(map(repr, known))}")
-    return known[known.index(value)]
+def word(name: str, value: Any, choices: tuple[Word, ...]) -> Word:
+    """Return `value` if it is one of `choices`. Raises LocalError."""
+    if not isinstance(value, str) or value not in choices:
+        description = repr(value) if isinstance(value, str) else getattr(value, "__name__", type(value).__name__)
+        raise LocalError(f"{description} is unknown", field=name, fix=f"one of {', '.join(map(repr, choices))}")
+    return choices[choices.index(value)]
 
 
 def flag(name: str, value: Any) -> bool:
@@ -78,5 +85,5 @@ def flag(name: str, value: Any) -> bool:
 
 
 def warn(message: str) -> None:
-    """Tell the user, before money moves."""
+    """Emit a UserWarning that is attributed to cyxnode rather than to a source line."""
     warnings.warn_explicit(message, UserWarning, "cyxnode", 0)

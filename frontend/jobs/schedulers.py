@@ -23,45 +23,51 @@ _FUNCTION = "scheduler=lambda optimizer, steps: …"
 
 
 def scheduled_settings(recipe: Recipe, optimizer: Optimizer, steps: int, steps_per_epoch: int) -> dict[str, Matrix]:
-    """Each setting by step and group, as in a loop that calls `scheduler.step()` after each step or each epoch. A
-    setting that never changes has one row. Raises LocalError."""
+    """Return each optimizer setting as a matrix of steps × groups.
+
+    The values are those of a loop that calls `scheduler.step()` after each step or epoch. A constant setting has a
+    single row. Raises LocalError.
+    """
     _check_kind(recipe.scheduler)
     interval = _interval(recipe)
-    each = steps_per_epoch if interval == "epoch" else 1
-    count = -(-steps // each)
+    steps_per_call = steps_per_epoch if interval == "epoch" else 1
+    count = -(-steps // steps_per_call)
     check_table_size(steps, len(optimizer.param_groups))
-    done = 0
+    call = 0
     try:
         with warnings.catch_warnings():
-            warnings.simplefilter("ignore")  # that the optimizer has made no step
+            warnings.simplefilter("ignore")  # PyTorch warns that the optimizer has not stepped.
             optimizer, scheduler = _copies(optimizer, recipe.scheduler, count)
             declared = _declared_length(scheduler)
             first = _settings(optimizer)
-            found = {name: np.array([values]) for name, values in first.items()}
-            for done in range(1, count):
+            history = {name: np.array([values]) for name, values in first.items()}
+            for call in range(1, count):
                 scheduler.step()
                 for name, values in _settings(optimizer).items():
-                    if len(found[name]) == 1 and values != first[name]:
-                        found[name] = found[name].repeat(count, axis=0)
-                    if len(found[name]) > 1:
-                        found[name][done] = values
+                    if len(history[name]) == 1 and values != first[name]:
+                        history[name] = history[name].repeat(count, axis=0)
+                    if len(history[name]) > 1:
+                        history[name][call] = values
     except LocalError:
         raise
-    except Exception as error:  # whatever the user's scheduler raises
-        message = f"fails at {interval} {done} of {count}: {type(error).__name__}: {shortened(str(error), 200)}"
+    except Exception as error:  # A custom scheduler can raise anything.
+        message = f"fails at {interval} {call} of {count}: {type(error).__name__}: {shortened(str(error), 200)}"
         raise LocalError(message, field="scheduler", fix=f"make it for {count} {interval}s") from error
     if declared is not None and declared != count:
         warn(
             f"the scheduler is configured for {declared} {interval}s, but the job has {count} after the "
             f"validation split and gradient accumulation. With {_FUNCTION} it gets the right number"
         )
-    return {name: rows if len(rows) == 1 else rows[np.arange(steps) // each] for name, rows in found.items()}
+    return {
+        name: rows if len(rows) == 1 else rows[np.arange(steps) // steps_per_call] for name, rows in history.items()
+    }
 
 
 def check_table_size(steps: int, columns: int) -> None:
-    """Raises LocalError if so many settings that change, over all groups, are too many to send."""
-    if 8 * steps * columns > (room := TABLE_MAX_BYTES - 2**20):  # the rest is for settings that stay
-        message = f"{columns} settings change over {steps} steps, and nodes accept at most {room // 8:,} values"
+    """Raise LocalError if `columns` changing settings over `steps` steps are too large to send."""
+    capacity = TABLE_MAX_BYTES - 2**20  # One MiB is reserved for the constant settings.
+    if 8 * steps * columns > capacity:
+        message = f"{columns} settings change over {steps} steps, and nodes accept at most {capacity // 8:,} values"
         raise LocalError(message, field="scheduler", fix="use fewer parameter groups, or fewer steps")
 
 
@@ -71,15 +77,16 @@ def _settings(optimizer: Optimizer) -> dict[str, list[float]]:
 
 
 def _check_kind(scheduler: Any) -> None:
-    """Raises LocalError unless it is a scheduler that depends on the step alone, or could make one."""
+    """Raise LocalError unless this is a scheduler that depends only on the step, or a factory function."""
     if isinstance(scheduler, type):
         raise LocalError("is a class", field="scheduler", fix=f"{scheduler.__name__}(optimizer, …)")
     if callable(scheduler):
         return
-    for one in _nested(scheduler):
-        if hasattr(one, "step") and "metrics" in signature(one.step).parameters:
-            message = f"{type(one).__name__} depends on the loss, but the schedule is fixed before training starts"
-            raise LocalError(message, field="scheduler", fix="use CosineAnnealingLR or StepLR; patience=3 stops early")
+    for child in _nested(scheduler):
+        if hasattr(child, "step") and "metrics" in signature(child.step).parameters:
+            message = f"{type(child).__name__} depends on the loss, but the schedule is fixed before training starts"
+            fix = "use CosineAnnealingLR or StepLR; patience=3 stops early after 3 evaluations without improvement"
+            raise LocalError(message, field="scheduler", fix=fix)
     if not isinstance(scheduler, LRScheduler):
         fix = "use one of torch.optim.lr_scheduler, and ChainedScheduler for several; a name goes into schedule=…"
         raise LocalError(f"is a {type(scheduler).__name__}", field="scheduler", fix=fix)
@@ -87,25 +94,30 @@ def _check_kind(scheduler: Any) -> None:
 
 def _nested(scheduler: Any) -> Iterator[Any]:
     yield scheduler
-    for one in getattr(scheduler, "_schedulers", ()):
-        yield from _nested(one)
+    for child in getattr(scheduler, "_schedulers", ()):
+        yield from _nested(child)
 
 
 def _interval(recipe: Recipe) -> str:
-    """It may be left out only where there is no doubt."""
+    """Return "step" or "epoch". The user may omit `scheduler_interval` only where it is unambiguous."""
     if recipe.scheduler_interval is not None:
         return word("scheduler_interval", recipe.scheduler_interval, ("step", "epoch"))
     scheduler = recipe.scheduler
-    of_transformers = any(one.__module__ == "transformers.optimization" for one, _ in _lambdas(scheduler))
-    if of_transformers or isinstance(scheduler, OneCycleLR | CyclicLR) or _takes_steps(scheduler):
+    is_from_transformers = any(
+        function.__module__ == "transformers.optimization" for function, _ in _lambdas(scheduler)
+    )
+    if is_from_transformers or isinstance(scheduler, OneCycleLR | CyclicLR) or _takes_steps(scheduler):
         return "step"
     fix = 'give scheduler_interval="epoch" or "step": when your loop calls scheduler.step()'
     raise LocalError("is not given", field="scheduler_interval", fix=fix)
 
 
 def _lambdas(scheduler: Any) -> list[tuple[Any, dict[str, Any]]]:
-    """The functions of a LambdaLR, each with the arguments that `functools.partial` has bound."""
-    return [(getattr(one, "func", one), getattr(one, "keywords", {})) for one in getattr(scheduler, "lr_lambdas", ())]
+    """Return the functions of a LambdaLR, each with the arguments that `functools.partial` has bound."""
+    return [
+        (getattr(function, "func", function), getattr(function, "keywords", {}))
+        for function in getattr(scheduler, "lr_lambdas", ())
+    ]
 
 
 def _takes_steps(scheduler: Any) -> bool:
@@ -119,21 +131,23 @@ def _takes_steps(scheduler: Any) -> bool:
 
 
 def _copies(optimizer: Optimizer, scheduler: Any, count: int) -> tuple[Optimizer, LRScheduler]:
-    """Of both, with the same parameters, which are not copied."""
-    shared = {id(one): one for group in optimizer.param_groups for one in group["params"]}
+    """Return copies of the optimizer and the scheduler. The model's parameters are shared, not copied."""
+    memo = {id(parameter): parameter for group in optimizer.param_groups for parameter in group["params"]}
     if not callable(scheduler):
-        return deepcopy((optimizer, scheduler), shared)
-    optimizer = deepcopy(optimizer, shared)
-    made = cast(Callable[..., Any], scheduler)(optimizer, *[count] * _takes_steps(scheduler))
-    if getattr(made, "optimizer", None) is not optimizer:
+        return deepcopy((optimizer, scheduler), memo)
+    optimizer = deepcopy(optimizer, memo)
+    new_scheduler = cast(Callable[..., Any], scheduler)(optimizer, *[count] * _takes_steps(scheduler))
+    if getattr(new_scheduler, "optimizer", None) is not optimizer:
         fix = "return a scheduler of the optimizer that the function is given"
-        raise LocalError(f"returns a {type(made).__name__}, not its optimizer's scheduler", field="scheduler", fix=fix)
-    _check_kind(made)
-    return optimizer, made
+        raise LocalError(
+            f"returns a {type(new_scheduler).__name__}, not its optimizer's scheduler", field="scheduler", fix=fix
+        )
+    _check_kind(new_scheduler)
+    return optimizer, new_scheduler
 
 
 def _declared_length(scheduler: LRScheduler) -> int | None:
-    """For how many calls it says it was made."""
+    """Return the number of `step()` calls that the scheduler was configured for, if it states one."""
     lengths = [getattr(scheduler, name, None) for name in ("total_steps", "T_max")]
     lengths += [bound.get("num_training_steps") for _, bound in _lambdas(scheduler)]
     return next((length for length in lengths if length is not None), None)

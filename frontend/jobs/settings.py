@@ -1,4 +1,4 @@
-"""Makes a `Job` of settings by name, as `train` and job files have them. Every name is used or refused."""
+"""Builds a `Job` from the named settings of `train` or a job file. Every name is either used or rejected."""
 
 from __future__ import annotations
 
@@ -21,47 +21,52 @@ class _Default:
 
 
 def default(value: int | float | str) -> Any:
-    """Equal to `value`, but `only_given` can tell it from the same value given by a caller."""
+    """Return `value` marked as a default, so that `only_given` can distinguish it from an explicit argument."""
     return type(type(value).__name__, (type(value), _Default), {})(value)
 
 
 def only_given(**arguments: Any) -> dict[str, Any]:
-    """Without those that still have their `default`."""
+    """Return the arguments that the caller passed, dropping those still marked by `default`."""
     return {name: value for name, value in arguments.items() if not isinstance(value, _Default)}
 
 
-def job_of(given: Mapping[str, Any]) -> Job:
-    """From fields of `Job` and `Recipe` and their aliases. Raises LocalError."""
-    return job_and_rest(given, ())[0]
+def job_of(options: Mapping[str, Any]) -> Job:
+    """Build a job from fields of `Job` and `Recipe` and their aliases. Raises LocalError."""
+    return job_and_rest(options, ())[0]
 
 
 def job_and_rest(
-    given: Mapping[str, Any], others: Collection[str], place: str = "the call"
+    options: Mapping[str, Any], others: Collection[str], place: str = "the call"
 ) -> tuple[Job, dict[str, Any]]:
-    """The same, and those of the settings named in `others` that are given, which the caller reads itself."""
-    settings = resolve_aliases(given)
-    rest = {name: settings.pop(name) for name in others if name in settings}
+    """Build a job from fields of `Job` and `Recipe` and their aliases.
+
+    Settings named in `others` are returned separately, for the caller to handle. Raises LocalError.
+    """
+    settings = resolve_aliases(options)
+    other_settings = {name: settings.pop(name) for name in others if name in settings}
     for name in settings:
         if name not in RECIPE_NAMES | JOB_NAMES:
-            near = nearest(name, {*RECIPE_NAMES, *JOB_NAMES, *SYNONYMS, *others})
+            suggestion = nearest(name, {*RECIPE_NAMES, *JOB_NAMES, *SYNONYMS, *others})
             raise LocalError(
-                "is not a training setting", field=name, fix=f"rename it to {near}" if near else "leave it out"
+                "is not a training setting",
+                field=name,
+                fix=f"rename it to {suggestion}" if suggestion else "leave it out",
             )
     for name in ("model", "data"):
         if name not in settings:
             raise LocalError("is not defined", field=name, fix=f"write {name} = … at {place}")
-    own = {name: value for name, value in settings.items() if name in RECIPE_NAMES}
+    recipe_settings = {name: value for name, value in settings.items() if name in RECIPE_NAMES}
     recipe = settings.get("recipe", Recipe())
     if not isinstance(recipe, Recipe):
         raise LocalError(f"is a {type(recipe).__name__}", field="recipe", fix="give a cyxnode.Recipe")
-    for name, value in own.items():
+    for name, value in recipe_settings.items():
         if recipe.gives(name) and getattr(recipe, name) != value:
             raise LocalError("conflicts with recipe", field=name, fix="give it in only one of the two")
-    recipe = replace(recipe, **own, explicit=recipe.explicit | own.keys())
+    recipe = replace(recipe, **recipe_settings, explicit=recipe.explicit | recipe_settings.keys())
     job = Job(**{name: settings[name] for name in settings.keys() & JOB_NAMES - {"recipe"}}, recipe=recipe)
-    return job, rest
+    return job, other_settings
 
 
-def nearest(name: str, known: Collection[str]) -> str:
-    """The known name that `name` may be a misspelling of; empty if there is none."""
-    return next(iter(difflib.get_close_matches(name.lower(), sorted(known), n=1, cutoff=0.8)), "")
+def nearest(name: str, candidates: Collection[str]) -> str:
+    """Return the closest match for a possibly misspelt name, or "" if nothing is close."""
+    return next(iter(difflib.get_close_matches(name.lower(), sorted(candidates), n=1, cutoff=0.8)), "")

@@ -1,4 +1,4 @@
-"""A language model that a job has trained, as nodes serve it: its program for one text, and all its tensors."""
+"""Captures a language model trained by a job, as the graph and tensors that nodes need to serve it."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from .module import load_weights
 
 
 def captured_text_model(job_path: Path, weights_path: Path) -> tuple[bytes, bytes]:
-    """Program and tensors of the job's model with these weights. Raises LocalError."""
+    """Return the encoded graph and tensors of a job file's model with trained weights. Raises LocalError."""
     if job_path.suffix.lower() == ".json" and _is_bare_graph(job_path):
         return capture_graph(job_path, weights_path), weights_path.read_bytes()
     job, _ = read_trained_job(job_path, weights_path)
@@ -30,17 +30,17 @@ def captured_text_model(job_path: Path, weights_path: Path) -> tuple[bytes, byte
 
 
 def _is_bare_graph(path: Path) -> bool:
-    """Whether a JSON file is a graph alone, as `models add --torch` of release 0.1.0 took it, and not a job."""
+    """Return whether a JSON file is a bare graph rather than a job, as `models add --torch` took in release 0.1.0."""
     document = parse_json(read_text(path, "job", JOB_DOCUMENT_MAX_BYTES), "job", JOB_DOCUMENT_MAX_BYTES)
     return isinstance(document, dict) and "nodes" in document
 
 
 def capture_graph(graph_path: Path, weights_path: Path) -> bytes:
-    """The program of a language model that is given as a JSON graph; it runs with these weights. Raises LocalError."""
+    """Capture a language model given as a JSON graph, and check that the weights match it. Raises LocalError."""
     graph = parse_graph(read_text(graph_path, "graph", GRAPH_MAX_BYTES))
     model = build_model(graph, seed=0)
     load_weights(model, weights_path)
     captured = capture_model(model, torch.zeros((1, *graph.input_shape), dtype=torch.int64), LOGITS)
-    if different := captured.tensors.keys() ^ read_tensors(weights_path.read_bytes()).keys():
-        raise LocalError(f"the graph and the weights differ in the tensor {min(different)}", field="weights")
+    if mismatched_names := captured.tensors.keys() ^ read_tensors(weights_path.read_bytes()).keys():
+        raise LocalError(f"the graph and the weights differ in the tensor {min(mismatched_names)}", field="weights")
     return captured.document

@@ -1,6 +1,7 @@
-"""Arrays in memory, alone or several together: numpy, torch, lists of numbers, and the built-in digits.
+"""Reads in-memory data: NumPy arrays, tensors, lists of numbers and the built-in digits dataset.
 
-Two in a tuple are examples and targets, `x` and `y`, as in Keras and scikit-learn; more are numbered.
+A pair is treated as inputs `x` and targets `y`, as in Keras and scikit-learn. The columns of a longer tuple are
+numbered.
 """
 
 from __future__ import annotations
@@ -20,9 +21,9 @@ from .values import Classes, column
 
 
 def columns_of(values: Any, source: str = "data", categorical: Collection[str] = ()) -> Columns:
-    """An array, a tuple of arrays, or a dict of arrays by name."""
-    named = {str(name): value for name, value in values.items()} if isinstance(values, Mapping) else None
-    parts = named if named is not None else _numbered(values if isinstance(values, tuple | list) else (values,))
+    """Convert an array, a tuple of arrays or a dict of arrays to `Columns`."""
+    by_name = {str(name): value for name, value in values.items()} if isinstance(values, Mapping) else None
+    parts = by_name if by_name is not None else _numbered(values if isinstance(values, tuple | list) else (values,))
     arrays: dict[str, Array] = {}
     classes: dict[str, Classes] = {}
     for name, value in parts.items():
@@ -42,15 +43,15 @@ def _numbered(values: tuple[Any, ...] | list[Any]) -> dict[str, Any]:
 
 
 def bunch_columns(bunch: Any) -> Columns:
-    """A dataset of scikit-learn: what its `load_…` functions give."""
+    """Convert a scikit-learn `Bunch`, as returned by its `load_*` functions."""
     columns = columns_of((bunch.data, bunch.target))
     names = tuple(map(str, bunch.get("target_names", ())))
-    known = columns["y"].dtype.kind == "i" and columns["y"].min() >= 0 and columns["y"].max() < len(names)
-    return replace(columns, classes={"y": names}) if known else columns
+    has_class_names = columns["y"].dtype.kind == "i" and columns["y"].min() >= 0 and columns["y"].max() < len(names)
+    return replace(columns, classes={"y": names}) if has_class_names else columns
 
 
 def digits() -> Columns:
-    """1,797 pictures of handwritten digits. x: (1797, 1, 8, 8) float32 in [0, 1]; y: (1797,) int64."""
+    """Load 1,797 images of handwritten digits. x: (1797, 1, 8, 8) float32 in [0, 1]; y: (1797,) int64."""
     lines = gzip.decompress(files(__package__).joinpath("digits.csv.gz").read_bytes()).decode().splitlines()
     table = np.loadtxt(lines, np.int64, delimiter=",")  # its source and licence are in digits.NOTICE
     x = (table[:, :-1] / 16.0).astype(np.float32).reshape(-1, 1, 8, 8)

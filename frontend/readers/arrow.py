@@ -1,6 +1,6 @@
-"""Columns of Arrow: numbers, texts, pictures, or lists of numbers that are equally long in each row.
+"""Reads Arrow columns of numbers, text, images or equal-length lists of numbers.
 
-Texts become classes, and pictures are brought into one form; both need a reading of their own beforehand.
+Text becomes class indices, and images are converted to a common format. Each needs an extra pass over the data first.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ from .reading import Reading
 from .values import LEAVE_OUT, Classes, class_names, numbers
 
 Read = Callable[[Sequence[str]], Iterator[Any]]
-"""Gives record batches or tables that have these columns; it may be called several times."""
+"""A function that yields record batches or tables with the given columns. It may be called repeatedly."""
 
 
 def chosen_columns(schema: Any, keep: Sequence[str] | None, source: str) -> list[str]:
-    """The names of the columns to read. Raises LocalError for what their names and types already show."""
-    if double := next((name for name, count in Counter(schema.names).items() if count > 1), None):
-        raise LocalError(f"has two columns named {double!r}", field=source, fix="rename one of them")
+    """Return the names of the columns to read. Raises LocalError for problems that are visible in the schema."""
+    if duplicate := next((name for name, count in Counter(schema.names).items() if count > 1), None):
+        raise LocalError(f"has two columns named {duplicate!r}", field=source, fix="rename one of them")
     if missing := [name for name in keep or () if name not in schema.names]:
         raise LocalError(
             f"has no column {missing[0]!r}", field=source, fix=shortened(f"it has {', '.join(schema.names)}", 200)
@@ -43,49 +43,54 @@ def chosen_columns(schema: Any, keep: Sequence[str] | None, source: str) -> list
     if len(names) > COLUMNS_MAX:
         raise LocalError(f"has {len(names)} columns", field=source, fix=f"at most {COLUMNS_MAX}; store arrays as lists")
     for name in names:
-        kind = schema.field(name).type
-        if not (is_text(kind) or is_image(kind) or _is_numeric(kind)):
-            message = shortened(f"column {name!r} holds {kind}", 200)
+        arrow_type = schema.field(name).type
+        if not (is_text(arrow_type) or is_image(arrow_type) or _is_numeric(arrow_type)):
+            message = shortened(f"column {name!r} holds {arrow_type}", 200)
             raise LocalError(message, field=source, fix=f"convert it to numbers or text, or {LEAVE_OUT}")
     return names
 
 
 @dataclass(frozen=True, slots=True)
 class ArrowSource:
-    """Something that gives its rows as Arrow, as often as it is asked."""
+    """A source of Arrow batches that can be read repeatedly."""
 
     source: str
     schema: Any
     read: Read
-    labels: Mapping[str, Classes] = field(default_factory=dict)  # names of classes of columns that hold their numbers
+    # The class names of columns that already hold class indices.
+    labels: Mapping[str, Classes] = field(default_factory=dict)
     paths: bool = False
-    """Whether a picture may be the path of a file. Who has written a table that others use must not choose which of
-    their files go into it."""
+    """Whether an image may be given as a file path.
+
+    This is off by default, so that the author of an untrusted table cannot pull the user's local files into a job.
+    """
 
     def pieces(self, reading: Reading) -> Iterator[Columns]:
-        """The chosen columns of each batch."""
+        """Yield the selected columns, batch by batch."""
         names = chosen_columns(self.schema, reading.keep, self.source)
         kinds = {name: self.schema.field(name).type for name in names}
         classes = {name: self.labels[name] for name in names if name in self.labels}
         values = dict[str, dict[str, float]]()
         notes = list[str]()
-        asked = {name for name in reading.categorical if name in kinds and not kinds[name].num_fields} - {*classes}
-        texts = [name for name in names if is_text(kinds[name]) or name in asked]
-        all_found = self._texts(texts)
-        if len(names) > 1 and all(name in all_found.get(name, ()) for name in names):
+        categorical_names = {name for name in reading.categorical if name in kinds and not kinds[name].num_fields} - {
+            *classes
+        }
+        text_names = [name for name in names if is_text(kinds[name]) or name in categorical_names]
+        texts_by_column = self._distinct_texts(text_names)
+        if len(names) > 1 and all(name in texts_by_column.get(name, ()) for name in names):
             places = {self._row_of(name, name) for name in names}
             if len(places) == 1:
                 raise LocalError(f"{places.pop()} repeats the header", field=self.source, fix=HEADER_FIX)
-        for name, found in all_found.items():
-            where = partial(self._row_of, name)
+        for name, column_texts in texts_by_column.items():
+            locate = partial(self._row_of, name)
             if getattr(kinds[name], "ordered", False):
-                classes[name] = tuple(found)
-            elif name in reading.categorical or not self._are_numbers(name, found, reading.learnt):
-                classes[name] = class_names(set(found), name, self.source)
-                notes += spelling_note(name, found, where)
-                notes += [] if name in reading.categorical else date_note(name, found)
+                classes[name] = tuple(column_texts)
+            elif name in reading.categorical or not self._are_numbers(name, column_texts, reading.learnt):
+                classes[name] = class_names(set(column_texts), name, self.source)
+                notes += spelling_note(name, column_texts, locate)
+                notes += [] if name in reading.categorical else date_note(name, column_texts)
             else:
-                values[name] = {text: math.nan if _is_missing(text) else _number(text) for text in found}
+                values[name] = {text: math.nan if _is_missing(text) else _number(text) for text in column_texts}
                 notes.append(f"column {name!r} holds numbers as text, and is read as numbers")
             values.setdefault(name, {label: number for number, label in enumerate(classes.get(name, ()))})
         readers = {name: self._image_reader(name, reading) for name in names if is_image(kinds[name])}
@@ -94,48 +99,54 @@ class ArrowSource:
         for batch in filter(len, self.read(names)):
             rows = min([len(batch), *(reader.rows_per_piece for reader in readers.values())])
             for part in (batch.slice(first, rows) for first in range(0, len(batch), rows)):
-                arrays = {
-                    name: _looked_up(part.column(name), values[name]) if name in values
-                    else readers[name].read(self._files(part.column(name))) if name in readers
-                    else self._numbers(part.column(name), name, row)
-                    for name in names
-                }  # fmt: skip
-                told = (*notes, *(note for reader in readers.values() for note in reader.notes))
-                yield Columns(arrays, self.source, classes, notes=told, size=size)
+                arrays = {}
+                for name in names:
+                    if name in values:
+                        arrays[name] = _map_values(part.column(name), values[name])
+                    elif name in readers:
+                        arrays[name] = readers[name].read(self._files(part.column(name)))
+                    else:
+                        arrays[name] = self._numbers(part.column(name), name, row)
+                piece_notes = (*notes, *(note for reader in readers.values() for note in reader.notes))
+                yield Columns(arrays, self.source, classes, notes=piece_notes, size=size)
                 row += len(part)
 
-    def _texts(self, names: list[str]) -> dict[str, dict[str, None]]:
-        """All different texts of some columns, as they first appear; of an ordered categorical, in its order."""
-        found: dict[str, dict[str, None]] = {name: {} for name in names}
+    def _distinct_texts(self, names: list[str]) -> dict[str, dict[str, None]]:
+        """Return each column's distinct texts in order of appearance, or in category order if it is ordered."""
+        texts_by_column: dict[str, dict[str, None]] = {name: {} for name in names}
         for batch in self.read(names) if names else ():
             for name in names:
                 column = batch.column(name)
-                texts, codes = _encoded(column)
-                used = range(len(texts) - 1) if getattr(self.schema.field(name).type, "ordered", False) else ()
-                found[name] |= dict.fromkeys(texts[code] for code in [*used, *np.unique(codes).tolist()])
-                if len(found[name]) > CLASSES_MAX or any(len(text) > CLASS_NAME_MAX_CHARS for text in texts):
-                    class_names(set(found[name]), name, self.source)
-            if sum(map(len, found.values())) > TABLE_CLASSES_MAX:
+                texts, codes = _dictionary_encode(column)
+                category_codes = (
+                    range(len(texts) - 1) if getattr(self.schema.field(name).type, "ordered", False) else ()
+                )
+                texts_by_column[name] |= dict.fromkeys(
+                    texts[code] for code in [*category_codes, *np.unique(codes).tolist()]
+                )
+                if len(texts_by_column[name]) > CLASSES_MAX or any(len(text) > CLASS_NAME_MAX_CHARS for text in texts):
+                    class_names(set(texts_by_column[name]), name, self.source)
+            if sum(map(len, texts_by_column.values())) > TABLE_CLASSES_MAX:
                 message = f"has more than {TABLE_CLASSES_MAX} distinct text values"
                 raise LocalError(message, field=self.source, fix="choose columns with inputs=[…] (--columns)")
-        return found
+        return texts_by_column
 
     def _are_numbers(self, name: str, texts: Mapping[str, None], target: str | None) -> bool:
-        """Whether texts are plain numbers. Raises LocalError if they are nearly so."""
+        """Return whether a text column holds plain numbers. Raises LocalError if only most of its values are."""
         if not are_quantities(texts):
             return False
-        odd = [text for text in texts if not _is_missing(text) and not PLAIN_NUMBER.fullmatch(text.strip())]
-        if odd:
-            raise not_a_number(self.source, name, odd[0], self._row_of(name, odd[0]))
+        non_numbers = [text for text in texts if not _is_missing(text) and not PLAIN_NUMBER.fullmatch(text.strip())]
+        if non_numbers:
+            raise not_a_number(self.source, name, non_numbers[0], self._row_of(name, non_numbers[0]))
         return name != target or not all(map(str.isdecimal, texts))  # a target of "1", "2", "3" names classes
 
     def _row_of(self, name: str, text: str) -> str:
         row = 1
         for batch in self.read([name]):
-            texts, codes = _encoded(batch.column(name))
-            found = np.flatnonzero(np.array([one == text for one in texts])[codes])
-            row += int(found[0]) if len(found) else len(codes)
-            if len(found):
+            texts, codes = _dictionary_encode(batch.column(name))
+            matches = np.flatnonzero(np.array([value == text for value in texts])[codes])
+            row += int(matches[0]) if len(matches) else len(codes)
+            if len(matches):
                 break
         return f"row {row}"
 
@@ -144,11 +155,11 @@ class ArrowSource:
         return ImageReader(files, self.source, reading.size)
 
     def _files(self, column: Any) -> Iterator[Path | bytes]:
-        """What `is_image` describes, one at a time."""
+        """Yield the bytes or the path of each image in a column."""
         for scalar in column:
-            picture = scalar.as_py() or {}
-            data = picture.get("bytes")
-            path = picture.get("path")
+            image = scalar.as_py() or {}
+            data = image.get("bytes")
+            path = image.get("path")
             if not isinstance(data, bytes) and not (self.paths and isinstance(path, str)):
                 fix = "store the bytes of each image, as push_to_hub of Hugging Face does"
                 raise LocalError("has a row without the bytes of its image", field=self.source, fix=fix)
@@ -158,31 +169,33 @@ class ArrowSource:
         from pyarrow import compute, types
 
         rows = len(column)
-        sides = list[int]()
+        shape = list[int]()
         if hasattr(column.type, "storage_type"):
             column = column.cast(column.type.storage_type)
         while _is_list(column.type):
             lengths = compute.list_value_length(column).fill_null(0).to_numpy(zero_copy_only=False)
-            odd = np.flatnonzero(lengths != lengths[:1])
-            if len(odd):
-                at = row + int(odd[0]) // int(np.prod(sides, dtype=int)) + 1
-                message = f"column {name!r} has {lengths[odd[0]]} numbers in row {at}, and {lengths[0]} before"
+            ragged = np.flatnonzero(lengths != lengths[:1])
+            if len(ragged):
+                bad_row = row + int(ragged[0]) // int(np.prod(shape, dtype=int)) + 1
+                message = f"column {name!r} has {lengths[ragged[0]]} numbers in row {bad_row}, and {lengths[0]} before"
                 raise LocalError(message, field=self.source, fix=PAD_LISTS)
-            sides.append(int(lengths[0]) if len(lengths) else 0)
+            shape.append(int(lengths[0]) if len(lengths) else 0)
             column = compute.list_flatten(column)
         if types.is_dictionary(column.type):
             column = column.cast(column.type.value_type)
         if types.is_decimal(column.type) or (types.is_boolean(column.type) and column.null_count):
             column = column.cast("float64")
-        return numbers(column.to_numpy(zero_copy_only=False).reshape(rows, *sides), name, self.source)
+        return numbers(column.to_numpy(zero_copy_only=False).reshape(rows, *shape), name, self.source)
 
 
 PAD_LISTS = "pad them to one length, or give a DataLoader whose collate_fn pads each batch"
 
 
-def _encoded(column: Any) -> tuple[list[str], Array]:
-    """The different texts of a column, "" for null last, and for each row which of them it has. A text that is too long
-    for a class name is cut, so that it takes no memory and is still refused."""
+def _dictionary_encode(column: Any) -> tuple[list[str], Array]:
+    """Dictionary-encode a column: return its distinct texts, with "" for null last, and each row's index into them.
+
+    Overlong texts are truncated to just above the class name limit, so they use little memory but are still rejected.
+    """
     from pyarrow import compute, types
 
     column = column.combine_chunks() if hasattr(column, "chunks") else column
@@ -192,12 +205,12 @@ def _encoded(column: Any) -> tuple[list[str], Array]:
     return [*(text or "" for text in texts.to_pylist()), ""], codes
 
 
-def _looked_up(column: Any, values: Mapping[str, float]) -> Array:
-    texts, codes = _encoded(column)
+def _map_values(column: Any, values: Mapping[str, float]) -> Array:
+    texts, codes = _dictionary_encode(column)
     dtype = np.int64 if all(isinstance(value, int) for value in values.values()) else np.float32
     with np.errstate(over="ignore"):  # infinity is refused later, by its row
-        found: Array = np.array([values.get(text, 0) for text in texts], dtype)[codes]
-    return found
+        array: Array = np.array([values.get(text, 0) for text in texts], dtype)[codes]
+    return array
 
 
 def _is_missing(text: str) -> bool:
@@ -208,32 +221,32 @@ def _number(text: str) -> float:
     return int(text) if text.strip().lstrip("+-").isdecimal() and len(text) <= 18 else float(text)
 
 
-def is_text(kind: Any) -> bool:
-    """Whether a column of this type holds texts."""
+def is_text(arrow_type: Any) -> bool:
+    """Return whether an Arrow type holds text."""
     from pyarrow import types
 
-    inner = kind.value_type if types.is_dictionary(kind) else kind
+    inner = arrow_type.value_type if types.is_dictionary(arrow_type) else arrow_type
     return bool(types.is_string(inner) or types.is_large_string(inner) or types.is_string_view(inner))
 
 
-def is_image(kind: Any) -> bool:
-    """As Hugging Face stores them: the bytes of a file, or its path."""
+def is_image(arrow_type: Any) -> bool:
+    """Return whether an Arrow type is Hugging Face's image struct, which holds a file's bytes or its path."""
     from pyarrow import types
 
-    return bool(types.is_struct(kind) and kind.get_field_index("bytes") >= 0)
+    return bool(types.is_struct(arrow_type) and arrow_type.get_field_index("bytes") >= 0)
 
 
-def _is_list(kind: Any) -> bool:
+def _is_list(arrow_type: Any) -> bool:
     from pyarrow import types
 
-    return bool(types.is_list(kind) or types.is_large_list(kind) or types.is_fixed_size_list(kind))
+    return bool(types.is_list(arrow_type) or types.is_large_list(arrow_type) or types.is_fixed_size_list(arrow_type))
 
 
-def _is_numeric(kind: Any) -> bool:
-    """Numbers, or lists of them at any depth."""
+def _is_numeric(arrow_type: Any) -> bool:
+    """Return whether an Arrow type holds numbers, or nested lists of numbers."""
     from pyarrow import types
 
-    kind = getattr(kind, "storage_type", kind)
-    while _is_list(kind) or types.is_dictionary(kind):
-        kind = kind.value_type
-    return any(test(kind) for test in (types.is_floating, types.is_integer, types.is_boolean, types.is_decimal))
+    arrow_type = getattr(arrow_type, "storage_type", arrow_type)
+    while _is_list(arrow_type) or types.is_dictionary(arrow_type):
+        arrow_type = arrow_type.value_type
+    return any(test(arrow_type) for test in (types.is_floating, types.is_integer, types.is_boolean, types.is_decimal))

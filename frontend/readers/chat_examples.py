@@ -1,4 +1,4 @@
-"""From one record to the sequences of tokens that are trained, with a note of everything that is changed on the way."""
+"""Converts one record into token sequences for training, and records every change made to it."""
 
 from __future__ import annotations
 
@@ -12,25 +12,26 @@ from .chat_masks import LabelColumn
 from .chat_records import ChatRecord
 from .chat_template import IGNORED, ChatEncoder, Example
 
-Examples = list[tuple[Example, ...]]  # each is the sequences that a loss needs together, such as a preference pair
+# Each tuple holds the sequences that a loss needs together, such as a preference pair.
+Examples = list[tuple[Example, ...]]
 RecordFormat = Callable[[ChatRecord, ChatEncoder, "Changes"], Examples]
-"""Raises ConversationError."""
+"""A function that converts one record into training examples. It raises ConversationError for a bad record."""
 _PLACES_SHOWN = 5
 _UNUSED_COLUMNS_SHOWN = 12
 
 
 def supervised_examples(record: ChatRecord, encoder: ChatEncoder, changes: Changes) -> Examples:
-    """The `RecordFormat` of conversations and plain texts."""
+    """Convert a conversation or a plain text into examples. This is the default `RecordFormat`."""
     if is_text(record.value):
-        return [(one,) for one in _text_windows(record, encoder, changes)]
+        return [(example,) for example in _text_windows(record, encoder, changes)]
     conversation = parse_conversation(record.value)
     changes.count(record, "conversation", conversation.unused_columns)
-    changes.labels.add(conversation.label, [one["content"] for one in conversation.messages], record.place)
-    return [(one,) for one in truncated(encoded(conversation, record, encoder, changes), record, changes)]
+    changes.labels.add(conversation.label, [message["content"] for message in conversation.messages], record.place)
+    return [(example,) for example in truncated(encoded(conversation, record, encoder, changes), record, changes)]
 
 
 def _text_windows(record: ChatRecord, encoder: ChatEncoder, changes: Changes) -> list[Example]:
-    """A window begins with the last token of the one before it, so that every token is predicted once."""
+    """Split a text into windows that overlap by one token, so that every token is predicted exactly once."""
     text, unused = parse_text(record.value)
     changes.count(record, "text", unused)
     tokens = encoder.plain("", text).tokens if text.strip() else []
@@ -45,49 +46,60 @@ def _text_windows(record: ChatRecord, encoder: ChatEncoder, changes: Changes) ->
 
 
 def encoded(conversation: ChatTranscript, record: ChatRecord, encoder: ChatEncoder, changes: Changes) -> list[Example]:
-    """By the chat template. Raises ConversationError."""
-    given, converted = encoder.adapt_calls(conversation)
-    conversation = encoder.without_repeats(given)
-    formatted = encoder.special.is_formatted(given)
+    """Tokenize a conversation with the chat template, and note what was changed. Raises ConversationError."""
+    original, calls_converted = encoder.adapt_calls(conversation)
+    conversation = encoder.without_repeats(original)
+    is_formatted = encoder.special.is_formatted(original)
     examples = encoder.encode(conversation)
     answers = [conversation.messages[index] for index in conversation.answers]
-    changes.add(_REPEATED, record, conversation.messages != given.messages)
-    changes.add(_FORMATTED, record, formatted)
-    changes.add(_SPECIAL, record, not formatted and encoder.special.found_in(conversation))
-    changes.add(_CONVERTED, record, converted)
+    changes.add(_REPEATED, record, conversation.messages != original.messages)
+    changes.add(_FORMATTED, record, is_formatted)
+    changes.add(_SPECIAL, record, not is_formatted and encoder.special.found_in(conversation))
+    changes.add(_CONVERTED, record, calls_converted)
     changes.add(_UNCLOSED if encoder.has_template else _NO_END, record, not encoder.closes_answers)
     changes.add(_PLAIN, record, not encoder.has_template)
     changes.add(_SPLIT, record, len(examples) > 1)
-    changes.add(_EMPTY, record, any("tool_calls" not in one and not one["content"].strip() for one in answers))
-    prompts = [one["content"].strip() for one in conversation.messages if one["role"] == "user"]
+    changes.add(
+        _EMPTY, record, any("tool_calls" not in message and not message["content"].strip() for message in answers)
+    )
+    prompts = [message["content"].strip() for message in conversation.messages if message["role"] == "user"]
     changes.add(_NO_PROMPT, record, "" in prompts)
-    texts = {*prompts, *((one["content"] or "").strip() for one in answers)}
+    texts = {*prompts, *((message["content"] or "").strip() for message in answers)}
     changes.add(_MISSING, record, bool(texts & (NOT_AVAILABLE - {""})))
     return examples
 
 
 def truncated(examples: list[Example], record: ChatRecord, changes: Changes) -> list[Example]:
-    """Those that have something to learn within the maximum length, cut there. Raises ConversationError."""
+    """Cut examples to the maximum length, and drop those left without labels. Raises ConversationError."""
     length = changes.length
-    longest = max(len(one.tokens) for one in examples)
+    longest = max(len(example.tokens) for example in examples)
     if length is None and longest > CONTEXT_MAX:
         raise ConversationError(f" has {longest} tokens", f"give a maximum length of up to {CONTEXT_MAX}")
-    if not all(_is_trainable(one.labels) for one in examples):
+    if not all(_is_trainable(example.labels) for example in examples):
         raise ConversationError(" has no answer to learn", "add an assistant's message that is not empty")
     if length is None or longest <= length:
         return examples
-    kept = [Example(one.tokens[:length], one.labels[:length]) for one in examples if _is_trainable(one.labels[:length])]
+    trainable = [
+        Example(example.tokens[:length], example.labels[:length])
+        for example in examples
+        if _is_trainable(example.labels[:length])
+    ]
     changes.longest = max(changes.longest, longest)
-    changes.add(SKIPPED, record, not kept)
-    changes.add(_TRUNCATED, record, bool(kept) and any(_is_trainable(one.labels[length - 1 :]) for one in examples))
-    if not kept:
-        prompt = min(next(at for at, label in enumerate(one.labels) if at and label != IGNORED) for one in examples)
+    changes.add(SKIPPED, record, not trainable)
+    changes.add(
+        _TRUNCATED, record, bool(trainable) and any(_is_trainable(example.labels[length - 1 :]) for example in examples)
+    )
+    if not trainable:
+        prompt = min(
+            next(index for index, label in enumerate(example.labels) if index and label != IGNORED)
+            for example in examples
+        )
         changes.shortest_prompt = min(prompt, changes.shortest_prompt or prompt)
-    return kept
+    return trainable
 
 
 def _is_trainable(labels: Sequence[int]) -> bool:
-    """The first token is never predicted."""
+    """Return whether any token has a label. The first does not count, because it is never predicted."""
     return any(label != IGNORED for label in labels[1:])
 
 
@@ -111,11 +123,11 @@ _SPECIAL = "a message contains special tokens of the chat template, which the mo
 
 @dataclass(slots=True)
 class Changes:
-    """What was done to how many records, with the first few places of each."""
+    """Counts the records affected by each kind of change, and keeps the first few locations of each."""
 
     length: int | None
     longest: int = 0  # tokens of the longest conversation that was cut
-    shortest_prompt: int | None = None  # among those that were left out
+    shortest_prompt: int | None = None  # The shortest prompt among the conversations that were dropped.
     labels: LabelColumn = field(default_factory=LabelColumn)
     _total: int = 0
     _first: tuple[str, str] = ("", "")  # the kind of the first record, and its place
@@ -125,8 +137,10 @@ class Changes:
     _places: dict[str, list[str]] = field(default_factory=dict)
 
     def count(self, record: ChatRecord, kind: str, unused_columns: Sequence[str]) -> None:
-        """One more record. Raises ConversationError if it is of another kind than the first."""
-        first, place = self._first = self._first if self._total else (kind, record.place)
+        """Count a new record. Raises ConversationError if its kind differs from that of the first record."""
+        if not self._total:
+            self._first = (kind, record.place)
+        first, place = self._first
         if kind != first:
             raise ConversationError(f" is a {kind}, and {place} is a {first}", "train on one kind of record at a time")
         self._total += 1
@@ -134,7 +148,7 @@ class Changes:
             self._unused |= dict.fromkeys(unused_columns[:_UNUSED_COLUMNS_SHOWN])
 
     def add(self, change: str, record: ChatRecord, applies: bool) -> None:
-        """Note a change of the last record, once."""
+        """Record that `change` affects the current record, if `applies`. A record counts once per change."""
         if applies and self._last.get(change) != self._total:
             self._last[change] = self._total
             self._counts[change] = self._counts.get(change, 0) + 1

@@ -1,4 +1,4 @@
-"""The usual forms of chat data, turned into the messages that chat templates take. No tokenizer is involved."""
+"""Parses the common layouts of chat datasets into the messages that chat templates expect. No tokenizer is used."""
 
 from __future__ import annotations
 
@@ -39,12 +39,14 @@ REASONING_KEYS = ("reasoning_content", "thinking", "reasoning")
 _TEXT_PARTS = ("text", "input_text", "output_text")
 _SURROGATE = re.compile(r"[\ud800-\udfff]")
 _LITERAL_MAX_CHARS = 1 << 20  # Python's parser takes about a hundred times the memory of its input
-_FORMS = 'write {"messages": [{"role": "user", "content": "…"}, …]}, or name the columns prompt and completion, or text'
+_FORMAT_FIX = (
+    'write {"messages": [{"role": "user", "content": "…"}, …]}, or name the columns prompt and completion, or text'
+)
 
 
 @dataclass(frozen=True, slots=True)
 class ChatTranscript:
-    """Messages, and which of them the loss falls on."""
+    """A parsed conversation, including which of its messages the loss covers."""
 
     messages: list[Message]
     answers: list[int]  # indices of the assistant's messages that are trained
@@ -52,23 +54,23 @@ class ChatTranscript:
     template_arguments: dict[str, Any]  # such as enable_thinking or documents
     is_completion: bool  # a plain prompt and completion, which a model without a chat template can learn too
     unused_columns: list[str]
-    label: Any = None  # the column of that name, which may mark a bad answer
+    label: Any = None  # The value of the `label` column, which may mark a bad answer.
 
 
 def has_messages(record: Any) -> bool:
-    """Whether a record is a conversation beyond doubt, even if nobody gave a tokenizer."""
+    """Return whether a record is clearly a conversation, even without a tokenizer to suggest it."""
     if not isinstance(record, Mapping):
         return False
-    found = [value for name, value in record.items() if str(name).lower() in MESSAGE_COLUMNS]
-    return any(isinstance(value, list) and value and isinstance(value[0], Mapping | str) for value in found)
+    values = [value for name, value in record.items() if str(name).lower() in MESSAGE_COLUMNS]
+    return any(isinstance(value, list) and value and isinstance(value[0], Mapping | str) for value in values)
 
 
 def columns_of(record: Any) -> dict[str, Any]:
-    """Those that have a value, by their names in lower case. Raises ConversationError."""
+    """Return a record's non-null columns under lowercase names. Raises ConversationError."""
     if isinstance(record, list) and record and isinstance(record[0], Mapping):
         record = {"messages": record}
     if not isinstance(record, Mapping):
-        raise ConversationError(" has no messages", _FORMS)
+        raise ConversationError(" has no messages", _FORMAT_FIX)
     columns = {str(name).strip().lower(): value for name, value in record.items() if value is not None}
     if repeats_header(columns, columns.values()):
         raise ConversationError(" repeats the header", HEADER_FIX)
@@ -76,17 +78,17 @@ def columns_of(record: Any) -> dict[str, Any]:
 
 
 def is_text(record: Any) -> bool:
-    """Whether it is a plain text. Beside a whole conversation, the column text is only a rendering of it."""
+    """Return whether a record is plain text. A `text` column next to a conversation is only a rendering of it."""
     names = columns_of(record).keys()
-    return "text" in names and names.isdisjoint(MESSAGE_COLUMNS) and not any(names >= {*one} for one in _PAIR_COLUMNS)
+    return "text" in names and names.isdisjoint(MESSAGE_COLUMNS) and not any(names >= {*pair} for pair in _PAIR_COLUMNS)
 
 
 def parse_text(record: Any) -> tuple[str, list[str]]:
-    """The text, and the columns that are not used. Raises ConversationError."""
+    """Return a plain-text record's text and the names of its unused columns. Raises ConversationError."""
     columns = columns_of(record)
     _refuse_other_tasks(columns)
-    text = _cell(columns.pop("text"), "text")
-    unused = _unused(columns)
+    text = _cell_text(columns.pop("text"), "text")
+    unused = _unused_columns(columns)
     if others := [name for name in unused if name in _NOT_BESIDE_TEXT]:
         fix = "remove that column to learn the whole text, or name the two columns prompt and completion"
         raise ConversationError(f" is ambiguous: it has the columns text and {others[0]}", fix)
@@ -95,34 +97,41 @@ def parse_text(record: Any) -> tuple[str, list[str]]:
     return text, unused
 
 
-def _unused(columns: Mapping[str, Any]) -> list[str]:
+def _unused_columns(columns: Mapping[str, Any]) -> list[str]:
     return [name for name, value in columns.items() if not (isinstance(value, str | list) and not value)]
 
 
 def parse_conversation(record: Any) -> ChatTranscript:
-    """Raises ConversationError."""
+    """Parse a record in any supported layout. Raises ConversationError."""
     columns = columns_of(record)
     _refuse_other_tasks(columns)
     raw, is_completion = _take_messages(columns)
     system = next((columns.pop(name) for name in _SYSTEM_COLUMNS if columns.get(name)), None)
-    parsed = [_message(one, f": message {number}") for number, one in enumerate(raw, 1)]
-    if system is not None and (first := _message({"role": "system", "content": system}, ": its system")) != parsed[0]:
+    parsed = [_parse_message(item, f": message {number}") for number, item in enumerate(raw, 1)]
+    if (
+        system is not None
+        and (first := _parse_message({"role": "system", "content": system}, ": its system")) != parsed[0]
+    ):
         if parsed[0][0]["role"] == "system":
             raise ConversationError(" has a system column and a different system message", "keep one of them")
         parsed.insert(0, first)
-    answers = [index for index, (_, trained) in enumerate(parsed) if trained]
+    answers = [index for index, (_, is_trained) in enumerate(parsed) if is_trained]
     if not answers:
         raise ConversationError(" has no answer to learn", "add an assistant's message whose weight is not 0")
-    tools = [_tool(one) for name in ("tools", "functions") for one in _list(columns.pop(name, None), f": {name}")]
+    tools = [
+        _parse_tool(item)
+        for name in ("tools", "functions")
+        for item in _parse_list(columns.pop(name, None), f": {name}")
+    ]
     arguments = decoded(columns.pop("chat_template_kwargs", None) or {})
     if not isinstance(arguments, Mapping):
         raise ConversationError(": chat_template_kwargs is not an object", 'write {"enable_thinking": false}')
-    if documents := _list(columns.pop("documents", None), ": documents"):
+    if documents := _parse_list(columns.pop("documents", None), ": documents"):
         arguments = {**arguments, "documents": documents}
     messages = [message for message, _ in parsed]
     is_completion = is_completion and len(messages) == 2
     return ChatTranscript(
-        messages, answers, tools, dict(arguments), is_completion, _unused(columns), columns.get("label")
+        messages, answers, tools, dict(arguments), is_completion, _unused_columns(columns), columns.get("label")
     )
 
 
@@ -134,123 +143,130 @@ def _refuse_other_tasks(columns: dict[str, Any]) -> None:
 
 
 def _take_messages(columns: dict[str, Any]) -> tuple[list[Any], bool]:
-    """Remove the columns that hold the dialogue. Also tells whether it is a plain prompt and completion."""
+    """Remove the dialogue's columns, and return its messages and whether it is a plain prompt and completion."""
     for name in MESSAGE_COLUMNS:
-        if messages := _list(columns.pop(name, None), f": {name}"):
+        if messages := _parse_list(columns.pop(name, None), f": {name}"):
             return messages, False
     names = next((pair for pair in _PAIR_COLUMNS if all(name in columns for name in pair)), None)
     if names is None:
-        found = f", only {shortened(', '.join(columns), 120)}" if columns else ""
-        raise ConversationError(f" has no messages{found}", _FORMS)
+        detail = f", only {shortened(', '.join(columns), 120)}" if columns else ""
+        raise ConversationError(f" has no messages{detail}", _FORMAT_FIX)
     prompt, completion = (columns.pop(name) for name in names)
-    asked = as_messages(prompt)
-    answered = as_messages(completion)
-    is_completion = names == _PAIR_COLUMNS[0] and asked is None and answered is None
-    if asked is None:
+    prompt_messages = as_messages(prompt)
+    answer_messages = as_messages(completion)
+    is_completion = names == _PAIR_COLUMNS[0] and prompt_messages is None and answer_messages is None
+    if prompt_messages is None:
         context = [columns.pop(name) for name in _CONTEXT_COLUMNS if name in columns]
-        texts = [_cell(one, names[0]) for one in (prompt, *context)]
-        asked = [{"role": "user", "content": "\n\n".join(filter(None, texts))}]
-    if answered is None:
-        answered = [{"role": "assistant", "content": _cell(completion, names[1])}]
+        texts = [_cell_text(item, names[0]) for item in (prompt, *context)]
+        prompt_messages = [{"role": "user", "content": "\n\n".join(filter(None, texts))}]
+    if answer_messages is None:
+        answer_messages = [{"role": "assistant", "content": _cell_text(completion, names[1])}]
     history = []
-    for pair in _list(columns.pop("history", None), ": history"):
+    for pair in _parse_list(columns.pop("history", None), ": history"):
         if not isinstance(pair, list | tuple) or len(pair) != 2:
             raise ConversationError(": history is not a list of pairs", 'write [["question", "answer"], …]')
         history += [{"role": "user", "content": pair[0]}, {"role": "assistant", "content": pair[1]}]
-    return [*history, *({**one, "weight": 0} for one in asked), *answered], is_completion
+    return [*history, *({**item, "weight": 0} for item in prompt_messages), *answer_messages], is_completion
 
 
 def as_messages(value: Any) -> list[Mapping[str, Any]] | None:
-    """A conversational prompt or completion; None for plain text, which may well be other JSON."""
+    """Parse a prompt or completion as messages. Returns None for plain text, including JSON of any other shape."""
     value = decoded(value)
     value = [value] if isinstance(value, Mapping) else value
     if not isinstance(value, list) or not value:
         return None
-    value = [decoded(one) for one in value]
-    is_message = (isinstance(one, Mapping) and role_of(one) in _ROLES and len(one) > 1 for one in value)
+    value = [decoded(item) for item in value]
+    is_message = (isinstance(item, Mapping) and role_of(item) in _ROLES and len(item) > 1 for item in value)
     return value if all(is_message) else None
 
 
-def _cell(value: Any, name: str) -> str:
+def _cell_text(value: Any, name: str) -> str:
     if type(value) is not int and not isinstance(value, str):
         raise ConversationError(f": {name} is {type(value).__name__}", "write it as text")
     return str(value)
 
 
 def role_of(message: Mapping[str, Any]) -> str:
-    """As the record spells it."""
+    """Return a message's role in lowercase, before aliases such as "gpt" are resolved."""
     return str(message.get("role", message.get("from"))).strip().lower()
 
 
-def _message(raw: Any, where: str) -> tuple[Message, bool]:
-    """A message as templates take it, and whether it is trained. Keys that are not known here go to the template."""
+def _parse_message(raw: Any, location: str) -> tuple[Message, bool]:
+    """Normalize a message, and return it with whether it is trained. Unknown keys are passed to the template."""
     raw = decoded(raw)
     items = raw.items() if isinstance(raw, Mapping) else ()
     message = {str(key).lower(): value for key, value in items if value is not None}
-    spelled = role_of(message)
-    if spelled not in _ROLES:
-        given = str(message.get("role", message.get("from")))[:40]
-        raise ConversationError(f"{where} has the role {given!r}", "a role is one of system, user, assistant, tool")
+    raw_role = role_of(message)
+    if raw_role not in _ROLES:
+        invalid_role = str(message.get("role", message.get("from")))[:40]
+        raise ConversationError(
+            f"{location} has the role {invalid_role!r}", "a role is one of system, user, assistant, tool"
+        )
     message.pop("from", None)
-    role = message["role"] = _ROLES[spelled]
+    role = _ROLES[raw_role]
+    message["role"] = role
     content = message.pop("content" if "content" in message else "value", None)
-    calls = _list(message.pop("tool_calls", None), f"{where}: tool_calls")
+    calls = _parse_list(message.pop("tool_calls", None), f"{location}: tool_calls")
     if "function_call" in message:
         calls.append(message.pop("function_call"))
-    if spelled == "function_call":
-        called = decoded(content)
+    if raw_role == "function_call":
+        call_data = decoded(content)
         content = None
-        calls += called if isinstance(called, list) else [called]
+        calls += call_data if isinstance(call_data, list) else [call_data]
     if calls and role != "assistant":
-        raise ConversationError(f"{where} calls a tool, and is not the assistant's", "correct its role")
+        raise ConversationError(f"{location} calls a tool, and is not the assistant's", "correct its role")
     if calls:
-        message["tool_calls"] = [_tool_call(call, where) for call in calls]
+        message["tool_calls"] = [_parse_tool_call(call, location) for call in calls]
     if role == "tool" and not isinstance(content, str | None) and not _are_parts(content):
         content = json.dumps(content, ensure_ascii=False, default=str)
-    message["content"] = None if content is None and calls else _text(content, where)
+    message["content"] = None if content is None and calls else _content_text(content, location)
     if _SURROGATE.search(message["content"] or ""):
-        raise ConversationError(f"{where} has half of a surrogate pair, which is not a character", "remove it")
+        raise ConversationError(f"{location} has half of a surrogate pair, which is not a character", "remove it")
     if not all(isinstance(message.get(key, ""), str) for key in REASONING_KEYS):
-        raise ConversationError(f"{where} has reasoning that is not text", "write it as text")
-    return message, take_weight(message, content, where)
+        raise ConversationError(f"{location} has reasoning that is not text", "write it as text")
+    return message, take_weight(message, content, location)
 
 
 def _are_parts(content: Any) -> bool:
-    return isinstance(content, list) and bool(content) and all(isinstance(p, Mapping) and "type" in p for p in content)
+    return (
+        isinstance(content, list)
+        and bool(content)
+        and all(isinstance(part, Mapping) and "type" in part for part in content)
+    )
 
 
-def _text(content: Any, where: str) -> str:
-    """Parts are joined without a separator, as templates that take parts do."""
+def _content_text(content: Any, location: str) -> str:
+    """Return a message's text. Parts are joined without a separator, as templates that accept parts do."""
     if isinstance(content, str):
         return content
     if not isinstance(content, list) or not all(isinstance(part, Mapping | str) for part in content):
-        raise ConversationError(f"{where} has no text as its content", "write a text, or a list of text parts")
+        raise ConversationError(f"{location} has no text as its content", "write a text, or a list of text parts")
     for part in content:
         if isinstance(part, Mapping) and (
             part.get("type", "text") not in _TEXT_PARTS or not isinstance(part.get("text"), str)
         ):
             kind = str(part.get("type"))[:40]
-            raise ConversationError(f"{where} has a part of type {kind!r} without text", "keep only text parts")
+            raise ConversationError(f"{location} has a part of type {kind!r} without text", "keep only text parts")
     return "".join(part if isinstance(part, str) else part["text"] for part in content)
 
 
-def _tool_call(raw: Any, where: str) -> dict[str, Any]:
+def _parse_tool_call(raw: Any, location: str) -> dict[str, Any]:
     call = decoded(raw)
     if isinstance(call, Mapping) and "function" not in call:
-        bare = {key: value for key, value in call.items() if key not in ("id", "type")}
-        call = {**{key: call[key] for key in ("id",) if key in call}, "type": "function", "function": bare}
+        function_fields = {key: value for key, value in call.items() if key not in ("id", "type")}
+        call = {**{key: call[key] for key in ("id",) if key in call}, "type": "function", "function": function_fields}
     function = call["function"] if isinstance(call, Mapping) else None
     if not isinstance(function, Mapping) or not isinstance(function.get("name"), str):
-        raise ConversationError(f"{where} has a tool call without a name", 'write {"name": …, "arguments": {…}}')
+        raise ConversationError(f"{location} has a tool call without a name", 'write {"name": …, "arguments": {…}}')
     function = dict(function)
     arguments = function.pop("parameters", None) if "arguments" not in function else function["arguments"]
     arguments = {} if arguments in (None, "") else arguments
     if not isinstance(decoded(arguments, python_literals=False), Mapping):
-        raise ConversationError(f"{where} has a tool call whose arguments are not a JSON object", "correct them")
+        raise ConversationError(f"{location} has a tool call whose arguments are not a JSON object", "correct them")
     return {**call, "function": {**function, "arguments": arguments}}
 
 
-def _tool(raw: Any) -> dict[str, Any]:
+def _parse_tool(raw: Any) -> dict[str, Any]:
     tool = decoded(raw)
     function = tool.get("function", tool) if isinstance(tool, Mapping) else None
     if not isinstance(function, Mapping) or not isinstance(function.get("name"), str):
@@ -258,17 +274,17 @@ def _tool(raw: Any) -> dict[str, Any]:
     return dict(tool) if "function" in tool else {"type": "function", "function": dict(tool)}
 
 
-def _list(value: Any, where: str) -> list[Any]:
+def _parse_list(value: Any, location: str) -> list[Any]:
     if value is None or (isinstance(value, str) and not value.strip()):
         return []
     value = decoded(value)
     if not isinstance(value, list | tuple):
-        raise ConversationError(f"{where} is not a list", "write it as a JSON array")
+        raise ConversationError(f"{location} is not a list", "write it as a JSON array")
     return list(value)
 
 
 def decoded(value: Any, *, python_literals: bool = True) -> Any:
-    """Tables store lists and objects as JSON text, and pandas writes them as Python literals."""
+    """Parse a cell that holds a list or object as JSON, or as a Python literal from pandas. Keep any other value."""
     if not isinstance(value, str) or not value.lstrip().startswith(("[", "{")):
         return value
     try:

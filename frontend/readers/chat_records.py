@@ -1,4 +1,4 @@
-"""The records of a chat dataset, as plain dictionaries, from files, lists and tables."""
+"""Reads the records of a chat dataset from files, lists and tables, as plain dictionaries."""
 
 from __future__ import annotations
 
@@ -32,16 +32,16 @@ class ChatRecord:
     value: Any
     number: int  # counted from 1
     in_lines: bool = False  # whether `number` is a line of a text file, not a row
-    validation: bool = False  # whether the source itself sets it aside
+    validation: bool = False  # Whether the record is in the source's own validation split.
 
     @property
     def place(self) -> str:
-        """Where the user finds it."""
+        """The record's location for messages, such as "line 7"."""
         return f"{'validation ' if self.validation else ''}{'line' if self.in_lines else 'row'} {self.number}"
 
 
 def read_records(source: Any) -> Iterator[ChatRecord]:
-    """Raises LocalError for a source that cannot be read."""
+    """Yield the records of a source. Raises LocalError if it cannot be read."""
     if isinstance(source, str | Path):
         return _file_records(Path(source))
     if is_instance(source, "datasets", "DatasetDict"):
@@ -59,7 +59,7 @@ def read_records(source: Any) -> Iterator[ChatRecord]:
 
 
 def is_instance(value: Any, module: str, name: str) -> bool:
-    """`isinstance` that imports nothing: whoever brings a DataFrame has imported pandas."""
+    """Check a value's type without importing its module. A user who passes a DataFrame has imported pandas."""
     kind = getattr(sys.modules.get(module), name, None)
     return isinstance(kind, type) and isinstance(value, kind)
 
@@ -88,7 +88,7 @@ def _file_records(path: Path) -> Iterator[ChatRecord]:
 
 
 def _json_records(path: Path) -> Iterator[ChatRecord]:
-    """One value a line. If the first line is not a record, the file is one document: an array, or indented objects."""
+    """Read JSON Lines. If the file starts with an array or an indented object, read it as one JSON document."""
     with opened(path) as file:
         first = True
         for number, line in enumerate(iter(lambda: file.readline(CHAT_RECORD_MAX_CHARS + 1), ""), 1):
@@ -112,35 +112,37 @@ def _json_records(path: Path) -> Iterator[ChatRecord]:
 
 
 def _document_records(text: str, path: Path) -> Iterator[ChatRecord]:
-    """Values are decoded one at a time, so that each knows its line and a bad one stops the reading early."""
+    """Decode a JSON document one value at a time, so that each has a line number and errors surface early."""
     decoder = json.JSONDecoder()
-    at = _skip(text, 0)
+    offset = _skip_whitespace(text, 0)
     line = 1
-    counted = 0
+    line_offset = 0
     # A file of bare message lists, one a line, begins like an array of records.
-    in_array = text.startswith("[", at) and not re.match(r'\[\s*\{\s*"(role|from|content|value)"', text[at : at + 999])
-    at = _skip(text, at + in_array)
+    in_array = text.startswith("[", offset) and not re.match(
+        r'\[\s*\{\s*"(role|from|content|value)"', text[offset : offset + 999]
+    )
+    offset = _skip_whitespace(text, offset + in_array)
     one_line = "\n" not in text.strip()
     count = 0
-    while at < len(text) and not (in_array and text[at] == "]"):
-        line = line + text.count("\n", counted, at)
-        counted = at
+    while offset < len(text) and not (in_array and text[offset] == "]"):
+        line = line + text.count("\n", line_offset, offset)
+        line_offset = offset
         count = count + 1
         try:
-            value, at = decoder.raw_decode(text, at)
+            value, offset = decoder.raw_decode(text, offset)
         except (ValueError, RecursionError) as error:
             raise _not_json(path, getattr(error, "lineno", line), error) from None
         yield ChatRecord(value, count) if one_line else ChatRecord(value, line, in_lines=True)
-        at = _skip(text, at)
-        if in_array and text.startswith(",", at):
-            at = _skip(text, at + 1)
-    if in_array and text[at:].strip() != "]":
-        raise _not_json(path, text.count("\n", 0, at) + 1, "the array does not end with the file")
+        offset = _skip_whitespace(text, offset)
+        if in_array and text.startswith(",", offset):
+            offset = _skip_whitespace(text, offset + 1)
+    if in_array and text[offset:].strip() != "]":
+        raise _not_json(path, text.count("\n", 0, offset) + 1, "the array does not end with the file")
 
 
-def _skip(text: str, at: int) -> int:
-    found = _SPACE.match(text, at)
-    return found.end() if found else at
+def _skip_whitespace(text: str, offset: int) -> int:
+    match = _SPACE.match(text, offset)
+    return match.end() if match else offset
 
 
 def _not_json(path: Path, line: int, error: object) -> LocalError:
@@ -149,7 +151,7 @@ def _not_json(path: Path, line: int, error: object) -> LocalError:
 
 
 def _csv_records(path: Path) -> Iterator[ChatRecord]:
-    """White space in a cell is part of it, unless the header too has a space after its delimiters."""
+    """Read CSV records. Spaces after a delimiter are kept, unless the header has such spaces too."""
     previous_limit = csv.field_size_limit(CHAT_RECORD_MAX_CHARS)
     line = 1
     try:
@@ -167,13 +169,15 @@ def _csv_records(path: Path) -> Iterator[ChatRecord]:
             rows = csv.reader(file, delimiter=delimiter, strict=True, skipinitialspace=f"{delimiter} " in header)
             for cells in rows:
                 if any(cell.strip() for cell in cells):
-                    named = dict(zip(names, cells, strict=False))
-                    extra = [cell for at, cell in enumerate(cells) if at and not any(names[at : at + 1])]
+                    row = dict(zip(names, cells, strict=False))
+                    extra = [
+                        cell for offset, cell in enumerate(cells) if offset and not any(names[offset : offset + 1])
+                    ]
                     if any(extra) or any(names[len(cells) :]):
                         message = f"line {line} has {len(cells)} cells, which do not match the header in line"
                         fix = f"begin with the names of the columns, and quote cells that contain {delimiter!r}"
                         raise LocalError(f"{message} {first_line - 1}", field=str(path), fix=fix)
-                    yield ChatRecord({name: cell for name, cell in named.items() if name}, line, in_lines=True)
+                    yield ChatRecord({name: cell for name, cell in row.items() if name}, line, in_lines=True)
                 line = first_line + rows.line_num
     except csv.Error as error:
         raise LocalError(f"line {line} is not CSV: {error}", field=str(path), fix="check its quotes") from None
@@ -200,7 +204,7 @@ def _arrow_records(batches: Iterable[Any]) -> Iterator[ChatRecord]:
 
 
 def _without_nulls(value: Any) -> Any:
-    """Arrow gives each object the keys of all others in its column, as nulls. A template would print them."""
+    """Remove the null keys that Arrow adds to give all objects one schema, since a template would print them."""
     if isinstance(value, Mapping):
         return {key: _without_nulls(item) for key, item in value.items() if item is not None}
     if is_instance(value, "numpy", "ndarray") or isinstance(value, list):

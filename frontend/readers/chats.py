@@ -1,6 +1,6 @@
-"""Conversations as training data: `input_ids`, and `labels` that are -100 outside the assistant's answers.
+"""Converts conversations to training data: `input_ids`, and `labels` that are -100 outside the assistant's answers.
 
-chat_records.py reads the source, chat_forms.py knows the usual forms, chat_template.py makes the tokens, and
+chat_records.py reads the source, chat_forms.py parses the common layouts, chat_template.py makes the tokens, and
 chat_examples.py truncates them and notes everything that it changes. This file joins them into one stream.
 """
 
@@ -36,16 +36,16 @@ _TABLES = (("datasets", "Dataset"), ("datasets", "DatasetDict"), ("pandas", "Dat
 
 
 def is_chats(source: Any, tokenizer: object) -> bool:
-    """Whether a source holds conversations. A table does if there is a tokenizer, unless it is tokenized already."""
+    """Return whether a source holds conversations. With a tokenizer, any table of untokenized text does."""
     if isinstance(source, str | Path):
         suffix = Path(source).suffix.lower()
         if suffix in JSON_SUFFIXES or tokenizer is None or suffix not in TABLE_SUFFIXES:
             return suffix in JSON_SUFFIXES and not Path(source).is_dir()
     elif isinstance(source, list) or (tokenizer is not None and is_instance(source, "datasets", "IterableDataset")):
         first = next(iter(source), None)
-        texts = isinstance(first, Mapping) and _has_text(first)
-        bare = isinstance(first, list) and has_messages({"messages": first})
-        return has_messages(first) or (tokenizer is not None and (texts or bare))
+        has_text = isinstance(first, Mapping) and _has_text(first)
+        is_message_list = isinstance(first, list) and has_messages({"messages": first})
+        return has_messages(first) or (tokenizer is not None and (has_text or is_message_list))
     elif isinstance(source, Iterator):
         return tokenizer is not None
     elif not any(is_instance(source, *kind) for kind in _TABLES):
@@ -59,8 +59,8 @@ def is_chats(source: Any, tokenizer: object) -> bool:
 def _has_text(row: Mapping[str, Any]) -> bool:
     if "input_ids" in row:
         return False
-    firsts = (value[0] if isinstance(value, list) and value else value for value in row.values())
-    return any(isinstance(value, str | Mapping) for value in firsts)
+    first_values = (value[0] if isinstance(value, list) and value else value for value in row.values())
+    return any(isinstance(value, str | Mapping) for value in first_values)
 
 
 def chat_pieces(
@@ -71,10 +71,12 @@ def chat_pieces(
     pad_to_length: bool = True,
     record_format: RecordFormat | None = None,
 ) -> Iterator[Columns]:
-    """input_ids, labels: (count, width) int64, padded on the right. `tokenizer`: one, or the folder of one.
+    """Yield `input_ids` and `labels` as int64 arrays of shape (count, width), padded on the right.
 
-    Conversations are cut after `length` tokens. The width is `length` if `pad_to_length`, else that of the longest.
-    A `record_format` whose examples have several sequences gives (count, sequences, width)."""
+    `tokenizer` may be a tokenizer's folder. Conversations are truncated to `length` tokens. The width is `length` if
+    `pad_to_length` is set, or else the longest conversation's length. If the examples of `record_format` have several
+    sequences, the shape is (count, sequences, width).
+    """
     examples = chat_tokens(source, tokenizer, length, record_format)
     width = length if length and pad_to_length else int(examples.lengths.max())
     rows = max(1, PIECE_MAX_BYTES // (16 * examples.sequences * width))
@@ -96,7 +98,7 @@ def chat_tokens(
     changes = Changes(length)
     lengths = array("q")
     places = array("q")
-    held_out = 0
+    validation_rows = 0
     with tempfile.TemporaryFile(dir=folder(), buffering=0) as file:
         for record in read_records(source):
             try:
@@ -108,7 +110,7 @@ def chat_tokens(
                     _append(file, sequence)
                     lengths.append(len(sequence.tokens))
                 places.append(record.number)
-                held_out += record.validation
+                validation_rows += record.validation
             if len(places) > EXAMPLES_MAX:
                 raise LocalError(f"has over {EXAMPLES_MAX} examples", field=name, fix="split it")
             if file.tell() > DATASET_MAX_BYTES:
@@ -125,7 +127,7 @@ def chat_tokens(
         source=name,
         places=np.array(places),
         in_lines=record.in_lines,
-        held_out=held_out,
+        held_out=validation_rows,
         notes=changes.notes(),
     )
 
@@ -153,9 +155,9 @@ def _check_learnable(changes: Changes, examples: int, name: str) -> None:
     raise LocalError("has no examples", field=name, fix="provide at least one")
 
 
-def tokenizer_of(given: ChatTokenizer | str | Path) -> ChatTokenizer:
-    """A tokenizer, or the one in a folder. Raises LocalError."""
-    return _from_folder(str(given)) if isinstance(given, str | Path) else given
+def tokenizer_of(tokenizer: ChatTokenizer | str | Path) -> ChatTokenizer:
+    """Load a tokenizer from a folder, or return the given tokenizer unchanged. Raises LocalError."""
+    return _from_folder(str(tokenizer)) if isinstance(tokenizer, str | Path) else tokenizer
 
 
 def _from_folder(folder: str) -> ChatTokenizer:

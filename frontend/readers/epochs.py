@@ -1,7 +1,7 @@
 """Records the epochs of a DataLoader as examples and a batch plan (ADR 0047).
 
-Nodes run no code of the user's, so every batch is drawn here before the job starts. An example that comes out as it did
-before is stored once. One that differs, by augmentation or padding, is stored again.
+Nodes never run user code, so every batch is drawn here before the job starts. An example that is identical to its
+previous draw is stored once. If augmentation or padding changed it, it is stored again.
 """
 
 from __future__ import annotations
@@ -24,20 +24,20 @@ from ...protocol.limits.compute import STEPS_MAX
 from ..datasets.joining import Spool, open_spool
 from .loaders import WatchedLoader, batch_columns, has_indices, row_numbers, with_batches
 
-_REPEATS_TRUSTED = 256  # examples that must have come out the same twice before a dataset counts as constant
+_REPEATS_TRUSTED = 256  # A dataset counts as deterministic after this many identical repeated examples.
 
 
 @dataclass(frozen=True, slots=True)
 class TrainingLength:
-    """How many batches a training takes."""
+    """The settings that determine how many batches a job trains on."""
 
     epochs: int
     accumulation: int = 1
     max_steps: int | None = None
-    drawn_epochs: int | None = None  # at most so many are drawn; later ones repeat them
+    drawn_epochs: int | None = None  # The maximum number of epochs to sample. Later epochs repeat them.
 
     def epochs_for(self, batches_per_epoch: int) -> int:
-        """Epochs that the training begins."""
+        """Return the number of epochs that training starts, counting a partial last epoch."""
         if self.max_steps is None:
             return self.epochs
         return -(-self.max_steps // max(1, batches_per_epoch // self.accumulation))
@@ -45,20 +45,24 @@ class TrainingLength:
 
 @dataclass(frozen=True, slots=True)
 class Recorded:
-    """What a source gave over all epochs."""
+    """The examples and the batch plan that a source produced over all epochs."""
 
     columns: Columns
     plan: BatchPlan | None
-    notes: tuple[str, ...] = ()  # routine ones; those of `columns` are warnings
+    notes: tuple[str, ...] = ()  # Routine notes. Those in `columns.notes` are shown as warnings.
 
 
-def repetition_note(drawn: int, epochs: int) -> tuple[str, ...]:
-    """For a training that has more epochs than were drawn."""
-    return (f"only {drawn} of {epochs} epochs are sampled, and the others repeat them",) if drawn < epochs else ()
+def repetition_note(sampled_epochs: int, epochs: int) -> tuple[str, ...]:
+    """Return a note if the job has more epochs than were sampled."""
+    return (
+        (f"only {sampled_epochs} of {epochs} epochs are sampled, and the others repeat them",)
+        if sampled_epochs < epochs
+        else ()
+    )
 
 
 def cost_note(columns: Columns, epochs: int) -> str:
-    """What drawing anew costs."""
+    """Return a note on the upload size that results from sampling each epoch separately."""
     size = sum(column.nbytes for column in columns.values()) / 1e6
     return (
         f"examples differ from epoch to epoch, so {epochs} epochs are sampled on this machine: {columns.rows:,} "
@@ -67,14 +71,17 @@ def cost_note(columns: Columns, epochs: int) -> str:
 
 
 def has_room(spool: Spool, rows: int) -> bool:
-    """Whether so many more examples fit into one dataset."""
+    """Return whether `rows` more examples fit within the limits of a dataset."""
     return spool.rows + rows <= EXAMPLES_MAX and (spool.rows + rows) * spool.row_bytes <= 0.9 * DATASET_MAX_BYTES
 
 
 def record_loader(loader: Any, length: TrainingLength, set_epoch: Iterable[Any] = (), rows_min: int = 1) -> Recorded:
-    """Iterate `loader` as a training loop does. `set_epoch` is called on those objects that have it. A last batch
-    with fewer than `rows_min` examples is left out."""
-    listeners = [one.set_epoch for one in set_epoch if callable(getattr(one, "set_epoch", None))]
+    """Iterate `loader` as a training loop would, and record its batches.
+
+    Before each epoch, `set_epoch()` is called on the objects in `set_epoch` that have it. A last batch with fewer than
+    `rows_min` examples is dropped.
+    """
+    listeners = [target.set_epoch for target in set_epoch if callable(getattr(target, "set_epoch", None))]
     first_limit = None if length.max_steps is None else length.max_steps * length.accumulation
     shapes = list[BatchShape]()
     rows = array("i")
@@ -87,20 +94,20 @@ def record_loader(loader: Any, length: TrainingLength, set_epoch: Iterable[Any] 
         while len(counts) < min(epochs, length.drawn_epochs or epochs) and has_room(spool, growth):
             for listener in listeners:
                 listener(len(counts))
-            before = len(shapes)
-            known = spool.rows
-            for shape, stored in islice(store.epoch(), None if counts else first_limit):
+            epoch_start = len(shapes)
+            rows_before = spool.rows
+            for shape, spool_rows in islice(store.epoch(), None if counts else first_limit):
                 shapes.append(shape)
-                rows.frombytes(stored.astype(np.int32).tobytes())
-            for reason, count in _unusable(shapes, before, length.accumulation, rows_min):
+                rows.frombytes(spool_rows.astype(np.int32).tobytes())
+            for reason, count in _batches_to_drop(shapes, epoch_start, length.accumulation, rows_min):
                 notes[reason] = None
                 for _ in range(count):
                     del rows[len(rows) - shapes.pop()[0][0] :]
-            if len(shapes) == before:
+            if len(shapes) == epoch_start:
                 break
-            counts.append(len(shapes) - before)
+            counts.append(len(shapes) - epoch_start)
             epochs = length.epochs_for(counts[0])
-            growth = spool.rows - known if store.varies else 0
+            growth = spool.rows - rows_before if store.varies else 0
             _check_size(store.shapes, epochs * (counts[0] // length.accumulation), length)
         columns = spool.columns()
     if not counts:
@@ -108,10 +115,10 @@ def record_loader(loader: Any, length: TrainingLength, set_epoch: Iterable[Any] 
         raise LocalError(message, field="data", fix="use a smaller batch_size or accumulation")
     plan = plan_of(shapes, np.frombuffer(rows, np.int32), len(counts), length.accumulation)
     if len(set(counts)) > 1:
-        lost = len(shapes) - len(counts) * plan.batches_per_epoch
+        dropped_batches = len(shapes) - len(counts) * plan.batches_per_epoch
         notes[
             f"epochs have {min(counts)} to {max(counts)} batches; they are trained in order and counted as epochs of"
-            f" {plan.batches_per_epoch}, which leaves out the last {lost}"
+            f" {plan.batches_per_epoch}, which leaves out the last {dropped_batches}"
         ] = None
     if store.varies and len(counts) > 1:
         notes[cost_note(columns, len(counts))] = None
@@ -119,13 +126,18 @@ def record_loader(loader: Any, length: TrainingLength, set_epoch: Iterable[Any] 
     return Recorded(columns, plan, tuple(notes))
 
 
-def _unusable(shapes: list[BatchShape], before: int, accumulation: int, rows_min: int) -> Iterator[tuple[str, int]]:
-    """Why batches at the end of an epoch are left out, and how many. The caller removes them before it asks on."""
-    if len(shapes) > before + 1 and shapes[-1][0][0] < rows_min <= shapes[-2][0][0]:
-        few = "one example" if shapes[-1][0][0] == 1 else f"{shapes[-1][0][0]} examples"
-        yield f"the last batch of an epoch is left out, since it has only {few}", 1
-    if rest := (len(shapes) - before) % accumulation:
-        yield f"batches at the end of an epoch that do not fill a step of {accumulation} are left out", rest
+def _batches_to_drop(
+    shapes: list[BatchShape], epoch_start: int, accumulation: int, rows_min: int
+) -> Iterator[tuple[str, int]]:
+    """Yield a reason and a count for batches to drop from the end of an epoch.
+
+    The caller must remove them from `shapes` before resuming the generator.
+    """
+    if len(shapes) > epoch_start + 1 and shapes[-1][0][0] < rows_min <= shapes[-2][0][0]:
+        size_text = "one example" if shapes[-1][0][0] == 1 else f"{shapes[-1][0][0]} examples"
+        yield f"the last batch of an epoch is left out, since it has only {size_text}", 1
+    if remainder := (len(shapes) - epoch_start) % accumulation:
+        yield f"batches at the end of an epoch that do not fill a step of {accumulation} are left out", remainder
 
 
 def _check_size(shapes: Iterable[BatchShape], steps: int, length: TrainingLength) -> None:
@@ -139,7 +151,7 @@ def _check_size(shapes: Iterable[BatchShape], steps: int, length: TrainingLength
 
 
 class _ExampleStore:
-    """Puts the batches of a loader into a spool, and finds the examples that are there already."""
+    """Writes a loader's batches to a spool, without storing an unchanged example twice."""
 
     def __init__(self, loader: Any, spool: Spool) -> None:
         from torch.utils.data import DataLoader, default_collate
@@ -150,23 +162,29 @@ class _ExampleStore:
         self._length = len(loader.dataset) if has_indices(loader) else 0
         self._rows = np.full(self._length, -1, np.int32)  # where each example of the dataset was last stored
         self._digests = np.zeros(self._length, np.int64)
-        plain = type(loader) is DataLoader and loader.collate_fn is default_collate
-        self._may_be_constant = plain and not hasattr(loader.dataset, "set_epoch")
-        self._repeats = self._epochs = 0
+        is_default_loader = type(loader) is DataLoader and loader.collate_fn is default_collate
+        self._may_be_constant = is_default_loader and not hasattr(loader.dataset, "set_epoch")
+        self._repeats = 0
+        self._epochs = 0
         self.varies = False
         self.shapes: dict[BatchShape, BatchShape] = {}
 
     def epoch(self) -> Iterator[tuple[BatchShape, Array]]:
-        """The shape of each batch, and its rows in the spool."""
-        constant = self._may_be_constant and not self.varies and self._epochs > 1 and self._repeats >= _REPEATS_TRUSTED
+        """Yield the shape of each batch, and its rows in the spool."""
+        is_constant = (
+            self._may_be_constant and not self.varies and self._epochs > 1 and self._repeats >= _REPEATS_TRUSTED
+        )
         self._epochs += 1
-        if constant and len({tuple(side[1:] for side in shape) for shape in self.shapes}) == 1:
+        if is_constant and len({tuple(side[1:] for side in shape) for shape in self.shapes}) == 1:
             yield from self._epoch_of_indices()
         else:
             yield from (self._store(indices, batch) for indices, batch in self._watched)
 
     def _epoch_of_indices(self) -> Iterator[tuple[BatchShape, Array]]:
-        """Only the sampler runs. It gets the same random numbers as in a loader, which draws a seed for its workers."""
+        """Yield an epoch by running only the sampler.
+
+        It still runs inside a loader, which draws a seed for its workers, so that it sees the same random numbers.
+        """
         loader = self._loader
         example = next(iter(self.shapes))
         sampling = with_batches(loader, loader.batch_sampler)
@@ -174,7 +192,9 @@ class _ExampleStore:
         for indices in loader.batch_sampler if loader.persistent_workers else sampling:
             rows = row_numbers(indices, self._length)
             if rows is None or (self._rows[rows] < 0).any():
-                yield self._store(indices, batch_columns(loader.collate_fn([loader.dataset[at] for at in indices])))
+                yield self._store(
+                    indices, batch_columns(loader.collate_fn([loader.dataset[index] for index in indices]))
+                )
             else:
                 shape = tuple((len(rows), *side[1:]) for side in example)
                 yield self.shapes.setdefault(shape, shape), self._rows[rows]
@@ -190,14 +210,16 @@ class _ExampleStore:
             return shape, np.arange(self._spool.rows - batch.rows, self._spool.rows)
         digests = _digests(batch)
         rows = self._rows[numbers]
-        same = (rows >= 0) & (self._digests[numbers] == digests)
-        self._repeats += int(same.sum())
-        self.varies = self.varies or bool((rows[~same] >= 0).any())
-        if len(new := np.flatnonzero(~same)):
+        is_unchanged = (rows >= 0) & (self._digests[numbers] == digests)
+        self._repeats += int(is_unchanged.sum())
+        self.varies = self.varies or bool((rows[~is_unchanged] >= 0).any())
+        if len(new := np.flatnonzero(~is_unchanged)):
             rows[new] = np.arange(self._spool.rows, self._spool.rows + len(new))
             self._spool.add(replace(batch, places=numbers + 1).take(new))
             last = len(new) - 1 - np.unique(numbers[new][::-1], return_index=True)[1]  # an index may come twice
-            self._rows[numbers[new[last]]], self._digests[numbers[new[last]]] = rows[new[last]], digests[new[last]]
+            latest = new[last]
+            self._rows[numbers[latest]] = rows[latest]
+            self._digests[numbers[latest]] = digests[latest]
         return shape, rows
 
 
@@ -209,7 +231,7 @@ class _Indices:
 
 
 def _digests(batch: Columns) -> Array:
-    """A hash of each example's shapes and values, valid within this process."""
+    """Return a hash of each example's shapes and values, valid within this process."""
     parts = []
     for name, column in batch.items():
         if name in batch.classes:

@@ -1,6 +1,6 @@
-"""Sources that give examples one by one: datasets of torch, lists and generators.
+"""Reads sources that yield one example at a time: PyTorch datasets, lists and generators.
 
-An example is a tuple, a dict, or one value; its parts are arrays, pictures, numbers or texts.
+An example is a tuple, a dict or a single value. Its fields are arrays, images, numbers or text.
 """
 
 from __future__ import annotations
@@ -16,35 +16,37 @@ from ...executor.limits import PIECE_MAX_BYTES
 from ...protocol.errors import LocalError
 from .arrays import columns_of
 
-_TOGETHER = 256  # examples that are put into one piece, unless they are large
+_PIECE_EXAMPLES = 256  # The approximate number of examples per piece. Pieces of large examples have fewer.
 
 
 def example_pieces(dataset: Any, source: str = "data") -> Iterator[Columns]:
-    """The examples of anything that can be iterated, or has a length and gives example `i` for `dataset[i]`."""
-    examples = iter(dataset) if hasattr(dataset, "__iter__") else (dataset[at] for at in range(len(dataset)))
+    """Yield the examples of an iterable or a map-style dataset, collated into pieces."""
+    examples = iter(dataset) if hasattr(dataset, "__iter__") else (dataset[index] for index in range(len(dataset)))
     row = 0
-    while some := list(islice(examples, 1)):
-        size = max(1, sum(_size(part) for part in _parts(some[0]).values()))
-        some += islice(examples, min(_TOGETHER, PIECE_MAX_BYTES // size))
-        yield _collate(some, row, source)
-        row += len(some)
+    while chunk := list(islice(examples, 1)):
+        size = max(1, sum(_size(part) for part in _fields_of(chunk[0]).values()))
+        chunk += islice(examples, min(_PIECE_EXAMPLES, PIECE_MAX_BYTES // size))
+        yield _collate(chunk, row, source)
+        row += len(chunk)
 
 
 def _size(part: Any) -> int:
     if hasattr(part, "nbytes"):
         return int(part.nbytes)
-    return np.asarray(part).nbytes if hasattr(part, "getbands") else 8 * len(part) if isinstance(part, list) else 8
+    if hasattr(part, "getbands"):
+        return np.asarray(part).nbytes
+    return 8 * len(part) if isinstance(part, list) else 8
 
 
-def _parts(example: Any) -> dict[Any, Any]:
-    """An example's parts, by name or place."""
+def _fields_of(example: Any) -> dict[Any, Any]:
+    """Return an example's fields, keyed by name or position."""
     if isinstance(example, Mapping):
         return dict(example)
     return dict(enumerate(example if isinstance(example, tuple | list) else (example,)))
 
 
-def _plain(part: Any) -> Any:
-    """A picture as an array, its colours first, as torch wants them; all else as it is."""
+def _image_to_array(part: Any) -> Any:
+    """Convert a Pillow image to a channels-first array. Other values are returned unchanged."""
     if not hasattr(part, "getbands"):
         return part
     pixels = np.asarray(part)
@@ -52,14 +54,16 @@ def _plain(part: Any) -> Any:
 
 
 def _collate(examples: list[Any], row: int, source: str) -> Columns:
-    """One piece of examples, the first of which is number `row` of the source."""
-    split = [_parts(example) for example in examples]
-    for at, parts in enumerate(split):
-        if set(parts) != set(split[0]):
-            message = f"row {row + at + 1} has different fields than row {row + 1}"
+    """Stack examples into one piece. `row` is the index of the first example in the source."""
+    records = [_fields_of(example) for example in examples]
+    for index, parts in enumerate(records):
+        if set(parts) != set(records[0]):
+            message = f"row {row + index + 1} has different fields than row {row + 1}"
             raise LocalError(message, field=source, fix="give each example the same fields")
-    stacked = {name: _stack([_plain(parts[name]) for parts in split], name, row, source) for name in split[0]}
-    return columns_of(stacked if isinstance(examples[0], Mapping) else tuple(stacked.values()), source)
+    arrays = {
+        name: _stack([_image_to_array(parts[name]) for parts in records], name, row, source) for name in records[0]
+    }
+    return columns_of(arrays if isinstance(examples[0], Mapping) else tuple(arrays.values()), source)
 
 
 def _stack(values: list[Any], name: Any, row: int, source: str) -> Any:
@@ -70,9 +74,9 @@ def _stack(values: list[Any], name: Any, row: int, source: str) -> Any:
         raise LocalError(
             f"field {name!r} of an example holds arrays of several shapes", field=source, fix=fix
         ) from None
-    for at, shape in enumerate(shapes):
+    for index, shape in enumerate(shapes):
         if shape != shapes[0]:
-            message = f"row {row + at + 1} has shape {list(shape)}, row {row + 1} has {list(shapes[0])}"
+            message = f"row {row + index + 1} has shape {list(shape)}, row {row + 1} has {list(shapes[0])}"
             fix = f"pad or resize field {name!r} to one shape, or give a DataLoader whose collate_fn pads each batch"
             raise LocalError(message, field=source, fix=fix)
     if not hasattr(values[0], "detach"):

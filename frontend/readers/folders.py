@@ -1,5 +1,8 @@
-"""A folder of pictures, by the rules of torchvision's ImageFolder: each sub-folder is a class, classes are numbered in
-the order of their names, and links are followed. Whatever is left out is named in a note."""
+"""Reads a folder of images by the rules of torchvision's ImageFolder.
+
+Each subfolder is a class, classes are numbered in name order, and symbolic links are followed. Skipped entries are
+reported in a note.
+"""
 
 from __future__ import annotations
 
@@ -23,18 +26,18 @@ _SYSTEM_FILES = frozenset({"thumbs.db", "desktop.ini", "__macosx"})
 
 @dataclass(slots=True)
 class _Listing:
-    """Walks through a folder, and remembers what is no picture."""
+    """Lists the images under a folder, and records the entries that it skips."""
 
     root: Path
     skipped: list[str] = field(default_factory=list)
 
     def entries(self, folder: Path) -> tuple[list[Path], list[Path]]:
-        """The pictures and the folders directly in `folder`, sorted."""
-        pictures = []
+        """Return the sorted images and subfolders directly inside `folder`."""
+        images = []
         folders = []
         try:
-            with os.scandir(folder) as found:
-                entries = sorted((entry.name, entry.is_dir()) for entry in found)
+            with os.scandir(folder) as scanner:
+                entries = sorted((entry.name, entry.is_dir()) for entry in scanner)
         except OSError as error:
             raise LocalError(f"cannot be read: {error.strerror}", field=str(folder), fix="check the path") from None
         for name, is_folder in entries:
@@ -46,77 +49,88 @@ class _Listing:
             elif is_folder:
                 folders.append(path)
             else:
-                pictures.append(path)
-        return pictures, folders
+                images.append(path)
+        return images, folders
 
     def images_below(self, top: Path) -> list[Path]:
-        """All pictures at any depth. A folder that links lead to twice is read once, which also ends loops."""
-        found = dict[str, list[Path]]()
-        waiting = [top]
-        seen = {self.root.resolve(), top.parent.resolve()}
-        while waiting:
-            folder = waiting.pop()
-            if (real := folder.resolve()) in seen:
+        """Return all images at any depth.
+
+        A folder reached twice through links is read once, which also breaks loops.
+        """
+        by_folder = dict[str, list[Path]]()
+        stack = [top]
+        visited = {self.root.resolve(), top.parent.resolve()}
+        while stack:
+            folder = stack.pop()
+            if (real := folder.resolve()) in visited:
                 self.skipped.append(str(folder.relative_to(self.root)))
                 continue
-            seen.add(real)
-            found[str(folder)], inner = self.entries(folder)
-            waiting += reversed(inner)
-        return [path for name in sorted(found) for path in found[name]]
+            visited.add(real)
+            by_folder[str(folder)], inner = self.entries(folder)
+            stack += reversed(inner)
+        return [path for name in sorted(by_folder) for path in by_folder[name]]
 
     def classes(self, folder: Path) -> dict[str, list[Path]]:
-        """The pictures of each class; under "" if there are no classes."""
-        loose, folders = self.entries(folder)
-        found = {one.name: self.images_below(one) for one in folders}
-        self.skipped += [f"{one.relative_to(self.root)}/" for one in folders if not found[one.name]]
-        found = {name: pictures for name, pictures in found.items() if pictures}
-        if bool(loose) == bool(found):
-            message = f"has {loose[0].name} outside the class folders" if loose else "has no images"
+        """Return the images of each class. Without class folders, they are all listed under ""."""
+        loose_images, folders = self.entries(folder)
+        by_class = {entry.name: self.images_below(entry) for entry in folders}
+        self.skipped += [f"{entry.relative_to(self.root)}/" for entry in folders if not by_class[entry.name]]
+        by_class = {name: images for name, images in by_class.items() if images}
+        if bool(loose_images) == bool(by_class):
+            message = f"has {loose_images[0].name} outside the class folders" if loose_images else "has no images"
             raise LocalError(message, field=str(folder), fix="put images into one sub-folder for each class")
-        return found or {"": loose}
+        return by_class or {"": loose_images}
 
 
 def folder_pieces(folder: Path, size: Size | None = None) -> Iterator[Columns]:
-    """x: pictures as bytes; y: their classes, if there are sub-folders."""
+    """Yield uint8 images as `x`, and their classes as `y` if there are subfolders."""
     listing = _Listing(folder)
     source = str(folder)
-    train_folder, held_folder, notes = _parts(folder)
+    train_folder, validation_folder, notes = _split_folders(folder)
     train = listing.classes(train_folder)
-    held = listing.classes(held_folder) if held_folder is not None else {}
-    if held_folder is not None and ("" in held) != ("" in train):
-        notes.append(f"{held_folder.name}/ is left out, since only one of it and {train_folder.name}/ has classes")
-        held = {}
+    validation = listing.classes(validation_folder) if validation_folder is not None else {}
+    if validation_folder is not None and ("" in validation) != ("" in train):
+        notes.append(
+            f"{validation_folder.name}/ is left out, since only one of it and {train_folder.name}/ has classes"
+        )
+        validation = {}
     labels = class_names(set(train), "folders", source)
-    if unseen := sorted(held.keys() - train.keys()):
+    if unseen := sorted(validation.keys() - train.keys()):
         notes.append(f"the classes {some_of(unseen)} have images only in the validation set")
         labels += tuple(unseen)
     numbers = {label: number for number, label in enumerate(labels)}
-    paths = [path for part in (train, held) for pictures in part.values() for path in pictures]
-    y = np.concatenate([np.full(len(some), numbers[name]) for part in (train, held) for name, some in part.items()])
+    paths = [path for part in (train, validation) for images in part.values() for path in images]
+    y = np.concatenate(
+        [np.full(len(files), numbers[name]) for part in (train, validation) for name, files in part.items()]
+    )
     if len(paths) > EXAMPLES_MAX:
         raise LocalError(f"has {len(paths)} images", field=source, fix=f"at most {EXAMPLES_MAX}")
     if listing.skipped:
         notes.append(f"left out as hidden, empty, linked twice or not an image: {some_of(listing.skipped)}")
     reader = ImageReader(paths, source, size)
-    first_held = sum(map(len, train.values()))
+    train_count = sum(map(len, train.values()))
     for first in range(0, len(paths), reader.rows_per_piece):
         end = min(len(paths), first + reader.rows_per_piece)
         x = reader.read(paths[first:end])
         arrays, classes = ({"x": x, "y": y[first:end]}, {"y": labels}) if labels != ("",) else ({"x": x}, {})
-        held_out = max(0, end - max(first, first_held))
-        told = (*notes, *reader.notes)
-        yield Columns(arrays, source, classes, held_out=held_out, as_tuple=True, notes=told, size=reader.resized)
+        validation_rows = max(0, end - max(first, train_count))
+        piece_notes = (*notes, *reader.notes)
+        yield Columns(
+            arrays, source, classes, held_out=validation_rows, as_tuple=True, notes=piece_notes, size=reader.resized
+        )
 
 
-def _parts(folder: Path) -> tuple[Path, Path | None, list[str]]:
-    """The folders to train on and to validate with, and a note on those that are neither."""
+def _split_folders(folder: Path) -> tuple[Path, Path | None, list[str]]:
+    """Return the training folder, the validation folder (if any), and a note about entries in neither."""
     listing = _Listing(folder)
-    loose, folders = listing.entries(folder)
-    parts = {part: one for one in reversed(folders) for part, rest in [part_of(one.name)] if part and not rest}
-    # beside bus/ and car/, a folder train/ with pictures of its own is a class
+    loose_images, folders = listing.entries(folder)
+    parts = {part: entry for entry in reversed(folders) for part, rest in [part_of(entry.name)] if part and not rest}
+    # Next to bus/ and car/, a train/ folder that directly contains images is a class.
     if "train" not in parts or (len(parts) < len(folders) and listing.entries(parts["train"])[0]):
         return folder, None, []
     train = parts["train"]
-    held = parts.get("validation", parts.get("test"))
-    others = [f"{one.name}/" for one in folders if one not in (train, held)] + [one.name for one in loose]
-    return train, held, [f"{train.name}/ is the training set; left out: {some_of(others)}"] if others else []
+    validation = parts.get("validation", parts.get("test"))
+    others = [f"{entry.name}/" for entry in folders if entry not in (train, validation)] + [
+        entry.name for entry in loose_images
+    ]
+    return train, validation, [f"{train.name}/ is the training set; left out: {some_of(others)}"] if others else []

@@ -1,4 +1,4 @@
-"""A dataset on IPFS becomes a file or folder in scratch space, once for each process."""
+"""Downloads a dataset from IPFS into scratch space, at most once per process."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _downloaded = dict[IpfsUri, Path]()
 
 
 def ipfs_pieces(uri: str, read: Callable[[Path], Iterator[Columns]]) -> Iterator[Columns]:
-    """What `read` makes of the download. Messages name the URI, and not the temporary copy."""
+    """Download `uri` and yield the pieces from `read`. Messages name the URI instead of the temporary path."""
     with downloaded(uri) as path:
         for piece in read(path):
             yield replace(piece, source=uri, notes=tuple(note.replace(str(path), uri) for note in piece.notes))
@@ -46,7 +46,7 @@ def downloaded(uri: str) -> Iterator[Path]:
 
 
 def download(uri: str, max_bytes: int = DATASET_MAX_BYTES) -> Path:
-    """A verified copy, which is deleted when the process ends. Raises LocalError and TransientError."""
+    """Return the path of a verified copy, which is deleted at process exit. Raises LocalError or TransientError."""
     parsed = parse_uri(uri)
     if parsed in _downloaded and _downloaded[parsed].exists():
         return _downloaded[parsed]
@@ -68,8 +68,8 @@ def download(uri: str, max_bytes: int = DATASET_MAX_BYTES) -> Path:
     return _downloaded[parsed]
 
 
-def _remove(folder: Path, owner: int) -> None:
-    if os.getpid() == owner:  # a forked child leaves it to its parent
+def _remove(folder: Path, owner_pid: int) -> None:
+    if os.getpid() == owner_pid:  # a forked child leaves it to its parent
         shutil.rmtree(folder, ignore_errors=True)
 
 
@@ -81,17 +81,17 @@ def _fetch(uri: IpfsUri, folder: Path, max_bytes: int) -> Path:
     with server.connect() as http, ThreadPoolExecutor(IPFS_PARALLEL_REQUESTS) as pool:
         reader = DagReader(partial(server.block, http), pool, max_bytes)
         reader.write(reader.resolve(uri.cid, uri.path), target)
-    if target.is_dir() and len(inside := list(target.iterdir())) == 1 and inside[0].is_file():
-        target = inside[0]  # as `ipfs add --wrap-with-directory` makes it
+    if target.is_dir() and len(children := list(target.iterdir())) == 1 and children[0].is_file():
+        target = children[0]  # as `ipfs add --wrap-with-directory` makes it
     return target if target.is_dir() or target.suffix else target.rename(target.with_suffix(_suffix_of(target)))
 
 
 def _suffix_of(path: Path) -> str:
-    """The format of a file without a name. Plain text is never guessed: it could be a table of one column."""
+    """Guess an unnamed file's extension from its content. Plain text is never guessed, since it could be a table."""
     with path.open("rb") as file:
         head = file.read(SNIFFED_BYTES)
-    if found := next((suffix for magic, suffix in _MAGIC.items() if head.startswith(magic)), None):
-        return found
+    if detected_suffix := next((suffix for magic, suffix in _MAGIC.items() if head.startswith(magic)), None):
+        return detected_suffix
     text = head.decode("utf-16" if head[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig", "replace")
     if re.match(r'\s*(\{\s*"|\[\s*[\[{])', text):
         return ".json" if text.lstrip()[0] == "[" else ".jsonl"

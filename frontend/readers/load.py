@@ -1,6 +1,6 @@
-"""The entry point for data: tells what a source is, and has it read.
+"""The entry point for reading data: detects a source's type and calls the matching reader.
 
-Packages that only some users have are never imported to find out: whoever brings a table of pandas has imported pandas.
+Detection never imports optional packages. A user who passes a DataFrame has already imported pandas.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from .reading import Reading as Reading
 from .tables import arrow_pieces, has_transform, hugging_face_pieces, pandas_pieces, splits_of
 from .text import text_pieces
 
-_FILES: dict[str, Callable[[Path, Reading], Iterator[Columns]]] = {
+_FILE_READERS: dict[str, Callable[[Path, Reading], Iterator[Columns]]] = {
     ".csv": lambda path, reading: csv_pieces(path, reading.keep, reading.categorical, reading.learnt),
     ".tsv": lambda path, reading: csv_pieces(path, reading.keep, reading.categorical, reading.learnt),
     ".parquet": parquet_pieces,
@@ -45,13 +45,16 @@ _FILES: dict[str, Callable[[Path, Reading], Iterator[Columns]]] = {
 }
 
 
-def load(source: Any, *, target: str | None = None, inputs: Sequence[str] | None = None, **choices: Any) -> Columns:
-    """All of a source. `target` and `inputs` name columns, and make x and y of them; `choices` are those of
-    Reading. Raises LocalError in the words of the source, and warns of what it changes or leaves out."""
+def load(source: Any, *, target: str | None = None, inputs: Sequence[str] | None = None, **options: Any) -> Columns:
+    """Read a whole source.
+
+    `target` and `inputs` name the columns that become `y` and `x`, and `options` are fields of `Reading`. Warns about
+    data that is changed or omitted. Raises LocalError with the location in the source.
+    """
     keep = [*inputs, *([target] if target else [])] if inputs is not None else None
-    columns = join(pieces(source, Reading(**{"keep": keep, "learnt": target, **choices})), _name(source))
+    columns = join(pieces(source, Reading(**{"keep": keep, "learnt": target, **options})), _source_name(source))
     warn(columns.source, columns.notes)
-    return chosen(columns, target, inputs, choices.get("categorical", ()))
+    return chosen(columns, target, inputs, options.get("categorical", ()))
 
 
 def load_tokens(source: Any, tokenizer: Any, length: int, record_format: RecordFormat) -> TokenExamples | Columns:
@@ -64,33 +67,38 @@ def load_tokens(source: Any, tokenizer: Any, length: int, record_format: RecordF
         examples = chat_tokens(source, tokenizer, length, record_format) if is_chats(source, tokenizer) else None
     if examples is None:
         return load(source)
-    warn(_name(source), examples.notes)
-    return replace(examples, source=_name(source))
+    warn(_source_name(source), examples.notes)
+    return replace(examples, source=_source_name(source))
 
 
 def is_indexed_dataset(source: Any) -> bool:
-    """Whether the user's own code makes example `i` for `source[i]`, so that it may come out differently each time."""
-    if _is(source, "datasets", "Dataset"):
+    """Return whether `source[i]` runs user code, and so may give a different example each time."""
+    if _is_instance(source, "datasets", "Dataset"):
         return has_transform(source)
-    if isinstance(source, Sequence | Mapping | np.ndarray) or _is(source, "torch.utils.data", "IterableDataset"):
+    if isinstance(source, Sequence | Mapping | np.ndarray) or _is_instance(
+        source, "torch.utils.data", "IterableDataset"
+    ):
         return False
-    is_torchs = _is(source, "torch.utils.data", "Dataset")
-    is_table = _is(source, "pyarrow", "Table")
+    is_torch_dataset = _is_instance(source, "torch.utils.data", "Dataset")
+    is_table = _is_instance(source, "pyarrow", "Table")
     return hasattr(source, "__len__") and (
-        is_torchs or (hasattr(source, "__getitem__") and not is_table and not hasattr(source, "__iter__"))
+        is_torch_dataset or (hasattr(source, "__getitem__") and not is_table and not hasattr(source, "__iter__"))
     )
 
 
 def transformed_splits(source: Any) -> tuple[Any, Any] | None:
-    """The training and validation set of a `DatasetDict` with a transform; None for any other source."""
-    if not _is(source, "datasets", "DatasetDict") or not has_transform((splits := splits_of(source))[0]):
+    """Return the training and validation sets of a `DatasetDict` with a transform, or None for other sources."""
+    if not _is_instance(source, "datasets", "DatasetDict"):
         return None
-    warn("data", splits[2])
-    return splits[0], splits[1]
+    train, validation, notes = splits_of(source)
+    if not has_transform(train):
+        return None
+    warn("data", notes)
+    return train, validation
 
 
 def pieces(source: Any, reading: Reading | None = None) -> Iterator[Columns]:
-    """The same bit by bit, for what is larger than memory: all pieces have the same columns."""
+    """Read a source in pieces that all have the same columns, so that it may be larger than memory."""
     reading = reading or Reading()
     source = tuple(source) if _is_pair(source) else source
     if isinstance(source, Dataset):
@@ -109,17 +117,17 @@ def pieces(source: Any, reading: Reading | None = None) -> Iterator[Columns]:
         )
     if isinstance(source, str | Path):
         return _path_pieces(source, reading)
-    if _is(source, "sklearn.utils", "Bunch"):
+    if _is_instance(source, "sklearn.utils", "Bunch"):
         return iter([bunch_columns(source)])
-    if _is(source, "pandas", "DataFrame"):
+    if _is_instance(source, "pandas", "DataFrame"):
         return pandas_pieces(source, reading)
-    if _is(source, "pyarrow", "Table"):
+    if _is_instance(source, "pyarrow", "Table"):
         return arrow_pieces(source, reading)
-    if _is(source, "datasets", "Dataset") or _is(source, "datasets", "DatasetDict"):
+    if _is_instance(source, "datasets", "Dataset") or _is_instance(source, "datasets", "DatasetDict"):
         return hugging_face_pieces(source, reading)
-    if isinstance(source, np.ndarray | tuple | Mapping) or _is(source, "torch", "Tensor"):
+    if isinstance(source, np.ndarray | tuple | Mapping) or _is_instance(source, "torch", "Tensor"):
         return iter([columns_of(source, categorical=reading.categorical)])
-    if _is(source, "torch.utils.data", "DataLoader"):
+    if _is_instance(source, "torch.utils.data", "DataLoader"):
         return iter([loader_columns(source)])
     if hasattr(source, "__iter__") or (hasattr(source, "__getitem__") and hasattr(source, "__len__")):
         return example_pieces(source)
@@ -127,19 +135,19 @@ def pieces(source: Any, reading: Reading | None = None) -> Iterator[Columns]:
 
 
 def _is_pair(source: Any) -> bool:
-    """Whether a list has inputs and targets, as some write it, and no two examples: those would be alike."""
+    """Return whether a list is `[inputs, targets]` rather than two examples, which would have equal shapes."""
     if not isinstance(source, list) or len(source) != 2 or not all(hasattr(part, "shape") for part in source):
         return False
     first, second = (tuple(part.shape) for part in source)
     return first != second and first[:1] == second[:1] != ()
 
 
-def _is(source: Any, module: str, name: str) -> bool:
+def _is_instance(source: Any, module: str, name: str) -> bool:
     kind = getattr(sys.modules.get(module), name, None)
     return isinstance(kind, type) and isinstance(source, kind)
 
 
-def _name(source: Any) -> str:
+def _source_name(source: Any) -> str:
     return str(source) if isinstance(source, str | Path) else "data"
 
 
@@ -151,8 +159,8 @@ def _path_pieces(source: str | Path, reading: Reading) -> Iterator[Columns]:
         return iter([Dataset(path).columns()])
     if str(source) and path.is_dir():
         return folder_pieces(path, reading.size)
-    read = _FILES.get(path.suffix.lower())
+    read = _FILE_READERS.get(path.suffix.lower())
     if read is None:
-        fix = f"digits, ipfs://CID, a folder of images, or a file that ends with {', '.join(_FILES)}, .jsonl, .json"
+        fix = f"digits, ipfs://CID, a folder of images, or a file that ends with {', '.join(_FILE_READERS)}, .jsonl, .json"
         raise LocalError("is not a dataset", field=str(source)[:80] or "data", fix=fix)
     return read(path, reading)

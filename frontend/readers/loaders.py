@@ -1,4 +1,4 @@
-"""PyTorch's DataLoader: its batches as columns, and copies of it that draw other batches.
+"""Converts a PyTorch DataLoader's batches to columns, and copies loaders with a different batch sampler.
 
 The user's dataset, sampler and collate function run here as they would in the user's own loop, workers included.
 """
@@ -22,11 +22,11 @@ from ...protocol.errors import LocalError
 from ..datasets.joining import open_spool
 from .arrays import columns_of
 
-_PAD_ALIKE = "let collate_fn pad all batches to one length"
+_PADDING_FIX = "let collate_fn pad all batches to one length"
 
 
 def has_indices(loader: Any) -> bool:
-    """Whether a batch sampler chooses its examples from a dataset of known length."""
+    """Return whether the loader uses a batch sampler over a map-style dataset of known length."""
     from torch.utils.data import IterableDataset
 
     dataset = loader.dataset
@@ -34,14 +34,15 @@ def has_indices(loader: Any) -> bool:
 
 
 def with_batches(loader: Any, batches: Iterable[Sequence[Any]]) -> Any:
-    """The same loader with another batch sampler. The user's own stays as it is."""
-    other = copy.copy(loader)
-    vars(other).update(batch_sampler=batches, in_order=True, _iterator=None)  # DataLoader forbids setting the first
-    return other
+    """Return a copy of the loader with another batch sampler."""
+    new_loader = copy.copy(loader)
+    # DataLoader forbids assigning `batch_sampler` as an attribute.
+    vars(new_loader).update(batch_sampler=batches, in_order=True, _iterator=None)
+    return new_loader
 
 
 def row_numbers(indices: Sequence[Any], length: int) -> Array | None:
-    """The indices of a batch as an array; None if they are keys of another kind."""
+    """Return a batch's indices as an array, or None unless they are all valid row numbers."""
     try:
         rows = np.array([operator.index(index) for index in indices], np.int64)
     except (TypeError, OverflowError):
@@ -50,7 +51,7 @@ def row_numbers(indices: Sequence[Any], length: int) -> Array | None:
 
 
 class _WatchedSampler:
-    """A batch sampler that remembers what it has handed out. Workers ask for batches ahead of the loop."""
+    """Wraps a batch sampler and queues the indices it yields, since workers prefetch ahead of the loop."""
 
     def __init__(self, batches: Iterable[Sequence[Any]]) -> None:
         self._batches = batches
@@ -58,15 +59,15 @@ class _WatchedSampler:
 
     def __iter__(self) -> Iterator[list[Any]]:
         self.pending.clear()
-        return map(self._remembered, self._batches)
+        return map(self._record, self._batches)
 
-    def _remembered(self, indices: Sequence[Any]) -> list[Any]:
+    def _record(self, indices: Sequence[Any]) -> list[Any]:
         self.pending.append(list(indices))
         return self.pending[-1]
 
 
 class WatchedLoader:
-    """Each pass gives the batches of one epoch, with the indices of their examples where there are any."""
+    """Iterates one epoch of a loader, yielding each batch with its dataset indices if those are known."""
 
     def __init__(self, loader: Any) -> None:
         self._sampler = _WatchedSampler(loader.batch_sampler) if has_indices(loader) else None
@@ -79,12 +80,12 @@ class WatchedLoader:
 
 
 def batch_columns(batch: Any) -> Columns:
-    """One batch that a loader has made."""
+    """Convert one collated batch to `Columns`. Raises LocalError for nested or inconsistent fields."""
     batch = tuple(batch) if isinstance(batch, list) else batch
     parts = batch if isinstance(batch, Mapping) else dict(enumerate(batch if isinstance(batch, tuple) else (batch,)))
     for name, part in parts.items():
         if isinstance(part, Mapping) or (
-            isinstance(part, list | tuple) and any(hasattr(one, "detach") for one in part)
+            isinstance(part, list | tuple) and any(hasattr(item, "detach") for item in part)
         ):
             message = f"field {name!r} of a batch is a {type(part).__name__} of tensors"
             fix = 'let a batch be a flat tuple or dict of tensors; for Hugging Face, call dataset.with_format("torch")'
@@ -101,7 +102,7 @@ def batch_columns(batch: Any) -> Columns:
 
 
 def loader_columns(loader: Any) -> Columns:
-    """One pass over a loader, as examples of one shape: for validation and prediction, which have one graph."""
+    """Read one epoch as examples of a single shape, since validation and prediction each have only one graph."""
     order: list[Any] | None = []
     with open_spool(ragged=True) as spool:
         for indices, batch in WatchedLoader(loader):
@@ -114,7 +115,9 @@ def loader_columns(loader: Any) -> Columns:
             return spool.columns()
     if order is None:
         message = "has batches of different shapes, and they cannot all be collated as one"
-        raise LocalError(message, field="data", fix=_PAD_ALIKE)
+        raise LocalError(message, field="data", fix=_PADDING_FIX)
     # only the user's collate function knows the pad value and the side
-    whole = batch_columns(next(iter(with_batches(loader, [order]))))
-    return replace(whole, notes=("for validation and prediction, collate_fn pads all examples to the longest one",))
+    all_examples = batch_columns(next(iter(with_batches(loader, [order]))))
+    return replace(
+        all_examples, notes=("for validation and prediction, collate_fn pads all examples to the longest one",)
+    )

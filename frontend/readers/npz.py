@@ -1,8 +1,8 @@
-"""numpy's own files: `.npy`, and `.npz` in the layouts that are around. Read without pickle, and piece by piece.
+"""Reads `.npy` files and the common layouts of `.npz` archives, in pieces and without pickle.
 
-Names of an archive say what is what: `x` and `y`, `images` and `labels`, each alone or once for each part, as in
-`x_train` or `val_images`. What is called validation is held out; what is called test is, too, where there is no
-validation, and else is left out. Archives with other names keep them.
+Array names identify inputs and targets (`x` and `y`, or `images` and `labels`), optionally with a split, as in
+`x_train` or `val_images`. A test split serves as the validation set if there is none, and is otherwise ignored.
+Unrecognized names are kept as column names.
 """
 
 from __future__ import annotations
@@ -33,37 +33,43 @@ _INPUTS = frozenset({"x", "images", "image", "data", "features", "inputs", "arr_
 _TARGETS = frozenset({"y", "labels", "label", "target", "targets", "classes", "arr_1"})
 _LAYOUTS = "store x and y, or x_train, y_train, x_validation, y_validation"
 _HEADER_MAX_BYTES = 10_000  # as in numpy
-_BROKEN = (
+_READ_ERRORS = (
     *(OSError, ValueError, EOFError, KeyError, zipfile.BadZipFile, zlib.error, NotImplementedError, RuntimeError),
     *(TokenError, SystemError),
 )
-"""The last two are numpy's for a header that never ends, and Python's for letters that do not exist."""
+"""The exceptions that a damaged file raises.
+
+An unterminated header causes TokenError, and invalid characters cause SystemError.
+"""
 
 
 def npz_pieces(path: Path) -> Iterator[Columns]:
-    """The arrays of an archive, the part that is held out last."""
+    """Yield the arrays of an archive in pieces, with the validation split last."""
     try:
-        with ExitStack() as opened:
-            archive = opened.enter_context(zipfile.ZipFile(path))
-            parts, notes = _parts([name.removesuffix(".npy") for name in archive.namelist()], str(path))
+        with ExitStack() as stack:
+            archive = stack.enter_context(zipfile.ZipFile(path))
+            parts, notes = _find_splits([name.removesuffix(".npy") for name in archive.namelist()], str(path))
             for part, names in parts.items():
-                streams = {member: opened.enter_context(archive.open(f"{member}.npy")) for member in names.values()}
+                streams = {member: stack.enter_context(archive.open(f"{member}.npy")) for member in names.values()}
                 members = {name: _open(member, streams[member]) for name, member in names.items()}
-                yield from (replace(one, notes=notes) for one in _rows(members, str(path), held_out=part != "train"))
+                yield from (
+                    replace(piece, notes=notes)
+                    for piece in _read_pieces(members, str(path), is_validation=part != "train")
+                )
     except FileNotFoundError:
         raise LocalError("does not exist", field=str(path), fix="check the path") from None
-    except _BROKEN as error:
+    except _READ_ERRORS as error:
         raise _unreadable(path, error) from None
 
 
 def npy_pieces(path: Path) -> Iterator[Columns]:
-    """One array."""
+    """Yield the array of an `.npy` file in pieces, as the column `x`."""
     try:
         with path.open("rb") as file:
-            yield from _rows({"x": _open("it", file)}, str(path), held_out=False)
+            yield from _read_pieces({"x": _open("it", file)}, str(path), is_validation=False)
     except FileNotFoundError:
         raise LocalError("does not exist", field=str(path), fix="check the path") from None
-    except _BROKEN as error:
+    except _READ_ERRORS as error:
         raise _unreadable(path, error) from None
 
 
@@ -72,26 +78,35 @@ def _unreadable(path: Path, error: Exception) -> LocalError:
     return LocalError(f"cannot be read: {reason}", field=str(path), fix="write it with numpy.savez, without objects")
 
 
-def _parts(members: list[str], source: str) -> tuple[dict[str, dict[str, str]], tuple[str, ...]]:
-    """Part of the data -> name of a column -> member of the archive, the training set first; and a note on the rest."""
+def _find_splits(members: list[str], source: str) -> tuple[dict[str, dict[str, str]], tuple[str, ...]]:
+    """Return `{split: {column: archive member}}` with the training split first, and a note about unused members."""
     if len(members) > COLUMNS_MAX:
         raise LocalError(f"holds {len(members)} arrays", field=source, fix=_LAYOUTS)
-    found: dict[str, dict[str, str]] = {}
+    splits: dict[str, dict[str, str]] = {}
     for member in members:
         part, name = part_of(member)
-        column = "x" if name in _INPUTS else "y" if name in _TARGETS else member if part is None else name
-        same = found.setdefault(part or "train", {})
-        if column in same:
-            raise LocalError(f"holds both {same[column]!r} and {member!r}", field=source, fix=_LAYOUTS)
-        same[column] = member
-    held = found.get("validation") or found.get("test") or {}
-    if "train" not in found or (held and set(held) != set(found["train"])):
+        if name in _INPUTS:
+            column = "x"
+        elif name in _TARGETS:
+            column = "y"
+        else:
+            column = member if part is None else name
+        split_members = splits.setdefault(part or "train", {})
+        if column in split_members:
+            raise LocalError(f"holds both {split_members[column]!r} and {member!r}", field=source, fix=_LAYOUTS)
+        split_members[column] = member
+    validation = splits.get("validation") or splits.get("test") or {}
+    if "train" not in splits or (validation and set(validation) != set(splits["train"])):
         message = f"holds {', '.join(map(repr, members[:6])) or 'nothing'}, which are not inputs with their targets"
         raise LocalError(message, field=source, fix=_LAYOUTS)
-    train = dict(sorted(found["train"].items())) if {"x", "y"} == set(found["train"]) else found["train"]
-    unused = [member for member in members if member not in {*train.values(), *held.values()}] if len(found) > 2 else []
+    train = dict(sorted(splits["train"].items())) if {"x", "y"} == set(splits["train"]) else splits["train"]
+    unused = (
+        [member for member in members if member not in {*train.values(), *validation.values()}]
+        if len(splits) > 2
+        else []
+    )
     notes = (f"the test set is left out: {some_of(unused)}",) if unused else ()
-    return {"train": train} | ({"held": {name: held[name] for name in train}} if held else {}), notes
+    return {"train": train} | ({"validation": {name: validation[name] for name in train}} if validation else {}), notes
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,12 +117,12 @@ class _ArchiveMember:
     kind: np.dtype[np.generic]
     shape: tuple[int, ...]
     stream: IO[bytes]
-    whole: Array | None = None  # of an array whose columns lie together: all of it
+    preloaded: Array | None = None  # The entire array, if it is in Fortran order and so cannot be streamed by row.
 
     def rows(self, first: int, end: int) -> Array:
-        """The next rows; `first` is where the last call ended."""
-        if self.whole is not None:
-            return self.whole[first:end]
+        """Read the rows `first:end`. `first` must be the previous call's `end`."""
+        if self.preloaded is not None:
+            return self.preloaded[first:end]
         size = (end - first) * math.prod(self.shape[1:]) * self.kind.itemsize
         data = self.stream.read(size)
         if len(data) != size:
@@ -121,27 +136,27 @@ def _open(name: str, stream: IO[bytes]) -> _ArchiveMember:
     length = stream.read(2 if version == (1, 0) else 4)  # numpy would read a header of any length before it checks it
     if (size := int.from_bytes(length, "little")) > _HEADER_MAX_BYTES:
         raise ValueError(f"{name} has a header of {size} bytes")
-    shape, by_column, kind = read(io.BytesIO(length + stream.read(size)))
+    shape, fortran_order, kind = read(io.BytesIO(length + stream.read(size)))
     if min(shape, default=0) < 0:
         raise ValueError(f"{name} has the shape {shape}")
     if kind.hasobject or not shape:
         raise ValueError(f"{name} holds {'objects' if kind.hasobject else 'a single number'}")
     member = _ArchiveMember(name, kind, shape, stream)
-    if not by_column or len(shape) == 1:
+    if not fortran_order or len(shape) == 1:
         return member
     if math.prod(shape) * kind.itemsize > 2 * EXAMPLE_MAX_BYTES:
         raise ValueError(f"{name} is too large to convert from Fortran order: store it with numpy.ascontiguousarray")
-    turned = replace(member, shape=shape[::-1])
-    return replace(member, whole=turned.rows(0, shape[-1]).T)
+    transposed = replace(member, shape=shape[::-1])
+    return replace(member, preloaded=transposed.rows(0, shape[-1]).T)
 
 
-def _rows(members: dict[str, _ArchiveMember], source: str, *, held_out: bool) -> Iterator[Columns]:
+def _read_pieces(members: dict[str, _ArchiveMember], source: str, *, is_validation: bool) -> Iterator[Columns]:
     counts = {member.name: member.shape[0] for member in members.values()}
     if len(set(counts.values())) > 1:
         message = " and ".join(f"{name} has {count} examples" for name, count in counts.items())
         raise LocalError(message, field=source, fix="give each example one target")
     count = next(iter(counts.values()))
-    size = sum(math.prod(one.shape[1:]) * one.kind.itemsize for one in members.values())
+    size = sum(math.prod(array.shape[1:]) * array.kind.itemsize for array in members.values())
     if count > EXAMPLES_MAX or (size <= EXAMPLE_MAX_BYTES and count * size > 2 * DATASET_MAX_BYTES):
         fix = f"at most {EXAMPLES_MAX} examples, and {DATASET_MAX_BYTES >> 30} GiB"
         raise LocalError(f"is too large: it declares {count} examples", field=source, fix=fix)
@@ -150,9 +165,9 @@ def _rows(members: dict[str, _ArchiveMember], source: str, *, held_out: bool) ->
         raise LocalError(
             message, field=source, fix=f"at most {EXAMPLE_MAX_BYTES >> 20}, with examples along the first dimension"
         )
-    widened = sum(math.prod(one.shape[1:]) * max(8, one.kind.itemsize) for one in members.values())
-    rows = max(1, PIECE_MAX_BYTES // max(1, widened))
+    converted_row_bytes = sum(math.prod(array.shape[1:]) * max(8, array.kind.itemsize) for array in members.values())
+    rows = max(1, PIECE_MAX_BYTES // max(1, converted_row_bytes))
     for first in range(0, max(1, count), rows):
         end = min(count, first + rows)
         piece = columns_of({name: member.rows(first, end) for name, member in members.items()}, source)
-        yield replace(piece, held_out=end - first if held_out else 0, as_tuple=list(members) == ["x", "y"])
+        yield replace(piece, held_out=end - first if is_validation else 0, as_tuple=list(members) == ["x", "y"])

@@ -1,4 +1,4 @@
-"""Parquet files. A few kilobytes can stand for gigabytes, so the footer is checked before any page is decoded."""
+"""Reads Parquet files. A few kilobytes can decode to gigabytes, so the footer is checked before any page is read."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ from .arrow import PAD_LISTS, ArrowSource, chosen_columns, is_text
 from .reading import Reading
 from .values import LEAVE_OUT, Classes
 
-_ROWS_MAX = 65_536  # of one piece, when rows are short
+_ROWS_MAX = 65_536  # The maximum number of rows per piece.
 _ROW_MAX_BYTES = 64 * 1024**2  # decoding takes several times as much
-_RATIO_MAX = 100  # of compression, beyond which a column chunk counts as a possible bomb
-_VALUE_BYTES = 8  # of a decoded number
-_BUFFER_BYTES = 64 * 1024  # for each column; without it pyarrow reads a whole column chunk at once
+_RATIO_MAX = 100  # A column chunk with a higher compression ratio may be a decompression bomb.
+_VALUE_BYTES = 8  # The size of a decoded number.
+_BUFFER_BYTES = 64 * 1024  # The buffer per column. Without it, pyarrow reads a whole column chunk at once.
 
 
 def parquet_pieces(path: Path, reading: Reading) -> Iterator[Columns]:
-    """A Parquet file, some rows at a time."""
+    """Yield the rows of a Parquet file in pieces of bounded size."""
     arrow = import_arrow(str(path))
     from pyarrow import parquet
 
@@ -51,53 +51,63 @@ def parquet_pieces(path: Path, reading: Reading) -> Iterator[Columns]:
 
 @dataclass(frozen=True, slots=True)
 class _Footer:
-    """How a file can be read in bounded memory."""
+    """The options, derived from a file's footer, for reading it in bounded memory."""
 
     rows_per_piece: int
     dictionaries: list[str]  # columns of texts or bytes, which stay encoded so that a repeated value is held once
 
     @classmethod
     def of(cls, metadata: Any, schema: Any, names: Sequence[str], source: str) -> _Footer:
-        """Raises LocalError if the chosen columns are too large, as a whole or in one row."""
+        """Inspect the footer. Raises LocalError if the selected columns are too large in total or per row."""
         too_large = f"at most {EXAMPLES_MAX} examples, and {DATASET_MAX_BYTES >> 30} GiB"
         groups = [metadata.row_group(number) for number in range(metadata.num_row_groups)]
         if (count := max(metadata.num_rows, sum(group.num_rows for group in groups))) > EXAMPLES_MAX:
             raise LocalError(f"has {count} rows", field=source, fix=too_large)
         rows = _ROWS_MAX
         values = 0
-        encoded = set[str]()
-        delta = set[str]()
-        chosen = set(names)
+        dictionary_paths = set[str]()
+        delta_paths = set[str]()
+        selected_names = set(names)
         for group in filter(lambda group: group.num_rows > 0, groups):
-            size = inflated = 0
+            size = 0
+            inflated_bytes = 0
             for chunk in map(group.column, range(group.num_columns)):
                 path = chunk.path_in_schema
-                if (name := _column_of(path, chosen)) is None:
+                if (name := _column_of(path, selected_names)) is None:
                     continue
                 _check_chunk(chunk, group.num_rows, name, is_text(schema.field(name).type), source)
                 size += max(_VALUE_BYTES * chunk.num_values, chunk.total_uncompressed_size)
                 values += chunk.num_values
                 if chunk.total_uncompressed_size > _RATIO_MAX * chunk.total_compressed_size:
-                    inflated += chunk.total_uncompressed_size
+                    inflated_bytes += chunk.total_uncompressed_size
                 if chunk.physical_type == "BYTE_ARRAY":
-                    (delta if any(one.startswith("DELTA") for one in chunk.encodings) else encoded).add(path)
-                    if path in delta or path not in chosen:  # each row may repeat the longest value at no cost
+                    if any(encoding.startswith("DELTA") for encoding in chunk.encodings):
+                        delta_paths.add(path)
+                    else:
+                        dictionary_paths.add(path)
+                    if (
+                        path in delta_paths or path not in selected_names
+                    ):  # each row may repeat the longest value at no cost
                         rows = min(rows, max(1, EXAMPLE_MAX_BYTES // max(1, chunk.total_uncompressed_size)))
             if size > group.num_rows * _ROW_MAX_BYTES:
                 message = f"has rows that take {size // group.num_rows >> 20} MiB each"
                 raise LocalError(message, field=source, fix=f"at most {_ROW_MAX_BYTES >> 20} MiB for an example")
-            if inflated > EXAMPLE_MAX_BYTES:  # it may be one page, which is unpacked whole
-                message = f"has a row group with an extreme compression ratio that decompresses to {inflated >> 20} MiB"
+            if inflated_bytes > EXAMPLE_MAX_BYTES:  # it may be one page, which is unpacked whole
+                message = (
+                    f"has a row group with an extreme compression ratio that decompresses to {inflated_bytes >> 20} MiB"
+                )
                 raise LocalError(message, field=source, fix="write it again with a smaller row_group_size")
             rows = min(rows, PIECE_MAX_BYTES * group.num_rows // max(1, size))
         if values > DATASET_MAX_BYTES:
             raise LocalError(f"has {values} values", field=source, fix=too_large)
-        flat = sorted((encoded - delta) & chosen)  # pyarrow cannot read nested columns so
+        flat = sorted(
+            (dictionary_paths - delta_paths) & selected_names
+        )  # pyarrow cannot read nested columns as dictionaries.
         return cls(max(1, rows), flat)
 
 
 def _column_of(path: str, names: set[str]) -> str | None:
-    """The chosen column that a leaf such as `image.bytes` belongs to."""
+    """Return the selected column that a leaf such as `image.bytes` belongs to."""
     while path and path not in names:
         path = path.rpartition(".")[0]
     return path or None
@@ -106,14 +116,15 @@ def _column_of(path: str, names: set[str]) -> str | None:
 def _check_chunk(chunk: Any, rows: int, name: str, text: bool, source: str) -> None:
     if text and chunk.total_uncompressed_size > PIECE_MAX_BYTES + rows * 4 * CLASS_NAME_MAX_CHARS:
         raise LocalError(f"column {name!r} holds long texts, not classes", field=source, fix=LEAVE_OUT)
-    if chunk.num_values % rows and _VALUE_BYTES * chunk.num_values > PIECE_MAX_BYTES:  # one row may have nearly all
+    # A single row could hold nearly all of the values.
+    if chunk.num_values % rows and _VALUE_BYTES * chunk.num_values > PIECE_MAX_BYTES:
         raise LocalError(f"column {name!r} has lists of different lengths", field=source, fix=PAD_LISTS)
 
 
 def _class_labels(metadata: Mapping[bytes, bytes]) -> dict[str, Classes]:
-    """Names of classes, as Hugging Face writes them into a file."""
+    """Return each column's class names from the metadata that Hugging Face writes."""
     try:
         features = json.loads(metadata[b"huggingface"])["info"]["features"]
-        return {name: tuple(map(str, one["names"])) for name, one in features.items() if "names" in one}
+        return {name: tuple(map(str, feature["names"])) for name, feature in features.items() if "names" in feature}
     except (KeyError, TypeError, ValueError, AttributeError, RecursionError):
         return {}

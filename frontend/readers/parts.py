@@ -1,4 +1,4 @@
-"""What people call the parts of a dataset: names of arrays and folders say which is held out."""
+"""Recognizes the train, validation and test splits from the names of arrays and folders."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _NAMES: dict[str, Part] = {
 
 
 def part_of(name: str) -> tuple[Part | None, str]:
-    """`X_train` -> ('train', 'x'); a name without a part gives None, and itself in lower case."""
+    """Return the split that a name mentions, or None, and the rest in lowercase: `X_train` gives ("train", "x")."""
     words = re.split(r"[_\W]+", name.lower())
     part = next((_NAMES[word] for word in words if word in _NAMES), None)
     return part, "_".join(word for word in words if word not in _NAMES)

@@ -1,4 +1,4 @@
-"""Tokenizes a conversation once, although its labels need the tokens of every beginning of it.
+"""Tokenizes a conversation once, although its labels need the tokens of each of its prefixes.
 
 A fast tokenizer first splits a text at its added tokens, such as `<|im_end|>`, and then encodes each part by itself. So
 two texts that are equal up to an added token have equal tokens up to there, and only the rest has to be encoded.
@@ -22,7 +22,7 @@ class _SplitPoint(NamedTuple):
 
 
 def can_reuse_prefixes(tokenizer: Any) -> bool:
-    """Tell whether `apply_chat_template` only renders a text and passes it to a fast tokenizer."""
+    """Return whether `apply_chat_template` only renders a text and passes it to a fast tokenizer."""
     method_name = getattr(tokenizer.apply_chat_template, "__qualname__", "")
     return getattr(tokenizer, "is_fast", False) and method_name == "PreTrainedTokenizerBase.apply_chat_template"
 

@@ -16,14 +16,14 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """How a source is to be read, where it leaves a choice."""
+    """Options that control how a source is read."""
 
-    keep: Sequence[str] | None = None  # columns of a table; None for all
-    window: int = WINDOW  # tokens of one example of a text
-    size: Size | None = None  # height and width that all pictures get; None when they are alike
-    tokenizer: ChatTokenizer | str | None = None  # for conversations; a text is the folder of one of transformers
-    length: int | None = None  # tokens of one conversation, where longer ones are cut; None for the longest
+    keep: Sequence[str] | None = None  # The table columns to read, or None for all.
+    window: int = WINDOW  # The number of tokens per example of a plain text.
+    size: Size | None = None  # The size to which images are resized. With None, they must all have one size.
+    tokenizer: ChatTokenizer | str | None = None  # The tokenizer for conversations, or its folder.
+    length: int | None = None  # The length in tokens at which conversations are truncated, if any.
     pad_to_length: bool = True  # otherwise conversations are padded to the longest one
     record_format: RecordFormat | None = None  # None for conversations and plain texts
     categorical: Sequence[str] = ()  # columns of a table that hold class names, even if those look like numbers
-    learnt: str | None = None  # the column that is to be learnt, if that is known
+    learnt: str | None = None  # The name of the target column, if it is known.

@@ -1,4 +1,4 @@
-"""Holds examples out of a DataLoader before its sampler draws, so that none is both trained on and validated with."""
+"""Splits a validation set off a DataLoader at its sampler, so that no example is in both sets."""
 
 from __future__ import annotations
 
@@ -15,36 +15,36 @@ from ...executor.data.tensors import Array
 from ...protocol.errors import LocalError
 from .loaders import row_numbers, with_batches
 
-_HELD_OUT_BATCH = 64
+_VALIDATION_BATCH_SIZE = 64
 
 
 @dataclass(frozen=True, slots=True)
-class _Without:
-    """A sampler, or the indices of a batch sampler, without some examples."""
+class _FilteredBatchSampler:
+    """A batch sampler that skips the validation examples."""
 
     batches: Iterable[Sequence[int]]
-    held: Array  # bool, for each example of the dataset
+    is_validation: Array  # A boolean mask over the dataset.
 
     def __iter__(self) -> Iterator[list[int]]:
-        """Batches of the same sizes, as long as the remaining examples last."""
-        drawn = [list(batch) for batch in self.batches]
-        kept = (index for index in chain.from_iterable(drawn) if not self.held[index])
-        return filter(None, (list(islice(kept, len(batch))) for batch in drawn))
+        """Yield batches of the original sizes until the remaining examples run out."""
+        batches = [list(batch) for batch in self.batches]
+        indices = (index for index in chain.from_iterable(batches) if not self.is_validation[index])
+        return filter(None, (list(islice(indices, len(batch))) for batch in batches))
 
 
 @dataclass(frozen=True, slots=True)
-class _Filtered:
-    """A sampler without some examples."""
+class _FilteredSampler:
+    """A sampler that skips the validation examples."""
 
     sampler: Iterable[int]
-    held: Array
+    is_validation: Array
 
     def __iter__(self) -> Iterator[int]:
-        return (index for index in self.sampler if not self.held[index])
+        return (index for index in self.sampler if not self.is_validation[index])
 
 
 @dataclass(frozen=True, slots=True)
-class _Flattened:
+class _FlattenedSampler:
     """The indices of a batch sampler, as a sampler."""
 
     batches: Iterable[Sequence[int]]
@@ -54,66 +54,72 @@ class _Flattened:
 
 
 def is_plain(batch_sampler: Any) -> bool:
-    """Whether it only cuts what a sampler draws into batches of one size."""
+    """Return whether this is PyTorch's standard `BatchSampler`, which only groups a sampler's indices."""
     from torch.utils.data import BatchSampler
 
     return type(batch_sampler) is BatchSampler
 
 
 def with_batch_size(loader: Any, batch_size: int) -> Any:
-    """The same examples in the same order, in batches of another size."""
+    """Return a copy of the loader with the same order of examples and a different batch size."""
     from torch.utils.data import BatchSampler
 
-    own = loader.batch_sampler
-    sampler, drop_last = (own.sampler, own.drop_last) if is_plain(own) else (_Flattened(own), False)
+    batch_sampler = loader.batch_sampler
+    sampler, drop_last = (
+        (batch_sampler.sampler, batch_sampler.drop_last)
+        if is_plain(batch_sampler)
+        else (_FlattenedSampler(batch_sampler), False)
+    )
     return with_batches(loader, BatchSampler(sampler, batch_size, drop_last))
 
 
 def split_loader(loader: Any, share: float) -> tuple[Any, Any]:
-    """A loader to train with, and one for a share of the examples that `loader` can draw."""
+    """Return a training loader, and a validation loader with the fraction `share` of the drawable examples."""
     from torch.utils.data import BatchSampler
 
-    own = loader.batch_sampler
+    batch_sampler = loader.batch_sampler
     length = len(loader.dataset)
-    drawable = _drawable(own, length)
+    drawable = _drawable(batch_sampler, length)
     origins = origins_of(loader.dataset)
-    held_rows = drawable[split_rows(len(drawable), share, groups=None if origins is None else origins[drawable])[1]]
-    held = np.zeros(length, bool)
-    held[held_rows] = True
+    validation_rows = drawable[
+        split_rows(len(drawable), share, groups=None if origins is None else origins[drawable])[1]
+    ]
+    is_validation = np.zeros(length, bool)
+    is_validation[validation_rows] = True
     if origins is not None:
-        held = np.isin(origins, origins[held_rows])
-    batches: Iterable[Sequence[int]] = _Without(own, held)
-    if is_plain(own):
-        sampler = _sampler_without(own.sampler, held, 1 - len(held_rows) / len(drawable))
-        batches = BatchSampler(sampler, own.batch_size, own.drop_last)
-    held_batches = BatchSampler(np.sort(held_rows).tolist(), _HELD_OUT_BATCH, drop_last=False)
-    return with_batches(loader, batches), with_batches(loader, held_batches)
+        is_validation = np.isin(origins, origins[validation_rows])
+    batches: Iterable[Sequence[int]] = _FilteredBatchSampler(batch_sampler, is_validation)
+    if is_plain(batch_sampler):
+        sampler = _sampler_without(batch_sampler.sampler, is_validation, 1 - len(validation_rows) / len(drawable))
+        batches = BatchSampler(sampler, batch_sampler.batch_size, batch_sampler.drop_last)
+    validation_batches = BatchSampler(np.sort(validation_rows).tolist(), _VALIDATION_BATCH_SIZE, drop_last=False)
+    return with_batches(loader, batches), with_batches(loader, validation_batches)
 
 
 def origins_of(dataset: Any) -> Array | None:
-    """A number for each example that is equal for copies of one example, if `Subset` or `ConcatDataset` repeats any."""
+    """Return an id per example that is equal for duplicates made by `Subset` or `ConcatDataset`, or None if none."""
     from torch.utils.data import ConcatDataset, Subset
 
     starts: dict[int, int] = {}
 
-    def numbered(one: Any) -> Array:
-        if isinstance(one, Subset):
-            return numbered(one.dataset)[np.asarray(one.indices, np.int64)]
-        if isinstance(one, ConcatDataset):
-            return np.concatenate([numbered(part) for part in one.datasets])
-        return starts.setdefault(id(one), len(starts) << 32) + np.arange(len(one))
+    def ids_of(source: Any) -> Array:
+        if isinstance(source, Subset):
+            return ids_of(source.dataset)[np.asarray(source.indices, np.int64)]
+        if isinstance(source, ConcatDataset):
+            return np.concatenate([ids_of(part) for part in source.datasets])
+        return starts.setdefault(id(source), len(starts) << 32) + np.arange(len(source))
 
     if not isinstance(dataset, Subset | ConcatDataset):
         return None
-    numbers = numbered(dataset)
-    return numbers if len(np.unique(numbers)) < len(numbers) else None
+    ids = ids_of(dataset)
+    return ids if len(np.unique(ids)) < len(ids) else None
 
 
 def _drawable(batch_sampler: Any, length: int) -> Array:
-    """The examples that can be drawn, sorted. Of an unknown sampler, those that it draws in one epoch."""
+    """Return the sorted indices that a sampler can draw. A custom sampler is run for one epoch to find them."""
     from torch.utils.data import RandomSampler, SequentialSampler, WeightedRandomSampler
 
-    sampler: Any = batch_sampler.sampler if is_plain(batch_sampler) else _Flattened(batch_sampler)
+    sampler: Any = batch_sampler.sampler if is_plain(batch_sampler) else _FlattenedSampler(batch_sampler)
     if type(sampler) in (RandomSampler, SequentialSampler):
         return np.arange(min(length, len(sampler.data_source)))
     if type(sampler) is WeightedRandomSampler:
@@ -124,16 +130,24 @@ def _drawable(batch_sampler: Any, length: int) -> Array:
     return np.unique(rows)
 
 
-def _sampler_without(sampler: Any, held: Array, kept_share: float) -> Iterable[int]:
-    """Samplers that draw a fixed number of times get weights of zero, so that all epochs have as many batches."""
+def _sampler_without(sampler: Any, is_validation: Array, kept_share: float) -> Iterable[int]:
+    """Return a sampler that excludes the validation examples.
+
+    Samplers with a fixed number of draws get zero weights instead of a filter, so that all epochs have equally many
+    batches.
+    """
     import torch
     from torch.utils.data import RandomSampler, WeightedRandomSampler
 
-    if type(sampler) is RandomSampler and (sampler.replacement or len(sampler) < len(held)):
-        sampler = WeightedRandomSampler([1.0] * len(held), len(sampler), sampler.replacement, sampler.generator)
+    if type(sampler) is RandomSampler and (sampler.replacement or len(sampler) < len(is_validation)):
+        sampler = WeightedRandomSampler(
+            [1.0] * len(is_validation), len(sampler), sampler.replacement, sampler.generator
+        )
     if type(sampler) is not WeightedRandomSampler:
-        return _Filtered(sampler, held)
-    other = copy.copy(sampler)
-    other.weights = sampler.weights.cpu()[: len(held)] * torch.from_numpy(~held[: len(sampler.weights)])
-    other.num_samples = max(1, round(sampler.num_samples * kept_share))
-    return other
+        return _FilteredSampler(sampler, is_validation)
+    new_sampler = copy.copy(sampler)
+    new_sampler.weights = sampler.weights.cpu()[: len(is_validation)] * torch.from_numpy(
+        ~is_validation[: len(sampler.weights)]
+    )
+    new_sampler.num_samples = max(1, round(sampler.num_samples * kept_share))
+    return new_sampler

@@ -1,4 +1,4 @@
-"""Tables of pandas and pyarrow, and datasets of Hugging Face. All are read by way of Arrow."""
+"""Reads pandas and pyarrow tables and Hugging Face datasets, all through Arrow."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ from .examples import example_pieces
 from .parts import part_of
 from .reading import Reading
 
-_ROWS_MAX = 65_536  # of one piece, when rows are short
+_ROWS_MAX = 65_536  # The maximum number of rows per piece.
 
 
 def pandas_pieces(frame: Any, reading: Reading) -> Iterator[Columns]:
-    """A DataFrame, without its index. A categorical of texts keeps its codes."""
+    """Yield a DataFrame in pieces, without its index. Categorical text columns keep their codes."""
     arrow = import_arrow("data")
     if not frame.columns.is_unique:
-        double = frame.columns[frame.columns.duplicated()][0]
-        raise LocalError(f"has two columns named {str(double)!r}", field="data", fix="rename one of them")
+        duplicate = frame.columns[frame.columns.duplicated()][0]
+        raise LocalError(f"has two columns named {str(duplicate)!r}", field="data", fix="rename one of them")
     if missing := [name for name in reading.keep or () if name not in map(str, frame.columns)]:
         fix = shortened(f"it has {', '.join(map(str, frame.columns))}", 200)
         raise LocalError(f"has no column {missing[0]!r}", field="data", fix=fix)
@@ -37,11 +37,13 @@ def pandas_pieces(frame: Any, reading: Reading) -> Iterator[Columns]:
             continue
         series = frame[name].cat.as_ordered() if frame[name].dtype.name == "category" else frame[name]
         try:  # NumPy's numbers are converted piece by piece, since that copies them
-            plain = isinstance(series.dtype, np.dtype) and series.dtype.kind in "biuf"
-            columns[str(name)] = series.to_numpy() if plain else arrow.array(series, from_pandas=True)
+            is_numpy = isinstance(series.dtype, np.dtype) and series.dtype.kind in "biuf"
+            columns[str(name)] = series.to_numpy() if is_numpy else arrow.array(series, from_pandas=True)
         except (arrow.ArrowException, TypeError, ValueError, OverflowError):
-            raise _mixed(series.tolist(), str(name)) from None
-    rows = max(1, min(_ROWS_MAX, PIECE_MAX_BYTES * len(frame) // max(1, sum(one.nbytes for one in columns.values()))))
+            raise _mixed_types_error(series.tolist(), str(name)) from None
+    rows = max(
+        1, min(_ROWS_MAX, PIECE_MAX_BYTES * len(frame) // max(1, sum(column.nbytes for column in columns.values())))
+    )
 
     def piece(names: Sequence[str], first: int) -> Any:
         return arrow.table({name: columns[name][first : first + rows] for name in names})
@@ -52,9 +54,9 @@ def pandas_pieces(frame: Any, reading: Reading) -> Iterator[Columns]:
     return ArrowSource("data", piece(list(columns), 0).schema, read).pieces(reading)
 
 
-def _mixed(values: list[Any], name: str) -> LocalError:
-    """Names the first row of another type than the first row."""
-    row = next((at for at, value in enumerate(values) if type(value) is not type(values[0])), 0)
+def _mixed_types_error(values: list[Any], name: str) -> LocalError:
+    """Return the error for a column of mixed types, naming the first row whose type differs."""
+    row = next((index for index, value in enumerate(values) if type(value) is not type(values[0])), 0)
     message = f"column {name!r} has {str(values[0])[:40]!r} in row 1, and {str(values[row])[:40]!r} in row {row + 1}"
     return LocalError(message, field="data", fix="give a column values of one type")
 
@@ -64,41 +66,41 @@ def _rows_per_piece(table: Any) -> int:
 
 
 def arrow_pieces(table: Any, reading: Reading) -> Iterator[Columns]:
-    """A table of pyarrow."""
+    """Yield a pyarrow table in pieces."""
     rows = _rows_per_piece(table)
     return ArrowSource("data", table.schema, lambda names: iter(table.select(names).to_batches(rows))).pieces(reading)
 
 
 def hugging_face_pieces(dataset: Any, reading: Reading) -> Iterator[Columns]:
-    """A `Dataset`, or a `DatasetDict` whose validation, or else test, is held out."""
+    """Yield a `Dataset` or `DatasetDict` in pieces. A test split is used for validation if there is no other."""
     if not isinstance(dataset, Mapping):
         yield from _split_pieces(dataset, reading)
         return
-    train, held, notes = splits_of(dataset)
-    like: Columns | None = None
-    for like in _split_pieces(train, reading):
-        yield replace(like, notes=(*like.notes, *notes))
-    if held is not None and like is not None:
-        texts = [name for name in like.classes if not _class_label(train.features.get(name))]
-        for piece in _split_pieces(held, replace(reading, categorical=texts)):
+    train, validation, notes = splits_of(dataset)
+    train_piece: Columns | None = None
+    for train_piece in _split_pieces(train, reading):
+        yield replace(train_piece, notes=(*train_piece.notes, *notes))
+    if validation is not None and train_piece is not None:
+        text_names = [name for name in train_piece.classes if not _class_label(train.features.get(name))]
+        for piece in _split_pieces(validation, replace(reading, categorical=text_names)):
             yield replace(piece, held_out=piece.rows)
 
 
 def splits_of(splits: Mapping[str, Any]) -> tuple[Any, Any, tuple[str, ...]]:
-    """The training set of a `DatasetDict`, its validation set or None, and a note on its other splits."""
+    """Return the training set of a `DatasetDict`, its validation set or None, and a note on its other splits."""
     names = {part_of(str(name))[0]: name for name in sorted(splits, key=lambda name: -len(str(name)))}
     if "train" not in names:
         fix = f"give one of them, as data[{next(iter(splits), 'train')!r}]"
         raise LocalError(f"has the splits {', '.join(map(str, splits))}", field="data", fix=fix)
     train = names["train"]
-    held = names.get("validation", names.get("test"))
-    others = [repr(str(name)) for name in splits if name not in (train, held)]
+    validation = names.get("validation", names.get("test"))
+    others = [repr(str(name)) for name in splits if name not in (train, validation)]
     notes = (f"the split {str(train)!r} is the training set; left out: {some_of(others)}",) if others else ()
-    return splits[train], None if held is None else splits[held], notes
+    return splits[train], None if validation is None else splits[validation], notes
 
 
 def has_transform(dataset: Any) -> bool:
-    """Whether `with_transform` decides what the examples of a Hugging Face dataset are."""
+    """Return whether a Hugging Face dataset has a transform from `with_transform`."""
     return bool(dataset.format["type"] == "custom")
 
 

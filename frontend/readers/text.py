@@ -1,8 +1,8 @@
-"""Text files: how they are decoded, and a plain text as examples.
+"""Decodes text files, and converts a plain text into next-byte prediction examples.
 
-Programs save text as UTF-8 with or without a byte order mark, or as UTF-16 with one. A plain text becomes windows over
-its bytes and a final end token, each with the same one token later. They overlap, so that a model sees each place at
-several positions; a held-out one has been read in part, and its loss tells how well the text is known by heart.
+Files may be UTF-8 with or without a byte order mark, or UTF-16 with one. Inputs are windows over the text's bytes and a
+final end token, and targets are the same windows shifted by one. Windows overlap, so that the model sees each byte at
+several positions. Validation windows therefore overlap training windows, and their loss measures memorization.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from ...protocol.errors import LocalError
 
 WINDOW = 64  # tokens of one example
 _OVERLAP = 8  # windows begin every window / _OVERLAP tokens
-_MARKS = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", codecs.BOM_UTF16_BE: "utf-16"}
+_BOM_ENCODINGS = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", codecs.BOM_UTF16_BE: "utf-16"}
 
 
 def text_pieces(path: Path, window: int = WINDOW) -> Iterator[Columns]:
-    """x, y: (count, window) int64."""
+    """Yield `x` and `y` as int64 arrays of shape (count, window)."""
     with opened(path) as file:
         text = file.read(TEXT_MAX_BYTES + 1)
     data = text.encode()
@@ -40,17 +40,17 @@ def text_pieces(path: Path, window: int = WINDOW) -> Iterator[Columns]:
     starts = np.unique(np.append(np.arange(0, last, max(1, window // _OVERLAP)), last))
     rows = max(1, PIECE_MAX_BYTES // (16 * window))
     for first in range(0, len(starts), rows):
-        taken = views[starts[first : first + rows]].astype(np.int64)
-        yield Columns({"x": taken[:, :-1], "y": taken[:, 1:]}, str(path), as_tuple=True)
+        windows = views[starts[first : first + rows]].astype(np.int64)
+        yield Columns({"x": windows[:, :-1], "y": windows[:, 1:]}, str(path), as_tuple=True)
 
 
 @contextmanager
 def opened(path: Path) -> Iterator[TextIO]:
-    """The file as text, its line ends as they are. Errors of reading it become a LocalError that names the file."""
+    """Open a text file without translating line endings. Read errors become a LocalError that names the file."""
     try:
         with path.open("rb") as file:
             head = file.read(3)
-        encoding = next((name for mark, name in _MARKS.items() if head.startswith(mark)), "utf-8")
+        encoding = next((name for mark, name in _BOM_ENCODINGS.items() if head.startswith(mark)), "utf-8")
         with path.open(encoding=encoding, newline="") as file:
             yield file
     except FileNotFoundError:
@@ -62,7 +62,7 @@ def opened(path: Path) -> Iterator[TextIO]:
 
 
 def _undecodable(path: Path, error: UnicodeDecodeError) -> LocalError:
-    """Names the first line that is not in the encoding."""
+    """Return the error for a file that cannot be decoded, with the first bad line if it is UTF-8."""
     if error.encoding != "utf-8":
         return LocalError(f"is damaged: {error.reason}", field=str(path), fix="save it as UTF-8")
     with path.open("rb") as file:

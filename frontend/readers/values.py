@@ -1,8 +1,7 @@
-"""What the values of one column become, so that every kind of source is read alike.
+"""Converts a column's values to an array, by the same rules for every kind of source.
 
-Numbers of torch keep their type: whoever made a tensor chose it. Others become what torch expects: float32, and int64
-for whole numbers, but bytes with more than one dimension stay bytes. Texts become class numbers, in
-the order of the sorted names.
+Tensors keep the dtype that the user chose. Other floats become float32 and other integers int64, except that
+multidimensional uint8 and bool arrays are unchanged. Text becomes class indices, in sorted order of the names.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ LEAVE_OUT = "name the other columns in inputs=[…] (--columns)"
 
 
 def column(values: Any, name: str, source: str) -> tuple[Array, Classes]:
-    """The array of one column, and the names of its classes when it was text."""
+    """Return a column as an array, with its class names if it held text."""
     if hasattr(values, "detach"):
         if str(values.layout) != "torch.strided":
             raise LocalError(f"column {name!r} is {values.layout}", field=source, fix="call to_dense() on it")
@@ -36,15 +35,15 @@ def column(values: Any, name: str, source: str) -> tuple[Array, Classes]:
             f"column {name!r} has examples of different shapes", field=source, fix="truncate or pad"
         ) from None
     if array.ndim == 0:
-        what = f"column {name!r} is a single {type(values).__name__}"
-        raise LocalError(what, field=source, fix="give a value for each example")
+        problem = f"column {name!r} is a single {type(values).__name__}"
+        raise LocalError(problem, field=source, fix="give a value for each example")
     if array.dtype.kind in "OUST" and array.ndim == 1 and all(isinstance(value, str) for value in array):
         return classes_of(array.tolist(), name, source)
     return numbers(array, name, source), ()
 
 
 def tensor_values(tensor: Any) -> Array:
-    """A torch tensor as it is. numpy has no bfloat16, so its bits travel."""
+    """Convert a tensor to an array of the same dtype. NumPy has no bfloat16, so its raw bits are kept."""
     tensor = tensor.detach().cpu().contiguous()
     if str(tensor.dtype) == "torch.bfloat16":
         import torch
@@ -54,7 +53,7 @@ def tensor_values(tensor: Any) -> Array:
 
 
 def numbers(array: Array, name: str, source: str) -> Array:
-    """Numbers of numpy in a type that models take."""
+    """Convert a numeric array to a dtype that models accept. Raises LocalError for other arrays."""
     match array.dtype.kind:
         case "f":
             with np.errstate(over="ignore"):  # infinity is refused later, by its row
@@ -69,26 +68,27 @@ def numbers(array: Array, name: str, source: str) -> Array:
                 raise LocalError(message, field=source, fix="make it smaller")
             return converted(array, np.int64) if array.size else array.astype(np.int64)
     if array.dtype.kind == "O" and array.size:
-        odd = next(((at, one) for at, one in enumerate(array.flat) if not isinstance(one, int | float)), (0, None))
-        what = f"{type(odd[1]).__name__} ({str(odd[1])[:40]!a}) in row {odd[0] * len(array) // array.size + 1}"
-        raise LocalError(f"column {name!r} holds {what}", field=source, fix="store numbers or texts, all alike")
+        non_numbers = ((index, item) for index, item in enumerate(array.flat) if not isinstance(item, int | float))
+        index, item = next(non_numbers, (0, None))
+        problem = f"{type(item).__name__} ({str(item)[:40]!a}) in row {index * len(array) // array.size + 1}"
+        raise LocalError(f"column {name!r} holds {problem}", field=source, fix="store numbers or texts, all alike")
     raise LocalError(f"column {name!r} holds {array.dtype}", field=source, fix="store numbers or texts")
 
 
 def classes_of(texts: Iterable[str], name: str, source: str) -> tuple[Array, Classes]:
-    """Class numbers, counted from 0, and their names."""
+    """Return each text's zero-based class index, and the class names."""
     texts = list(texts)
     labels = class_names(set(texts), name, source)
-    places = {label: place for place, label in enumerate(labels)}
-    return np.array([places[text] for text in texts], np.int64), labels
+    indices = {label: index for index, label in enumerate(labels)}
+    return np.array([indices[text] for text in texts], np.int64), labels
 
 
 def class_names(texts: set[str], name: str, source: str) -> Classes:
-    """Names in their order. Raises LocalError when they are more than classes can be."""
+    """Return the sorted class names. Raises LocalError if there are too many, or one is too long."""
     longest = max(texts, key=len, default="")
     if len(texts) > CLASSES_MAX or len(longest) > CLASS_NAME_MAX_CHARS:
-        why = f"column {name!r} holds texts, not classes: {longest[:40]!r}…"
+        message = f"column {name!r} holds texts, not classes: {longest[:40]!r}…"
         raise LocalError(
-            why, field=source, fix=f"{LEAVE_OUT}, or convert it to numbers first, for example with a tokenizer"
+            message, field=source, fix=f"{LEAVE_OUT}, or convert it to numbers first, for example with a tokenizer"
         )
     return tuple(sorted(texts))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import torch
 
-from cyxnode.frontend.jobs.metrics import accuracy, auc, f1, measures_of, of_yes_or_no, r2
+from cyxnode.frontend.jobs.metrics import accuracy, auc, f1, for_binary_outputs, r2, resolve_metrics
 from cyxnode.protocol.errors import LocalError
 
 
@@ -41,22 +41,22 @@ def test_yes_and_no_are_measured_as_scikit_learn_does() -> None:
     output = torch.randn(200, 1, generator=drawn)
     target = (output + torch.randn(200, 1, generator=drawn) > 0).float()
     for found, limit in ((output, 0.0), (output.sigmoid(), 0.5)):
-        measured = [float(of_yes_or_no(one, limit)(found, target)) for one in (accuracy, f1, auc)]
+        measured = [float(for_binary_outputs(one, limit)(found, target)) for one in (accuracy, f1, auc)]
         wanted = [metrics.accuracy_score(target, output > 0), metrics.f1_score(target, output > 0)]
         assert measured == pytest.approx([*wanted, metrics.roc_auc_score(target, output)])
 
 
 def test_each_is_for_its_kind_of_targets() -> None:
-    assert measures_of(None, True) == ({"accuracy": accuracy}, {})
-    assert measures_of(["accuracy", "f1", "perplexity"], True) == (
+    assert resolve_metrics(None, True) == ({"accuracy": accuracy}, {})
+    assert resolve_metrics(["accuracy", "f1", "perplexity"], True) == (
         {"accuracy": accuracy},
         {"f1": f1, "perplexity": None},
     )
-    assert list(measures_of([lambda output, target: output.max(), r2], False)[0]) == ["<lambda>", "r2"]
+    assert list(resolve_metrics([lambda output, target: output.max(), r2], False)[0]) == ["<lambda>", "r2"]
     for wanted, classed, message in (
         ("f2", True, "'f2' is unknown .*f1, auc, r2"),
         ("r2", True, "'r2' is for regression .*accuracy, f1"),
         ("accuracy", False, "'accuracy' is for classification .*mae, r2"),
     ):
         with pytest.raises(LocalError, match=message):
-            measures_of([wanted], classed)
+            resolve_metrics([wanted], classed)
