@@ -34,7 +34,9 @@ def prepare_request(job: Orderable, **overrides: Any) -> JobRequest:
         prepared, terms = read_training(Path(job), overrides)
         if terms.nodes is not None:
             fix = f"run cyxnode submit train {job}, or call cyxnode.train"
-            raise LocalError("makes several jobs, and this call submits one", field="nodes", fix=fix)
+            raise LocalError(
+                "splits training into several jobs, but this call submits only one", field="nodes", fix=fix
+            )
         return training_request(prepared, terms)
 
     from .jobs.job import load_named, prepare

@@ -32,7 +32,7 @@ from .placeholders import has_numbers, is_shapes_only
 from .reference_run import evaluate, run_on_shapes, run_reference
 from .step import Batch, Loss, TrainingStep, columns, program_name, scalar_names
 from .substitution import fake_batch, traceable
-from .traced import Traced
+from .traced import TracedStep
 from .tracing import trace
 from .untouched import untouched
 from .zero_gradients import still_numbers
@@ -177,7 +177,7 @@ def begin_training(module: nn.Module) -> None:
 
 def _assemble(
     table: TensorTable,
-    traced: Sequence[tuple[Traced, dict[str, Tensor]]],
+    traced: Sequence[tuple[TracedStep, dict[str, Tensor]]],
     outputs: Sequence[set[str]],
     trained: set[str],
     attach: Attach | None,

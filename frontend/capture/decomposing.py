@@ -41,7 +41,7 @@ def decompose(
     replacements: dict[Any, Any] = {}
     operations: list[OperatorCall] = []
     for old in graph.operations:
-        new = replace(old, args=_substitute(old.args, replacements), named=_substitute(old.named, replacements))
+        new = replace(old, args=_substitute(old.args, replacements), kwargs=_substitute(old.kwargs, replacements))
         source = new.args[0] if new.name == "getitem" else None
         if isinstance(source, tuple):
             replacements[old] = source[new.args[1]]
@@ -92,7 +92,7 @@ def _expand(
     """Trace `rule` for one operation. Return the new operations and their result, or None if it does not apply."""
     named_arguments = (
         dict(zip((argument.name for argument in operation.schema.arguments), operation.args, strict=False))
-        | operation.named
+        | operation.kwargs
     )
     arguments = [named_arguments.get(argument.name, argument.default_value) for argument in operation.schema.arguments]
     tensor_positions = [

@@ -32,7 +32,7 @@ def encode(graph: FlatGraph, batch: Mapping[str, Tensor], tensor_slots: Mapping[
     `tensor_slots` maps the graph's tensor names to their indices among the model's `tensor_count` tensors.
     """
     _check_supported(graph.operations)
-    inputs = tuple(Input(name, *form_of(value, "batch")) for name, value in batch.items())
+    inputs = tuple(Input(name, *dtype_and_shape(value, "batch")) for name, value in batch.items())
     slots: dict[Any, int] = {GraphInput(name, False): number for name, number in tensor_slots.items()}
     slots |= {GraphInput(column.name, True): tensor_count + index for index, column in enumerate(inputs)}
     first_node_slot = tensor_count + len(inputs)
@@ -72,7 +72,7 @@ def _encode_node(operation: OperatorCall, slots: Mapping[Any, int]) -> GraphNode
     name = _ZERO_FILLED.get(operation.name, operation.name)
     supported_keywords = operations()[name].named
     kwargs = {
-        key: value for key, value in operation.named.items() if value is not None and key not in _UNKNOWN_TO_NODES
+        key: value for key, value in operation.kwargs.items() if value is not None and key not in _UNKNOWN_TO_NODES
     }
     if name == "zeros.default":
         kwargs.pop("memory_format", None)
@@ -91,10 +91,10 @@ def _encode_node(operation: OperatorCall, slots: Mapping[Any, int]) -> GraphNode
 
 
 def _spec_of(value: Any, place: str) -> TensorSpec | None:
-    return TensorSpec(*form_of(value, place)) if isinstance(value, Tensor) else None
+    return TensorSpec(*dtype_and_shape(value, place)) if isinstance(value, Tensor) else None
 
 
-def form_of(value: Tensor, place: str) -> tuple[Any, tuple[int, ...]]:
+def dtype_and_shape(value: Tensor, place: str) -> tuple[Any, tuple[int, ...]]:
     """Return a tensor's dtype name and shape. Raises LocalError for an unsupported dtype or data-dependent shape."""
     if not all(type(side) is int for side in value.shape):
         message = "selects by value, so the output shape is data-dependent"

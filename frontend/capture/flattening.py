@@ -16,7 +16,7 @@ from torch import fx
 from torch.utils import _pytree as pytree
 
 from ...executor.program.drawn import DRAWN
-from .traced import AUTOCAST, GRAD, LINE, Traced, annotations_of
+from .traced import AUTOCAST, GRAD, LINE, TracedStep, annotations_of
 
 _ASSERTIONS = (
     "_assert_async", "_assert_scalar", "_assert_tensor_metadata", "sym_constrain_range", "sym_constrain_range_for_size",
@@ -39,7 +39,7 @@ class OperatorCall:
 
     name: str
     args: tuple[Any, ...]
-    named: dict[str, Any]
+    kwargs: dict[str, Any]
     grad: bool | None
     result: Any  # One or more fake tensors, which carry only dtype and shape.
     place: str
@@ -48,7 +48,7 @@ class OperatorCall:
 
     def operands(self) -> list[Any]:
         """Return the graph values among the call's arguments."""
-        return _references([self.args, self.named])
+        return _references([self.args, self.kwargs])
 
     def written(self) -> list[Any]:
         """Return the arguments that the call modifies in place."""
@@ -68,7 +68,7 @@ class OperatorCall:
             return []
         pairs = [*zip(self.schema.arguments, self.args, strict=False)]
         pairs += [
-            (argument, self.named[argument.name]) for argument in self.schema.arguments if argument.name in self.named
+            (argument, self.kwargs[argument.name]) for argument in self.schema.arguments if argument.name in self.kwargs
         ]
         return _references(
             [value for argument, value in pairs if argument.alias_info is not None and predicate(argument.alias_info)]
@@ -114,7 +114,7 @@ class FlatGraph:
         )
 
 
-def flatten(traced: Traced, columns: Iterable[str], output_names: Collection[str]) -> FlatGraph:
+def flatten(traced: TracedStep, columns: Iterable[str], output_names: Collection[str]) -> FlatGraph:
     """Return the flat graph that computes `output_names`. `columns` names the batch's columns in order."""
     names = iter(columns)
     values: dict[fx.Node, Any] = {}

@@ -43,7 +43,7 @@ def fold(graph: FlatGraph) -> tuple[FlatGraph, dict[str, Tensor]]:
         return graph, tensors
     for operation in graph.operations:
         operation.args = _substitute(operation.args, replacements)
-        operation.named = _substitute(operation.named, replacements)
+        operation.kwargs = _substitute(operation.kwargs, replacements)
     outputs = {name: replacements.get(id(value), value) for name, value in graph.outputs.items()}
     return FlatGraph(without_dead_code(graph.operations, outputs), outputs), tensors
 
@@ -73,7 +73,7 @@ def _can_be_computed(operation: OperatorCall) -> bool:
 def _compute(operation: OperatorCall, constants: Mapping[int, Tensor]) -> Tensor:
     packet, _, overload = operation.name.partition(".")
     function = getattr(getattr(torch.ops.aten, packet), overload)
-    value: Tensor = function(*_substitute(operation.args, constants), **_substitute(operation.named, constants))
+    value: Tensor = function(*_substitute(operation.args, constants), **_substitute(operation.kwargs, constants))
     return value
 
 

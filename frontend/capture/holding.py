@@ -17,7 +17,7 @@ from torch.nn.parameter import is_lazy
 
 from ...executor.program.document import ModelTensor
 from ...protocol.errors import LocalError
-from .encoding import form_of
+from .encoding import dtype_and_shape
 from .placeholders import has_numbers
 from .step import TrainingStep, program_name
 
@@ -64,7 +64,7 @@ class TensorTable:
     def describe(self, trained: set[str], write_locations: Mapping[str, str]) -> list[ModelTensor]:
         """Return each tensor's name, dtype, shape and kind. `write_locations` has the lines that modify tensors."""
         return [
-            ModelTensor(name, *form_of(value, name), self._kind(name, trained, write_locations))
+            ModelTensor(name, *dtype_and_shape(value, name), self._kind(name, trained, write_locations))
             for name, value in self.tensors.items()
         ]
 

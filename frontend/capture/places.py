@@ -41,7 +41,7 @@ def _library_file(filename: str) -> str | None:
     return "" if filename.startswith((_PYTHON, *_PACKAGE_FOLDERS, *_GENERATED)) else None
 
 
-def is_users(filename: str) -> bool:
+def is_user_file(filename: str) -> bool:
     """Return whether a file is neither installed nor a part of Python or of this package."""
     return _library_file(filename) is None
 
@@ -97,7 +97,7 @@ def stack_lines(frame: FrameType | None) -> Iterator[Line]:
     return ((caller.f_code.co_filename, caller.f_lineno) for caller in frames(frame))
 
 
-def place_of(error: BaseException, module: nn.Module) -> str:
+def error_location(error: BaseException, module: nn.Module) -> str:
     """Return the source location of an error, or else the name of the innermost submodule that was running."""
     stack = [(frame, number) for frame, number in traceback.walk_tb(error.__traceback__)]
     location = place((frame.f_code.co_filename, number) for frame, number in reversed(stack))

@@ -17,7 +17,7 @@ from typing import Any
 
 from torch import Tensor, nn
 
-from .places import is_users
+from .places import is_user_file
 
 _CONTAINERS = (OrderedDict, dict, list, set, deque)  # an OrderedDict is a dict too, but dict's methods would break it
 _LEAF_TYPES = (int, float, str, bytes, type(None), Tensor)
@@ -144,7 +144,7 @@ def _containers_of(name: str, value: Any) -> Iterator[StateContainer]:
     if isinstance(value, CellType):
         yield StateContainer(name, value, keys=("cell_contents",))
     elif isinstance(value, FunctionType):
-        if is_users(value.__code__.co_filename):
+        if is_user_file(value.__code__.co_filename):
             names = tuple(dict.fromkeys(_names_in(value.__code__)))
             yield StateContainer("", value.__globals__, dict, names, dotted=True)
             yield StateContainer(value.__name__, vars(value), dict, dotted=True)
@@ -207,4 +207,4 @@ def _is_users_class(kind: type) -> bool:
 
 def _is_users_module(module: ModuleType) -> bool:
     file = vars(module).get("__file__")
-    return isinstance(file, str) and is_users(file) and module.__name__.partition(".")[0] != _PACKAGE
+    return isinstance(file, str) and is_user_file(file) and module.__name__.partition(".")[0] != _PACKAGE

@@ -24,7 +24,7 @@ from ...protocol.causes import headline_of, shortened
 from ...protocol.errors import LocalError
 from .operator_hints import data_dependent
 from .placeholders import NeedsWeights, has_numbers, stays_shapes_only
-from .places import place, place_of, stack_lines
+from .places import error_location, place, stack_lines
 from .questions import AnswerRecorder, Answers
 from .step import TrainingStep, program_name
 from .untouched import mutable_tensors
@@ -125,7 +125,7 @@ def _run_forward(step: TrainingStep, batch: dict[str, Tensor]) -> dict[str, Tens
     except LocalError:
         raise
     except Exception as error:
-        raise failed(error, step.module, batch) from error
+        raise user_code_error(error, step.module, batch) from error
     loss = results["loss"]
     if loss.dim() or loss.dtype != torch.float32:
         description = f"{str(loss.dtype).removeprefix('torch.')} of shape {list(loss.shape)}"
@@ -150,16 +150,18 @@ def _backward(step: TrainingStep, loss: Tensor, batch: dict[str, Tensor]) -> Non
     try:
         loss.backward()  # type: ignore[no-untyped-call]
     except Exception as error:
-        raise failed(error, step.module, batch) from error
+        raise user_code_error(error, step.module, batch) from error
 
 
-def failed(error: Exception, module: nn.Module, batch: Mapping[str, Tensor]) -> LocalError:
+def user_code_error(error: Exception, module: nn.Module, batch: Mapping[str, Tensor]) -> LocalError:
     """Convert an exception from the user's code into a LocalError with the source line and the batch's shapes."""
     if isinstance(error, GuardOnDataDependentSymNode):
-        return data_dependent(place_of(error, module))
+        return data_dependent(error_location(error, module))
     message = f"{type(error).__name__}: {headline_of(error)}" if str(error).strip() else type(error).__name__
     shapes = ", ".join(f"{name} {list(value.shape)}" for name, value in batch.items())
-    return LocalError(message, field=place_of(error, module), fix=shortened(f"correct the step: it gets {shapes}", 300))
+    return LocalError(
+        message, field=error_location(error, module), fix=shortened(f"correct the step: it gets {shapes}", 300)
+    )
 
 
 def _custom_functions(loss: Tensor) -> Iterator[type]:

@@ -12,7 +12,7 @@ from torch import Tensor, nn
 
 from ...executor.program.operations import SIZES
 from ...protocol.errors import LocalError
-from .places import is_users
+from .places import is_user_file
 
 Loss = Callable[..., Any]
 Batch = Mapping[str, Tensor] | Sequence[Tensor]
@@ -97,7 +97,7 @@ def _modules_in(loss: Loss, model_modules: set[nn.Module]) -> list[nn.Module]:
             elif isinstance(value, partial) and value not in seen:
                 seen.add(value)
                 stack.append(value)
-            elif inspect.isfunction(value) and value not in seen and is_users(value.__code__.co_filename):
+            elif inspect.isfunction(value) and value not in seen and is_user_file(value.__code__.co_filename):
                 stack.append(value)
     return [module for module in modules if module not in model_modules and module is not loss]
 

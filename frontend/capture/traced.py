@@ -14,7 +14,7 @@ AUTOCAST = "autocast"  # Annotation key: whether autocast was enabled.
 
 
 @dataclass(frozen=True, slots=True)
-class Traced:
+class TracedStep:
     """The FX graph of one step, traced for one batch shape."""
 
     module: fx.GraphModule

@@ -33,13 +33,13 @@ from ...protocol.errors import LocalError
 from .flattening import name_of
 from .following import FUNCTION, AnnotatedStep, AsksForGradients
 from .operator_hints import data_dependent
-from .places import place_of
+from .places import error_location
 from .questions import Answers
 from .step import TrainingStep
-from .traced import Traced, annotations_of
+from .traced import TracedStep, annotations_of
 
 
-def trace(step: TrainingStep, batch: dict[str, Tensor], answers: Answers) -> Traced:
+def trace(step: TrainingStep, batch: dict[str, Tensor], answers: Answers) -> TracedStep:
     """Trace one step, replaying the `answers` recorded in an eager run of it. Raises LocalError."""
     with quietly_exporting(), fx_traceback.preserve_node_meta():
         try:
@@ -50,12 +50,12 @@ def trace(step: TrainingStep, batch: dict[str, Tensor], answers: Answers) -> Tra
         except LocalError:
             raise
         except GuardOnDataDependentSymNode as error:
-            raise data_dependent(place_of(error, step.module)) from error
+            raise data_dependent(error_location(error, step.module)) from error
         except Exception as error:
             raise _tracing_error(error, step) from error
 
 
-def _trace(step: AnnotatedStep, batch: dict[str, Tensor]) -> Traced:
+def _trace(step: AnnotatedStep, batch: dict[str, Tensor]) -> TracedStep:
     step_tensors = {**dict(step.named_parameters()), **dict(step.named_buffers())}
     tree_specs: list[Any] = []
 
@@ -71,7 +71,7 @@ def _trace(step: AnnotatedStep, batch: dict[str, Tensor]) -> Traced:
     if not step.above:
         _remove_internal_detaches(graph)
     constants = {node.target: getattr(graph, node.target) for node in graph.graph.nodes if node.op == "get_attr"}
-    return Traced(graph, [*step_tensors, *[None] * len(batch)], {**step_tensors, **constants}, tree_specs[-1])
+    return TracedStep(graph, [*step_tensors, *[None] * len(batch)], {**step_tensors, **constants}, tree_specs[-1])
 
 
 def _unsupported_decompositions() -> dict[Any, Any]:
@@ -93,7 +93,7 @@ def _remove_internal_detaches(graph: fx.GraphModule) -> None:
 
 def _tracing_error(error: Exception, step: TrainingStep) -> LocalError:
     text = str(error)
-    field = place_of(error, step.module)
+    field = error_location(error, step.module)
     if ".numpy()" in text:
         return LocalError(
             "converts a tensor to Python or numpy values", field=field, fix="compute with torch functions"

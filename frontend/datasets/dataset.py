@@ -37,7 +37,9 @@ def write_dataset(folder: Path, pieces: Iterable[Columns]) -> Manifest:
         (temporary_folder / MANIFEST).write_bytes(encode_manifest(manifest))
         temporary_folder.rename(folder)
     except OSError as error:
-        raise LocalError(f"cannot be written: {error.strerror}", field=str(folder), fix="choose another") from None
+        raise LocalError(
+            f"cannot be written: {error.strerror}", field=str(folder), fix="choose another folder"
+        ) from None
     finally:
         shutil.rmtree(temporary_folder, ignore_errors=True)
     return manifest
@@ -132,7 +134,7 @@ class Dataset:
                 raise self._damage_error(index, f"has {actual_size} bytes and not {size}")
             # A symlink in an untrusted folder could point to any local file, which would then be sent to other nodes.
             if path.is_symlink():
-                raise self._damage_error(index, "leads elsewhere, and symbolic links are not followed")
+                raise self._damage_error(index, "is a link, and symbolic links are not followed")
             data = map_file(os.open(path, os.O_RDONLY | getattr(os, "O_NOFOLLOW", 0)), size)
         except (OSError, ExecutionFailed) as error:
             raise self._damage_error(index, str(error)) from None

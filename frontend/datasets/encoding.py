@@ -15,7 +15,7 @@ from ...executor.data.scratch import computed, in_pieces
 from ...executor.data.tensors import Array
 from ...protocol.causes import shortened
 from .joining import renumbered
-from .targets import side_by_side
+from .targets import stack_columns
 
 # The weights of Pillow's convert("L"), times 2^16.
 _LUMA = np.array([19595, 38470, 7471], np.uint32).reshape(1, 3, 1, 1)
@@ -73,7 +73,7 @@ def inputs_like(other: Columns, train: Columns) -> Array:
     _check_present(other, train.inputs)
     check_finite(other, train.inputs)
     arrays = {name: column_like(other, name, labels, train["x"]) for name, labels in train.inputs.items()}
-    return side_by_side(replace(other, arrays=arrays), list(arrays))
+    return stack_columns(replace(other, arrays=arrays), list(arrays))
 
 
 def column_like(other: Columns, name: str, labels: tuple[str, ...], train_column: Array) -> Array:

@@ -17,7 +17,7 @@ from ...executor.data.scratch import allocated, folder, no_space_error
 from ...executor.data.tensors import TYPES, Array, bytes_of_array, type_name
 from ...executor.limits import DATASET_MAX_BYTES, EXAMPLES_MAX, LOADED_MAX_BYTES
 from ...protocol.errors import LocalError
-from .notes import some_of
+from .notes import summarize_names
 
 _Layout = tuple[tuple[str, tuple[int, ...]], ...]  # type and shape of one example, for each column
 
@@ -181,7 +181,7 @@ class Spool:
                 arrays[name][offset : offset + rows, *(slice(side) for side in shape)] = values
             offset += rows
         class_notes = [
-            f"column {name!r} has {some_of(numbers.validation_only)} only in the validation set"
+            f"column {name!r} has {summarize_names(numbers.validation_only)} only in the validation set"
             for name, numbers in self._classes.items()
             if numbers.validation_only
         ]

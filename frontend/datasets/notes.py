@@ -20,7 +20,7 @@ def warn(source: str, notes: Iterable[str]) -> None:
         warnings.warn_explicit(printable, DataWarning, "cyxnode", 0)
 
 
-def some_of(names: Sequence[str], limit: int = 3) -> str:
+def summarize_names(names: Sequence[str], limit: int = 3) -> str:
     """Format the first few names, followed by a count of the rest."""
     suffix = f" and {len(names) - limit:,} more" if len(names) > limit else ""
     return ", ".join(name[:60] for name in names[:limit]) + suffix

@@ -42,7 +42,7 @@ def find(home: Path, name: str) -> Dataset:
     if not (folder := folder_of(home, name)).is_dir():
         stored_names = shortened(", ".join(names(home)), 200)
         fix = f"the datasets are {stored_names}" if stored_names else "cyxnode data add"
-        raise LocalError(f"there is not a dataset {name!r}", field="name", fix=fix)
+        raise LocalError(f"there is no dataset named {name!r}", field="name", fix=fix)
     return Dataset(folder)
 
 

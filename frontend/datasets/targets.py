@@ -19,11 +19,11 @@ from ...protocol.causes import shortened
 from .class_checks import NOT_AVAILABLE, date_fix, first_date, is_perhaps_missing
 from .notes import warn
 
-Aim = Literal["classes", "numbers"]
+TargetKind = Literal["classes", "numbers"]
 """The targets that a loss expects: class indices (cross entropy), or values shaped like the output (MSE)."""
 
 
-def chosen(
+def select_columns(
     columns: Columns, target: str | None, inputs: Sequence[str] | None, categorical: Collection[str] = ()
 ) -> Columns:
     """Return `x` and `y` if there is a target. Otherwise return the columns in `inputs`, or all columns."""
@@ -57,7 +57,7 @@ def pair(
     check_finite(columns, [*names, target])
     _check_target(columns, target, target in categorical)
     _check_classes(columns, target, names, categorical)
-    arrays = {"x": side_by_side(columns, names), "y": columns[target]}
+    arrays = {"x": stack_columns(columns, names), "y": columns[target]}
     classes = {"y": columns.classes[target]} if target in columns.classes else {}
     input_classes = {name: columns.classes.get(name, ()) for name in names}
     return replace(columns, arrays=arrays, classes=classes, as_tuple=True, inputs=input_classes, target=target)
@@ -102,7 +102,7 @@ def _check_classes(columns: Columns, target: str, names: list[str], categorical:
             raise columns.refusal(message, shortened(f"exclude it: inputs={others}"))
 
 
-def side_by_side(columns: Columns, names: list[str]) -> Array:
+def stack_columns(columns: Columns, names: list[str]) -> Array:
     """Stack scalar columns into a float32 matrix in the order of `names`. A single array column is returned as is."""
     if len(names) == 1 and columns[names[0]].ndim > 1:
         return columns[names[0]]
@@ -115,7 +115,7 @@ def side_by_side(columns: Columns, names: list[str]) -> Array:
     )
 
 
-def fit_targets(columns: Columns, output: Sequence[int], aim: Aim, ignored: int = IGNORED) -> Columns:
+def fit_targets(columns: Columns, output: Sequence[int], target_kind: TargetKind, ignored: int = IGNORED) -> Columns:
     """Convert `y` to suit a model whose output for one example has the shape `output`.
 
     For classification, the first dimension of `output` is the class dimension, as in `cross_entropy`.
@@ -123,7 +123,7 @@ def fit_targets(columns: Columns, output: Sequence[int], aim: Aim, ignored: int 
     y = columns["y"]
     y = (
         _class_targets(columns, y, tuple(output), ignored)
-        if aim == "classes"
+        if target_kind == "classes"
         else _regression_targets(columns, y, tuple(output))
     )
     return replace(columns, arrays={**columns, "y": y})

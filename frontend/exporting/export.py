@@ -158,7 +158,7 @@ def _write_gguf(
         notes.append("Ollama ignores the TEMPLATE of a Gemma 4 model and applies its own, which turns thinking on")
     is_served = chat is not None and template.is_servable(chat)
     if chat is not None and not is_served:
-        notes.append(f"{built_in}, because that adds more tokens than a buyer pays for")
+        notes.append(f"{built_in}, because the model's template adds more tokens than a buyer pays for")
     tokens = template.chat_tokens(chat if is_served else None)
     with _suggest_merged_on_error(adapter):
         check_convertible(folder, tokens)

@@ -141,7 +141,7 @@ class BaseModel:
         _check_stored(model, StoredWeights(model, index))
         return model
 
-    def for_nodes(self, precision: Precision) -> Any:
+    def with_hub_weights(self, precision: Precision) -> Any:
         """Return the model with placeholders for its weights on the Hub, or None if nodes cannot fetch them."""
         if self.is_local:
             return None

@@ -17,18 +17,18 @@ from ...protocol.errors import LocalError
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import LARGE_UNIT_MFLOP
 from ..datasets.token_examples import TokenExamples, labelled_lengths, without_padding
-from ..jobs.data import TokenData, share_of
+from ..jobs.data import TokenData, validation_fraction
 from ..jobs.definition import Job
 from ..jobs.preview import preview_of
 from ..jobs.recipe import warn
 from .families import family_of
 from .loss import ModelLoss, Packing
 from .objectives import SFT, Objective
-from .outliers import usual_limit
+from .outliers import outlier_threshold
 from .precision import GpuPrecision, with_precision
 from .rows import Batching, BatchPlanner
 from .settings import BATCH_SIZE, FinetuneSettings
-from .widths import Lengths, rounded
+from .widths import Lengths, round_up_width
 
 STEP_TOKENS = 2_048  # enough to keep a GPU busy
 _STEPS_WANTED = 128  # On a GPU, batches grow beyond BATCH_SIZE only while an epoch keeps this many steps.
@@ -67,7 +67,7 @@ def batched(
     train, validation = _split(job, notes)
     longest = max(int(part.lengths.max()) for part in (train, validation) if part is not None)
     lengths = train.lengths.sum(axis=1)
-    lengths = lengths[lengths <= usual_limit(lengths)]
+    lengths = lengths[lengths <= outlier_threshold(lengths)]
     tokens = (
         _step_tokens(lengths, for_gpu=device == "cuda") if size is None else min(size, len(lengths)) * lengths.mean()
     )
@@ -108,7 +108,7 @@ def _step_tokens(lengths: Lengths, *, for_gpu: bool) -> int:
     tokens = BATCH_SIZE * lengths.mean()
     if for_gpu:
         tokens = max(tokens, min(lengths.sum() / _STEPS_WANTED, _CONVERSATIONS_MAX * lengths.mean()))
-    return rounded(min(tokens, STEP_TOKENS))
+    return round_up_width(min(tokens, STEP_TOKENS))
 
 
 def _split(job: Job, notes: list[str]) -> tuple[TokenExamples, TokenExamples | None]:
@@ -117,7 +117,7 @@ def _split(job: Job, notes: list[str]) -> tuple[TokenExamples, TokenExamples | N
         if getattr(job, name):
             raise LocalError("does not apply to text", field=name, fix="leave it out")
     examples = _unpadded(job.data)
-    share = share_of(job.validation)
+    share = validation_fraction(job.validation)
     train, validation = examples.split(share or 0)
     if examples.held_out and not share:
         notes.append(f"the source's own validation set of {examples.held_out:,} examples is not used")

@@ -43,7 +43,7 @@ class Head:
     """Whether the model calls `loss_function` and adds its other terms to the result. If not, it has no others."""
 
 
-def probed_head(model: Any, forward: Callable[[Tensor], Any]) -> Head | None:
+def probe_head(model: Any, forward: Callable[[Tensor], Any]) -> Head | None:
     """Return the model's `Head`, or None if its loss has another form.
 
     `forward` must run the model on the given tokens, using them as labels too.
@@ -80,8 +80,8 @@ def _run_probe(model: Any, forward: Callable[[], Any], probe_logits: Tensor, tok
         return marker.clone()
 
     with (
-        replaced(model.get_output_embeddings(), "forward", output_layer),
-        replaced(model, LOSS_FUNCTION, loss_function),
+        override_attribute(model.get_output_embeddings(), "forward", output_layer),
+        override_attribute(model, LOSS_FUNCTION, loss_function),
     ):
         outputs = forward()
     if shapes != [probe_logits.shape[:-1]] or len(losses) > 1:
@@ -107,7 +107,7 @@ def _is_close(actual: Tensor, expected: Tensor) -> bool:
 
 
 @contextmanager
-def replaced(module: nn.Module, name: str, function: Callable[..., Tensor]) -> Iterator[None]:
+def override_attribute(module: nn.Module, name: str, function: Callable[..., Tensor]) -> Iterator[None]:
     """Temporarily override an attribute of a module, so that the user's model is unchanged afterwards."""
     attributes = vars(module)
     original = attributes.get(name)

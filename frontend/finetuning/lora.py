@@ -108,7 +108,7 @@ def lora_job(
     job = batched(job, base.config, device, objective, settings, gpu_precision)
     begin_phase("building the model")
     precision = job.recipe.precision or "float32"
-    base_module = None if settings.upload_base else base.for_nodes(precision)
+    base_module = None if settings.upload_base else base.with_hub_weights(precision)
     if base_module is None:
         if check is not None and not base.is_local:
             check(

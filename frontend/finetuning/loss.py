@@ -19,7 +19,7 @@ from ...executor.program.fused import IGNORED
 from ...executor.program.operators import fused_linear_cross_entropy, fused_packed_attention
 from ..jobs.definition import Job
 from ..jobs.recipe import warn
-from .head import LOSS_FUNCTION, Head, probed_head, replaced
+from .head import LOSS_FUNCTION, Head, override_attribute, probe_head
 
 # Transformers builds no attention mask for an implementation that registers no mask function.
 _ATTENTION = "cyxnode_packed"
@@ -72,7 +72,10 @@ class ModelLoss(ABC):
 
         if not head.calls_loss_function:
             batch = {name: tensor for name, tensor in batch.items() if name != "labels"}
-        with replaced(layer, "forward", output_layer), replaced(model, LOSS_FUNCTION, lambda *_, **__: losses[0]):
+        with (
+            override_attribute(layer, "forward", output_layer),
+            override_attribute(model, LOSS_FUNCTION, lambda *_, **__: losses[0]),
+        ):
             outputs = self.outputs(model, batch)
         return outputs.loss if head.calls_loss_function else losses[0]
 
@@ -128,8 +131,10 @@ def with_chunked_loss(job: Job) -> Job:
         positions = {} if loss.packing is None else {POSITIONS: torch.arange(tokens.shape[1])[None]}
         return loss.outputs(model, {"input_ids": tokens, "labels": tokens, **positions})
 
-    if (head := probed_head(model, forward)) is None:
-        warn("the loss holds all logits, since this model's loss is not the cross entropy of one linear layer")
+    if (head := probe_head(model, forward)) is None:
+        warn(
+            "the loss holds all logits in memory, since this model's loss is not the cross entropy of one linear layer"
+        )
     return replace(job, loss=replace(loss, head=head))
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import NDArray
 
-from ..datasets.notes import some_of
+from ..datasets.notes import summarize_names
 from ..datasets.token_examples import TokenExamples
-from .widths import Lengths, rounded
+from .widths import Lengths, round_up_width
 
 _USUAL_QUANTILE = 0.9
 _OUTLIER_FACTOR = 4  # An outlier is this many times longer than the quantile above.
@@ -15,7 +15,7 @@ _OUTLIER_MIN_TOKENS = 256
 _PLACES_SHOWN = 5
 
 
-def usual_limit(lengths: Lengths) -> int:
+def outlier_threshold(lengths: Lengths) -> int:
     """Return the length above which an example is an outlier. A few outliers do not affect this limit."""
     return max(_OUTLIER_MIN_TOKENS, _OUTLIER_FACTOR * int(np.quantile(lengths, _USUAL_QUANTILE, method="lower")))
 
@@ -26,9 +26,11 @@ def outlier_warning(
     """Return a warning that lists the longest outliers and their `cost`, and suggests a `--max-length`."""
     lengths = examples.lengths.max(axis=1)
     longest_first = outliers[np.argsort(-lengths[outliers], kind="stable")]
-    places = some_of([f"{examples.place(row)} has {lengths[row]:,} tokens" for row in longest_first], _PLACES_SHOWN)
+    places = summarize_names(
+        [f"{examples.place(row)} has {lengths[row]:,} tokens" for row in longest_first], _PLACES_SHOWN
+    )
     verb, pronoun = ("is", "it") if len(outliers) == 1 else ("are", "them")
     return (
         f"{len(outliers):,} of {examples.rows:,} {noun} {verb} far longer than the others ({places}): {cost}; "
-        f"to cut {pronoun}, give --max-length {rounded(usual_length)}"
+        f"to cut {pronoun}, give --max-length {round_up_width(usual_length)}"
     )

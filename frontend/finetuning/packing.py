@@ -14,7 +14,7 @@ from itertools import islice
 import numpy as np
 from numpy.typing import NDArray
 
-from .widths import MULTIPLE, Lengths, rounded
+from .widths import MULTIPLE, Lengths, round_up_width
 
 Group = list[int]  # The indices of the examples in one batch.
 Order = NDArray[np.int64]  # The shuffled indices of all examples in an epoch.
@@ -53,7 +53,7 @@ def _capacities(tokens: int, longest: int) -> list[int]:
     if longest <= tokens:
         return [tokens]
     count = min(_LONG_WIDTHS_MAX, max(1, round(math.log2(longest / tokens))))
-    return [rounded(round(size)) for size in np.geomspace(tokens, longest, count + 1)]
+    return [round_up_width(round(size)) for size in np.geomspace(tokens, longest, count + 1)]
 
 
 def pack_epochs(orders: Sequence[Order], lengths: Lengths, tokens: int, rows_min: int = 1) -> list[list[Group]]:
@@ -62,7 +62,7 @@ def pack_epochs(orders: Sequence[Order], lengths: Lengths, tokens: int, rows_min
     count = max(min(rows_min, len(orders[0])), *map(len, epochs))
     # Find the smallest width that needs no extra rows, so that the last row is full too.
     used_lengths = lengths[orders[0]]
-    low = rounded(max(used_lengths.max(), used_lengths.sum() / count)) // MULTIPLE
+    low = round_up_width(max(used_lengths.max(), used_lengths.sum() / count)) // MULTIPLE
     high = tokens // MULTIPLE
     while low < high and count <= _FEW_ROWS:
         middle = (low + high) // 2

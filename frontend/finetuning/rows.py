@@ -21,9 +21,9 @@ from ..datasets.notes import warn
 from ..datasets.token_examples import TokenExamples
 from ..jobs.data import training_length
 from ..jobs.definition import Job
-from .outliers import outlier_warning, usual_limit
+from .outliers import outlier_threshold, outlier_warning
 from .packing import Group, Order, group_within_steps, pack_by_count, pack_by_tokens, pack_epochs
-from .widths import TRACE_TOKENS, Lengths, few_widths, rounded
+from .widths import TRACE_TOKENS, Lengths, choose_widths, round_up_width
 
 _PLANNED_EXAMPLES_MAX = 1 << 21  # The limit over all planned epochs. Later epochs repeat the plan.
 _PLANNED_EPOCHS_MIN = 4
@@ -121,10 +121,10 @@ class BatchPlanner:
         groups = [[number] for number in range(examples.rows)]
         if self._batching.packed:
             commonest_shape = training.shapes[np.bincount(training.entries[0, :, 0]).argmax()]
-            tokens = max(commonest_shape[1], rounded(widths.max()))
+            tokens = max(commonest_shape[1], round_up_width(widths.max()))
             (groups,) = pack_epochs([permutation(0, 0, examples.rows)], widths, tokens)
-        width = rounded(max(widths[group].sum() for group in groups))
-        is_outlier = widths > max(self._limit, usual_limit(widths))
+        width = round_up_width(max(widths[group].sum() for group in groups))
+        is_outlier = widths > max(self._limit, outlier_threshold(widths))
         if is_outlier.any():
             usual = int(examples.lengths[~is_outlier].max(initial=self._usual_length))
             cost = f"every validation batch is {width:,} tokens wide"
@@ -135,7 +135,7 @@ class BatchPlanner:
 
     def _outlier_limit(self, widths: Lengths) -> int:
         """Return the width above which an example is an outlier. Examples that fit an ordinary packed row never are."""
-        limit = usual_limit(widths)
+        limit = outlier_threshold(widths)
         size = self._batching.size
         tokens = self._batching.tokens if size is None else int(size * widths[widths <= limit].mean())
         return max(limit, tokens // self._gpus) if self._batching.packed else limit
@@ -156,7 +156,7 @@ class BatchPlanner:
 
     def _packed_by_tokens(self) -> list[list[Group]]:
         total = self._widths[self._regular_rows].sum()
-        tokens = rounded(min(self._batching.tokens, total / self.accumulation) / self._gpus)
+        tokens = round_up_width(min(self._batching.tokens, total / self.accumulation) / self._gpus)
         orders = self._orders(len(pack_by_tokens(self._order(0), self._widths, tokens)))
         epochs = pack_epochs(orders, self._widths, tokens, self._batches_per_step)
         # Shuffle the rows, because those packed last hold the examples that fitted nowhere else.
@@ -167,7 +167,7 @@ class BatchPlanner:
     def _packed_by_count(self, batch_size: int) -> list[list[Group]]:
         size, orders = self._whole_batches(batch_size)
         totals = np.concatenate([self._widths[order].reshape(-1, size).sum(axis=1) for order in orders])
-        widths = np.unique(few_widths(totals, self._trained_epochs(len(orders[0]) // size) / len(orders)))
+        widths = np.unique(choose_widths(totals, self._trained_epochs(len(orders[0]) // size) / len(orders)))
         return [pack_by_count(order, self._widths, size, widths) for order in orders]
 
     def _whole_batches(self, batch_size: int) -> tuple[int, list[Order]]:
@@ -225,7 +225,7 @@ class BatchPlanner:
         measure = sum if self._batching.packed else max
         required_widths = np.array([measure(map(width_of, group)) for group in groups])
         repeats = rows * self._trained_epochs(len(epochs[0])) / len(epochs)
-        widths = iter(few_widths(required_widths, repeats).tolist())
+        widths = iter(choose_widths(required_widths, repeats).tolist())
         return [[_Batch(group, (rows, next(widths))) for group in epoch] for epoch in epochs]
 
     def _insert_outliers(self, epochs: list[list[_Batch]], dropped: int) -> None:
@@ -236,7 +236,7 @@ class BatchPlanner:
         outliers = self._outliers
         rows = self._batching.rows_for(self._examples.sequences)
         count = len(epochs[0])
-        widths = few_widths(
+        widths = choose_widths(
             self._widths[outliers], rows * self._trained_epochs(count), self._widths[self._regular_rows].sum()
         )
         batches = [_Batch([int(row)], (rows, int(width))) for row, width in zip(outliers, widths, strict=True)]

@@ -15,12 +15,12 @@ _SAVING_MIN = 0.02  # It must also save this share of all tokens.
 _CANDIDATES_MAX = 256
 
 
-def rounded(tokens: float) -> int:
+def round_up_width(tokens: float) -> int:
     """Round a token count up to a multiple of MULTIPLE."""
     return math.ceil(tokens / MULTIPLE) * MULTIPLE
 
 
-def few_widths(lengths: Lengths, repeats: float, other_tokens: float = 0) -> Lengths:
+def choose_widths(lengths: Lengths, repeats: float, other_tokens: float = 0) -> Lengths:
     """Round each length up to one of a few widths, which are chosen to minimize padding.
 
     The job computes `repeats` rows for each length. `other_tokens` is the size of the epoch's remaining batches.

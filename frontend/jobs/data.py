@@ -24,11 +24,11 @@ from ...protocol.errors import LocalError
 from ...protocol.limits.compute import ACCUMULATION_MAX, STEPS_MAX
 from ...scheduler.buyer.terms import EPOCHS_MAX
 from ..datasets.encoding import are_pixels, encoded_like, text_columns
-from ..datasets.notes import some_of, warn
+from ..datasets.notes import summarize_names, warn
 from ..datasets.store import source_of
-from ..datasets.targets import chosen
+from ..datasets.targets import select_columns
 from ..ipfs.uri import is_ipfs
-from ..readers.epochs import Recorded, TrainingLength, record_loader
+from ..readers.epochs import EpochRecording, TrainingLength, record_loader
 from ..readers.load import Reading, is_indexed_dataset, load, pieces, transformed_splits
 from ..readers.loaders import has_indices
 from ..readers.pictures import height_and_width
@@ -80,7 +80,7 @@ def load_like(source: Any, train: Columns, *, with_target: bool, **options: Any)
     column_names = column_names or (list(train) if with_target and not train.as_tuple else [])
     options["size"] = options.get("size") or train.size
     return load_named(
-        source, keep=column_names or None, categorical=text_columns(train), learnt=train.target, **options
+        source, keep=column_names or None, categorical=text_columns(train), target_column=train.target, **options
     )
 
 
@@ -112,14 +112,14 @@ def load_job_data(job: Job, *, paired: bool = True) -> Columns:
     names = _column_names("inputs", job.inputs)
     keep = None if names is None else [*names, *filter(None, [job.target])]
     categorical = _column_names("categorical", job.categorical) or ()
-    options: dict[str, Any] = {"size": job.size, "categorical": categorical, "keep": keep, "learnt": job.target}
+    options: dict[str, Any] = {"size": job.size, "categorical": categorical, "keep": keep, "target_column": job.target}
     columns = load_named(job.data, **options, **text_options(job))
     if job.size is not None and columns.size != height_and_width(job.size):
         fix = "resize in your Dataset, or give a folder or a table of images; for a stored dataset, data add --size"
         raise LocalError("is given, but the data has no image files to resize", field="size", fix=fix)
     if unknown := [name for name in categorical if name not in columns.classes]:
         raise LocalError(f"{unknown[0]!r} is not a column of the data", field="categorical", fix="correct the name")
-    return chosen(columns, job.target, names, categorical) if paired else columns
+    return select_columns(columns, job.target, names, categorical) if paired else columns
 
 
 def training_data(job: Job) -> TrainingData:
@@ -127,7 +127,7 @@ def training_data(job: Job) -> TrainingData:
     if job.gives_batch_size:
         whole("batch_size", job.batch_size, 1, 2**31)
     check_gpus(job)
-    share = share_of(job.validation)
+    share = validation_fraction(job.validation)
     if (splits := transformed_splits(job.data)) is not None:
         data, validation_split = splits
         return training_data(
@@ -145,7 +145,7 @@ def training_data(job: Job) -> TrainingData:
         recording, validation_set = _read_examples(job, share)
     names = _column_names("inputs", job.inputs)
     train = with_pixels(
-        chosen(recording.columns, job.target, names, _column_names("categorical", job.categorical) or ())
+        select_columns(recording.columns, job.target, names, _column_names("categorical", job.categorical) or ())
     )
     if share is None:
         validation_set = load_like(job.validation, train, with_target=True, **text_options(job))
@@ -178,7 +178,7 @@ def _batch_size_of(job: Job, rows: int) -> int:
     """Return the batch size across all GPUs for a training set of `rows` examples."""
     gpus = job.recipe.gpus
     if gpus > 1 and rows < gpus:
-        raise LocalError(f"is {gpus}, and there are only {rows} training examples", field="gpus", fix="take fewer")
+        raise LocalError(f"is {gpus}, and there are only {rows} training examples", field="gpus", fix="use fewer GPUs")
     return min(int(job.batch_size), rows - rows % gpus)
 
 
@@ -187,7 +187,7 @@ def with_pixels(train: Columns) -> Columns:
     return replace(train, pixels=are_pixels(train["x"])) if "x" in train and train["x"].dtype == np.uint8 else train
 
 
-def _read_loader(job: Job, share: float | None) -> tuple[Recorded, Columns | None]:
+def _read_loader(job: Job, share: float | None) -> tuple[EpochRecording, Columns | None]:
     """Record a DataLoader's batches, after splitting off the fraction `share` as a validation set."""
     loader = job.data
     validation_set = None
@@ -217,7 +217,7 @@ def _read_loader(job: Job, share: float | None) -> tuple[Recorded, Columns | Non
     return replace(recording, notes=(*notes, *recording.notes)), validation_set
 
 
-def _read_examples(job: Job, share: float | None) -> tuple[Recorded, Columns | None]:
+def _read_examples(job: Job, share: float | None) -> tuple[EpochRecording, Columns | None]:
     """Read a source once and split it. A Dataset with random augmentation is read again for each later epoch."""
     length = training_length(job)
     notes = list[str]()
@@ -258,10 +258,10 @@ def _read_examples(job: Job, share: float | None) -> tuple[Recorded, Columns | N
             notes.append(
                 f"the stream is read once; to draw anew in each epoch, wrap a DataLoader and {_VALIDATION_FIX}"
             )
-    return Recorded(train, None, tuple(notes)), validation_set
+    return EpochRecording(train, None, tuple(notes)), validation_set
 
 
-def share_of(validation: Any) -> float | None:
+def validation_fraction(validation: Any) -> float | None:
     """Return the validation fraction, or None if `validation` is a separate dataset."""
     if validation is None:
         return 0.0
@@ -304,9 +304,11 @@ def _column_names(setting: str, names: Any) -> Sequence[str] | None:
 def _encoding_notes(train: Columns) -> list[str]:
     notes = []
     if text_inputs := [repr(name) for name, labels in train.inputs.items() if labels]:
-        notes.append(f"the text values of {some_of(text_inputs)} reach the model as class indices, counted from 0")
+        notes.append(
+            f"the text values of {summarize_names(text_inputs)} reach the model as class indices, counted from 0"
+        )
     for name, labels in train.classes.items():
-        class_list = some_of([f"{label}={number}" for number, label in enumerate(labels)], 5)
+        class_list = summarize_names([f"{label}={number}" for number, label in enumerate(labels)], 5)
         notes.append(f"classes of {(train.target or name) if name == 'y' else name!r}: {class_list}")
     if train.size is not None:
         notes.append(f"images are resized and center-cropped to {train.size[0]} x {train.size[1]} pixels")

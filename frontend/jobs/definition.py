@@ -49,7 +49,7 @@ class Job:
     loss: Measure | Step | str | None = None
     """A PyTorch loss, its name in LOSSES, or a custom function of (output, target) or of (module, batch)."""
     metrics: Sequence[str | Measure] | str | None = None
-    """Names from METRICS and WHOLE_METRICS, or functions of (output, target). None chooses by the targets."""
+    """Names from METRICS and DATASET_METRICS, or functions of (output, target). None chooses by the targets."""
     validation: Any = HELD_OUT
     batch_size: int = _BATCH_SIZE  # If this is omitted, a DataLoader keeps its own batch size.
     drawn_epochs: int | None = None

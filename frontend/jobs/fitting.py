@@ -22,7 +22,7 @@ from ...executor.data.tensors import Array
 from ...executor.steps.layout import aligned_copy
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
-from ..datasets.targets import Aim, fit_targets, rows_where
+from ..datasets.targets import TargetKind, fit_targets, rows_where
 from .class_loss import class_loss_call
 from .loss import (
     binary_threshold,
@@ -35,7 +35,7 @@ from .loss import (
 )
 from .metrics import PERPLEXITY, Measure, for_binary_outputs, ignoring, resolve_metrics
 from .module import accepts_columns, input_conversion, main_output, output_of, output_shape
-from .parts import Parts
+from .parts import TupleBatch
 
 Step = Callable[[nn.Module, Mapping[str, Tensor]], Mapping[str, Tensor] | Tensor]
 """A function from a module and a batch of named columns to the loss, or to a dict of "loss" and metrics."""
@@ -43,7 +43,7 @@ _PROBE_ROWS = 8  # The number of examples used to probe which arguments a custom
 
 
 @dataclass(frozen=True, slots=True)
-class Fitted:
+class StepSetup:
     """The step to capture, the data with targets converted for it, and the metrics computed outside it."""
 
     step: Step
@@ -59,13 +59,13 @@ def tensors_of(columns: Mapping[str, Array], rows: slice) -> dict[str, Tensor]:
     return {name: aligned_copy(array[rows], torch.device("cpu")) for name, array in columns.items()}
 
 
-def fitted(
+def build_step(
     model: nn.Module,
     loss: Any,
     metrics: Sequence[str | Measure] | str | None,
     train: Columns,
     validation: Columns | None,
-) -> Fitted:
+) -> StepSetup:
     """Build the step to capture. Raises LocalError if the model, loss and data are incompatible."""
     loss = named_loss(loss)
     metric_list = [metrics] if isinstance(metrics, str) else metrics
@@ -87,13 +87,13 @@ def fitted(
         raise LocalError("are for losses that compare outputs with targets", field="metrics", fix=fix)
     step_loss = loss or model_loss
     if not train.as_tuple:
-        return Fitted(step_loss, train, validation, dict.fromkeys(map(str, metric_list or ())))
+        return StepSetup(step_loss, train, validation, dict.fromkeys(map(str, metric_list or ())))
 
     @wraps(step_loss)
     def step(module: nn.Module, batch: Mapping[str, Tensor]) -> Mapping[str, Tensor] | Tensor:
-        return step_loss(module, Parts(batch))
+        return step_loss(module, TupleBatch(batch))
 
-    return Fitted(step, train, validation, dict.fromkeys(map(str, metric_list or ())))
+    return StepSetup(step, train, validation, dict.fromkeys(map(str, metric_list or ())))
 
 
 def _missing_targets_error(columns: Columns) -> LocalError:
@@ -115,7 +115,7 @@ def model_loss(module: nn.Module, batch: Mapping[str, Tensor]) -> Tensor:
 
 def _fit_paired_loss(
     model: nn.Module, loss: Any, metric_list: Sequence[str | Measure] | None, train: Columns, validation: Columns | None
-) -> Fitted:
+) -> StepSetup:
     """Build the step for a loss that takes (output, target)."""
     batch = tensors_of(train, slice(_PROBE_ROWS))
     conversion = input_conversion(model, batch["x"], pixels=bool(train.pixels))
@@ -127,11 +127,11 @@ def _fit_paired_loss(
         _check_unambiguous_targets(train)
     match_output = is_torch_loss(loss) or loss is None or is_classification
     match_output = match_output or needs_reshaped_targets(loss, _output(model, conversion(batch["x"])), batch["y"])
-    aim: Aim = "classes" if is_classification else "numbers"
+    target_kind: TargetKind = "classes" if is_classification else "numbers"
     ignored = _ignored_target(loss, output) if is_classification else IGNORED
 
     def convert_targets(columns: Columns) -> Columns:
-        return fit_targets(columns, output, aim, ignored) if match_output else _with_float_targets(columns)
+        return fit_targets(columns, output, target_kind, ignored) if match_output else _with_float_targets(columns)
 
     train = convert_targets(train)
     validation = validation and convert_targets(validation)
@@ -157,7 +157,7 @@ def _fit_paired_loss(
             name: metric(prediction, target) for name, metric in measures.items()
         }
 
-    return Fitted(step, train, validation, whole_metrics, conversion.notes)
+    return StepSetup(step, train, validation, whole_metrics, conversion.notes)
 
 
 def _ignored_target(loss: Any, output: tuple[int, ...]) -> int:

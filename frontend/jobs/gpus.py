@@ -40,10 +40,10 @@ def split_plan(plan: BatchPlan, gpus: int) -> BatchPlan:
     """Split each planned batch into one micro-batch per GPU. Raises LocalError."""
     if (min_rows := min(shape[0][0] for shape in plan.shapes)) < gpus:
         message = f"has a batch of {min_rows}, which is too few examples for {gpus} GPUs"
-        raise LocalError(message, field="data", fix="take larger batches, drop_last=True, or fewer gpus")
+        raise LocalError(message, field="data", fix="use larger batches, drop_last=True, or fewer gpus")
     split = plan.split(gpus)
     if len(split.shapes) > SHAPES_MAX:
-        message = f"has micro-batches of {len(split.shapes)} shapes, and a training can have {SHAPES_MAX}"
+        message = f"has micro-batches of {len(split.shapes)} shapes, but a training job can have at most {SHAPES_MAX}"
         raise LocalError(message, field="data", fix=f"let the size of every batch be a multiple of {gpus}")
     return split
 

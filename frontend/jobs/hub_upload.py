@@ -1,4 +1,4 @@
-"""Uploads the weights of a gated model after all, once no node with access has taken the job."""
+"""Falls back to uploading a gated model's weights when no node with access to it takes the job."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from dataclasses import replace
 import numpy as np
 import torch
 from msgspec import UNSET
-from msgspec.structs import replace as altered
+from msgspec.structs import replace as replace_struct
 
 from ...common.screen import tell
 from ...common.text import size_text
@@ -37,32 +37,40 @@ def upload_instead(request: JobRequest, unsold_reasons: Collection[str]) -> JobR
 
 
 def with_weights_uploaded(request: JobRequest) -> JobRequest:
-    """The same training without hub files. The graph stays, and weights travel in their stored type.
-    Raises LocalError or TransientError."""
+    """Return the same training request with its Hub weights downloaded and attached as a blob.
+
+    The graph is unchanged. Raises LocalError or TransientError.
+    """
     order = request.order
     assert isinstance(order, TrainOrder)
-    absent = check_order(order, request.blobs).frozen.tensors
+    frozen_tensors = check_order(order, request.blobs).frozen.tensors
     check_upload_size(
-        sum(math.prod(one.held.shape) * min(SIZES[one.stored_dtype], SIZES[one.held.dtype]) for one in absent)
+        sum(
+            math.prod(tensor.held.shape) * min(SIZES[tensor.stored_dtype], SIZES[tensor.held.dtype])
+            for tensor in frozen_tensors
+        )
     )
     size = size_text(order.hub_bytes)
     repository = order.gated_files[0].repository
     tell([f"no node with access to {repository} took the job: downloading its {size} of weights, to upload them"])
     files = {file.cid: verified_file(file).data for file in order.hub_files}
     tensors = check_order(order, {**request.blobs, **files}).frozen.tensors
-    weights = spooled_tensors({one.held.name: _as_uploaded(one) for one in tensors})
-    order = altered(order, fixed=cid_of(weights), hub=UNSET)
+    weights = spooled_tensors({tensor.held.name: _as_uploaded(tensor) for tensor in tensors})
+    order = replace_struct(order, fixed=cid_of(weights), hub=UNSET)
     blobs = {cid: weights if cid == order.fixed else request.blobs[cid] for cid in order.blobs}
-    uploaded = replace(request, order=order, blobs=blobs, access_key=b"")
-    return uploaded.with_size(judged_bytes=judged_bytes(check_order(order, blobs)))
+    upload_request = replace(request, order=order, blobs=blobs, access_key=b"")
+    return upload_request.with_size(judged_bytes=judged_bytes(check_order(order, blobs)))
 
 
 def _as_uploaded(tensor: FrozenTensor) -> Array:
-    """Nodes widen an upload to float32, and convert it to no other type."""
+    """Return a tensor's values in the dtype to upload.
+
+    Nodes can only upcast an upload to float32, so any other conversion is done here.
+    """
     array = tensor.array
-    held = tensor.held
+    spec = tensor.held
     if array is None:
-        array = np.frombuffer(joined(tensor.parts), tensor.parts[0].dtype).reshape(held.shape)
-    if held.dtype in ("float32", tensor.stored_dtype):
+        array = np.frombuffer(joined(tensor.parts), tensor.parts[0].dtype).reshape(spec.shape)
+    if spec.dtype in ("float32", tensor.stored_dtype):
         return array
-    return array_of(shared_tensor(array).to(getattr(torch, held.dtype)))
+    return array_of(shared_tensor(array).to(getattr(torch, spec.dtype)))

@@ -28,7 +28,7 @@ from .data import TokenData, load_job_data, training_data
 from .data import load_named as load_named
 from .definition import Job as Job
 from .end_token import check_end_token
-from .fitting import Step, fitted, tensors_of
+from .fitting import Step, build_step, tensors_of
 from .loss import named_loss
 from .metrics import Measure
 from .model_notes import eval_mode_notes, warn_of_incomplete_adapter, warn_of_trainer_methods
@@ -49,7 +49,7 @@ class PreparedJob:
     step: Step
     train: Columns
     held_out: Columns | None
-    whole_metrics: Mapping[str, Measure | None]  # see `Fitted`
+    whole_metrics: Mapping[str, Measure | None]  # see `StepSetup`
     plan: BatchPlan | None = None
     notes: tuple[str, ...] = ()  # routine changes to the data, for the user
     preview: Preview | None = None  # One decoded example, if the data are conversations.
@@ -76,7 +76,7 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
     step = CapturedStep(job.model, named_loss(job.loss), paired=False)
     layers = few_layers(job.model) if is_objective(job.loss) else nullcontext()
     with layers, traceable(step), following_autocast(job.recipe.precision), untouched(step):
-        fit = fitted(job.model, job.loss, job.metrics, data.train, data.held_out)
+        fit = build_step(job.model, job.loss, job.metrics, data.train, data.held_out)
     train = fit.train
     validation = fit.held_out
     if fit.whole_metrics and validation is not None and stays_shapes_only(job.model):

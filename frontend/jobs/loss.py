@@ -20,11 +20,11 @@ from torch.nn.modules.module import register_module_forward_pre_hook
 
 from ...protocol.errors import LocalError
 from ..capture.placeholders import has_numbers
-from ..capture.reference_run import failed
+from ..capture.reference_run import user_code_error
 from ..capture.untouched import untouched
 from .metrics import Measure
 from .module import input_conversion, main_output, output_shape
-from .parts import Parts
+from .parts import TupleBatch
 
 LOSSES: Mapping[str, Measure] = {
     "cross_entropy": functional.cross_entropy,
@@ -119,12 +119,12 @@ def takes_output_and_target(loss: Any, module: nn.Module, x: Tensor, y: Tensor) 
         try:
             return isinstance(output, Tensor) and isinstance(loss(output, y), Tensor)
         except Exception as error:  # User code can raise anything.
-            if isinstance(output, Tensor) and not _is_step(loss, module, Parts(x=x, y=y)):
-                raise failed(error, module, {"output": output, "target": y}) from error
+            if isinstance(output, Tensor) and not _is_step(loss, module, TupleBatch(x=x, y=y)):
+                raise user_code_error(error, module, {"output": output, "target": y}) from error
             return False
 
 
-def _is_step(loss: Any, module: nn.Module, batch: Parts) -> bool:
+def _is_step(loss: Any, module: nn.Module, batch: TupleBatch) -> bool:
     """Return whether a loss takes (module, batch), judging by its parameter names or by a trial call."""
     if _has_names_of_a_step(loss):
         return True

@@ -66,7 +66,7 @@ def r2(output: Tensor, target: Tensor) -> Tensor:
 
 
 METRICS: Mapping[str, Measure] = {"accuracy": accuracy, "mae": mae}
-WHOLE_METRICS: Mapping[str, Measure] = {"f1": f1, "auc": auc, "r2": r2}
+DATASET_METRICS: Mapping[str, Measure] = {"f1": f1, "auc": auc, "r2": r2}
 PERPLEXITY = "perplexity"  # Derived from the validation loss, so it also works with custom losses.
 _FOR_CLASSES = ("accuracy", "f1", "auc", PERPLEXITY)
 
@@ -107,7 +107,7 @@ def resolve_metrics(
         if not isinstance(metric, str):
             batch_metrics[getattr(metric, "__name__", f"metric{len(batch_metrics)}")] = metric
             continue
-        names = (*METRICS, *WHOLE_METRICS, PERPLEXITY)
+        names = (*METRICS, *DATASET_METRICS, PERPLEXITY)
         if metric not in names:
             fix = f"one of {', '.join(names)}, or a function (output, target)"
             raise LocalError(f"{metric!r} is unknown", field="metrics", fix=fix)
@@ -119,5 +119,5 @@ def resolve_metrics(
         if metric in METRICS:
             batch_metrics[metric] = METRICS[metric]
         else:
-            dataset_metrics[metric] = WHOLE_METRICS.get(metric)
+            dataset_metrics[metric] = DATASET_METRICS.get(metric)
     return batch_metrics, dataset_metrics

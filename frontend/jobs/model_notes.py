@@ -11,7 +11,7 @@ from torch import nn
 from ...executor.program.document import decode_document
 from ..capture.capture import CapturedTraining, begin_training
 from ..capture.placeholders import Placeholder
-from ..capture.places import is_users
+from ..capture.places import is_user_file
 from ..capture.untouched import untouched
 from .definition import Job
 from .recipe import warn
@@ -56,7 +56,7 @@ def _depends_on_mode(module: nn.Module) -> bool:
     return (
         bool(getattr(module, "track_running_stats", False))
         or any("drop" in name and isinstance(value, float) and value > 0 for name, value in vars(module).items())
-        or (code is not None and is_users(code.co_filename) and "training" in code.co_names)
+        or (code is not None and is_user_file(code.co_filename) and "training" in code.co_names)
     )
 
 

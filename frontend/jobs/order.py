@@ -166,7 +166,11 @@ def request_of(order: TrainOrder, blobs: Mapping[str, bytes | memoryview], terms
     """
     terms = terms or JobTerms()
     if terms.patience is not None and order.validation is None:
-        raise LocalError("needs a validation set", field="patience", fix="give validation = 0.2, or no patience")
+        raise LocalError(
+            "needs a validation set, because it counts evaluations",
+            field="patience",
+            fix="give validation = 0.2, or no patience",
+        )
     checked_order = check_order(order, blobs)
     size = OrderSize(
         work_mflop=work_mflop(checked_order),

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from torch import Tensor
 
 
-class Parts(dict[str, Tensor]):
+class TupleBatch(dict[str, Tensor]):
     """A batch that unpacks and indexes like a tuple (`x, y = batch`), and also works as a dict (`batch["x"]`)."""
 
     def __iter__(self) -> Iterator[Tensor]:  # type: ignore[override]

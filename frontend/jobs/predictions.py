@@ -25,7 +25,7 @@ from ...scheduler.buyer.terms import JobTerms
 from ..capture.substitution import traceable
 from ..capture.use import capture_use
 from ..datasets.encoding import are_pixels, column_like, inputs_like
-from ..datasets.targets import side_by_side
+from ..datasets.targets import stack_columns
 from .data import load_job_data, load_like, load_named, text_options, training_encoding
 from .fitting import tensors_of
 from .hub_weights import access_key_of, frozen_sources
@@ -125,7 +125,7 @@ def _inputs(columns: Columns, train: Columns | None) -> Any:
         message = f"has text in column {next(iter(columns.classes))!r}, whose class indices only the training run knows"
         raise columns.refusal(message, "use run.predict(…), or give numbers")
     check_finite(columns)
-    return side_by_side(columns, list(columns))
+    return stack_columns(columns, list(columns))
 
 
 def _tensor(output: Any) -> Tensor:

@@ -85,7 +85,7 @@ class ArrowSource:
             locate = partial(self._row_of, name)
             if getattr(kinds[name], "ordered", False):
                 classes[name] = tuple(column_texts)
-            elif name in reading.categorical or not self._are_numbers(name, column_texts, reading.learnt):
+            elif name in reading.categorical or not self._are_numbers(name, column_texts, reading.target_column):
                 classes[name] = class_names(set(column_texts), name, self.source)
                 notes += spelling_note(name, column_texts, locate)
                 notes += [] if name in reading.categorical else date_note(name, column_texts)

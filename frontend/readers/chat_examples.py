@@ -27,7 +27,10 @@ def supervised_examples(record: ChatRecord, encoder: ChatEncoder, changes: Chang
     conversation = parse_conversation(record.value)
     changes.count(record, "conversation", conversation.unused_columns)
     changes.labels.add(conversation.label, [message["content"] for message in conversation.messages], record.place)
-    return [(example,) for example in truncated(encoded(conversation, record, encoder, changes), record, changes)]
+    return [
+        (example,)
+        for example in truncate_examples(encode_conversation(conversation, record, encoder, changes), record, changes)
+    ]
 
 
 def _text_windows(record: ChatRecord, encoder: ChatEncoder, changes: Changes) -> list[Example]:
@@ -45,7 +48,9 @@ def _text_windows(record: ChatRecord, encoder: ChatEncoder, changes: Changes) ->
     return [Example(window, window) for window in windows]
 
 
-def encoded(conversation: ChatTranscript, record: ChatRecord, encoder: ChatEncoder, changes: Changes) -> list[Example]:
+def encode_conversation(
+    conversation: ChatTranscript, record: ChatRecord, encoder: ChatEncoder, changes: Changes
+) -> list[Example]:
     """Tokenize a conversation with the chat template, and note what was changed. Raises ConversationError."""
     original, calls_converted = encoder.adapt_calls(conversation)
     conversation = encoder.without_repeats(original)
@@ -69,7 +74,7 @@ def encoded(conversation: ChatTranscript, record: ChatRecord, encoder: ChatEncod
     return examples
 
 
-def truncated(examples: list[Example], record: ChatRecord, changes: Changes) -> list[Example]:
+def truncate_examples(examples: list[Example], record: ChatRecord, changes: Changes) -> list[Example]:
     """Cut examples to the maximum length, and drop those left without labels. Raises ConversationError."""
     length = changes.length
     longest = max(len(example.tokens) for example in examples)

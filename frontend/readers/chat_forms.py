@@ -123,7 +123,7 @@ def parse_conversation(record: Any) -> ChatTranscript:
         for name in ("tools", "functions")
         for item in _parse_list(columns.pop(name, None), f": {name}")
     ]
-    arguments = decoded(columns.pop("chat_template_kwargs", None) or {})
+    arguments = decode_cell(columns.pop("chat_template_kwargs", None) or {})
     if not isinstance(arguments, Mapping):
         raise ConversationError(": chat_template_kwargs is not an object", 'write {"enable_thinking": false}')
     if documents := _parse_list(columns.pop("documents", None), ": documents"):
@@ -171,11 +171,11 @@ def _take_messages(columns: dict[str, Any]) -> tuple[list[Any], bool]:
 
 def as_messages(value: Any) -> list[Mapping[str, Any]] | None:
     """Parse a prompt or completion as messages. Returns None for plain text, including JSON of any other shape."""
-    value = decoded(value)
+    value = decode_cell(value)
     value = [value] if isinstance(value, Mapping) else value
     if not isinstance(value, list) or not value:
         return None
-    value = [decoded(item) for item in value]
+    value = [decode_cell(item) for item in value]
     is_message = (isinstance(item, Mapping) and role_of(item) in _ROLES and len(item) > 1 for item in value)
     return value if all(is_message) else None
 
@@ -193,7 +193,7 @@ def role_of(message: Mapping[str, Any]) -> str:
 
 def _parse_message(raw: Any, location: str) -> tuple[Message, bool]:
     """Normalize a message, and return it with whether it is trained. Unknown keys are passed to the template."""
-    raw = decoded(raw)
+    raw = decode_cell(raw)
     items = raw.items() if isinstance(raw, Mapping) else ()
     message = {str(key).lower(): value for key, value in items if value is not None}
     raw_role = role_of(message)
@@ -210,7 +210,7 @@ def _parse_message(raw: Any, location: str) -> tuple[Message, bool]:
     if "function_call" in message:
         calls.append(message.pop("function_call"))
     if raw_role == "function_call":
-        call_data = decoded(content)
+        call_data = decode_cell(content)
         content = None
         calls += call_data if isinstance(call_data, list) else [call_data]
     if calls and role != "assistant":
@@ -251,7 +251,7 @@ def _content_text(content: Any, location: str) -> str:
 
 
 def _parse_tool_call(raw: Any, location: str) -> dict[str, Any]:
-    call = decoded(raw)
+    call = decode_cell(raw)
     if isinstance(call, Mapping) and "function" not in call:
         function_fields = {key: value for key, value in call.items() if key not in ("id", "type")}
         call = {**{key: call[key] for key in ("id",) if key in call}, "type": "function", "function": function_fields}
@@ -261,13 +261,13 @@ def _parse_tool_call(raw: Any, location: str) -> dict[str, Any]:
     function = dict(function)
     arguments = function.pop("parameters", None) if "arguments" not in function else function["arguments"]
     arguments = {} if arguments in (None, "") else arguments
-    if not isinstance(decoded(arguments, python_literals=False), Mapping):
+    if not isinstance(decode_cell(arguments, python_literals=False), Mapping):
         raise ConversationError(f"{location} has a tool call whose arguments are not a JSON object", "correct them")
     return {**call, "function": {**function, "arguments": arguments}}
 
 
 def _parse_tool(raw: Any) -> dict[str, Any]:
-    tool = decoded(raw)
+    tool = decode_cell(raw)
     function = tool.get("function", tool) if isinstance(tool, Mapping) else None
     if not isinstance(function, Mapping) or not isinstance(function.get("name"), str):
         raise ConversationError(" has a tool without a name", 'write {"type": "function", "function": {"name": …}}')
@@ -277,13 +277,13 @@ def _parse_tool(raw: Any) -> dict[str, Any]:
 def _parse_list(value: Any, location: str) -> list[Any]:
     if value is None or (isinstance(value, str) and not value.strip()):
         return []
-    value = decoded(value)
+    value = decode_cell(value)
     if not isinstance(value, list | tuple):
         raise ConversationError(f"{location} is not a list", "write it as a JSON array")
     return list(value)
 
 
-def decoded(value: Any, *, python_literals: bool = True) -> Any:
+def decode_cell(value: Any, *, python_literals: bool = True) -> Any:
     """Parse a cell that holds a list or object as JSON, or as a Python literal from pandas. Keep any other value."""
     if not isinstance(value, str) or not value.lstrip().startswith(("[", "{")):
         return value

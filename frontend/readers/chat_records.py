@@ -16,7 +16,7 @@ from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
 from ..datasets.optional import import_arrow
 from .parts import part_of
-from .text import opened
+from .text import open_text
 
 JSON_SUFFIXES = (".jsonl", ".json", ".ndjson")
 TABLE_SUFFIXES = (".csv", ".tsv", ".parquet")
@@ -89,7 +89,7 @@ def _file_records(path: Path) -> Iterator[ChatRecord]:
 
 def _json_records(path: Path) -> Iterator[ChatRecord]:
     """Read JSON Lines. If the file starts with an array or an indented object, read it as one JSON document."""
-    with opened(path) as file:
+    with open_text(path) as file:
         first = True
         for number, line in enumerate(iter(lambda: file.readline(CHAT_RECORD_MAX_CHARS + 1), ""), 1):
             if not line.strip():
@@ -155,7 +155,7 @@ def _csv_records(path: Path) -> Iterator[ChatRecord]:
     previous_limit = csv.field_size_limit(CHAT_RECORD_MAX_CHARS)
     line = 1
     try:
-        with opened(path) as file:
+        with open_text(path) as file:
             header = ""
             while not header.strip(f"{_DELIMITERS} \r\n") or header.lower().startswith("sep="):
                 if not (header := file.readline(CHAT_RECORD_MAX_CHARS)):

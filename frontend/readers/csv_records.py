@@ -16,7 +16,7 @@ from ...executor.limits import COLUMNS_MAX, CSV_RECORD_MAX_CHARS, EXAMPLES_MAX
 from ...protocol.errors import LocalError
 from ..datasets.class_checks import HEADER_FIX, header_key, repeats_header
 from .labels import MISSING, PLAIN_NUMBER
-from .text import opened
+from .text import open_text
 
 _DELIMITERS = ",;\t|"
 _CELLS_MAX = 32_768  # The cells per piece. Larger pieces are slower, because they exceed the CPU cache.
@@ -154,7 +154,7 @@ class _BoundedLines:
 
 def _records(path: Path, delimiter: str) -> Iterator[tuple[int, list[str]]]:
     """Yield the line number and the cells of each non-empty record."""
-    with opened(path) as file:
+    with open_text(path) as file:
         lines = _BoundedLines(file)
         reader = csv.reader(lines, delimiter=delimiter, skipinitialspace=True)
         line = 1
@@ -180,7 +180,7 @@ def _clean(cells: Sequence[str]) -> Sequence[str]:
 
 def _find_delimiter(path: Path) -> str:
     """Return the delimiter that splits the first lines into equally many cells, or the one in Excel's `sep=` line."""
-    with opened(path) as file:
+    with open_text(path) as file:
         lines = [line for line in file.read(CSV_RECORD_MAX_CHARS).splitlines()[:100] if line.strip()]
     for line, following in pairwise([*lines, ""]):
         if line.startswith("sep=") and len(line.strip()) == 5:

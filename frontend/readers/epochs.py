@@ -44,7 +44,7 @@ class TrainingLength:
 
 
 @dataclass(frozen=True, slots=True)
-class Recorded:
+class EpochRecording:
     """The examples and the batch plan that a source produced over all epochs."""
 
     columns: Columns
@@ -70,12 +70,14 @@ def cost_note(columns: Columns, epochs: int) -> str:
     )
 
 
-def has_room(spool: Spool, rows: int) -> bool:
+def has_capacity(spool: Spool, rows: int) -> bool:
     """Return whether `rows` more examples fit within the limits of a dataset."""
     return spool.rows + rows <= EXAMPLES_MAX and (spool.rows + rows) * spool.row_bytes <= 0.9 * DATASET_MAX_BYTES
 
 
-def record_loader(loader: Any, length: TrainingLength, set_epoch: Iterable[Any] = (), rows_min: int = 1) -> Recorded:
+def record_loader(
+    loader: Any, length: TrainingLength, set_epoch: Iterable[Any] = (), rows_min: int = 1
+) -> EpochRecording:
     """Iterate `loader` as a training loop would, and record its batches.
 
     Before each epoch, `set_epoch()` is called on the objects in `set_epoch` that have it. A last batch with fewer than
@@ -91,7 +93,7 @@ def record_loader(loader: Any, length: TrainingLength, set_epoch: Iterable[Any] 
         store = _ExampleStore(loader, spool)
         epochs = 1
         growth = 0
-        while len(counts) < min(epochs, length.drawn_epochs or epochs) and has_room(spool, growth):
+        while len(counts) < min(epochs, length.drawn_epochs or epochs) and has_capacity(spool, growth):
             for listener in listeners:
                 listener(len(counts))
             epoch_start = len(shapes)
@@ -123,7 +125,7 @@ def record_loader(loader: Any, length: TrainingLength, set_epoch: Iterable[Any] 
     if store.varies and len(counts) > 1:
         notes[cost_note(columns, len(counts))] = None
     columns = replace(columns, notes=(*columns.notes, *repetition_note(len(counts), epochs)))
-    return Recorded(columns, plan, tuple(notes))
+    return EpochRecording(columns, plan, tuple(notes))
 
 
 def _batches_to_drop(

@@ -16,7 +16,7 @@ import numpy as np
 from ...executor.data.columns import Columns
 from ...executor.limits import EXAMPLES_MAX
 from ...protocol.errors import LocalError
-from ..datasets.notes import some_of
+from ..datasets.notes import summarize_names
 from .parts import part_of
 from .pictures import SUFFIXES, ImageReader, Size
 from .values import class_names
@@ -96,7 +96,7 @@ def folder_pieces(folder: Path, size: Size | None = None) -> Iterator[Columns]:
         validation = {}
     labels = class_names(set(train), "folders", source)
     if unseen := sorted(validation.keys() - train.keys()):
-        notes.append(f"the classes {some_of(unseen)} have images only in the validation set")
+        notes.append(f"the classes {summarize_names(unseen)} have images only in the validation set")
         labels += tuple(unseen)
     numbers = {label: number for number, label in enumerate(labels)}
     paths = [path for part in (train, validation) for images in part.values() for path in images]
@@ -106,7 +106,7 @@ def folder_pieces(folder: Path, size: Size | None = None) -> Iterator[Columns]:
     if len(paths) > EXAMPLES_MAX:
         raise LocalError(f"has {len(paths)} images", field=source, fix=f"at most {EXAMPLES_MAX}")
     if listing.skipped:
-        notes.append(f"left out as hidden, empty, linked twice or not an image: {some_of(listing.skipped)}")
+        notes.append(f"left out as hidden, empty, linked twice or not an image: {summarize_names(listing.skipped)}")
     reader = ImageReader(paths, source, size)
     train_count = sum(map(len, train.values()))
     for first in range(0, len(paths), reader.rows_per_piece):
@@ -133,4 +133,8 @@ def _split_folders(folder: Path) -> tuple[Path, Path | None, list[str]]:
     others = [f"{entry.name}/" for entry in folders if entry not in (train, validation)] + [
         entry.name for entry in loose_images
     ]
-    return train, validation, [f"{train.name}/ is the training set; left out: {some_of(others)}"] if others else []
+    return (
+        train,
+        validation,
+        [f"{train.name}/ is the training set; left out: {summarize_names(others)}"] if others else [],
+    )

@@ -18,7 +18,7 @@ from ...protocol.errors import LocalError
 from ..datasets.dataset import MANIFEST, Dataset
 from ..datasets.joining import join
 from ..datasets.notes import warn
-from ..datasets.targets import chosen
+from ..datasets.targets import select_columns
 from ..datasets.token_examples import TokenExamples
 from ..ipfs.uri import is_ipfs
 from .arrays import bunch_columns, columns_of, digits
@@ -36,8 +36,8 @@ from .tables import arrow_pieces, has_transform, hugging_face_pieces, pandas_pie
 from .text import text_pieces
 
 _FILE_READERS: dict[str, Callable[[Path, Reading], Iterator[Columns]]] = {
-    ".csv": lambda path, reading: csv_pieces(path, reading.keep, reading.categorical, reading.learnt),
-    ".tsv": lambda path, reading: csv_pieces(path, reading.keep, reading.categorical, reading.learnt),
+    ".csv": lambda path, reading: csv_pieces(path, reading.keep, reading.categorical, reading.target_column),
+    ".tsv": lambda path, reading: csv_pieces(path, reading.keep, reading.categorical, reading.target_column),
     ".parquet": parquet_pieces,
     ".npz": lambda path, _: npz_pieces(path),
     ".npy": lambda path, _: npy_pieces(path),
@@ -52,9 +52,9 @@ def load(source: Any, *, target: str | None = None, inputs: Sequence[str] | None
     data that is changed or omitted. Raises LocalError with the location in the source.
     """
     keep = [*inputs, *([target] if target else [])] if inputs is not None else None
-    columns = join(pieces(source, Reading(**{"keep": keep, "learnt": target, **options})), _source_name(source))
+    columns = join(pieces(source, Reading(**{"keep": keep, "target_column": target, **options})), _source_name(source))
     warn(columns.source, columns.notes)
-    return chosen(columns, target, inputs, options.get("categorical", ()))
+    return select_columns(columns, target, inputs, options.get("categorical", ()))
 
 
 def load_tokens(source: Any, tokenizer: Any, length: int, record_format: RecordFormat) -> TokenExamples | Columns:
@@ -161,6 +161,7 @@ def _path_pieces(source: str | Path, reading: Reading) -> Iterator[Columns]:
         return folder_pieces(path, reading.size)
     read = _FILE_READERS.get(path.suffix.lower())
     if read is None:
-        fix = f"digits, ipfs://CID, a folder of images, or a file that ends with {', '.join(_FILE_READERS)}, .jsonl, .json"
+        suffixes = ", ".join(_FILE_READERS)
+        fix = f"digits, ipfs://CID, a folder of images, or a file that ends with {suffixes}, .jsonl, .json"
         raise LocalError("is not a dataset", field=str(source)[:80] or "data", fix=fix)
     return read(path, reading)

@@ -25,7 +25,7 @@ from ...executor.data.tensors import Array
 from ...executor.limits import COLUMNS_MAX, DATASET_MAX_BYTES, EXAMPLE_MAX_BYTES, EXAMPLES_MAX, PIECE_MAX_BYTES
 from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
-from ..datasets.notes import some_of
+from ..datasets.notes import summarize_names
 from .arrays import columns_of
 from .parts import part_of
 
@@ -105,7 +105,7 @@ def _find_splits(members: list[str], source: str) -> tuple[dict[str, dict[str, s
         if len(splits) > 2
         else []
     )
-    notes = (f"the test set is left out: {some_of(unused)}",) if unused else ()
+    notes = (f"the test set is left out: {summarize_names(unused)}",) if unused else ()
     return {"train": train} | ({"validation": {name: validation[name] for name in train}} if validation else {}), notes
 
 

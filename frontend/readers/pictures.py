@@ -48,7 +48,7 @@ class ImageReader:
         self._channels = 1
         first = None
         for file in files:
-            with opened(file, source) as image:
+            with open_image(file, source) as image:
                 if image.mode in _HIGH_DEPTH_MODES:
                     fix = "convert images to 8 bits per channel"
                     raise LocalError(f"{_display_name(file)} has more than 8 bits per channel", field=source, fix=fix)
@@ -79,7 +79,7 @@ class ImageReader:
     def _pixels(self, file: Path | bytes) -> Array:
         from PIL import ImageOps
 
-        with opened(file, self._source) as image:
+        with open_image(file, self._source) as image:
             try:
                 if image.getexif().get(_ORIENTATION, 1) in range(2, 9):
                     self._changes.setdefault(
@@ -124,7 +124,7 @@ def _shape(image: Image) -> tuple[int, int]:
     return (image.width, image.height) if is_rotated else (image.height, image.width)
 
 
-def opened(file: Path | bytes, source: str) -> Image:
+def open_image(file: Path | bytes, source: str) -> Image:
     """Open an image, reading only its header. Decompression bombs raise LocalError."""
     try:
         from PIL import Image

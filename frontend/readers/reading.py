@@ -26,4 +26,4 @@ class Reading:
     pad_to_length: bool = True  # otherwise conversations are padded to the longest one
     record_format: RecordFormat | None = None  # None for conversations and plain texts
     categorical: Sequence[str] = ()  # columns of a table that hold class names, even if those look like numbers
-    learnt: str | None = None  # The name of the target column, if it is known.
+    target_column: str | None = None  # The name of the target column, if it is known.

@@ -13,7 +13,7 @@ from ...executor.data.plan import shuffled_plan
 from ...executor.data.scratch import in_pieces
 from ...executor.data.tensors import Array
 from ..datasets.joining import open_spool
-from .epochs import Recorded, TrainingLength, cost_note, has_room, repetition_note
+from .epochs import EpochRecording, TrainingLength, cost_note, has_capacity, repetition_note
 from .examples import example_pieces
 
 _PROBE_ROWS = 64  # examples that are read a second time
@@ -39,14 +39,14 @@ def differs_when_read_again(dataset: Any, first: Columns) -> bool:
 
 def record_dataset(
     dataset: Any, first: Columns, rows: Array, length: TrainingLength, batch_size: int, seed: int
-) -> Recorded:
+) -> EpochRecording:
     """Read the examples `rows` once per epoch, and shuffle them as nodes would. `first` holds epoch 0."""
     epochs = length.epochs_for(len(rows) // batch_size)
     sampled_epochs = 1
     with open_spool(first.source) as spool:
         for piece in in_pieces(max(first.values(), key=lambda column: column.nbytes)):
             spool.add(first.take(piece))
-        while sampled_epochs < min(epochs, length.drawn_epochs or epochs) and has_room(spool, len(rows)):
+        while sampled_epochs < min(epochs, length.drawn_epochs or epochs) and has_capacity(spool, len(rows)):
             if hasattr(dataset, "set_epoch"):
                 dataset.set_epoch(sampled_epochs)
             for sample in example_pieces(dataset[int(row)] for row in rows):
@@ -56,6 +56,6 @@ def record_dataset(
             spool.columns(), places=np.tile(rows + 1, sampled_epochs), notes=repetition_note(sampled_epochs, epochs)
         )
     if sampled_epochs == 1:
-        return Recorded(columns, None)
+        return EpochRecording(columns, None)
     plan = shuffled_plan(columns, batch_size, sampled_epochs, seed, copies=sampled_epochs)
-    return Recorded(columns, plan, (cost_note(columns, sampled_epochs),))
+    return EpochRecording(columns, plan, (cost_note(columns, sampled_epochs),))

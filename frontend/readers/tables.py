@@ -12,7 +12,7 @@ from ...executor.data.columns import Columns
 from ...executor.limits import PIECE_MAX_BYTES
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
-from ..datasets.notes import some_of
+from ..datasets.notes import summarize_names
 from ..datasets.optional import import_arrow
 from .arrow import ArrowSource
 from .examples import example_pieces
@@ -95,7 +95,7 @@ def splits_of(splits: Mapping[str, Any]) -> tuple[Any, Any, tuple[str, ...]]:
     train = names["train"]
     validation = names.get("validation", names.get("test"))
     others = [repr(str(name)) for name in splits if name not in (train, validation)]
-    notes = (f"the split {str(train)!r} is the training set; left out: {some_of(others)}",) if others else ()
+    notes = (f"the split {str(train)!r} is the training set; left out: {summarize_names(others)}",) if others else ()
     return splits[train], None if validation is None else splits[validation], notes
 
 

@@ -27,7 +27,7 @@ _BOM_ENCODINGS = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", c
 
 def text_pieces(path: Path, window: int = WINDOW) -> Iterator[Columns]:
     """Yield `x` and `y` as int64 arrays of shape (count, window)."""
-    with opened(path) as file:
+    with open_text(path) as file:
         text = file.read(TEXT_MAX_BYTES + 1)
     data = text.encode()
     if len(data) > TEXT_MAX_BYTES:
@@ -45,7 +45,7 @@ def text_pieces(path: Path, window: int = WINDOW) -> Iterator[Columns]:
 
 
 @contextmanager
-def opened(path: Path) -> Iterator[TextIO]:
+def open_text(path: Path) -> Iterator[TextIO]:
     """Open a text file without translating line endings. Read errors become a LocalError that names the file."""
     try:
         with path.open("rb") as file:

@@ -13,13 +13,13 @@ from torch.nn import functional
 
 from ...datasets.class_checks import NOT_AVAILABLE
 from ...jobs.class_loss import ITEMS
-from ...readers.chat_examples import Changes, Examples, encoded, truncated
+from ...readers.chat_examples import Changes, Examples, encode_conversation, truncate_examples
 from ...readers.chat_forms import (
     MESSAGE_COLUMNS,
     ConversationError,
     as_messages,
     columns_of,
-    decoded,
+    decode_cell,
     parse_conversation,
     role_of,
 )
@@ -95,10 +95,10 @@ def _encode_pair(record: ChatRecord, encoder: ChatEncoder, changes: Changes) -> 
             changes.add(_NO_ANSWER, record, answer.strip() in NOT_AVAILABLE)
             examples.append(encoder.plain(prompt, answer))
         else:
-            examples += encoded(conversation, record, encoder, changes)
+            examples += encode_conversation(conversation, record, encoder, changes)
     if len(examples) != 2:
         raise ConversationError(": the chat template rewrites earlier turns of an answer", "give answers of one turn")
-    examples = truncated(_align_label_starts(examples), record, changes)
+    examples = truncate_examples(_align_label_starts(examples), record, changes)
     equal = len(examples) == 2 and examples[0].tokens == examples[1].tokens
     changes.add(_EQUAL, record, equal)
     return [tuple(examples)] if len(examples) == 2 and not equal else []
@@ -128,7 +128,7 @@ def _split(columns: dict[str, Any]) -> tuple[dict[str, Any], list[Any]]:
     answers = [columns.pop(name) for name in answer_columns[0]]
     if others := [name for name in (*_OTHER_ANSWERS, *answer_columns[-1]) if columns.get(name)]:
         raise ConversationError(f" is ambiguous: it has {answer_columns[0][0]} and {others[0]}", "remove one of them")
-    if isinstance(nested := decoded(columns.get("input")), Mapping) and "messages" in nested:  # OpenAI's
+    if isinstance(nested := decode_cell(columns.get("input")), Mapping) and "messages" in nested:  # OpenAI's
         del columns["input"]
         columns |= {key: value for key, value in nested.items() if value is not None and key != "parallel_tool_calls"}
     chosen, rejected = map(as_messages, answers)

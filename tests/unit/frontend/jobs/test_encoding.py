@@ -149,7 +149,7 @@ def test_a_dark_picture_is_scaled_as_in_training_and_scaled_twice_never() -> Non
     pictures, y = np.full((10, 8, 8), 200, np.uint8), np.arange(10) % 2
     train = data_of((pictures, y)).train
     model = nn.Sequential(nn.Flatten(), nn.Linear(64, 2))
-    assert model_inputs(model, load_like(pictures // 200, train, with_target=False), train).seen.divisor == 255
+    assert model_inputs(model, load_like(pictures // 200, train, with_target=False), train).conversion.divisor == 255
     with pytest.raises(LocalError, match="float32, and the training data of uint8"):
         data_of((pictures, y), validation=(pictures / 255, y))
 

@@ -12,7 +12,7 @@ import torch
 from torch import Tensor, nn
 from torch.nn import functional
 
-from cyxnode.frontend.jobs.fitting import fitted, tensors_of
+from cyxnode.frontend.jobs.fitting import build_step, tensors_of
 from cyxnode.frontend.readers.load import load
 from cyxnode.protocol.errors import LocalError
 
@@ -26,7 +26,7 @@ def step_of(outputs: int, data: Any, loss: Any = None, metrics: Any = None, mode
     """The first loss, metrics, and the columns."""
     torch.manual_seed(0)
     model = model or nn.Sequential(nn.Linear(4, outputs))
-    found = fitted(model, loss, metrics, load(data), None)
+    found = build_step(model, loss, metrics, load(data), None)
     batch = tensors_of(found.train, slice(None))
     said = found.step(model, batch)
     return float((said if isinstance(said, Tensor) else said["loss"]).detach()), said, batch

@@ -11,7 +11,7 @@ from cyxnode.client.requester.result import Result
 from cyxnode.client.training.run import Run
 from cyxnode.executor.data.tensors import write_tensors
 from cyxnode.frontend.capture.placeholders import Placeholder
-from cyxnode.frontend.jobs.hub_model import _downloaded
+from cyxnode.frontend.jobs.hub_model import _download
 from cyxnode.frontend.jobs.job import prepare
 from cyxnode.frontend.jobs.settings import job_of
 from cyxnode.protocol.errors import LocalError
@@ -48,7 +48,7 @@ def publish(hub, kind="LlamaForCausalLM", settings=SMALL, stored=torch.float32, 
 
 def tensors_of(model):
     named = (*model.named_parameters(remove_duplicate=False), *model.named_buffers(remove_duplicate=False))
-    return {name: _downloaded(one.source).to(one.dtype) if isinstance(one, Placeholder) else one for name, one in named}
+    return {name: _download(one.source).to(one.dtype) if isinstance(one, Placeholder) else one for name, one in named}
 
 
 def assert_alike(kind="AutoModelForCausalLM", **arguments):

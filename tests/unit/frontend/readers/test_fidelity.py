@@ -57,7 +57,7 @@ ROWS = st.tuples(
 def test_every_row_is_the_sources_own(tmp_path_factory, kind: str, rows, piece: int) -> None:
     frame = pandas.DataFrame(rows, columns=["real", "whole", "name"], index=np.arange(len(rows))[::-1] ** 2)
     with pytest.MonkeyPatch.context() as patch:
-        for module, limit in ((tables, "_ROWS_MAX"), (parquet, "_ROWS_MAX"), (examples, "_TOGETHER")):
+        for module, limit in ((tables, "_ROWS_MAX"), (parquet, "_ROWS_MAX"), (examples, "_PIECE_EXAMPLES")):
             patch.setattr(module, limit, piece)
         patch.setattr(csv_records, "_CELLS_MAX", 4 * piece)
         patch.setattr(npz, "PIECE_MAX_BYTES", 50 * piece)
