@@ -13,6 +13,7 @@ from cyxnode.executor.steps.batches import TrainingBatches
 from cyxnode.executor.steps.order import check_order
 from cyxnode.frontend.jobs.job import Job, prepare
 from cyxnode.frontend.jobs.order import Recipe
+from cyxnode.frontend.jobs.settings import job_and_rest
 from training_orders import finished
 
 RATE = 0.1
@@ -23,6 +24,11 @@ def job_of(model, data, **named) -> Job:
     named = {"optimizer": "sgd", "learning_rate": RATE, **named}
     recipe = {one.name: named.pop(one.name) for one in fields(Recipe) if one.name in named}
     return Job(model=model, data=data, recipe=Recipe(**recipe), **named)
+
+
+def job_from_settings(settings) -> Job:
+    """Build a job from fields of `Job` and `Recipe` and their aliases."""
+    return job_and_rest(settings, ())[0]
 
 
 def prepared(model, data, **named):

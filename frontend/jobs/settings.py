@@ -30,11 +30,6 @@ def only_given(**arguments: Any) -> dict[str, Any]:
     return {name: value for name, value in arguments.items() if not isinstance(value, _Default)}
 
 
-def job_of(options: Mapping[str, Any]) -> Job:
-    """Build a job from fields of `Job` and `Recipe` and their aliases. Raises LocalError."""
-    return job_and_rest(options, ())[0]
-
-
 def job_and_rest(
     options: Mapping[str, Any], others: Collection[str], place: str = "the call"
 ) -> tuple[Job, dict[str, Any]]:

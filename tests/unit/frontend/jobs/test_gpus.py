@@ -13,8 +13,8 @@ from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
 from cyxnode.frontend.jobs.job import prepare
 from cyxnode.frontend.jobs.job_file import read_job
-from cyxnode.frontend.jobs.settings import job_of
 from cyxnode.protocol.errors import LocalError
+from data_jobs import job_from_settings
 from judged_orders import claim_of, drive, shown_by, train
 from training_orders import CPU, finished
 
@@ -27,7 +27,7 @@ def prepared(**settings):
     torch.manual_seed(1)
     model = nn.Sequential(nn.Linear(5, 8), nn.Tanh(), nn.Linear(8, 3))
     usual = {"data": (X, Y), "optimizer": "sgd", "learning_rate": 0.1, "epochs": 2, "validation": 0}
-    return prepare(job_of({"model": model, "loss": nn.CrossEntropyLoss(), **usual, **settings}))
+    return prepare(job_from_settings({"model": model, "loss": nn.CrossEntropyLoss(), **usual, **settings}))
 
 
 def weights(**settings):

@@ -13,8 +13,8 @@ from cyxnode.executor.data.tensors import write_tensors
 from cyxnode.frontend.capture.placeholders import Placeholder
 from cyxnode.frontend.jobs.hub_model import _download
 from cyxnode.frontend.jobs.job import prepare
-from cyxnode.frontend.jobs.settings import job_of
 from cyxnode.protocol.errors import LocalError
+from data_jobs import job_from_settings
 from hub_server import COMMIT, serving, use_hub
 
 peft, transformers = pytest.importorskip("peft"), pytest.importorskip("transformers")
@@ -137,7 +137,7 @@ def test_a_family_is_read_as_by_from_pretrained(hub, kind, settings, dtype):
 
 def prepared(model, **columns):
     data = {"input_ids": TOKENS, "labels": TOKENS} | columns
-    return prepare(job_of({"model": model, "data": data, "validation": 0}))
+    return prepare(job_from_settings({"model": model, "data": data, "validation": 0}))
 
 
 def test_an_adapter_of_hub_embeddings_is_saved_as_the_warning_says_and_names_the_commit(hub, tmp_path):
@@ -170,4 +170,4 @@ def test_statistics_that_peft_would_lose_are_named():
     base = torch.nn.Sequential(torch.nn.Linear(6, 4), torch.nn.BatchNorm1d(4))
     model = peft.get_peft_model(base, peft.LoraConfig(target_modules=["0"]))
     with pytest.warns(UserWarning, match=r"changes .*running_mean.* which PEFT does not save"):
-        prepare(job_of({"model": model, "data": (TOKENS.float(), torch.arange(2)), "validation": 0}))
+        prepare(job_from_settings({"model": model, "data": (TOKENS.float(), torch.arange(2)), "validation": 0}))

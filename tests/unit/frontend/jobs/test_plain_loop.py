@@ -23,9 +23,9 @@ from cyxnode.executor.steps.order import check_order
 from cyxnode.frontend.jobs.job import prepare
 from cyxnode.frontend.jobs.module import load_weights
 from cyxnode.frontend.jobs.order import Recipe, order_of
-from cyxnode.frontend.jobs.settings import job_of
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import LocalError
+from data_jobs import job_from_settings
 from judged_orders import claim_of, drive, shown_by, train
 from training_orders import CPU, finished
 
@@ -42,7 +42,7 @@ def network():
 
 
 def ordered(model, data=(X, Y), **names):
-    prepared = prepare(job_of({"model": model, "data": data, "validation": 0, "batch_size": 6, **names}))
+    prepared = prepare(job_from_settings({"model": model, "data": data, "validation": 0, "batch_size": 6, **names}))
     return check_order(prepared.order, prepared.blobs)
 
 
@@ -77,7 +77,7 @@ def assert_same(weights, model):
 @cache
 def captured_once():
     model = network()
-    return model, prepare(job_of({"model": model, "data": (X, Y), "validation": 0, "batch_size": 6}))
+    return model, prepare(job_from_settings({"model": model, "data": (X, Y), "validation": 0, "batch_size": 6}))
 
 
 def numbers(*values):
@@ -148,7 +148,7 @@ def test_a_loader_with_a_short_last_batch(interval):
     model = network()
     scheduler = lr_scheduler.StepLR(optimizer := optim.AdamW(model.parameters(), 0.05), 1, 0.8)
     names = {"scheduler": scheduler, "scheduler_interval": interval, "max_steps": 10}
-    prepared = prepare(job_of({"model": model, "data": loader, "validation": 0, **names}))
+    prepared = prepare(job_from_settings({"model": model, "data": loader, "validation": 0, **names}))
     weights = trained(check_order(prepared.order, prepared.blobs))
     for step, (x, y) in enumerate([*loader, *loader, *loader][:10], 1):
         optimizer.zero_grad()
@@ -193,7 +193,7 @@ def test_the_schedules_of_trainer(kind, warmup):
     get_scheduler = pytest.importorskip("transformers").get_scheduler
     sent, prepared = captured_once()
     names = {"num_train_epochs": 3.0, "adam_beta2": 0.95, "adam_epsilon": 1e-6, "max_grad_norm": 0.2, "lr": 0.05}
-    recipe = job_of({"model": sent, "data": None, "lr_scheduler_type": kind, **names, **warmup}).recipe
+    recipe = job_from_settings({"model": sent, "data": None, "lr_scheduler_type": kind, **names, **warmup}).recipe
     checked, model = check_order(*order_of(prepared.captured, prepared.train, None, recipe)), network()
     optimizer = optim.AdamW(model.parameters(), 0.05, (0.9, 0.95), 1e-6, weight_decay=0)
     loop(checked, model, optimizer, get_scheduler(kind, optimizer, 3, STEPS), clip=0.2)
@@ -290,7 +290,9 @@ def test_the_parameters_of_a_loss_are_trained_if_the_optimizer_has_them(tmp_path
     with pytest.warns(UserWarning, match="parameter scale is not trained"):
         assert trained(ordered(model, loss=loss)).keys() == model.state_dict().keys()
     optimizer = optim.Adam([{"params": model.parameters()}, {"params": loss.parameters(), "lr": 0.1}])
-    prepared = prepare(job_of({"model": model, "data": (X, Y), "batch_size": 6, "loss": loss, "optimizer": optimizer}))
+    prepared = prepare(
+        job_from_settings({"model": model, "data": (X, Y), "batch_size": 6, "loss": loss, "optimizer": optimizer})
+    )
     weights = bytes(finished(checked := check_order(prepared.order, prepared.blobs))[2].weights)
     loop(checked, model, optimizer, loss=loss)
     expected = copy.deepcopy((model.state_dict(), loss.state_dict()))

@@ -10,8 +10,9 @@ import cyxnode
 from cyxnode.frontend.jobs.aliases import SYNONYMS, UNSUPPORTED
 from cyxnode.frontend.jobs.job import prepare
 from cyxnode.frontend.jobs.job_file import read_job
-from cyxnode.frontend.jobs.settings import JOB_NAMES, RECIPE_NAMES, job_of
+from cyxnode.frontend.jobs.settings import JOB_NAMES, RECIPE_NAMES
 from cyxnode.protocol.errors import LocalError
+from data_jobs import job_from_settings
 
 HEAD = "import torch, cyxnode\nfrom torch import nn, optim\nmodel, data = nn.Linear(4, 1), None\n"
 SGD = "optimizer = optim.SGD(model.parameters(), lr=LR / 2)"
@@ -132,7 +133,7 @@ def test_advice_and_aliases_name_settings_that_exist():
     for advice in UNSUPPORTED.values():
         for name in re.findall(r"give (\w+)=", advice):
             assert name in JOB_NAMES | RECIPE_NAMES | SYNONYMS.keys()
-    assert job_of({"model": 1, "train_dataset": 2}).data == 2
+    assert job_from_settings({"model": 1, "train_dataset": 2}).data == 2
 
 
 @pytest.mark.parametrize("blocks", [1, 2])

@@ -15,9 +15,9 @@ from cyxnode.executor.steps.order import check_order
 from cyxnode.frontend.jobs.job import prepare
 from cyxnode.frontend.jobs.job_file import read_job, read_trained_job
 from cyxnode.frontend.jobs.predictions import read_predictions
-from cyxnode.frontend.jobs.settings import job_of
 from cyxnode.frontend.request import read_training
 from cyxnode.protocol.errors import LocalError
+from data_jobs import job_from_settings
 from training_orders import finished
 
 X, Y = torch.linspace(-1, 1, 32).reshape(8, 4).sin(), torch.arange(8) % 2
@@ -25,7 +25,7 @@ X, Y = torch.linspace(-1, 1, 32).reshape(8, 4).sin(), torch.arange(8) % 2
 
 def prepared(model, data=(X, Y), **names):
     settings = {"validation": 0, "optimizer": "sgd", "lr": 0.1, "epochs": 3} | names
-    return prepare(job_of({"model": model, "data": data, **settings}))
+    return prepare(job_from_settings({"model": model, "data": data, **settings}))
 
 
 def weights_of(ready):
