@@ -142,7 +142,7 @@ async def test_a_batch_goes_on_in_the_next_life_of_the_gateway(tmp_path: Path, a
         ),
         (requests(chat("a")) + b"\n" + requests(chat("b")), "custom_id"),
         (requests(chat("a", stream=True)), "line 1: asks for streaming"),
-        (requests({"input": "a"}, url="/v1/embeddings"), "line 1: is for /v1/embeddings"),
+        (requests({"input": "a"}, url="/v1/embeddings"), "line 1: has the url /v1/embeddings"),
     ],
 )
 async def test_what_is_no_batch_is_refused(

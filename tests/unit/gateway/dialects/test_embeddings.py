@@ -40,7 +40,7 @@ async def test_openais_client(here: Gateway, autojump_clock: MockClock) -> None:
             r"input\[1\]: is empty": {"input": ["a", ""]},
             f"input: has 0 texts .fix: from 1 to {TEXTS_MAX}": {"input": []},
             "check_embedding_ctx_length": {"input": [[1, 2]]},
-            "dimensions: are 3, but embeddings of vectors have 8": {"dimensions": 3},
+            "dimensions: is 3, but embeddings of vectors have 8": {"dimensions": 3},
             "sim is a text generation model, not an embedding model .fix: choose a model that is served: vectors": {
                 "model": "sim"
             },
