@@ -64,10 +64,17 @@ def compile_mock() -> None:
     """The mock replaces the CUDA runtime too, because NVIDIA's calls undocumented tables of the driver."""
     headers = sorted(HERE.glob("*.h"))
     includes = [
-        f"-I{folder}" for folder in (PACKAGES / "nvidia/cu13/include", PACKAGES / "nvidia/cudnn/include", KERNELS)
+        f"-I{folder}"
+        for folder in (PACKAGES / "nvidia/cu13/include", PACKAGES / "nvidia/cudnn/include", KERNELS, HERE.parent)
     ]
     sources = sorted(HERE.glob("driver/*.cpp"))
-    inputs = [*sources, *headers, *sorted(HERE.glob("driver/*.h")), KERNELS / "host.cpp", KERNELS / "kernels.cu"]
+    inputs = [
+        *sources,
+        *headers,
+        *sorted(HERE.glob("driver/*.h")),
+        HERE.parent / "host_kernels.cpp",
+        KERNELS / "kernels.cu",
+    ]
     compile_library("libcuda.so.1", ["-O2", "-Wl,-Bsymbolic", *includes, *sources], inputs)
     # only a name for pynvml to open: its functions are in the driver
     nvml = ["-x", "c++", os.devnull, "-x", "none", "-Wl,--no-as-needed", TARGET / "libcuda.so.1"]

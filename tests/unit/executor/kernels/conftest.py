@@ -2,7 +2,7 @@ import pytest
 import torch
 
 from cyxnode.executor.kernels.device import DeviceKernels
-from cyxnode.executor.kernels.host import HostLauncher
+from host_kernels import HostLauncher
 
 
 @pytest.fixture

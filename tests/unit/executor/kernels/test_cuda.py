@@ -14,8 +14,9 @@ import pytest
 import torch
 from elftools.elf.elffile import ELFFile
 
+import host_kernels
 from cyxnode.executor.device.failures import device_failure
-from cyxnode.executor.kernels import cuda, device, host
+from cyxnode.executor.kernels import cuda, device
 from cyxnode.executor.kernels.cuda import CudaLauncher
 from cyxnode.executor.kernels.launcher import SOURCE, THREADS, KernelError
 from cyxnode.executor.kernels.nvrtc import Nvrtc
@@ -33,8 +34,8 @@ def compiled(architecture):
 @pytest.fixture(scope="module")
 def driver(tmp_path_factory):
     library, source = tmp_path_factory.mktemp("driver") / "libcuda.so.1", Path(__file__).with_name("fake_driver.cpp")
-    command = [*host.compiler(), "-std=c++17", "-shared", "-fPIC", "-I/usr/local/cuda/include"]
-    subprocess.run([*command, source, host.build(), "-o", library], check=True)
+    command = [*host_kernels.compiler(), "-std=c++17", "-shared", "-fPIC", "-I/usr/local/cuda/include"]
+    subprocess.run([*command, source, host_kernels.build(), "-o", library], check=True)
     return str(library)
 
 

@@ -6,10 +6,10 @@ import torch
 import mock_cuda
 from cyxnode.executor.judging.perturbation import Noise, PerturbedOperands
 from cyxnode.executor.kernels import registry
-from cyxnode.executor.kernels.host import HostLauncher
 from cyxnode.executor.kernels.launcher import KernelError
 from cyxnode.executor.kernels.registry import fallback_reason, kernels_for
 from cyxnode.executor.program.draws import RandomStream
+from host_kernels import HostLauncher
 
 
 def draw_all(device):

@@ -12,12 +12,12 @@ from typing import Any, TypeVar
 import torch
 import trio
 
-from ...protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated
-from ..device.class_digest import class_digest
-from ..device.description import describe
-from ..device.determinism import DeviceChoice, choose_device, pin_torch
-from ..text import generation
-from ..text.model import ModelFiles
+from cyxnode.executor.device.class_digest import class_digest
+from cyxnode.executor.device.description import describe
+from cyxnode.executor.device.determinism import DeviceChoice, choose_device, pin_torch
+from cyxnode.executor.text import generation
+from cyxnode.executor.text.model import ModelFiles
+from cyxnode.protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated
 
 T = TypeVar("T")
 

@@ -17,9 +17,9 @@ from pathlib import Path
 
 from torch import Tensor
 
-from .launcher import SOURCE, THREADS, KernelError
+from cyxnode.executor.kernels.launcher import SOURCE, THREADS, KernelError
 
-HARNESS = SOURCE.with_name("host.cpp")
+HARNESS = Path(__file__).with_suffix(".cpp")
 FLAGS = ("-std=c++20", "-O2", "-shared", "-fPIC", "-fno-strict-aliasing", "-Werror=return-type")
 COMPILE_TIMEOUT_S = 900  # ziglang first builds its C++ library
 _FAILURES = {1: "no such kernel", 2: "invalid grid or arguments", 3: "some threads of a block skipped a barrier"}
@@ -57,11 +57,11 @@ def compiler() -> list[str]:
 def build() -> Path:
     """The shared library, compiled once for each version of the sources and kept beside their bytecode."""
     version = sha256(SOURCE.read_bytes() + HARNESS.read_bytes() + " ".join(FLAGS).encode()).hexdigest()[:16]
-    library = SOURCE.with_name("__pycache__") / f"host-{version}.so"
+    library = HARNESS.with_name("__pycache__") / f"host-{version}.so"
     if library.exists():
         return library
     partial = library.with_suffix(f".{os.getpid()}.tmp")
-    command = [*compiler(), *FLAGS, str(HARNESS), "-o", str(partial)]
+    command = [*compiler(), *FLAGS, f"-I{SOURCE.parent}", str(HARNESS), "-o", str(partial)]
     try:
         library.parent.mkdir(exist_ok=True)
         done = subprocess.run(command, capture_output=True, text=True, timeout=COMPILE_TIMEOUT_S)
