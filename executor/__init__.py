@@ -1,1 +1,5 @@
-"""Runs computations: the Runner, Inference and Models ports. All code is in the subpackages."""
+"""Runs training, prediction and inference jobs, and verifies other nodes' results.
+
+This package implements the `Compute` and `Models` ports. Start at `compute.py`, which routes each order to a device
+slot or to a served language model.
+"""

@@ -1,4 +1,4 @@
-"""The port Compute as a node has it: programs in worker processes, and the language models in its registry."""
+"""A node's implementation of the `Compute` port."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ from .slot_set import SlotSet
 
 
 class NodeCompute:
-    """`models` is None for who serves none."""
+    """Routes captured graphs to device slots, and inference orders to language models.
+
+    `models` is None on a node that serves no language model.
+    """
 
     def __init__(self, slots: SlotSet, models: Models | None) -> None:
         self._slots = slots
@@ -25,7 +28,7 @@ class NodeCompute:
 
     @property
     def pools(self) -> tuple[bytes, ...]:
-        """Trainings first."""
+        """The IDs of the pools that this node serves, with the training pool first."""
         return (FLOAT32, *(self._answers.pools if self._answers is not None else ()))
 
     @property
@@ -54,7 +57,7 @@ class NodeCompute:
             self._interrupt_answers(slot)
 
     def interrupt(self, slot: str) -> None:
-        """End the jobs on a slot before the step or the response that they are in."""
+        """End the jobs on a slot, discarding the step or response in progress."""
         self._slots.interrupt(slot)
         self._interrupt_answers(slot)
 
@@ -63,15 +66,15 @@ class NodeCompute:
             self._answers.interrupt()
 
     def work(self, order: Order) -> AbstractAsyncContextManager[WorkSession]:
-        return self._slots.work(order) if self._is_program(order) else self._answering().work(order)
+        return self._slots.work(order) if self._runs_on_slot(order) else self._require_answers().work(order)
 
     async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
-        judging = self._slots if self._is_program(order) else self._answering()
-        return await judging.judge(order, task, result, show)
+        backend = self._slots if self._runs_on_slot(order) else self._require_answers()
+        return await backend.judge(order, task, result, show)
 
-    def _is_program(self, order: Order) -> bool:
+    def _runs_on_slot(self, order: Order) -> bool:
         return self._answers is None or isinstance(decode_order(order.encoded), ProgramOrder)
 
-    def _answering(self) -> AnswerCompute:
+    def _require_answers(self) -> AnswerCompute:
         assert self._answers is not None
         return self._answers

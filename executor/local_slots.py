@@ -29,11 +29,14 @@ log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class SlotPlan:
-    """What the operator chose. Without `cpu_slots`, a machine has one unpinned CPU slot if it has no usable GPU."""
+    """The operator's settings for this machine's slots.
+
+    Without `cpu_slots`, a machine that has no usable GPU gets one unpinned CPU slot.
+    """
 
     device: DeviceChoice = "auto"
     cpu_slots: int | None = None
-    threads: int | None = None  # of one job; by default all physical cores of a CPU slot
+    threads: int | None = None  # per job; by default all physical cores of a CPU slot
     instructions: Instructions = "avx2"
     sandbox: SandboxChoice = "auto"
     memory_bytes: int | None = None  # RAM for all jobs together; by default half of the machine's
@@ -45,9 +48,10 @@ class SlotPlan:
 
 @asynccontextmanager
 async def open_local_slots(plan: SlotPlan) -> AsyncIterator[tuple[SlotSet, list[ProcessRunner]]]:
-    """The set, and its runners: GPUs first. A GPU that cannot be used is left out with a warning.
+    """Open this machine's slots, and yield the slot set and its runners, GPUs first.
 
-    Raises LocalError for a plan that this machine cannot meet, ExecutionFailed when no worker can be started.
+    An unusable GPU is skipped with a warning. Raises LocalError if the machine cannot meet the plan, and
+    ExecutionFailed if no worker can be started.
     """
     if plan.cpu_slots is not None and plan.device == "cuda":
         fix = "leave out --slots, or use --device auto for both; CUDA_VISIBLE_DEVICES selects GPUs"
@@ -56,7 +60,7 @@ async def open_local_slots(plan: SlotPlan) -> AsyncIterator[tuple[SlotSet, list[
     budget = HostBudget(plan.memory_bytes or default_memory_bytes(), 1, plan.scratch, plan.scratch_bytes)
     sandbox = await trio.to_thread.run_sync(choose_sandbox, plan.sandbox)
     arithmetic = CpuSettings(plan.instructions, plan.threads or 1)
-    on_cpu = WorkerSettings(sandbox, budget.memory_bytes, "cpu", arithmetic, scratch=plan.scratch)
+    cpu_settings = WorkerSettings(sandbox, budget.memory_bytes, "cpu", arithmetic, scratch=plan.scratch)
     runners = list[ProcessRunner]()
     unusable = list[DeviceSlot]()
     problems = list[LocalError]()
@@ -72,10 +76,10 @@ async def open_local_slots(plan: SlotPlan) -> AsyncIterator[tuple[SlotSet, list[
         if plan.cpu_slots is not None and plan.pinned:
             _check_memory(budget.memory_bytes, len(gpus) + plan.cpu_slots)
         for index, gpu in enumerate(gpus):
-            on_gpu = replace(on_cpu, device="cuda", gpu=gpu, disabled_layers=plan.disable_gpu_sandbox)
+            gpu_settings = replace(cpu_settings, device="cuda", gpu=gpu, disabled_layers=plan.disable_gpu_sandbox)
             name = f"gpu{index}"
             try:
-                runners.append(await stack.enter_async_context(open_slot_runner(on_gpu, budget, name)))
+                runners.append(await stack.enter_async_context(open_slot_runner(gpu_settings, budget, name)))
             except LocalError as error:
                 problems.append(error)
                 failure = f"{error.message} (fix: {error.fix})"
@@ -87,21 +91,21 @@ async def open_local_slots(plan: SlotPlan) -> AsyncIterator[tuple[SlotSet, list[
         has_cpu_slot = cores is not None or not runners
         if has_cpu_slot:
             threads = cores.threads if cores else plan.threads or default_threads()
-            settings = replace(on_cpu, arithmetic=replace(arithmetic, threads=threads))
+            settings = replace(cpu_settings, arithmetic=replace(arithmetic, threads=threads))
             cpu = await stack.enter_async_context(open_slot_runner(settings, budget, "cpu0"))
             if problems and not runners:
                 cpu.report_gpu_problem(problems[0])
             groups = ((),) if cores is None else cores.groups
             runners += [cpu.on_cores(f"cpu{index}", group) for index, group in enumerate(groups)]
         budget.slot_count = len(runners)
-        slots = SlotSet(runners, None if has_cpu_slot else partial(open_slot_runner, on_cpu, budget, "spare"))
+        slots = SlotSet(runners, None if has_cpu_slot else partial(open_slot_runner, cpu_settings, budget, "spare"))
         slots.unusable = unusable
         yield slots, runners
 
 
 def _check_memory(memory_bytes: int, count: int) -> None:
-    if count > 1 and (each_mb := memory_bytes // count // MICRO) < SLOT_MEMORY_MIN_MB:
-        message = f"each of {count} slots would have {each_mb} MB of RAM, and a job needs {SLOT_MEMORY_MIN_MB} MB"
+    if count > 1 and (slot_mb := memory_bytes // count // MICRO) < SLOT_MEMORY_MIN_MB:
+        message = f"each of {count} slots would have {slot_mb} MB of RAM, and a job needs {SLOT_MEMORY_MIN_MB} MB"
         raise LocalError(message, field="slots", fix="use fewer slots, or raise --max-memory or --memory")
 
 

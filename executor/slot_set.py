@@ -1,4 +1,4 @@
-"""All slots of a node, of whatever kind: sends each session to its slot, and each claim to a slot that can judge it."""
+"""Routes work sessions and verification tasks to a node's device slots, local or remote."""
 
 from __future__ import annotations
 
@@ -18,35 +18,36 @@ class SlotRunner(Protocol):
 
     @property
     def slot(self) -> DeviceSlot:
-        """As it is right now. It is read for every announce, so it must not wait for a network."""
+        """The slot's current state. This is read for every announce, so it must not block on the network."""
 
     @property
     def description(self) -> dict[str, str]:
-        """See the port Compute."""
+        """The device, memory and sandbox of this slot, for status output."""
 
     def prepare(self) -> None:
-        """Work will come soon: warm up in the background."""
+        """Warm up in the background, because a job is expected soon."""
 
     def discard_checkpoints(self, is_obsolete: Callable[[bytes], bool]) -> None:
-        """See the port Compute."""
+        """Delete the stored checkpoints of the jobs for which `is_obsolete` returns True."""
 
     def suspend(self, suspended: bool) -> None:
         """Freeze the slot's work sessions where they are, or let them continue."""
 
     def interrupt(self) -> None:
-        """Have the slot's work sessions drop the step that they are in, and end their work before it."""
+        """End the slot's work sessions, discarding the step in progress."""
 
     def work(self, order: Order, others: Sequence[Self] = ()) -> AbstractAsyncContextManager[WorkSession]:
-        """A session on this slot, together with `others` of the same fingerprint and host."""
+        """Open a work session on this slot and on `others`, which must have the same fingerprint and host."""
 
     async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
-        """See the port Compute. Judging takes no lease."""
+        """Verify a claim without leasing the slot. See `Compute.judge`."""
 
 
 class SlotSet:
-    """Slots may be added and removed while the node runs. The scheduler decides which job has which.
+    """A node's slots, which may be added and removed while it runs.
 
-    `open_spare` opens a CPU runner for the replay of a contract whose fingerprint no slot has any more.
+    The scheduler assigns them to jobs. `open_spare` opens a CPU runner to replay a contract whose hardware fingerprint
+    no longer matches any slot.
     """
 
     def __init__(
@@ -60,11 +61,14 @@ class SlotSet:
         self._open_spare = open_spare
 
     def add(self, runner: SlotRunner) -> None:
-        """The node bids with it from now on."""
+        """Add a slot, making it available for bids."""
         self.runners[runner.slot.name] = runner
 
     def remove(self, name: str) -> None:
-        """Whoever removes a slot makes its open sessions raise ExecutionFailed. Their jobs move to other slots."""
+        """Remove a slot.
+
+        The caller must make the slot's open sessions raise ExecutionFailed, so that their jobs move to other slots.
+        """
         self.runners.pop(name, None)
 
     @property
@@ -73,7 +77,7 @@ class SlotSet:
 
     @property
     def description(self) -> dict[str, str]:
-        """Of the first slot."""
+        """The description of the first slot."""
         first = next(iter(self.runners.values()), None)
         return {"device": "none", "memory_mb": "0", "sandbox": "none"} if first is None else first.description
 
@@ -95,7 +99,7 @@ class SlotSet:
 
     @asynccontextmanager
     async def work(self, order: Order) -> AsyncIterator[WorkSession]:
-        """On the slots of the order's placement. Raises DeviceFailed when one of them is gone."""
+        """Open a session on the slots in the order's placement. Raises DeviceFailed if one has been removed."""
         names = order.placement.slots or tuple(self.runners)[:1]
         if not names or not all(name in self.runners for name in names):
             raise DeviceFailed(f"the slot is gone: {', '.join(names) or 'this node has none'}")
@@ -109,7 +113,10 @@ class SlotSet:
             yield await stack.enter_async_context(first.work(order, others))
 
     async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
-        """On the working GPU with the most free memory, else on a CPU. Raises DeviceFailed without any slot."""
+        """Verify a claim on the working GPU with the most free memory, or else on a CPU.
+
+        Raises DeviceFailed if the node has no slot.
+        """
         precision = precision_of(task.pool)
 
         def suitability(runner: SlotRunner) -> tuple[bool, bool, bool, int]:

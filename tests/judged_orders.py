@@ -194,7 +194,7 @@ class Arithmetic(TorchDispatchMode):  # type: ignore[no-untyped-call]
 
 
 class Coarse(Computation):
-    """Another make of machine, whose sums round otherwise: by `shaking.MOVED`."""
+    """Another make of machine, whose sums round otherwise: by `shaking.RELATIVE_NOISE`."""
 
     def attempt(self, state: Any, step: int, edges: Edges | None = None) -> StepGradient:
         written = {name: value for name, value in super().attempt(state, step).tensors.items() if name[0] == "b"}

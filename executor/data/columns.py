@@ -1,7 +1,7 @@
-"""A dataset in memory: named columns, one row an example, whatever it came from.
+"""A dataset as named columns with one row per example, independent of its file format.
 
-Columns remember where they come from, so that a refusal can name the user's own file, column and line. What they hold
-is what a node will get: a blob has the same names, types and bits.
+Columns remember their source, so that an error can name the user's file, column and line. The blob that nodes receive
+has exactly the same names, dtypes and values.
 """
 
 from __future__ import annotations
@@ -19,32 +19,33 @@ from .shuffle import permutation
 from .tensors import TYPES, Array, BadTensors, as_numeric, read_tensors, type_name, write_tensors
 
 HELD_OUT = 0.2
+"""The default fraction of examples in the validation set."""
 IGNORED = -100  # the target that cross_entropy ignores by default
-PLAN = "cyxnode.batch_plan"  # the one tensor of a blob that is no column: see `plan.py`
+PLAN = "cyxnode.batch_plan"  # the only tensor of a blob that is not a column; see `plan.py`
 _SPLIT_SEED = 20
 _FLOAT32_MAX = np.finfo(np.float32).max
 
 
 @dataclass(frozen=True, slots=True, eq=False, repr=False)
 class Columns(Mapping[str, Array]):
-    """Name -> array, in the order of the source. All arrays have the same first dimension: the examples."""
+    """A mapping from column names to arrays, in source order. The first dimension of each array is the example."""
 
     arrays: Mapping[str, Array]
-    source: str = "data"  # what the user calls it: the path of a file, or 'data'
+    source: str = "data"  # the name used in errors: a file path, or 'data'
     classes: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-    """Of a column that was text: the names of its class numbers."""
+    """The class names of each column that was encoded from text labels."""
     places: Array | None = None
-    """Where each example stands in the source, counted from 1; None while all are there in their order."""
-    in_lines: bool = False  # whether places are lines of a text file, and not rows
-    held_out: int = 0  # examples at the end that the source itself keeps for validation
+    """Each example's one-based position in the source, or None if all examples are present in order."""
+    in_lines: bool = False  # whether `places` are line numbers rather than row numbers
+    held_out: int = 0  # the size of the source's own validation split, which is stored last
     as_tuple: bool = False  # whether the source gave tuples, so that its batches are tuples, too
     inputs: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-    """Of an x that was made of a table: its columns in their order, with the names of their classes."""
+    """If `x` was built from a table: its source columns in order, each with its class names."""
     notes: tuple[str, ...] = ()
-    """What the reader changed or left out, as sentences for the user."""
-    size: tuple[int, int] | None = None  # height and width to which its pictures were resized
-    target: str | None = None  # of a y that was made of a table: its column
-    pixels: bool | None = None  # whether an x of bytes holds pictures; None until a training has decided that
+    """Messages for the user about anything that the reader changed or skipped."""
+    size: tuple[int, int] | None = None  # height and width to which images were resized
+    target: str | None = None  # the source column of `y`, if that came from a table
+    pixels: bool | None = None  # whether a uint8 `x` holds images; None until a job has decided
 
     def __post_init__(self) -> None:
         if not 1 <= len(self.arrays) <= COLUMNS_MAX:
@@ -73,7 +74,7 @@ class Columns(Mapping[str, Array]):
         return len(self.arrays)
 
     def __eq__(self, other: object) -> bool:
-        """Equal names in the same order, types, bits and classes."""
+        """Compare column names and their order, dtypes, shapes, bytes and classes."""
         return (
             isinstance(other, Columns)
             and list(self) == list(other)
@@ -86,61 +87,63 @@ class Columns(Mapping[str, Array]):
     __hash__ = None  # type: ignore[assignment]
 
     def __repr__(self) -> str:
-        held = ", ".join(f"{name}: {type_name(array)} {list(array.shape[1:])}" for name, array in self.items())
-        return f"<{self.rows} examples of {self.source}: {held}>"
+        summary = ", ".join(f"{name}: {type_name(array)} {list(array.shape[1:])}" for name, array in self.items())
+        return f"<{self.rows} examples of {self.source}: {summary}>"
 
     @property
     def rows(self) -> int:
-        """Examples."""
+        """The number of examples."""
         return len(next(iter(self.arrays.values())))
 
     def take(self, rows: Array | slice) -> Columns:
-        """Some examples, in that order, which remember their places."""
-        arrays = {name: one[rows] for name, one in self.items()} if isinstance(rows, slice) else taken(self, rows)
+        """Select examples in the given order, keeping their positions in the source."""
+        arrays = {name: array[rows] for name, array in self.items()} if isinstance(rows, slice) else taken(self, rows)
         numbers = np.arange(*rows.indices(self.rows)) if isinstance(rows, slice) else np.asarray(rows)
         places = numbers + 1 if self.places is None else self.places[rows]
         return replace(self, arrays=arrays, places=places, held_out=0)
 
     def batch(self, rows: Array | slice) -> tuple[Array, ...] | dict[str, Array]:
-        """Some examples in the shape that the source gives them."""
-        taken = dict(self.take(rows))
-        return tuple(taken.values()) if self.as_tuple else taken
+        """Return the selected examples as a tuple or a dict, whichever the source used."""
+        arrays = dict(self.take(rows))
+        return tuple(arrays.values()) if self.as_tuple else arrays
 
     def named(self, name: str, numbers: Array) -> Array:
-        """Class numbers as their names; nothing for a number that has none, as hubs mark what is not told."""
+        """Map class indices to names. An unknown index, which hubs use for hidden labels, becomes an empty string."""
         labels = self.classes[name]
         numbers = as_numeric(numbers)
-        known = (numbers >= 0) & (numbers < len(labels))
-        return np.array([*labels, ""])[np.where(known, numbers, len(labels)).astype(np.int64)]
+        is_known = (numbers >= 0) & (numbers < len(labels))
+        return np.array([*labels, ""])[np.where(is_known, numbers, len(labels)).astype(np.int64)]
 
     def place(self, row: int) -> str:
-        """Where an example stands, as the user would look for it."""
+        """Describe an example's position in the source, such as "line 12"."""
         place = row + 1 if self.places is None else self.places[row]
         return f"{'line' if self.in_lines else 'row'} {place}"
 
     def refusal(self, message: str, fix: str) -> LocalError:
-        """An error that names the source."""
+        """Build a LocalError that names the source."""
         return LocalError(message, field=self.source, fix=fix)
 
 
 def check_alike(first: Columns, part: Columns) -> None:
-    """Raises LocalError unless both have the same columns, of the same types and shapes."""
+    """Raise LocalError unless both datasets have the same columns, dtypes and example shapes."""
     for name in [*first, *part]:
         if name not in part or name not in first:
             raise first.refusal(f"column {name!r} is missing in some examples", "give all examples the same columns")
         if (type_name(first[name]), first[name].shape[1:]) != (type_name(part[name]), part[name].shape[1:]):
-            was, then = (f"{type_name(one[name])} {list(one[name].shape[1:])}" for one in (first, part))
+            first_spec = f"{type_name(first[name])} {list(first[name].shape[1:])}"
+            part_spec = f"{type_name(part[name])} {list(part[name].shape[1:])}"
             raise first.refusal(
-                f"column {name!r} starts as {was} and continues as {then}",
+                f"column {name!r} starts as {first_spec} and continues as {part_spec}",
                 "use one dtype and shape for the whole column",
             )
 
 
 def split(columns: Columns, held_out: float = HELD_OUT, seed: int = _SPLIT_SEED) -> tuple[Columns, Columns | None]:
-    """Examples to train on, and others to validate with; the latter are None when `held_out`, a share, is 0.
+    """Split a dataset into a training set and a validation set, which is None if the fraction `held_out` is 0.
 
-    A source that has its own split keeps it. Else the split is a fixed function of seed and number, so that the same
-    data gives the same blobs everywhere. Examples from one place, such as the turns of a conversation, stay together.
+    A source's own split is kept. Otherwise the split depends only on the seed and the number of examples, so the same
+    data gives the same blobs everywhere. Examples with one source position, such as the turns of a conversation, stay
+    together.
     """
     check_share(held_out)
     if held_out == 0:
@@ -148,12 +151,12 @@ def split(columns: Columns, held_out: float = HELD_OUT, seed: int = _SPLIT_SEED)
     if columns.held_out:
         border = columns.rows - columns.held_out
         return columns.take(slice(border)), columns.take(slice(border, None))
-    trained, held = split_rows(columns.rows, held_out, columns.source, seed, columns.places)
-    return columns.take(trained), columns.take(held)
+    train_rows, validation_rows = split_rows(columns.rows, held_out, columns.source, seed, columns.places)
+    return columns.take(train_rows), columns.take(validation_rows)
 
 
 def check_share(held_out: float) -> None:
-    """Raises LocalError unless it is a share that can be held out."""
+    """Raise LocalError unless `held_out` is a valid validation fraction."""
     if not 0 <= held_out < 1:
         raise LocalError(f"is {held_out}", field="validation", fix="give a fraction of the examples, such as 0.2, or 0")
 
@@ -161,43 +164,45 @@ def check_share(held_out: float) -> None:
 def split_rows(
     rows: int, held_out: float, source: str = "data", seed: int = _SPLIT_SEED, groups: Array | None = None
 ) -> tuple[Array, Array]:
-    """The row numbers to train on, and those to hold out. Rows with equal `groups` are on the same side."""
-    if groups is not None and len((found := np.unique(groups, return_inverse=True))[0]) < rows:
-        is_held = np.isin(found[1], split_rows(len(found[0]), held_out, source, seed)[1])
-        return np.flatnonzero(~is_held), np.flatnonzero(is_held)
-    held = int(rows * held_out)
-    if held == 0:
+    """Return the row indices for training and for validation. Rows with equal `groups` stay together."""
+    if groups is not None:
+        group_ids, group_of_row = np.unique(groups, return_inverse=True)
+        if len(group_ids) < rows:
+            is_validation = np.isin(group_of_row, split_rows(len(group_ids), held_out, source, seed)[1])
+            return np.flatnonzero(~is_validation), np.flatnonzero(is_validation)
+    validation_count = int(rows * held_out)
+    if validation_count == 0:
         fix = f"at least {int(1 / held_out)} are needed for a validation split, or disable it with validation=0"
         raise LocalError(f"has {rows} examples", field=source, fix=fix)
     order = permutation(seed, 0, rows)
-    return order[held:], order[:held]
+    return order[validation_count:], order[:validation_count]
 
 
 def check_finite(
     columns: Columns, names: Iterable[str] | None = None, largest: np.floating[Any] = _FLOAT32_MAX
 ) -> None:
-    """Raises LocalError for the first number that is missing, or beyond `largest`: models compute in float32."""
+    """Raise LocalError for the first NaN, or value beyond `largest`, which defaults to the float32 maximum."""
     for name in columns if names is None else names:
         array = columns[name]
         if not array.size or as_numeric(array[:1]).dtype.kind not in "fc":
             continue
         pieces = (np.abs(as_numeric(array[piece])) <= largest for piece in in_pieces(array))  # false for NaN
-        bad = np.flatnonzero(~np.concatenate([piece.reshape(len(piece), -1).all(axis=1) for piece in pieces]))
-        if not len(bad):
+        bad_rows = np.flatnonzero(~np.concatenate([piece.reshape(len(piece), -1).all(axis=1) for piece in pieces]))
+        if not len(bad_rows):
             continue
-        more = f" (and {len(bad) - 1} more)" if len(bad) > 1 else ""
-        where = f"{columns.place(int(bad[0]))}{more}"
-        if np.isnan(as_numeric(array[bad[0] : bad[0] + 1])).any():
+        suffix = f" (and {len(bad_rows) - 1} more)" if len(bad_rows) > 1 else ""
+        location = f"{columns.place(int(bad_rows[0]))}{suffix}"
+        if np.isnan(as_numeric(array[bad_rows[0] : bad_rows[0] + 1])).any():
             fix = "fill it in, or remove the example or the column"
-            raise columns.refusal(f"column {name!r} has a missing value in {where}", fix)
-        message = f"column {name!r} has a number that is infinite or too large for float32 in {where}"
+            raise columns.refusal(f"column {name!r} has a missing value in {location}", fix)
+        message = f"column {name!r} has a number that is infinite or too large for float32 in {location}"
         raise columns.refusal(message, "scale the column down, or remove the example")
 
 
-def blob(columns: Columns, **more: Array) -> bytes | memoryview:
-    """What nodes get: canonical safetensors, one tensor a column. Raises LocalError for what no node would take."""
+def blob(columns: Columns, **extra_tensors: Array) -> bytes | memoryview:
+    """Serialize the columns as canonical safetensors. Raises LocalError for data that nodes would reject."""
     check_finite(columns, largest=np.finfo(np.float64).max)
-    tensors = {**columns, **more}
+    tensors = {**columns, **extra_tensors}
     size = sum(array.nbytes for array in tensors.values())
     if size > DATASET_MAX_BYTES:
         raise columns.refusal(f"has {size >> 20} MiB", f"at most {DATASET_MAX_BYTES >> 20} MiB")
@@ -208,7 +213,7 @@ def blob(columns: Columns, **more: Array) -> bytes | memoryview:
 
 
 def read(data: bytes, source: str = "data") -> Columns:
-    """The columns of a blob, by name, as views. Raises LocalError on anything that `blob` would not have written."""
+    """Return a blob's columns as views, sorted by name. Raises LocalError if the blob is malformed."""
     try:
         tensors = read_tensors(data)
     except BadTensors as error:

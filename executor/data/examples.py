@@ -1,10 +1,10 @@
-"""Examples as they enter a node: a safetensors blob with a column for each input of a program, one row an example.
+"""Reads and validates the dataset that a node receives: a safetensors blob with one column per graph input.
 
-A blob is checked against the program before any of it is computed with. What does not fit is a LocalError that names
-the column and the fix, because the requester packed the wrong dataset for the model. It may be larger than any memory:
-rows are read from the disk when a batch takes them. Who needs few of them, as a juror, has them brought by then.
+The blob is checked against the graph before use. A mismatch means that the buyer packed the wrong dataset, and raises a
+LocalError that names the column and the fix. The blob may be larger than memory, since rows are read from disk as
+batches need them. A juror needs few rows, and downloads only those.
 
-Training data may also hold a batch plan (`plan.py`), which is read in the same way.
+Training data may also contain a batch plan (see `plan.py`), which is read in the same way.
 """
 
 from __future__ import annotations
@@ -28,19 +28,19 @@ from .scratch import in_pieces
 from .tensors import Array, BadTensors, read_tensors, type_name
 
 Bring = Callable[[Collection[int]], None]
-"""Fetches chunks of a blob that is here in part, and returns when they can be read."""
+"""A callback that fetches the given chunks of a partly downloaded blob, and blocks until they are readable."""
 
 
 @dataclass(frozen=True, slots=True)
 class Examples:
-    """Columns of the right form, as read-only views."""
+    """Read-only views of a dataset's columns. With a `Bring` callback, rows are fetched and validated on demand."""
 
     columns: Mapping[str, Array]
-    called: str  # by refusals
+    error_field: str  # the field name for errors
     _ranges: Mapping[str, tuple[Range, ...]]
     _starts: Mapping[str, int]  # where each column begins in its blob
     _bring: Bring | None
-    _here: set[int] = field(default_factory=set)
+    _fetched_chunks: set[int] = field(default_factory=set)
     plan: Examples | None = None
     """The batch plan as one column, with a row for each batch of all its epochs."""
     plan_epochs: int = 0
@@ -49,12 +49,12 @@ class Examples:
         return len(next(iter(self.columns.values())))
 
     def need(self, rows: NDArray[np.int64]) -> None:
-        """Return when these rows are here. Raises LocalError when there is something wrong with them."""
+        """Fetch and validate `rows` if the blob is incomplete. Raises LocalError for invalid values."""
         if self._bring is None:
             return
-        if missing := sorted(set(self._chunks(rows)) - self._here):
+        if missing := sorted(set(self._chunks(rows)) - self._fetched_chunks):
             self._bring(missing)
-            self._here.update(missing)
+            self._fetched_chunks.update(missing)
         for name, column in self.columns.items():
             self._check(name, column[rows], rows)
 
@@ -66,43 +66,45 @@ class Examples:
                 first = start + row * size
                 yield from range(first // CHUNK_BYTES, -(-(first + size) // CHUNK_BYTES))
 
-    def fetched_bytes(self, stretches: int, rows: int) -> int:
-        """At most so many are fetched for some stretches of rows, wherever they lie."""
+    def fetched_bytes(self, range_count: int, rows: int) -> int:
+        """Return an upper bound on the download for `range_count` ranges of `rows` consecutive rows each."""
         sizes = [column.nbytes for column in self.columns.values()]
-        ends = 2 * CHUNK_BYTES
-        parts = (min(size + ends, stretches * (rows * size // len(self) + ends)) for size in sizes)
+        margin = 2 * CHUNK_BYTES
+        parts = (min(size + margin, range_count * (rows * size // len(self) + margin)) for size in sizes)
         return min(sum(sizes), sum(parts))
 
     def check(self) -> None:
-        """Look at every number, a piece at a time. Raises LocalError for the first one that cannot be learnt from."""
+        """Validate all values, in chunks. Raises LocalError for the first invalid one."""
         for name, column in self.columns.items():
             for piece in in_pieces(column):
                 self._check(name, column[piece], np.arange(piece.start, piece.stop))
 
     def _check(self, name: str, values: Array, rows: NDArray[np.int64]) -> None:
-        """`values` are those of `rows`."""
+        """Validate `values`, which are the given `rows` of column `name`."""
         if values.dtype.kind == "f" and not np.isfinite(values).all():
-            first = rows[_first(~np.isfinite(values))]
-            _refuse(f"{self.called}.{name}", f"holds NaN or infinity, first in example {first}", "clean the dataset")
+            first = rows[_first_flagged_row(~np.isfinite(values))]
+            _refuse(
+                f"{self.error_field}.{name}", f"holds NaN or infinity, first in example {first}", "clean the dataset"
+            )
         if values.dtype.kind == "b" and values.view(np.uint8).max(initial=0) > 1:
-            _refuse(f"{self.called}.{name}", "has boolean values other than 0 and 1", "import the dataset again")
+            _refuse(f"{self.error_field}.{name}", "has boolean values other than 0 and 1", "import the dataset again")
         for limit in self._ranges.get(name, ()):
             self._check_range(name, values[:, *limit.picked], rows, limit)
 
     def _check_range(self, name: str, values: Array, rows: NDArray[np.int64], limit: Range) -> None:
-        wrong = (values < 0) | (values >= limit.limit)
+        is_invalid = (values < 0) | (values >= limit.limit)
         if limit.ignored is not None:
-            wrong &= values != limit.ignored
-        if wrong.any():
-            at = _first(wrong)
-            message = f"holds {values[at][wrong[at]].flat[0]}, and there are {limit.limit} {limit.what}"
+            is_invalid &= values != limit.ignored
+        if is_invalid.any():
+            row = _first_flagged_row(is_invalid)
+            message = f"holds {values[row][is_invalid[row]].flat[0]}, and there are {limit.limit} {limit.what}"
             fix = f"number them from 0 to {limit.limit - 1}"
-            _refuse(f"{self.called}.{name}", f"{message}, first in example {rows[at]}", fix)
+            _refuse(f"{self.error_field}.{name}", f"{message}, first in example {rows[row]}", fix)
 
 
-def _first(wrong: Array) -> int:
-    """The first row with something wrong in it."""
-    return int(np.flatnonzero(wrong.reshape(len(wrong), -1).any(axis=1))[0])
+def _first_flagged_row(is_invalid: Array) -> int:
+    """Return the index of the first row in which the mask has a True value."""
+    return int(np.flatnonzero(is_invalid.reshape(len(is_invalid), -1).any(axis=1))[0])
 
 
 def read_examples(
@@ -113,8 +115,11 @@ def read_examples(
     part: Literal["train", "validation", ""],
     bring: Bring | None = None,
 ) -> Examples:
-    """Read one blob and check that the graph can take its rows; with `bring`, when they are needed. Raises LocalError
-    with field 'data.<part>…'; data that is only used has no part."""
+    """Parse a dataset blob and check it against `graph`.
+
+    With `bring`, values are checked when they are fetched. `part` names the split, and is empty for prediction data.
+    Raises LocalError with a field that starts with 'data.<part>'.
+    """
     field = f"data.{part}".rstrip(".")
     if len(blob) > DATASET_MAX_BYTES:
         _refuse(field, f"has {len(blob)} bytes", f"at most {DATASET_MAX_BYTES}")
@@ -122,17 +127,17 @@ def read_examples(
         columns = read_tensors(blob, TENSOR_HEADER_MAX_BYTES)
     except BadTensors as error:
         _refuse(field, str(error), "import the dataset again")
-    begin = np.frombuffer(blob, np.uint8).ctypes.data
-    starts = {name: column.ctypes.data - begin for name, column in columns.items()}
-    planned = part == "train" and all(one.name != PLAN for one in graph.inputs)
-    plan = columns.pop(PLAN, None) if planned else None
+    base_address = np.frombuffer(blob, np.uint8).ctypes.data
+    starts = {name: column.ctypes.data - base_address for name, column in columns.items()}
+    may_have_plan = part == "train" and all(spec.name != PLAN for spec in graph.inputs)
+    plan = columns.pop(PLAN, None) if may_have_plan else None
     if part == "train" and plan is None and document.other_shapes:
         _refuse(field, "has no batch plan, but the captured graph has several batch shapes", "capture it again")
     graphs = (graph, *(document.other_shapes or ())) if plan is not None else (graph,)
-    for one in graphs:
-        _check_form(columns, one, field, padded=plan is not None)
+    for shape_graph in graphs:
+        _check_columns(columns, shape_graph, field, padded=plan is not None)
     examples = Examples(
-        {one.name: columns[one.name] for one in graph.inputs},
+        {spec.name: columns[spec.name] for spec in graph.inputs},
         field,
         input_ranges(document, graph),
         starts,
@@ -147,7 +152,7 @@ def _with_plan(examples: Examples, plan: Array, graphs: tuple[Graph, ...]) -> Ex
     width = 1 + max(graph.inputs[0].shape[0] for graph in graphs)
     if plan.dtype != np.int32 or plan.ndim != 3 or plan.shape[2] != width or not plan.size:
         message = f"is {type_name(plan)} {list(plan.shape)}, not int32 [epochs, batches, {width}]"
-        _refuse(f"{examples.called}.{PLAN}", message, "capture it again")
+        _refuse(f"{examples.error_field}.{PLAN}", message, "capture it again")
     ranges = (
         Range(len(graphs), None, "shapes of batch", (slice(1),)),
         Range(len(examples), None, "examples", (slice(1, None),)),
@@ -158,31 +163,33 @@ def _with_plan(examples: Examples, plan: Array, graphs: tuple[Graph, ...]) -> Ex
     return replace(examples, plan=batches, plan_epochs=len(plan))
 
 
-def _check_form(columns: Mapping[str, Array], graph: Graph, field: str, *, padded: bool) -> None:
-    """Whether these columns are the graph's inputs. `padded`: the graph may take only the start of each example."""
-    wanted = [one.name for one in graph.inputs]
-    if set(columns) != set(wanted):
-        found = ", ".join(ascii(name[:40]) for name in sorted(columns)[:4])
-        _refuse(field, f"holds {found or 'nothing'}, not {', '.join(wanted)}", "import the dataset again")
+def _check_columns(columns: Mapping[str, Array], graph: Graph, field: str, *, padded: bool) -> None:
+    """Check that the columns match the graph's inputs. With `padded`, examples may be longer than the inputs."""
+    input_names = [spec.name for spec in graph.inputs]
+    if set(columns) != set(input_names):
+        column_names = ", ".join(ascii(name[:40]) for name in sorted(columns)[:4])
+        _refuse(field, f"holds {column_names or 'nothing'}, not {', '.join(input_names)}", "import the dataset again")
     lengths = {len(column) if column.ndim else 0 for column in columns.values()}
     if len(lengths) > 1 or not 1 <= min(lengths) <= EXAMPLES_MAX:
         _refuse(field, f"has columns of {sorted(lengths)} rows", f"as many in each, from 1 to {EXAMPLES_MAX}")
-    for one in graph.inputs:
-        _check_column(columns[one.name], one, f"{field}.{one.name}", padded=padded)
+    for spec in graph.inputs:
+        _check_column(columns[spec.name], spec, f"{field}.{spec.name}", padded=padded)
 
 
 def _refuse(field: str, message: str, fix: str) -> NoReturn:
     raise LocalError(message, field=field, fix=fix)
 
 
-def _check_column(column: Array, wanted: Input, field: str, *, padded: bool) -> None:
-    have = list(column.shape[1:])
-    want = list(wanted.shape[1:])
-    if len(have) != len(want) or not all(map(operator.ge if padded else operator.eq, have, want)):
+def _check_column(column: Array, spec: Input, field: str, *, padded: bool) -> None:
+    actual_shape = list(column.shape[1:])
+    expected_shape = list(spec.shape[1:])
+    if len(actual_shape) != len(expected_shape) or not all(
+        map(operator.ge if padded else operator.eq, actual_shape, expected_shape)
+    ):
         _refuse(
             field,
-            f"has examples of shape {have}, but the model expects {want}",
+            f"has examples of shape {actual_shape}, but the model expects {expected_shape}",
             "use the data that the model was captured with",
         )
-    if type_name(column) != wanted.dtype:
-        _refuse(field, f"is {type_name(column)}, but the model expects {wanted.dtype}", f"store it as {wanted.dtype}")
+    if type_name(column) != spec.dtype:
+        _refuse(field, f"is {type_name(column)}, but the model expects {spec.dtype}", f"store it as {spec.dtype}")

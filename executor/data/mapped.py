@@ -1,7 +1,7 @@
-"""Blobs of any size as memory that the system reads from the disk when it is looked at, and forgets when it is short.
+"""Maps blobs of any size into memory, read-only.
 
-Nobody can write through it, and no descriptor stays open: a worker that computes for strangers has none of the node's
-files, only their bytes. (Python's own `mmap` keeps a duplicate.) A view lasts as long as the process.
+No descriptor stays open, so a sandboxed worker has access to the bytes but not to the node's files. Python's own `mmap`
+cannot do this, because it keeps a duplicate descriptor. A mapping lasts until the process exits.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ _mapped: list[range] = []  # the addresses of every view
 
 
 def map_file(descriptor: int, size: int) -> memoryview:
-    """The first bytes of an open file, which is closed. Raises ExecutionFailed when there is no room for them."""
+    """Map the first `size` bytes of a file and close `descriptor`. Raises ExecutionFailed if that fails."""
     try:
         if not size:
             return memoryview(b"")
         if os.fstat(descriptor).st_size < size:
             raise ExecutionFailed("a blob is shorter than its declared size")
-        if sys.platform == "win32":  # where only a buyer runs
+        if sys.platform == "win32":  # only buyers run on Windows
             return memoryview(mmap.mmap(descriptor, size, access=mmap.ACCESS_READ))
         address = _libc.mmap(None, size, mmap.PROT_READ, mmap.MAP_SHARED, descriptor, 0)
         if address == _FAILED:
@@ -47,14 +47,13 @@ def map_file(descriptor: int, size: int) -> memoryview:
 
 
 def release_pages(address: int, size: int) -> None:
-    """Stop counting these bytes of a view as this process's memory; they are read again when needed. Other memory is
-    left alone."""
-    if any(address in one and address + size <= one.stop for one in _mapped):
+    """Drop mapped pages from this process's resident memory. Addresses outside our mappings are ignored."""
+    if any(address in mapping and address + size <= mapping.stop for mapping in _mapped):
         _libc.madvise(address - address % mmap.PAGESIZE, size + address % mmap.PAGESIZE, mmap.MADV_DONTNEED)
 
 
 def bytes_of(blob: Blob) -> bytes | memoryview:
-    """What is in a blob, wherever it lies."""
+    """Return a blob's contents, mapping it into memory if it is a file."""
     if not isinstance(blob, BlobFile):
         return blob
     try:

@@ -1,7 +1,7 @@
-"""Order and randomness of a training as pure functions of (seed, step): nothing about them is kept in a state.
+"""Shuffles examples as a pure function of seed and epoch, so that checkpoints need no RNG state.
 
-The permutation sorts keys drawn from numpy's raw Philox stream, which numpy keeps stable, unlike the methods of its
-Generator. Domains keep the uses of one seed apart.
+The permutation sorts keys from NumPy's raw Philox stream, which is stable across versions, unlike the methods of
+`Generator`. A domain prefix separates different uses of one seed.
 """
 
 from __future__ import annotations
@@ -18,6 +18,6 @@ def _digest(domain: bytes, *values: int) -> bytes:
 
 
 def permutation(seed: int, epoch: int, count: int) -> NDArray[np.int64]:
-    """The order in which `count` examples are visited in `epoch`."""
+    """Return the order in which `count` examples are visited in `epoch`."""
     key = int.from_bytes(_digest(b"epoch", seed, epoch, count)[:16], "little")
     return np.argsort(np.random.Philox(key=key).random_raw(count), kind="stable").astype(np.int64)

@@ -29,7 +29,7 @@ _BATCHES_CHECKED_AT_ONCE = 256
 
 
 def write_token_blob(batches: TokenBatches) -> memoryview:
-    """Return the blob that nodes get. A large one lies on the disk. Raises LocalError."""
+    """Serialize a token stream for nodes, on disk if it is large. Raises LocalError if the disk is full."""
     stream = batches.stream
     offsets = np.concatenate([[0], np.cumsum(stream.lengths)])
     index: dict[str, Array] = {"offsets": offsets, "members": batches.members, "batches": batches.entries}
@@ -47,7 +47,7 @@ def write_token_blob(batches: TokenBatches) -> memoryview:
 
 
 class TokenBlob:
-    """The batches of a blob, for the graphs that take them. All that does not fit raises LocalError with `field`."""
+    """Builds the batches for `graphs` from an untrusted blob. Invalid data raises LocalError with `field`."""
 
     def __init__(
         self,
@@ -78,7 +78,7 @@ class TokenBlob:
         return len(self._offsets) - 1
 
     def batch(self, number: int) -> dict[str, Array]:
-        """Build a batch, by its number through all epochs of the index."""
+        """Build batch `number`, counted across all epochs of the index."""
         entry = self._entries[number : number + 1]
         self._fetch([entry])
         self._check_entries(entry)
@@ -95,7 +95,7 @@ class TokenBlob:
         return build_batch(sequences, tuple(self._shapes[shape]), self._names)
 
     def fetched_bytes(self, batches: int) -> int:
-        """Return the most that a juror fetches for so many batches. This needs the whole blob."""
+        """Return an upper bound on a juror's download for `batches` batches. This needs the whole blob."""
         sequences = batches * int(self._entries[:, 2].max())
         tokens = batches * int(self._shapes.prod(axis=1).max())
         reads = (
@@ -150,16 +150,16 @@ class TokenBlob:
             self._fetched_chunks.update(missing)
 
     def _check_all(self) -> None:
-        listed = 0
+        member_count = 0
         for first in range(0, len(self._entries), _BATCHES_CHECKED_AT_ONCE):
             entries = self._entries[first : first + _BATCHES_CHECKED_AT_ONCE]
             self._check_entries(entries)
-            places = concatenated_ranges(entries[:, 1], entries[:, 2])
+            indices = concatenated_ranges(entries[:, 1], entries[:, 2])
             # If batches could overlap, a small index could take very long to check.
-            if not np.array_equal(places, np.arange(listed, listed + len(places))):
+            if not np.array_equal(indices, np.arange(member_count, member_count + len(indices))):
                 self._refuse("has batches that overlap or leave a gap")
-            listed += len(places)
-            members = self._members[places]
+            member_count += len(indices)
+            members = self._members[indices]
             self._check_members(members)
             self._check_lengths(entries, members)
         for piece in in_pieces(self._tokens):
@@ -194,9 +194,10 @@ class TokenBlob:
     def _check_tokens(self, tokens: Array) -> None:
         token_ids, labels = ids_and_labels(tokens)
         for name, values in ("labels", labels[labels != IGNORED]), ("input_ids", token_ids):
-            for allowed in self._ranges.get(name, ()):
-                if len(wrong := values[(values < 0) | (values >= allowed.limit)]):
-                    message = f"holds {wrong[0]}, and there are {allowed.limit} {allowed.what}"
+            for valid_range in self._ranges.get(name, ()):
+                invalid_values = values[(values < 0) | (values >= valid_range.limit)]
+                if len(invalid_values):
+                    message = f"holds {invalid_values[0]}, and there are {valid_range.limit} {valid_range.what}"
                     raise LocalError(message, field=f"{self._field}.{name}", fix="use the model's own tokenizer")
 
     def _refuse(self, message: str) -> NoReturn:

@@ -15,15 +15,15 @@ from numpy.typing import NDArray
 from .columns import IGNORED
 from .tensors import Array
 
-POSITIONS = "position_ids"  # They begin at 0 with each sequence.
+POSITIONS = "position_ids"  # restart at 0 with each sequence
 NOT_PADDING = "not_padding"
-SEQUENCE_IDS = "sequence_ids"  # They number the sequences of a batch from 1, and are 0 for padding.
+SEQUENCE_IDS = "sequence_ids"  # number a batch's sequences from 1; 0 marks padding
 INPUT_NAMES = ("input_ids", "labels", POSITIONS, NOT_PADDING, SEQUENCE_IDS)
 TokenShape = tuple[int, int]  # rows and width
 
 
 def masked_tokens(token_ids: Array, labels: Array) -> NDArray[np.int32]:
-    """Store each token with its label in one number: its id if it is learnt, and `-1 - id` if it is not."""
+    """Encode each token and its loss mask in one integer: `id` if it has a label, and `-1 - id` otherwise."""
     return np.where(labels == IGNORED, ~token_ids, token_ids).astype(np.int32)
 
 
@@ -94,14 +94,14 @@ class TokenBatches:
 
     stream: TokenStream
     entries: NDArray[np.int32]
-    """For each epoch and batch: the number of its shape, its first place in `members`, and its number of sequences."""
+    """For each epoch and batch: its shape's index, its offset in `members`, and its number of sequences."""
     members: NDArray[np.int32]  # the sequences of all batches, one batch after another
     shapes: tuple[TokenShape, ...]
-    names: tuple[str, ...]  # the model's inputs, of INPUT_NAMES
+    names: tuple[str, ...]  # the model's inputs, a subset of INPUT_NAMES
 
     @property
     def batches_per_epoch(self) -> int:
-        """All epochs have the same number of batches."""
+        """The number of batches in each epoch."""
         return int(self.entries.shape[1])
 
     def batch(self, number: int) -> dict[str, Array]:
@@ -118,9 +118,9 @@ class TokenBatches:
         """Select some batches of some epochs, with only the sequences that they use."""
         entries = self.entries[:, batches][[epoch % len(self.entries) for epoch in epochs]]
         shapes, firsts, counts = entries.reshape(-1, 3).T
-        used, members = np.unique(self.members[concatenated_ranges(firsts, counts)], return_inverse=True)
+        used_sequences, members = np.unique(self.members[concatenated_ranges(firsts, counts)], return_inverse=True)
         entries = batch_entries(shapes, counts, len(epochs))
-        return replace(self, stream=self.stream.take(used), entries=entries, members=members.astype(np.int32))
+        return replace(self, stream=self.stream.take(used_sequences), entries=entries, members=members.astype(np.int32))
 
 
 def batch_entries(shapes: Array, counts: Array, epochs: int) -> NDArray[np.int32]:

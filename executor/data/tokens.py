@@ -1,6 +1,7 @@
-"""The byte tokenizer: token b is byte b of the text's UTF-8, 256 is the end token. It needs no vocabulary file.
+"""A byte-level tokenizer that needs no vocabulary file.
 
-Any sequence of byte tokens has a text: what is not UTF-8 becomes U+FFFD, as Python's 'replace' does it.
+Tokens 0 to 255 are UTF-8 bytes, and 256 is the end token. Invalid UTF-8 decodes to U+FFFD, so every token sequence has
+a text.
 """
 
 from __future__ import annotations
@@ -12,30 +13,30 @@ from ...protocol.inference import InferTask
 
 END = 256
 VOCABULARY = 257
-_BETWEEN = "\n\n"
+_MESSAGE_SEPARATOR = "\n\n"
 
 
 def encode_prompt(task: InferTask, index: int) -> tuple[int, ...]:
-    """Tokens of all that the answer to a prompt follows, an empty line between two texts."""
-    return tuple((_BETWEEN.join(turn.text for turn in task.dialogue(index)) + task.begun).encode())
+    """Tokenize prompt `index`: its messages separated by blank lines, followed by any response prefix."""
+    return tuple((_MESSAGE_SEPARATOR.join(turn.text for turn in task.dialogue(index)) + task.begun).encode())
 
 
 def decode_tokens(tokens: Iterable[int]) -> str:
-    """The text of an answer; end tokens are silent."""
+    """Decode tokens to text, skipping end tokens."""
     return bytes(token for token in tokens if token != END).decode(errors="replace")
 
 
 def spell(token: int) -> bytes:
-    """The bytes of a token's text; none for the end token."""
+    """Return a token's bytes, which are empty for the end token."""
     return b"" if token == END else bytes([token])
 
 
 class TextStream:
-    """Turns bytes of tokens into pieces of text as they come. The pieces join to the text of all, decoded at once."""
+    """Decodes token bytes incrementally. The pieces concatenate to the same text as decoding all bytes together."""
 
     def __init__(self) -> None:
         self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
 
     def push(self, data: bytes, *, last: bool = False) -> str:
-        """What these bytes add; those of an unfinished character wait for the rest, or for the last call."""
+        """Return the text that `data` completes. An incomplete character is buffered unless `last` is set."""
         return self._decoder.decode(data, last)

@@ -1,6 +1,6 @@
-"""Whether this machine has a GPU, and what keeps a process from opening it. Reads /dev, /proc and /sys; loads no torch.
+"""Detects GPUs and access problems from /dev, /proc and /sys, without importing torch.
 
-What only torch can tell (its build, the driver's age, the architecture) is checked by `startup.py` in the worker.
+The checks that need torch (its build, the driver version and the architecture) are in `startup.py`.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ _MODPROBE_TIMEOUT_S = 20.0
 
 
 def find_gpu(root: Path = Path("/")) -> bool:
-    """Whether there is a GPU to try. Raises LocalError, with the fix, for one that this process cannot open."""
+    """Return whether there is a GPU to try. Raises LocalError, with a fix, if this process cannot open it."""
     if os.environ.get("CUDA_VISIBLE_DEVICES", "0").strip() in ("", "-1"):
-        return False  # the operator has hidden it
+        return False  # the operator has hidden all GPUs
     dev = root / "dev"
-    if not (dev / "nvidiactl").exists() and (others := _other_device_files(root)):
-        _check_access(others)
+    if not (dev / "nvidiactl").exists() and (other_files := _other_device_files(root)):
+        _check_access(other_files)
         return True
     if not (dev / "nvidiactl").exists() and not (root / "proc/driver/nvidia").exists():
         if _on_pci_bus(root):
@@ -35,9 +35,9 @@ def find_gpu(root: Path = Path("/")) -> bool:
                 "an NVIDIA GPU is installed, but its driver is not loaded", "install NVIDIA's driver, reboot"
             )
         return False
-    if _missing(dev) and root == Path("/"):
+    if _missing_device_file(dev) and root == Path("/"):
         _create_device_files()
-    if missing := _missing(dev):
+    if missing := _missing_device_file(dev):
         fix = "run `sudo nvidia-modprobe -u -c=0` after each boot; start a container with `--gpus all`"
         raise _unusable(f"the NVIDIA driver is loaded, but /dev/{missing} is missing", fix)
     _check_access([dev / "nvidiactl", dev / "nvidia-uvm", *_gpu_files(dev)[:1]])
@@ -45,13 +45,15 @@ def find_gpu(root: Path = Path("/")) -> bool:
 
 
 def _other_device_files(root: Path) -> list[Path]:
-    """Those of WSL2 and ROCm, if PyTorch can compute through them. Any Windows machine has /dev/dxg, and any AMD
-    graphics, even a CPU's own, has /dev/kfd."""
-    present = [path for path in (root / "dev/dxg", root / "dev/kfd") if path.exists()]
-    if not present or _torch_is_for_rocm():
-        return present
+    """Return the device files of WSL2 and ROCm, if PyTorch can use them.
+
+    Their presence is not enough: every WSL2 system has /dev/dxg, and even integrated AMD graphics have /dev/kfd.
+    """
+    device_files = [path for path in (root / "dev/dxg", root / "dev/kfd") if path.exists()]
+    if not device_files or _torch_is_for_rocm():
+        return device_files
     has_cuda = any(any(root.glob(pattern)) for pattern in _WSL_CUDA)
-    return [path for path in present if path.name == "dxg" and has_cuda]
+    return [path for path in device_files if path.name == "dxg" and has_cuda]
 
 
 def _torch_is_for_rocm() -> bool:
@@ -63,17 +65,19 @@ def _torch_is_for_rocm() -> bool:
 
 
 def _gpu_files(dev: Path) -> list[Path]:
-    """One for each GPU, the accessible ones first."""
+    """Return each GPU's device file, accessible ones first."""
     return sorted(dev.glob("nvidia[0-9]*"), key=lambda path: not _accessible(path))
 
 
-def _missing(dev: Path) -> str:
-    absent = [name for name in ("nvidiactl", "nvidia-uvm") if not (dev / name).exists()]
-    return absent[0] if absent else "" if _gpu_files(dev) else "nvidia0"
+def _missing_device_file(dev: Path) -> str:
+    missing_names = [name for name in ("nvidiactl", "nvidia-uvm") if not (dev / name).exists()]
+    if missing_names:
+        return missing_names[0]
+    return "" if _gpu_files(dev) else "nvidia0"
 
 
 def _create_device_files() -> None:
-    """CUDA runs this setuid helper by itself at its first use after a boot, but cannot from inside the sandbox."""
+    """Run nvidia-modprobe. CUDA normally runs this setuid helper on first use, but cannot inside the sandbox."""
     if helper := shutil.which("nvidia-modprobe"):
         for arguments in (["-c=0"], ["-u", "-c=0"]):
             with suppress(OSError, subprocess.TimeoutExpired):

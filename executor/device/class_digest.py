@@ -1,4 +1,4 @@
-"""The name of an execution class, from its description. `description.py` makes that, and needs torch."""
+"""Computes a hardware fingerprint. This is separate from `description.py`, which imports torch."""
 
 from __future__ import annotations
 
@@ -7,6 +7,6 @@ from hashlib import sha256
 
 
 def class_digest(description: dict[str, str]) -> bytes:
-    """The 32 bytes that name a class: sha256 of its description in canonical JSON."""
+    """Return the hardware fingerprint: the SHA-256 of the description as canonical JSON."""
     text = json.dumps(description, sort_keys=True, separators=(",", ":"))
     return sha256(b"cyx/class" + text.encode()).digest()

@@ -23,7 +23,7 @@ class CoreGroups:
 def split_cores(
     count: int, threads: int | None = None, allowed: Collection[int] | None = None, root: Path = Path("/")
 ) -> CoreGroups:
-    """Groups of equal size, so that all slots have one fingerprint. Cores that are left over stay free.
+    """Split the cores into `count` equal groups, so that all slots have one fingerprint. Leftover cores stay free.
 
     The hyperthreads of a physical core stay in one group, unless there are more slots than physical cores. `threads`
     defaults to the physical cores of a group. `allowed` defaults to the affinity of this process. Raises LocalError.
@@ -36,26 +36,30 @@ def split_cores(
         message = f"{count} slots need {count} CPU cores, and this node has fewer: {limit}"
         raise LocalError(message if count > 0 else "must be at least 1", field="slots", fix=f"choose 1 to {usable}")
     cores = _physical_cores(allowed, root)
-    if count > len(cores):  # first threads of all cores, then their siblings
+    if count > len(cores):  # use the first hyperthread of every core before any sibling
         cores = [(core[index],) for index in range(max(map(len, cores))) for core in cores if index < len(core)]
-    each = min(len(cores), usable) // count
-    groups = tuple(tuple(sorted(sum(cores[at * each : (at + 1) * each], ()))) for at in range(count))
-    most = min(usable // count, *map(len, groups))
-    if threads is not None and threads > most:
-        message = f"{count} slots of {threads} threads need {count * threads} CPU cores, and each can have {most}"
+    cores_per_slot = min(len(cores), usable) // count
+    groups = tuple(
+        tuple(sorted(sum(cores[slot * cores_per_slot : (slot + 1) * cores_per_slot], ()))) for slot in range(count)
+    )
+    max_threads = min(usable // count, *map(len, groups))
+    if threads is not None and threads > max_threads:
+        message = (
+            f"{count} slots of {threads} threads need {count * threads} CPU cores, and each can have {max_threads}"
+        )
         raise LocalError(message, field="threads", fix="lower --threads or --slots")
-    return CoreGroups(groups, threads or min(each, SLOT_THREADS_MAX))
+    return CoreGroups(groups, threads or min(cores_per_slot, SLOT_THREADS_MAX))
 
 
 def default_threads(environment: Mapping[str, str] = os.environ) -> int:
-    """The threads of a node's only CPU slot: one per physical core, unless OMP_NUM_THREADS asks for fewer."""
+    """Return the thread count of a sole CPU slot: one per physical core, unless OMP_NUM_THREADS is lower."""
     cores = split_cores(1).threads
     limit = environment.get("OMP_NUM_THREADS", "")
     return min(cores, int(limit)) if limit.isdecimal() and int(limit) else cores
 
 
 def _physical_cores(allowed: Collection[int], root: Path) -> list[tuple[int, ...]]:
-    """The allowed logical CPUs of each physical core, socket by socket."""
+    """Group the allowed logical CPUs by physical core, sorted by socket."""
     cores = dict[tuple[str, str], tuple[int, ...]]()
     for cpu in sorted(allowed):
         topology = root / f"sys/devices/system/cpu/cpu{cpu}/topology"
@@ -65,7 +69,7 @@ def _physical_cores(allowed: Collection[int], root: Path) -> list[tuple[int, ...
 
 
 def _quotas(root: Path) -> Iterator[float]:
-    """In CPUs: of our control group and of each one above it, in cgroup v2 and v1."""
+    """Yield the CPU quota, in cores, of our cgroup and each of its ancestors, for cgroup v1 and v2."""
     for line in _read(root / "proc/self/cgroup").splitlines():
         _, controllers, path = line.split(":", 2)
         if controllers and "cpu" not in controllers.split(","):

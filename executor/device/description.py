@@ -1,4 +1,4 @@
-"""What a machine computes with: torch build, processor or graphics card with driver and libraries, threads."""
+"""Describes everything that affects bitwise results: torch build, CPU or GPU, driver, libraries and threads."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ CPU = torch.device("cpu")
 
 
 def describe(device: torch.device) -> dict[str, str]:
-    """What a machine computes with."""
+    """Return the description of `device` from which its hardware fingerprint is computed."""
     description = {
         "torch": str(torch.__version__),
         "torch_build": sha256(torch.__config__.show().encode()).hexdigest()[:16],

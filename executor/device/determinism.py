@@ -1,7 +1,7 @@
-"""What makes a machine compute the same bits again: so many threads, one instruction set, no autotuning.
+"""Makes results bitwise reproducible on one machine, with a fixed thread count and instruction set.
 
-Other machines may compute with other ones, and judge it all the same. `configure_environment` must run before torch is
-imported, because its libraries read the variables when they load.
+Autotuning is disabled too. Jurors may use different settings and can still verify the results. `configure_environment`
+must run before torch is imported, because its libraries read the variables when they load.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ INSTRUCTIONS: dict[Instructions, tuple[str, str]] = {
     "avx2": ("AVX2", "AVX2,STRICT"),
     "avx512": ("AVX512_CORE", "AVX512,STRICT"),
 }
-"""What oneDNN and MKL call them. `default` runs on every x86 processor."""
+"""Each instruction set's name in oneDNN and in MKL. `default` runs on every x86-64 CPU."""
 
 ENVIRONMENT = {
     "OMP_NUM_THREADS": "1",
@@ -36,41 +36,40 @@ ENVIRONMENT = {
     "MKL_DYNAMIC": "FALSE",
     "OMP_WAIT_POLICY": "PASSIVE",
     "CUBLAS_WORKSPACE_CONFIG": ":4096:8",
-    "TORCH_DISABLE_NATIVE_JIT": "1",  # or torch gives some CUDA operators to Triton, which starts a compiler
+    "TORCH_DISABLE_NATIVE_JIT": "1",  # otherwise some CUDA operators use Triton, which starts a compiler
     "PYTHONHASHSEED": "0",
-    # fresh pages from the system cost more than much of the arithmetic: keep what was freed, and take large pages
+    # Page faults cost more than much of the arithmetic, so keep freed memory and use huge pages.
     "MALLOC_MMAP_THRESHOLD_": str(1024**3),
     "MALLOC_TRIM_THRESHOLD_": str(1024**3),
     "MALLOC_ARENA_MAX": "4",  # each thread's own heap would take 64 MB of the address space that a job may use
     "THP_MEM_ALLOC_ENABLE": "1",
 }
-"""Set before torch is imported, most of it before the process begins, with what `CpuSettings` adds."""
+"""Variables that must be set before torch is imported, most even at process start. `CpuSettings` adds more."""
 
 BIT_VARIABLES = ("ATEN_CPU_CAPABILITY", "ONEDNN_MAX_CPU_ISA", "MKL_CBWR", "CUBLAS_WORKSPACE_CONFIG")
 
 
 @dataclass(frozen=True, slots=True)
 class CpuSettings:
-    """What an operator may choose for a processor. Threads start in workers only: their parent could not fork any
-    more."""
+    """The operator's CPU settings. Extra threads start only in workers, because the fork server must have none."""
 
     instructions: Instructions = "avx2"
     threads: int = 1
 
     @property
     def environment(self) -> dict[str, str]:
-        """All variables that have to be set."""
+        """The environment variables that apply these settings."""
         onednn, mkl = INSTRUCTIONS[self.instructions]
-        chosen = {"ATEN_CPU_CAPABILITY": self.instructions, "ONEDNN_MAX_CPU_ISA": onednn, "MKL_CBWR": mkl}
-        return ENVIRONMENT | chosen
+        isa_variables = {"ATEN_CPU_CAPABILITY": self.instructions, "ONEDNN_MAX_CPU_ISA": onednn, "MKL_CBWR": mkl}
+        return ENVIRONMENT | isa_variables
 
     @property
     def other(self) -> CpuSettings:
-        """Other code for the same operations, which rounds, overflows and cancels elsewhere."""
+        """These settings with another instruction set, whose kernels round and overflow differently."""
         return replace(self, instructions="avx2" if self.instructions == "default" else "default")
 
     def check(self) -> None:
-        """LocalError when this processor lacks the instructions: the first operation would end its process."""
+        """Raise LocalError if this CPU lacks the instruction set, which would crash the worker."""
         if (platform.system(), platform.machine()) != ("Linux", "x86_64") or self.instructions == "default":
             return
         flag = {"avx2": "avx2", "avx512": "avx512f"}[self.instructions]
@@ -82,23 +81,23 @@ class CpuSettings:
             )
 
 
-USUAL = CpuSettings()  # every x86 machine of the last ten years can do it
+USUAL = CpuSettings()  # supported by x86 machines of the last ten years
 
 
 def configure_environment(environment: MutableMapping[str, str] = os.environ, arithmetic: CpuSettings = USUAL) -> None:
-    """Write all that decides about bits into `environment`, whatever was there."""
+    """Set the variables that affect bitwise results in `environment`, overriding existing values."""
     environment.update(arithmetic.environment)
 
 
 def pin_torch() -> None:
-    """Set torch's own switches. Idempotent; must run in each process before the first computation."""
+    """Enable torch's deterministic settings. This is idempotent, and must run before a process computes anything."""
     import torch
     import torch.utils.deterministic
 
     torch.set_num_threads(1)
-    # what torch.use_deterministic_algorithms does, without importing the compiler (1.4 s and 90 MB)
+    # Equivalent to torch.use_deterministic_algorithms, without importing the compiler (1.4 s and 90 MB).
     torch._C._set_deterministic_algorithms(True, warn_only=False)
-    # it would overwrite every fresh buffer with NaN, to find reads of them; our operations do not read them
+    # Skip filling new buffers with NaN, since the supported operators never read uninitialized memory.
     torch.utils.deterministic.fill_uninitialized_memory = False  # type: ignore[attr-defined]
     torch.set_float32_matmul_precision("highest")
     torch.set_flush_denormal(False)
@@ -109,14 +108,14 @@ def pin_torch() -> None:
     torch.backends.cuda.matmul.allow_bf16_reduced_precision_reduction = False
 
 
-def choose_device(wanted: DeviceChoice) -> torch.device:
-    """CUDA where there is one, else the CPU; LocalError when CUDA is wished for and absent."""
+def choose_device(choice: DeviceChoice) -> torch.device:
+    """Resolve a device choice, preferring CUDA for `auto`. Raises LocalError if CUDA is required but unavailable."""
     import torch
 
     available = torch.cuda.is_available()
-    if wanted == "cuda" and not available:
+    if choice == "cuda" and not available:
         raise LocalError("torch finds no CUDA device", field="device", fix="install a CUDA build of torch, or use cpu")
-    if not available or wanted == "cpu":
+    if not available or choice == "cpu":
         return torch.device("cpu")
     forbid_low_memory_fallbacks()
     return torch.device("cuda", 0)
@@ -127,8 +126,8 @@ def forbid_low_memory_fallbacks() -> None:
     """Make every failed allocation on a GPU reach the caller. Initialises CUDA.
 
     PyTorch's cuDNN code catches the allocator's C++ exception, takes an engine that needs less workspace, and keeps it.
-    That engine rounds otherwise, so a step's bits would depend on what other programs held at the time, and the worker
-    could not repeat them for its jurors. An exception raised in Python passes those handlers.
+    That engine rounds differently, so results would depend on other programs' memory use, and the worker could not
+    reproduce them for its jurors. An exception raised in Python bypasses those handlers.
     """
     import torch
 

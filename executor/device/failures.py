@@ -1,9 +1,9 @@
-"""Whose failure an exception from torch is: this node's (DeviceFailed) or the order's (OrderAtFault).
+"""Attributes an exception from torch to this node (DeviceFailed) or to the order (OrderAtFault).
 
-A juror rejects a claim whose step "nobody can do", so a wrong OrderAtFault costs a worker its deposit, while a wrong
-DeviceFailed costs one verdict. Hence only a CPU can establish that an order is at fault. A GPU reports an order's bad
-index as a device-side assert, some calls later, which looks like any other broken kernel and leaves the process unable
-to use the GPU. Whoever needs to know repeats the step on the CPU.
+Jurors reject a claim that wrongly blames the order, so a wrong OrderAtFault costs a worker its deposit, while a wrong
+DeviceFailed costs only one verdict. Therefore only a CPU may blame the order. A GPU reports an invalid index as a
+delayed device-side assert, which looks like any other kernel failure and makes the GPU unusable for the process. To
+find the cause, repeat the step on the CPU.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from ...protocol.errors import DeviceFailed, ExecutionFailed, OrderAtFault
 if TYPE_CHECKING:
     import torch
 
-OUT_OF_MEMORY = "out of memory"  # begins the message of such a DeviceFailed
+OUT_OF_MEMORY = "out of memory"  # the message prefix of a DeviceFailed that memory caused
 _NO_MEMORY = re.compile(r"allocate|out of memory|bad_alloc|ALLOC_FAILED")
 _LIBRARY = re.compile(
     r"\b(CUDA|HIP|NCCL|NVRTC|NVML|cuDNN|cuFFT)\b|\b(CUDA|CUBLAS|CUDNN|CUFFT|CUSOLVER|CUSPARSE|NVRTC)_[A-Z]"
@@ -35,11 +35,11 @@ _DEVICE_ERRORS = (
     "DistError",
     "KernelError",
 )
-"""Classes by name, since the node's own process never imports torch."""
+"""The names of device exceptions. They are matched by name, because the node's process never imports torch."""
 
 
 def device_failure(error: BaseException) -> DeviceFailed | None:
-    """The error as a failure of the machine, if its type or its message shows that it is one."""
+    """Return a DeviceFailed if the error's type or message shows a failure of the machine, and otherwise None."""
     line = str(error).partition("\n")[0]
     classes = {kind.__name__ for kind in type(error).__mro__}
     if classes & {"MemoryError", "OutOfMemoryError"} or _NO_MEMORY.search(line):
@@ -49,18 +49,18 @@ def device_failure(error: BaseException) -> DeviceFailed | None:
     return None
 
 
-def at_fault(error: Exception, what: str, device: torch.device) -> OrderAtFault | DeviceFailed:
-    """The error to raise because torch refused to compute `what` on `device`."""
+def at_fault(error: Exception, subject: str, device: torch.device) -> OrderAtFault | DeviceFailed:
+    """Classify an error that torch raised on `device`. `subject` describes the computation, such as "step 3"."""
     if (failure := device_failure(error)) is not None:
         return failure
     if device.type != "cpu":
-        return DeviceFailed(f"{what} failed on {device}: {headline_of(error)}")
-    return OrderAtFault(f"{what} cannot be computed: {headline_of(error)}")
+        return DeviceFailed(f"{subject} failed on {device}: {headline_of(error)}")
+    return OrderAtFault(f"{subject} cannot be computed: {headline_of(error)}")
 
 
 @contextmanager
 def failures_named() -> Iterator[None]:
-    """Turns what torch raises anywhere else into one line. A GPU may report a failure at any later call."""
+    """Convert torch's errors in this block to one-line errors of ours. A GPU may report a failure at any call."""
     try:
         yield
     except (MemoryError, RuntimeError) as error:

@@ -1,4 +1,4 @@
-"""NVIDIA's cards, as their driver tells of them. Without a driver there are none."""
+"""Queries NVIDIA GPUs through NVML. Without a driver, no GPUs are reported."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class GpuReading:
-    """What a card does not tell is None. `used` is the share of the last second in which it computed."""
+    """One GPU's sensors, with None for unsupported ones. `used` is its utilization in the last second, from 0 to 1."""
 
     name: str
     memory_bytes: int | None
@@ -25,8 +25,8 @@ class GpuReading:
 
 
 @contextmanager
-def _opened() -> Iterator[tuple[Any, list[Any]]]:
-    """NVML, and a handle for each card."""
+def _open_nvml() -> Iterator[tuple[Any, list[Any]]]:
+    """Initialize NVML, and yield the module and a handle for each GPU."""
     import pynvml
 
     try:
@@ -45,72 +45,75 @@ def _opened() -> Iterator[tuple[Any, list[Any]]]:
 
 
 def nvml_refuses_a_gpu() -> bool:
-    """Whether NVML counts a GPU that it cannot open. NCCL opens all of them at its start, also those it never uses."""
-    with _opened() as (nvml, handles):
+    """Return whether NVML lists a GPU that it cannot open. NCCL opens all GPUs at startup, even unused ones."""
+    with _open_nvml() as (nvml, handles):
         return bool(handles) and len(handles) < nvml.nvmlDeviceGetCount()
 
 
 def driver_version() -> str:
-    """'unknown' where there is none."""
-    with _opened() as (nvml, handles):
+    """Return the NVIDIA driver's version, or 'unknown' without one."""
+    with _open_nvml() as (nvml, handles):
         return _text(nvml.nvmlSystemGetDriverVersion()) if handles else "unknown"
 
 
 def read_gpus() -> tuple[GpuReading, ...]:
-    """All of this machine."""
-    with _opened() as (nvml, handles):
+    """Read the sensors of all GPUs in this machine."""
+    with _open_nvml() as (nvml, handles):
 
-        def told(ask: Callable[[Any], T], handle: Any) -> T | None:
+        def try_query(query: Callable[[Any], T], handle: Any) -> T | None:
             try:
-                return ask(handle)
-            except nvml.NVMLError:  # many cards for players leave something out
+                return query(handle)
+            except nvml.NVMLError:  # many consumer GPUs lack some sensors
                 return None
 
-        found = []
+        readings = []
         for handle in handles:
-            memory = told(nvml.nvmlDeviceGetMemoryInfo, handle)
-            used = told(nvml.nvmlDeviceGetUtilizationRates, handle)
-            watts = told(nvml.nvmlDeviceGetPowerUsage, handle)
-            found.append(
+            memory = try_query(nvml.nvmlDeviceGetMemoryInfo, handle)
+            utilization = try_query(nvml.nvmlDeviceGetUtilizationRates, handle)
+            milliwatts = try_query(nvml.nvmlDeviceGetPowerUsage, handle)
+            readings.append(
                 GpuReading(
                     name=_text(nvml.nvmlDeviceGetName(handle)),
                     memory_bytes=None if memory is None else int(memory.total),
                     memory_used_bytes=None if memory is None else int(memory.used),
-                    used=None if used is None else used.gpu / 100,
-                    celsius=told(lambda one: nvml.nvmlDeviceGetTemperature(one, nvml.NVML_TEMPERATURE_GPU), handle),
-                    watts=None if watts is None else watts / 1_000,
+                    used=None if utilization is None else utilization.gpu / 100,
+                    celsius=try_query(
+                        lambda gpu: nvml.nvmlDeviceGetTemperature(gpu, nvml.NVML_TEMPERATURE_GPU), handle
+                    ),
+                    watts=None if milliwatts is None else milliwatts / 1_000,
                 )
             )
-        return tuple(found)
+        return tuple(readings)
 
 
 def visible_gpus() -> list[str]:
-    """A value of CUDA_VISIBLE_DEVICES for each GPU that this process may use, or one empty value without NVML.
+    """Return a CUDA_VISIBLE_DEVICES value for each GPU that this process may use, or one empty value without NVML.
 
     Indices stay indices: CUDA orders GPUs by speed and NVML by bus, so only CUDA knows which GPU one means.
     """
-    listed = os.environ.get("CUDA_VISIBLE_DEVICES")
-    if listed is None:
+    variable = os.environ.get("CUDA_VISIBLE_DEVICES")
+    if variable is None:
         return list(gpu_minors()) or [""]
-    named = (token.strip() for token in listed.split(","))
-    # as CUDA does, ignore all from the first invalid entry on
-    return list(dict.fromkeys(takewhile(lambda token: token.isdigit() or token.startswith(("GPU-", "MIG-")), named)))
+    entries = (token.strip() for token in variable.split(","))
+    # Like CUDA, stop at the first invalid entry.
+    return list(dict.fromkeys(takewhile(lambda token: token.isdigit() or token.startswith(("GPU-", "MIG-")), entries)))
 
 
 def gpu_minors() -> dict[str, int | None]:
-    """By UUID, the N of each GPU's /dev/nvidiaN; None where there is no such file, as under WSL2."""
-    found = dict[str, int | None]()
-    with _opened() as (nvml, handles):
+    """Map each GPU's UUID to the N in /dev/nvidiaN, or to None if it has no such file, as under WSL2."""
+    minors = dict[str, int | None]()
+    with _open_nvml() as (nvml, handles):
         for handle in handles:
             with suppress(nvml.NVMLError):
-                found[uuid := _text(nvml.nvmlDeviceGetUUID(handle))] = None
-                found[uuid] = int(nvml.nvmlDeviceGetMinorNumber(handle))
-    return found
+                uuid = _text(nvml.nvmlDeviceGetUUID(handle))
+                minors[uuid] = None  # remains if the next call fails
+                minors[uuid] = int(nvml.nvmlDeviceGetMinorNumber(handle))
+    return minors
 
 
 def free_vram_bytes(uuid: str) -> int | None:
-    """Of the GPU with this UUID; None if the driver does not tell."""
-    with _opened() as (nvml, handles):
+    """Return a GPU's free memory, or None if the driver does not report it."""
+    with _open_nvml() as (nvml, handles):
         for handle in handles:
             with suppress(nvml.NVMLError):
                 if _text(nvml.nvmlDeviceGetUUID(handle)) == uuid:
@@ -119,8 +122,8 @@ def free_vram_bytes(uuid: str) -> int | None:
 
 
 def gpu_utilization(uuid: str) -> float | None:
-    """The share of the last second in which the GPU with this UUID computed; None if the driver does not tell."""
-    with _opened() as (nvml, handles):
+    """Return a GPU's utilization in the last second, from 0 to 1, or None if the driver does not report it."""
+    with _open_nvml() as (nvml, handles):
         for handle in handles:
             with suppress(nvml.NVMLError):
                 if _text(nvml.nvmlDeviceGetUUID(handle)) == uuid:
@@ -128,18 +131,17 @@ def gpu_utilization(uuid: str) -> float | None:
     return None
 
 
-def used_by_others(ours: Collection[int], since_us: int) -> float:
-    """The largest share of a card that processes other than `ours` have taken at a time since then, Unix time in 10^-6
-    seconds."""
-    most = 0
-    with _opened() as (nvml, handles):
+def used_by_others(own_pids: Collection[int], since_us: int) -> float:
+    """Return the peak GPU utilization of any process outside `own_pids` since `since_us`, in Unix microseconds."""
+    peak_percent = 0
+    with _open_nvml() as (nvml, handles):
         for handle in handles:
             try:
                 samples = nvml.nvmlDeviceGetProcessUtilization(handle, since_us)
-            except nvml.NVMLError:  # also where there is none
+            except nvml.NVMLError:  # also raised if there are no samples
                 continue
-            most = max([most, *(sample.smUtil for sample in samples if sample.pid not in ours)])
-    return most / 100
+            peak_percent = max([peak_percent, *(sample.smUtil for sample in samples if sample.pid not in own_pids)])
+    return peak_percent / 100
 
 
 def _text(value: object) -> str:

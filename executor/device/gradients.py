@@ -1,6 +1,6 @@
-"""A step's gradient as the leaf covers it: its bytes, and how many of its entries are active.
+"""Flattens a step's gradient for hashing, and counts its active entries.
 
-`protocol/dead_steps.py` defines active entries, and what their number decides.
+`protocol/dead_steps.py` defines active entries and how their count identifies a dead step.
 """
 
 from __future__ import annotations
@@ -16,26 +16,30 @@ from torch._utils import _flatten_dense_tensors
 
 from ...protocol.dead_steps import ACTIVE_SHARE_OF_RMS
 
-_THRESHOLD_MIN, _NORM_MAX = 1e-18, 1e18  # beyond these, squares leave float32's range, and machines would disagree
+# Beyond these bounds, squares leave float32's range and machines would disagree.
+_THRESHOLD_MIN = 1e-18
+_NORM_MAX = 1e18
 _CHUNK = 1 << 16  # entries that a CPU counts at once
 _ROW = 256  # on a device each tensor is padded to whole rows of this length
 
 
 def gradients_of(tensors: Mapping[str, Tensor]) -> list[Tensor]:
-    """The gradients `g.*` among these tensors, which come in the order of the weights."""
+    """Select the gradients `g.*`, which are in the same order as the weights."""
     return [value for name, value in tensors.items() if name.startswith("g.")]
 
 
 def flatten(gradients: Sequence[Tensor]) -> Tensor:
-    """One after another, as a leaf covers them."""
+    """Concatenate the gradients into the flat tensor that a Merkle leaf commits to."""
     flat: Tensor = _flatten_dense_tensors(gradients)  # type: ignore[no-untyped-call]
     return flat
 
 
 def count_active(gradients: Sequence[Tensor], *, scale: float = 1.0, enough: float = math.inf) -> int:
-    """The number of active entries, with the threshold multiplied by `scale`. It waits for the device.
+    """Count the active entries, with the threshold multiplied by `scale`.
 
-    A CPU stops counting at `enough`, which spares a healthy step most of the pass."""
+    This synchronizes with the device. A CPU stops counting at `enough`, which skips most of the work for a healthy
+    step.
+    """
     if not gradients[0].is_cpu:
         return int(DeviceEntryCounter(gradients, scale).count(gradients))
     count = 0
@@ -56,22 +60,25 @@ class DeviceEntryCounter:
 
     The gradients are copied into one matrix in which no row spans two tensors, so a column of thresholds serves all."""
 
-    def __init__(self, like: Sequence[Tensor], scale: float = 1.0) -> None:
-        device = like[0].device
-        rows = [-(-one.numel() // _ROW) for one in like]
+    def __init__(self, templates: Sequence[Tensor], scale: float = 1.0) -> None:
+        device = templates[0].device
+        rows = [-(-gradient.numel() // _ROW) for gradient in templates]
         self._matrix = torch.zeros((sum(rows), _ROW), device=device)
         flat = self._matrix.view(-1)
         starts = accumulate((_ROW * count for count in rows), initial=0)
-        self._views = [flat[at : at + one.numel()].view(one.shape) for one, at in zip(like, starts, strict=False)]
-        self._tensor_of_row = torch.from_numpy(np.repeat(np.arange(len(like)), rows)).to(device)
-        self._shares = torch.tensor([_norm_share(one, scale) for one in like]).to(device)
-        self._least = scale * _THRESHOLD_MIN
+        self._views = [
+            flat[offset : offset + gradient.numel()].view(gradient.shape)
+            for gradient, offset in zip(templates, starts, strict=False)
+        ]
+        self._tensor_of_row = torch.from_numpy(np.repeat(np.arange(len(templates)), rows)).to(device)
+        self._shares = torch.tensor([_norm_share(gradient, scale) for gradient in templates]).to(device)
+        self._min_threshold = scale * _THRESHOLD_MIN
 
     def count(self, gradients: Sequence[Tensor]) -> Tensor:
-        """A scalar on the device."""
+        """Return the number of active entries as a scalar on the device."""
         torch._foreach_copy_(self._views, list(gradients))
         norms = torch.stack(torch._foreach_norm(self._views)).clamp_(max=_NORM_MAX)
-        thresholds = norms.mul_(self._shares).clamp_(min=self._least).index_select(0, self._tensor_of_row)
+        thresholds = norms.mul_(self._shares).clamp_(min=self._min_threshold).index_select(0, self._tensor_of_row)
         # the padding stays zero, and float32 sums the ones of a row exactly
         return self._matrix.abs_().gt_(thresholds.unsqueeze(1)).sum(1).sum(dtype=torch.float64)
 

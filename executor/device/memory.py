@@ -1,4 +1,4 @@
-"""How much RAM this process and its children may use: the machine's, within the limits of their control groups."""
+"""Measures the RAM available to this process and its children, taking cgroup limits into account."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ _FILES = {
     "": (("memory.max", "memory.high"), "memory.current", "inactive_file", "active_file"),
     "memory": (("memory.limit_in_bytes",), "memory.usage_in_bytes", "total_inactive_file", "total_active_file"),
 }
-"""By controller (cgroup v2 names none): the limits, the usage, and the page cache that counts in the usage."""
+"""The limit files, usage file and page cache statistics of each controller. The empty name is cgroup v2."""
 
 
 @dataclass(frozen=True, slots=True)
 class Memory:
-    """RAM. `total_bytes` stays the same while a node runs."""
+    """Total and free RAM. `total_bytes` is constant while a node runs."""
 
     total_bytes: int
     free_bytes: int
@@ -25,7 +25,7 @@ class Memory:
 
 @dataclass(frozen=True, slots=True)
 class GpuMemory:
-    """VRAM as a worker saw it at its start. `uuid` names the GPU to NVML, whatever CUDA_VISIBLE_DEVICES hides."""
+    """A worker's reading of VRAM. `uuid` identifies the GPU to NVML, regardless of CUDA_VISIBLE_DEVICES."""
 
     total_bytes: int
     free_bytes: int
@@ -33,14 +33,14 @@ class GpuMemory:
 
 
 def host_memory(root: Path = Path("/")) -> Memory:
-    """Page cache counts as free, since the kernel gives it back. /proc and /sys are looked for under `root`."""
+    """Return the usable RAM, counting reclaimable page cache as free. /proc and /sys are read under `root`."""
     machine = psutil.virtual_memory()
     limits = [Memory(machine.total, machine.available), *_cgroup_limits(root)]
-    return Memory(min(one.total_bytes for one in limits), min(one.free_bytes for one in limits))
+    return Memory(min(limit.total_bytes for limit in limits), min(limit.free_bytes for limit in limits))
 
 
 def _cgroup_limits(root: Path) -> Iterator[Memory]:
-    """Of our group and each one above it. A container often sees its own group as the root, whatever the path says."""
+    """Yield the limits of our cgroup and its ancestors. A container often sees its own cgroup at the root."""
     for line in _read(root / "proc/self/cgroup").splitlines():
         _, controller, path = line.split(":", 2)
         if controller not in _FILES:
@@ -52,8 +52,8 @@ def _cgroup_limits(root: Path) -> Iterator[Memory]:
             limits = [int(text) for name in limit_files if (text := _read(folder / name)).isdigit()]
             if limits:
                 stat = dict(entry.split()[:2] for entry in _read(folder / "memory.stat").splitlines())
-                used = int(_read(folder / usage_file) or 0) - sum(int(stat.get(key, 0)) for key in cache_keys)
-                yield Memory(min(limits), max(0, min(limits) - max(0, used)))
+                used_bytes = int(_read(folder / usage_file) or 0) - sum(int(stat.get(key, 0)) for key in cache_keys)
+                yield Memory(min(limits), max(0, min(limits) - max(0, used_bytes)))
 
 
 def _read(path: Path) -> str:

@@ -1,4 +1,4 @@
-"""A second code path within one process: the same operations on kernels that round elsewhere.
+"""Switches torch to alternative kernels that round differently, as a second code path within one process.
 
 Attention stays fused, since the plain kernel needs more memory than an order announces.
 """
@@ -21,7 +21,7 @@ def _switches(device: torch.device) -> Iterator[_Switch]:
     if device.type == "cpu":
         yield torch.get_num_threads, torch.set_num_threads, torch.get_num_threads() // 2 or 2
         yield torch._C._get_mkldnn_enabled, torch._C._set_mkldnn_enabled, False
-        # it would take over convolutions, and rounds more coarsely than any juror
+        # NNPACK would take over convolutions, and is less precise than any juror's kernels.
         yield torch._C._get_nnpack_enabled, torch._C._set_nnpack_enabled, False
         return
     cuda = torch.backends.cuda
@@ -33,28 +33,28 @@ def _switches(device: torch.device) -> Iterator[_Switch]:
 
 
 def use_other_kernels(device: torch.device) -> None:
-    """For the rest of this process."""
-    for _, write, other in _switches(device):
-        write(other)
+    """Switch to the alternative kernels for the rest of this process."""
+    for _, setter, alternative in _switches(device):
+        setter(alternative)
 
 
 @contextmanager
 def other_kernels(device: torch.device) -> Iterator[None]:
-    """While the context is open. Afterwards the process computes the bits that it did before."""
+    """Use the alternative kernels within this block, and restore the previous settings afterwards."""
     with ExitStack() as stack:
-        for read, write, other in _switches(device):
-            stack.callback(write, read())
-            write(other)
+        for getter, setter, alternative in _switches(device):
+            stack.callback(setter, getter())
+            setter(alternative)
         yield
 
 
 def on_other_kernels(steps: Generator[Y, S, T], device: torch.device) -> Generator[Y, S, T]:
-    """Runs a generator on them. Whatever its caller computes between two of its steps has the usual kernels."""
-    sent = cast(S, None)
+    """Run a generator on the alternative kernels, restoring the usual ones whenever it yields."""
+    reply = cast(S, None)
     while True:
         try:
             with other_kernels(device):
-                yielded = steps.send(sent)
-        except StopIteration as ended:
-            return cast(T, ended.value)
-        sent = yield yielded
+                item = steps.send(reply)
+        except StopIteration as stop:
+            return cast(T, stop.value)
+        reply = yield item

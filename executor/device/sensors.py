@@ -15,7 +15,7 @@ CPU_SENSORS = ("coretemp", "k10temp", "zenpower", "cpu_thermal")  # the kernel's
 
 
 class Sensors:
-    """Each method blocks for up to some milliseconds. /sys is looked for under `root`."""
+    """Reads the machine's sensors, with /sys under `root`. Each method may block for a few milliseconds."""
 
     def __init__(self, root: Path = Path("/")) -> None:
         self._sys = root / "sys/class"
@@ -23,33 +23,34 @@ class Sensors:
         self._energy = dict[Path, tuple[float, int]]()
 
     def gpu_celsius(self, gpu_id: str) -> float | None:
-        return self._ask_nvml(gpu_id, lambda nvml, gpu: nvml.nvmlDeviceGetTemperature(gpu, nvml.NVML_TEMPERATURE_GPU))
+        return self._query_nvml(gpu_id, lambda nvml, gpu: nvml.nvmlDeviceGetTemperature(gpu, nvml.NVML_TEMPERATURE_GPU))
 
     def gpu_watts(self, gpu_id: str) -> float | None:
-        return self._ask_nvml(gpu_id, lambda nvml, gpu: nvml.nvmlDeviceGetPowerUsage(gpu) / 1_000)
+        return self._query_nvml(gpu_id, lambda nvml, gpu: nvml.nvmlDeviceGetPowerUsage(gpu) / 1_000)
 
-    def _ask_nvml(self, gpu_id: str, ask: Callable[[Any, Any], float]) -> float | None:
+    def _query_nvml(self, gpu_id: str, query: Callable[[Any, Any], float]) -> float | None:
         import pynvml
 
         with suppress(pynvml.NVMLError):
-            if not self._nvml_is_open:  # for good: opening it takes longer than a reading
+            if not self._nvml_is_open:  # NVML stays open, because initializing it takes longer than a reading
                 pynvml.nvmlInit()
                 self._nvml_is_open = True
-            return float(ask(pynvml, pynvml.nvmlDeviceGetHandleByUUID(gpu_id)))
+            return float(query(pynvml, pynvml.nvmlDeviceGetHandleByUUID(gpu_id)))
         return None
 
     def cpu_celsius(self) -> float | None:
-        """Of the hottest core or package."""
+        """Return the temperature of the hottest core or package."""
         chips = [chip for chip in self._sys.glob("hwmon/*") if _read(chip / "name") in CPU_SENSORS]
         readings = [_read(path) for chip in chips for path in chip.glob("temp*_input")]
         return max((int(text) / 1_000 for text in readings if text.isdigit()), default=None)
 
     def cpu_watts(self) -> float | None:
-        """Of all CPU packages since the last call, by their RAPL energy counters; 0 at the first call."""
+        """Return all CPU packages' mean power since the last call, from RAPL counters. The first call returns 0."""
         zones = [zone for zone in self._sys.glob("powercap/intel-rapl:*") if _read(zone / "name").startswith("package")]
         watts = 0.0
         for zone in zones:
-            if not (text := _read(zone / "energy_uj")).isdigit():
+            text = _read(zone / "energy_uj")
+            if not text.isdigit():
                 return None
             now = time.monotonic(), int(text)
             before = self._energy.get(zone, now)
@@ -62,16 +63,18 @@ class Sensors:
         return bool(self._supplies("Battery", "UPS"))
 
     def on_battery(self) -> bool:
-        """A battery may discharge under load although the charger is plugged in; that does not count."""
+        """Return whether a battery is discharging with no charger connected. Heavy load can drain one despite it."""
         chargers = self._supplies("Mains", "USB", "Wireless")
         if any(_read(charger / "online") not in ("", "0") for charger in chargers):
             return False
         return any(_read(battery / "status") == "Discharging" for battery in self._supplies("Battery", "UPS"))
 
     def _supplies(self, *kinds: str) -> list[Path]:
-        """Those of the machine itself, not of a mouse or a headset."""
-        found = self._sys.glob("power_supply/*")
-        return [one for one in found if _read(one / "type") in kinds and _read(one / "scope") != "Device"]
+        """Return the machine's own power supplies of these kinds, excluding peripherals such as a mouse."""
+        supplies = self._sys.glob("power_supply/*")
+        return [
+            supply for supply in supplies if _read(supply / "type") in kinds and _read(supply / "scope") != "Device"
+        ]
 
 
 def _read(path: Path) -> str:

@@ -18,7 +18,7 @@ from .memory import GpuMemory
 
 
 def open_gpu() -> torch.device:
-    """The first visible GPU, with its CUDA context created. Raises LocalError with the fix."""
+    """Initialize CUDA on the first visible GPU and return it. Raises LocalError, with a fix, if that fails."""
     if not torch.backends.cuda.is_built():  # type: ignore[no-untyped-call]
         fix = installer_command("--torch", "cuda")
         raise LocalError(f"a GPU is present, but PyTorch {torch.__version__} has no CUDA", field="device", fix=fix)
@@ -27,7 +27,7 @@ def open_gpu() -> torch.device:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")
             torch.cuda.init()  # type: ignore[no-untyped-call]
-        if torch.version.cuda is not None:  # ROCm names its architectures otherwise
+        if torch.version.cuda is not None:  # ROCm uses different architecture names
             check_architecture(torch.cuda.get_device_capability(device), torch.cuda.get_arch_list())
         forbid_low_memory_fallbacks()
         exercise(device)
@@ -37,19 +37,19 @@ def open_gpu() -> torch.device:
 
 
 def check_architecture(capability: tuple[int, int], built_for: Sequence[str]) -> None:
-    """Raises LocalError unless torch has kernels for it: compiled ones of the same major version, or older PTX."""
+    """Raise LocalError unless torch has binaries of the GPU's major version, or PTX that is old enough."""
     for name in built_for:
-        if found := re.match(r"(sm|compute)_(\d+)", name):
-            major, minor = divmod(int(found[2]), 10)
-            if (major, minor) <= capability and (found[1] == "compute" or major == capability[0]):
+        if match := re.match(r"(sm|compute)_(\d+)", name):
+            major, minor = divmod(int(match[2]), 10)
+            if (major, minor) <= capability and (match[1] == "compute" or major == capability[0]):
                 return
-    wanted = f"sm_{capability[0]}{capability[1]}"
-    message = f"this PyTorch has no kernels for the GPU's architecture {wanted}, only for {', '.join(built_for)}"
+    architecture = f"sm_{capability[0]}{capability[1]}"
+    message = f"this PyTorch has no kernels for the GPU's architecture {architecture}, only for {', '.join(built_for)}"
     raise LocalError(message, field="device", fix=installer_command("--torch", "cuda"))
 
 
 def explain(error: str, cuda: str) -> LocalError:
-    """What the operator can do about an error of CUDA's initialisation. `cuda` is the version torch was built for."""
+    """Convert a CUDA initialization error to a LocalError with a fix. `cuda` is torch's CUDA version."""
     rebuild = installer_command("--torch", "cuda")
     fixes = {
         "too old|insufficient": f"install a driver for CUDA {cuda} or newer, or a PyTorch for this one: {rebuild}",
@@ -61,15 +61,15 @@ def explain(error: str, cuda: str) -> LocalError:
         "busy or unavailable": "let processes share the GPU: sudo nvidia-smi --compute-mode=DEFAULT",
         "out of memory": "stop the programs that `nvidia-smi` lists",
     }
-    usual = "check that `nvidia-smi` works; after a suspend, reload the nvidia_uvm module"
-    fix = next((fix for pattern, fix in fixes.items() if re.search(pattern, error)), usual)
+    default_fix = "check that `nvidia-smi` works; after a suspend, reload the nvidia_uvm module"
+    fix = next((fix for pattern, fix in fixes.items() if re.search(pattern, error)), default_fix)
     # torch puts two sentences of guesses before the error itself
     cause = re.sub(r"Did you run some cuda functions.*?\? ", "", error.partition("\n")[0])
     return LocalError(f"CUDA cannot use the GPU: {shortened(cause, 200)}", field="device", fix=fix)
 
 
 def exercise(device: torch.device) -> None:
-    """A forward and a backward pass through cuBLAS and cuDNN, so that they are loaded before a job is timed."""
+    """Run a small forward and backward pass, so that cuBLAS and cuDNN are loaded before a job is timed."""
     weights = torch.ones(8, 8, 3, 3, device=device, requires_grad=True)
     with torch.enable_grad():
         features = functional.conv2d(torch.ones(2, 8, 8, 8, device=device), weights).flatten(1)
@@ -78,16 +78,16 @@ def exercise(device: torch.device) -> None:
 
 
 def use_other_kernels() -> None:
-    """Compute the same operations with other GPU kernels, which round elsewhere: a juror's second code path."""
+    """Switch to GPU kernels that round differently, for a juror's second code path."""
     other_kernels.use_other_kernels(torch.device("cuda"))
 
 
 def gpu_memory(device: torch.device) -> GpuMemory:
-    """As CUDA sees it now."""
+    """Return the GPU's current total and free memory, as CUDA reports them."""
     free, total = torch.cuda.mem_get_info(device)
     return GpuMemory(total, free, f"GPU-{torch.cuda.get_device_properties(device).uuid}")
 
 
 def peak_vram_bytes(device: torch.device) -> int:
-    """The most that this process has taken from the GPU."""
+    """Return the peak VRAM that this process has reserved, or 0 on a CPU."""
     return torch.cuda.max_memory_reserved(device) if device.type == "cuda" else 0

@@ -17,7 +17,7 @@ from torch import Tensor
 PINNED_PIECE_BYTES = 64 * 1024**2
 """torch rounds a pinned allocation up to a power of two, so large tensors are downloaded in pieces of this size."""
 PINNED_DOWNLOAD_MAX_BYTES = 256 * 1024**2
-"""Of one download. WSL2 can pin as little as 0.5 GB in all, and torch never unpins memory."""
+"""The pinned memory limit per download. WSL2 may allow only 0.5 GB in total, and torch never unpins memory."""
 
 
 class Download:
@@ -28,17 +28,17 @@ class Download:
         self.event = event
 
     def done(self) -> bool:
-        """Whether the copy is complete. Never waits."""
+        """Return whether the copy is complete, without blocking."""
         return self.event is None or bool(self.event.query())
 
     def result(self) -> list[list[Tensor]]:
-        """The pieces of each tensor. Waits for the copy if it is not complete."""
+        """Wait for the copy, and return the pieces of each tensor."""
         if not self.done():
             self.event.synchronize()
         return self._pieces
 
     def ms_since(self, earlier: Download) -> float:
-        """Device time between two complete downloads of `Transfers.download_in_order`."""
+        """Return the device time between two completed results of `Transfers.download_in_order`."""
         return 0.0 if self.event is None else float(earlier.event.elapsed_time(self.event))
 
 
@@ -51,13 +51,17 @@ class Transfers:
         module = None if device.type == "cpu" else torch.get_device_module(device)
         self._runtime: Any = module if hasattr(module, "Event") else None
         if self._runtime is not None:
-            # two streams, or a batch would queue behind a checkpoint of several GB
-            self._uploads, self._downloads = self._runtime.Stream(device), self._runtime.Stream(device)
+            # Separate streams keep a batch from queuing behind a checkpoint of several GB.
+            self._uploads = self._runtime.Stream(device)
+            self._downloads = self._runtime.Stream(device)
 
     def host_empty(self, shape: Sequence[int], dtype: torch.dtype) -> Tensor:
-        """Host memory for one copy, pinned if that helps and the system has some left. torch reuses it only when the
-        copy is complete. Copies from and to pageable memory work as well, but make the host wait."""
-        if self._runtime is not None and (size := math.prod(shape) * dtype.itemsize) < self._refused_bytes:
+        """Allocate host memory for one copy, pinned if that is useful and available.
+
+        Torch reuses the memory only after the copy has completed. Pageable memory works too, but makes the copy block.
+        """
+        size = math.prod(shape) * dtype.itemsize
+        if self._runtime is not None and size < self._refused_bytes:
             try:
                 return torch.empty(shape, dtype=dtype, pin_memory=True)
             except RuntimeError as error:
@@ -67,37 +71,39 @@ class Transfers:
         return torch.empty(shape, dtype=dtype)
 
     def upload(self, tensors: Sequence[Tensor]) -> list[Tensor]:
-        """Copy tensors from `host_empty` to the device, beside the work that is already queued there."""
+        """Copy tensors from `host_empty` to the device, overlapping with the work that is already queued."""
         if self._runtime is None:
             return [tensor.to(self._device) for tensor in tensors]
         compute = self._runtime.current_stream(self._device)
         with self._runtime.stream(self._uploads):
-            uploaded = [tensor.to(self._device, non_blocking=True) for tensor in tensors]
+            device_tensors = [tensor.to(self._device, non_blocking=True) for tensor in tensors]
         compute.wait_stream(self._uploads)
-        for tensor in uploaded:
-            tensor.record_stream(compute)  # or the next upload could reuse its memory while a step still reads it
-        return uploaded
+        for tensor in device_tensors:
+            tensor.record_stream(compute)  # keeps the next upload from reusing memory that a step still reads
+        return device_tensors
 
     def download_in_order(self, tensor: Tensor) -> Download:
-        """Copy a small tensor in one piece, on the compute stream: later work may overwrite it."""
+        """Copy a small tensor on the compute stream, so that later work may safely overwrite it."""
         if self._runtime is None:
             return Download([[tensor.cpu()]])
         host = self._copy_to_host(tensor)
         return Download([[host]], self._event(self._runtime.current_stream(self._device)))
 
     def download_beside(self, tensors: Sequence[Tensor]) -> Download:
-        """Copy flat tensors while later work goes on. That work must not write to them before `order_after`."""
+        """Copy flat tensors on a side stream. Call `order_after` before queuing any work that modifies them."""
         if self._runtime is None:
             return Download([[tensor.cpu()] for tensor in tensors])
         self._downloads.wait_stream(self._runtime.current_stream(self._device))
         with self._runtime.stream(self._downloads):
             # the host waits for the pageable pieces, so they go first
-            left = sum(tensor.nbytes for tensor in tensors)
+            remaining_bytes = sum(tensor.nbytes for tensor in tensors)
             pieces = [list[Tensor]() for _ in tensors]
-            for tensor, found in zip(tensors, pieces, strict=True):
+            for tensor, host_pieces in zip(tensors, pieces, strict=True):
                 for piece in _pieces(tensor):
-                    found.append(self._copy_to_host(piece) if left <= PINNED_DOWNLOAD_MAX_BYTES else piece.cpu())
-                    left -= piece.nbytes
+                    host_pieces.append(
+                        self._copy_to_host(piece) if remaining_bytes <= PINNED_DOWNLOAD_MAX_BYTES else piece.cpu()
+                    )
+                    remaining_bytes -= piece.nbytes
         for tensor in tensors:
             tensor.record_stream(self._downloads)
         return Download(pieces, self._event(self._downloads))
@@ -122,12 +128,12 @@ def _pieces(tensor: Tensor) -> Sequence[Tensor]:
 
 @cache
 def transfers_for(device: torch.device) -> Transfers:
-    """One per device and process, because torch keeps a pool of memory for each stream."""
+    """Return the device's shared `Transfers`. It is cached because torch keeps a memory pool per stream."""
     return Transfers(device)
 
 
 def byte_view(tensor: Tensor) -> Tensor:
-    """A tensor's bytes as flat uint8. Only a tensor that is not contiguous is copied."""
+    """Return a tensor's bytes as flat uint8, copying only if the tensor is not contiguous."""
     if tensor.stride() != (1,):
         tensor = tensor.detach().contiguous().as_strided((tensor.numel(),), (1,))
     return tensor.view(torch.uint8)

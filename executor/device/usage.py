@@ -1,7 +1,6 @@
-"""How much of this machine others use than a node and all that it has started.
+"""Measures the CPU and GPU load of programs other than the node and its children, and the node's own RAM.
 
-What runs with lower priority does not count, whoever has started it: it makes room by itself, as backups do, and as our
-own workers do.
+Low-priority processes, such as backups and our own workers, are not counted, because they already yield the CPU.
 """
 
 from __future__ import annotations
@@ -19,70 +18,72 @@ from .gpus import used_by_others
 
 
 class Usage(NamedTuple):
-    """`cores` of the processor that were busy, and the share of a graphics card."""
+    """Other programs' load: the number of busy CPU `cores`, and the GPU utilization `card` from 0 to 1."""
 
     cores: float
     card: float
 
 
 class ForeignUsage:
-    """Looks at this machine time and again. `card`: see `used_by_others`."""
+    """Samples other programs' load. `card` reads their GPU utilization, like `used_by_others`."""
 
     def __init__(self, card: Callable[[Collection[int], int], float] = used_by_others) -> None:
-        self._us = psutil.Process()
-        self._card = card
-        self._looked_s = time.monotonic()
-        self._looked_us = _unix_us()
-        self._spent_s, self._ours_s = _spent_s(), self._spent_by_us()
+        self._process = psutil.Process()
+        self._read_gpu_usage = card
+        self._sampled_at_s = time.monotonic()
+        self._sampled_at_us = _unix_us()
+        self._spent_s = _spent_s()
+        self._own_cpu_s = self._read_own_cpu_s()
 
     def look(self) -> Usage:
-        """Since the last look, or the start. It blocks for some milliseconds."""
+        """Return the load since the previous call, or since construction. This blocks for a few milliseconds."""
         now_s = time.monotonic()
         now_us = _unix_us()
-        spent_s = _spent_s()
-        ours_s = self._spent_by_us()
-        ours = sum(spent - self._ours_s.get(process, 0.0) for process, spent in ours_s.items())
-        cores = max(0.0, spent_s - self._spent_s - ours) / max(1e-3, now_s - self._looked_s)
-        card = self._card(ours_s, self._looked_us)
-        self._looked_s = now_s
-        self._looked_us = now_us
-        self._spent_s = spent_s
-        self._ours_s = ours_s
+        total_cpu_s = _spent_s()
+        own_cpu_s = self._read_own_cpu_s()
+        own_delta_s = sum(cpu_s - self._own_cpu_s.get(process, 0.0) for process, cpu_s in own_cpu_s.items())
+        cores = max(0.0, total_cpu_s - self._spent_s - own_delta_s) / max(1e-3, now_s - self._sampled_at_s)
+        card = self._read_gpu_usage(own_cpu_s, self._sampled_at_us)
+        self._sampled_at_s = now_s
+        self._sampled_at_us = now_us
+        self._spent_s = total_cpu_s
+        self._own_cpu_s = own_cpu_s
         return Usage(cores, card)
 
-    def _spent_by_us(self) -> dict[int, float]:
-        """The same as `_spent_s`, for each process of ours."""
-        found = dict[int, float]()
-        for process in (self._us, *self._us.children(recursive=True)):
+    def _read_own_cpu_s(self) -> dict[int, float]:
+        """Return the CPU seconds of each of our processes by pid, excluding low-priority user time."""
+        seconds_by_pid = dict[int, float]()
+        for process in (self._process, *self._process.children(recursive=True)):
             try:
                 times = process.cpu_times()
-                found[process.pid] = times.system + (times.user if process.nice() <= 0 else 0.0)
+                seconds_by_pid[process.pid] = times.system + (times.user if process.nice() <= 0 else 0.0)
             except psutil.NoSuchProcess:
                 continue
-        return found
+        return seconds_by_pid
 
 
 def family_memory_bytes(exact_above: int = 0) -> int:
-    """The RAM of this process and all that it has started, without mapped files, which the kernel can take back.
+    """Return the RAM used by this process and its descendants, excluding reclaimable mapped files.
 
-    A quick figure counts the pages that forked workers share once for each. Only above `exact_above` is that corrected.
+    The fast estimate counts pages that forked workers share once per worker. If it exceeds `exact_above`, a slower,
+    exact figure is used.
     """
-    us = psutil.Process()
-    quick = dict[int, int]()
-    for process in (us, *us.children(recursive=True)):
+    own_process = psutil.Process()
+    bytes_by_pid = dict[int, int]()
+    for process in (own_process, *own_process.children(recursive=True)):
         with suppress(psutil.Error):
             memory = process.memory_info()
-            quick[process.pid] = memory.rss - memory.shared
-    if sum(quick.values()) > exact_above:
-        for pid in quick:
+            bytes_by_pid[process.pid] = memory.rss - memory.shared
+    if sum(bytes_by_pid.values()) > exact_above:
+        for pid in bytes_by_pid:
             with suppress(OSError):
-                if found := re.search(r"Pss_Anon:\s+(\d+)", Path(f"/proc/{pid}/smaps_rollup").read_text()):
-                    quick[pid] = 1_024 * int(found[1])
-    return sum(quick.values())
+                if match := re.search(r"Pss_Anon:\s+(\d+)", Path(f"/proc/{pid}/smaps_rollup").read_text()):
+                    bytes_by_pid[pid] = 1_024 * int(match[1])
+    return sum(bytes_by_pid.values())
 
 
 def _spent_s() -> float:
-    """Seconds of the processor since it was started, without those of low priority."""
+    """Return the machine's CPU seconds since boot, excluding low-priority user time."""
     times = psutil.cpu_times()
     return times.user + times.system
 

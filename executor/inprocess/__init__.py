@@ -1,1 +1,1 @@
-"""In-process implementations of the executor ports, with real PyTorch or simulated."""
+"""A simulated implementation of the `Compute` port, which runs in-process and trains no real model."""

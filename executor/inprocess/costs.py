@@ -1,4 +1,4 @@
-"""What a training job would cost a real machine, in virtual time: steps, replays, uploads and judging.
+"""Models the time that a real machine would spend on steps, replays, uploads and verification.
 
 A simulated order may carry a `Workload` with the sizes of a real model. Nothing of that size is allocated: the machine
 computes the same short chain of hashes, and sleeps for as long as the real work and transfers would take.
@@ -21,11 +21,13 @@ from ...protocol.slots import DeviceSlot, SlotKind
 from ...protocol.units import Precision
 from ..steps.checkpoints import CPU_INTERVAL_S_PER_GB, GPU_INTERVAL_S_PER_GB
 
-STATES_SHOWN = 2 * STEPS_CHECKED + 1  # that a simulated juror asks for; what a real one fetches is spread over them
+STATES_SHOWN = 2 * STEPS_CHECKED + 1  # a simulated juror's requests, over which a real download is spread
 BF16_VARIANTS = 3  # ways in which a juror computes a bf16 step, besides float32
-PEER_MB_PER_CORE_S, HUB_MB_PER_CORE_S = 20, 200  # that one CPU core receives, decrypts and hashes
+# The rates at which one CPU core receives, decrypts and hashes data.
+PEER_MB_PER_CORE_S = 20
+HUB_MB_PER_CORE_S = 200
 JUROR_START_CORE_S: Mapping[SlotKind, float] = {"cpu": 0.5, "cuda": 3.0}
-TURN_S = 2.0  # for which one transfer has an uplink to itself
+TURN_S = 2.0  # the time slice of one transfer on a shared uplink
 _PREFIX = b"workload "
 
 
@@ -36,9 +38,9 @@ class Workload(msgspec.Struct, frozen=True):
     state_mb: int
     memory_mb: int
     precision: Precision = "float32"
-    data_mb: int = 0  # of the buyer's dataset
-    examples_mb: int = 0  # of that, what a juror fetches
-    hub_mb: int = 0  # of frozen weights
+    data_mb: int = 0  # size of the buyer's dataset
+    examples_mb: int = 0  # the part of the dataset that a juror fetches
+    hub_mb: int = 0  # size of the frozen weights
 
     @property
     def weights_mb(self) -> float:
@@ -46,26 +48,29 @@ class Workload(msgspec.Struct, frozen=True):
 
     @property
     def juror_states_mb(self) -> float:
-        """What one juror fetches of states. Of a sliced one: the weights before each drawn step, the first and the
-        last weights, and slices of the gradient and of all else before and after each step."""
+        """The size of the training states that one juror downloads.
+
+        For a sampled state, this is the weights before each selected step, the first and last weights, and slices of
+        the gradient and of everything else around each step.
+        """
         if self.state_mb * MICRO <= SLICED_FROM_BYTES:
             return STATES_JUDGED * self.state_mb
         slices_mb = STEPS_CHECKED * 2 * self.state_mb / SLICE_SHARE
         return (STEPS_CHECKED + 2) * self.weights_mb + slices_mb
 
     def blob(self) -> bytes:
-        """As the `program` of a simulated order."""
+        """Encode the workload as the `program` blob of a simulated order."""
         return _PREFIX + msgspec.msgpack.encode(self)
 
 
 def workload_in(program: bytes) -> Workload | None:
-    """None for an order without real sizes."""
+    """Decode the workload in a simulated order's `program` blob, or return None if it has none."""
     return msgspec.msgpack.decode(program[len(_PREFIX) :], type=Workload) if program.startswith(_PREFIX) else None
 
 
 @dataclass(frozen=True, slots=True)
 class Hardware:
-    """A simulated slot. Without throughputs it takes float32 orders alone, and none with a workload."""
+    """A simulated slot. Without `mflop_per_s`, it accepts only float32 orders that have no workload."""
 
     kind: SlotKind = "cpu"
     mflop_per_s: Mapping[str, int] = field(default_factory=dict)
@@ -75,60 +80,65 @@ class Hardware:
     def slot(self, memory_mb: int) -> DeviceSlot:
         on_gpu = self.kind == "cuda"
         return DeviceSlot(
-            self.kind, ("cuda:0" if on_gpu else "cpu",), ram_mb=memory_mb, judging_mb=memory_mb,
-            vram_mb=memory_mb if on_gpu else 0, mflop_per_s=self.mflop_per_s,
-            precisions=tuple(self.mflop_per_s) or ("float32",), uplink_bytes_per_s=self.uplink_bytes_per_s,
-        )  # fmt: skip
+            self.kind,
+            ("cuda:0" if on_gpu else "cpu",),
+            ram_mb=memory_mb,
+            judging_mb=memory_mb,
+            vram_mb=memory_mb if on_gpu else 0,
+            mflop_per_s=self.mflop_per_s,
+            precisions=tuple(self.mflop_per_s) or ("float32",),
+            uplink_bytes_per_s=self.uplink_bytes_per_s,
+        )
 
     def step_s(self, step_mflop: int, precision: Precision = "float32") -> float:
-        steps = 10**6  # so many that rounding to milliseconds does not count
+        steps = 10**6  # enough to make rounding to milliseconds negligible
         return computing_ms(steps * step_mflop, steps, self.mflop_per_s[precision], self.kind) / 1_000 / steps
 
     def judging_s(self, workload: Workload) -> float:
-        """For how long the device recomputes drawn steps."""
+        """Return the device time for recomputing a claim's selected steps."""
         exact_s = self.step_s(workload.step_mflop)
         if workload.precision == "float32":
             return UNITS_COMPUTED * exact_s
         return STEPS_CHECKED * (exact_s + BF16_VARIANTS * self.step_s(workload.step_mflop, workload.precision))
 
     def judging_core_s(self, workload: Workload | None) -> float:
-        """Seconds of a CPU core beside the device: a juror starts a process, and fetches."""
+        """Return the CPU time that a juror needs to start its process and download its inputs."""
         if workload is None:
             return JUROR_START_CORE_S[self.kind] if self.kind == "cuda" else 0.0
         from_peers_s = (workload.juror_states_mb + workload.examples_mb) / PEER_MB_PER_CORE_S
         return JUROR_START_CORE_S[self.kind] + from_peers_s + workload.hub_mb / HUB_MB_PER_CORE_S
 
     def checkpoint_spacing(self, workload: Workload | None, units: int, unit_s: float) -> int:
-        """Steps between two checkpoints, as `steps/checkpoints.py` chooses them: a power of two that the disk holds and
-        keeps up with."""
-        state_mb, data_mb = (0, 0) if workload is None else (workload.state_mb, workload.data_mb + workload.hub_mb)
-        room = max(1, (self.disk_mb - data_mb) // max(1, state_mb) - 1 - REBUILT_KEPT)
+        """Return the steps between checkpoints, which is the power of two that `steps/checkpoints.py` would choose."""
+        state_mb = 0 if workload is None else workload.state_mb
+        data_mb = 0 if workload is None else workload.data_mb + workload.hub_mb
+        capacity = max(1, (self.disk_mb - data_mb) // max(1, state_mb) - 1 - REBUILT_KEPT)
         interval_s = state_mb / 1_000 * (GPU_INTERVAL_S_PER_GB if self.kind == "cuda" else CPU_INTERVAL_S_PER_GB)
         spacing = 1
-        while spacing < units and (units > spacing * min(room, CHECKPOINTS_MAX) or spacing * unit_s < interval_s):
+        while spacing < units and (units > spacing * min(capacity, CHECKPOINTS_MAX) or spacing * unit_s < interval_s):
             spacing *= 2
         return spacing
 
 
 @dataclass(slots=True)
 class Uplink:
-    """One line, which all transfers of a node share in turns."""
+    """A node's upload bandwidth, which its transfers share round-robin."""
 
     sent_mb: float = 0.0
-    _line: trio.Lock = field(default_factory=trio.Lock)
+    _lock: trio.Lock = field(default_factory=trio.Lock)
 
     async def send(self, mb: float, bytes_per_s: int) -> None:
         self.sent_mb += mb
-        left_s = mb * MICRO / bytes_per_s if bytes_per_s else 0.0
-        while left_s > 0:
-            async with self._line:
-                await trio.sleep(min(left_s, TURN_S))
-            left_s -= TURN_S
+        remaining_s = mb * MICRO / bytes_per_s if bytes_per_s else 0.0
+        while remaining_s > 0:
+            async with self._lock:
+                await trio.sleep(min(remaining_s, TURN_S))
+            remaining_s -= TURN_S
 
 
 @dataclass(slots=True)
 class StoredStates:
-    """Which states of a finished job of `units` steps a worker can open without a replay."""
+    """Tracks which states of a finished job a worker can reveal without a replay."""
 
     spacing: int
     units: int
@@ -137,17 +147,17 @@ class StoredStates:
     _device: trio.Lock = field(default_factory=trio.Lock)
 
     async def open(self, leaf: int, unit_s: float) -> float:
-        """Replay from the nearest stored state, one request at a time; returns the seconds of computing."""
+        """Replay to `leaf` from the nearest stored state, one request at a time, and return the compute time."""
         async with self._device:
-            stored = (leaf - leaf % self.spacing, self.units, *self._rebuilt)
-            replay_s = (leaf - max(at for at in stored if at <= leaf)) * unit_s
+            stored_leaves = (leaf - leaf % self.spacing, self.units, *self._rebuilt)
+            replay_s = (leaf - max(start for start in stored_leaves if start <= leaf)) * unit_s
             if replay_s:
                 await trio.sleep(replay_s)
                 self._rebuilt[leaf] = None
             return replay_s
 
     async def open_gradient(self, leaf: int, unit_s: float) -> float:
-        """Compute the step that led to a leaf once more, for all jurors; returns the seconds of computing."""
+        """Recompute the step that led to `leaf`, once for all jurors, and return the compute time."""
         async with self._device:
             if leaf in self._gradients:
                 return 0.0

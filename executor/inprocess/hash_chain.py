@@ -29,31 +29,35 @@ from ..data.mapped import bytes_of
 
 STATE_SIZES = 256, 16, 0, 4
 STATE_BYTES = sum(STATE_SIZES)
-_LOST = bytes(32)
-"""Weights that no step changes any more: every step from there is right, and dead."""
+_DEAD_WEIGHTS = bytes(32)
+"""A fixed point of the chain. Every step from these weights is computed correctly, but dead."""
 _BROKEN = b"broken in unit "
 
 
 @dataclass(frozen=True, slots=True)
 class Misbehavior:
-    """What a worker does wrong, in each instalment: units count from the instalment's start. Its states before and
-    after a false unit are as they should be."""
+    """The ways in which a simulated worker cheats.
+
+    Units count from the start of each instalment, and the units around a faked one are computed correctly.
+    """
 
     false_units: frozenset[int] = frozenset()
-    false_share: float = 0.0  # of all units, others in each order
-    jumps: bool = False  # the first unit leads to a state in which all others are right, and dead
-    costs: float = 1.0  # the share of the time that is left to spend
-    quits: int = 0  # units after which it claims what it has, and leaves the rest to others; 0: none
+    false_share: float = 0.0  # fraction of units to fake, chosen differently for each order
+    jumps: bool = False  # the first unit jumps to a state from which all others are correct but dead
+    costs: float = 1.0  # fraction of an honest worker's time that this one spends
+    quits: int = 0  # abandons the job and claims after this many units; 0 for never
     hides: Callable[[int], bool] = lambda leaf: False
     other_result: bool = False
-    faulty_hardware: bool = False  # the false units are not on purpose, so the worker's recheck finds them
+    faulty_hardware: bool = False  # the wrong units are accidental, so the worker's own recheck finds them
 
     def next_to(self, weights: bytes, order: bytes, unit: int) -> bytes:
-        """What the worker says that a unit leads to."""
+        """Return the weights that this worker claims after `unit`."""
         if self.jumps:
-            return _LOST
-        lot = int.from_bytes(sha256(order + unit.to_bytes(4, "big")).digest()[:4], "big") if self.false_share else 0
-        if unit in self.false_units or lot < self.false_share * 2**32:
+            return _DEAD_WEIGHTS
+        random_value = (
+            int.from_bytes(sha256(order + unit.to_bytes(4, "big")).digest()[:4], "big") if self.false_share else 0
+        )
+        if unit in self.false_units or random_value < self.false_share * 2**32:
             return sha256(weights + b"lie").digest()
         return next_weights(weights)
 
@@ -62,52 +66,52 @@ HONEST = Misbehavior()
 
 
 def next_weights(weights: bytes) -> bytes:
-    """What a unit really leads to."""
-    return weights if weights == _LOST else sha256(weights).digest()
+    """Return the correct weights after one unit."""
+    return weights if weights == _DEAD_WEIGHTS else sha256(weights).digest()
 
 
-def states(order: bytes, units: int, lies: Misbehavior = HONEST, first: bytes = b"") -> list[bytes]:
-    """The weights at each leaf, 32 bytes. They begin with `first` where the order goes on from an earlier one."""
-    found = [first or sha256(order).digest()]
+def states(order: bytes, units: int, misbehavior: Misbehavior = HONEST, first: bytes = b"") -> list[bytes]:
+    """Return the 32-byte weights at each leaf. `first` gives the initial weights of a resumed job."""
+    chain = [first or sha256(order).digest()]
     for unit in range(1, units + 1):
-        found.append(lies.next_to(found[-1], order, unit))
-    return found
+        chain.append(misbehavior.next_to(chain[-1], order, unit))
+    return chain
 
 
 def validation_at(step: int) -> int:
-    """The validation loss after a step, scale 10^6."""
+    """Return a pseudo-random validation loss for `step`, in millionths."""
     return int.from_bytes(sha256(step.to_bytes(4, "big")).digest()[:2], "big")
 
 
 def parts_of(weights: bytes) -> dict[Part, bytes]:
-    """A whole state, of STATE_BYTES in all."""
+    """Expand weights into a whole training state of STATE_BYTES bytes."""
     return {Part.WEIGHTS: weights * 8, Part.MOMENTS: weights[:16], Part.SQUARES: b"", Part.BUFFERS: weights[16:20]}
 
 
 def gradient_at(weights: bytes) -> bytes:
-    """Of the unit that begins with these weights."""
-    return (_LOST if weights == _LOST else sha256(weights + b"gradient").digest()) * 8
+    """Return the gradient of the unit that starts from `weights`."""
+    return (_DEAD_WEIGHTS if weights == _DEAD_WEIGHTS else sha256(weights + b"gradient").digest()) * 8
 
 
 def probe_at(weights: bytes, key: bytes) -> bytes:
-    """Of the unit that begins with these weights."""
+    """Return the probe for `key` of the unit that starts from `weights`."""
     return struct.pack(f"<{PROBE_BINS}f", *(byte - 127.5 for byte in shake_256(weights + key).digest(PROBE_BINS)))
 
 
 def hashes_of(weights: bytes, before: bytes = b"") -> PartHashes:
-    """Of a whole state, and of the unit that led there from the weights `before`."""
+    """Return the hashes of a state, and of the step that led to it from the weights `before`, if given."""
     parts = parts_of(weights)
     step = (part_hash(gradient_at(before)), bytes(LOSS_BYTES)) if before else ()
     return PartHashes(*(part_hash(parts[part]) for part in STATE), *step)
 
 
 def broken_data(unit: int) -> bytes:
-    """Training data with which nobody can compute this unit, counted from the job's start."""
+    """Return training data that makes `unit`, counted from the job's start, fail on every machine."""
     return _BROKEN + str(unit).encode()
 
 
 def broken_unit(order: Order) -> int:
-    """Counted from the order's start; below 1 if there is none."""
+    """Return the failing unit, counted from this order's start, or a value below 1 if there is none."""
     spec = spec_of(order)
     data = bytes(bytes_of(order.blobs.get(spec.train, b"")))
     return int(data.removeprefix(_BROKEN)) - spec.first_step if data.startswith(_BROKEN) else 0
@@ -124,17 +128,17 @@ def spec_of(order: Order) -> TrainOrder:
 
 
 class _Refused(Exception):
-    """A juror's status and reason for a claim that it does not approve."""
+    """Raised with the status and the reason when a juror does not approve a claim."""
 
 
 async def _fetch(show: RevealState, leaf: int, *parts: Part) -> ShownState:
-    if (shown := await show(leaf, parts)) is None:
+    if (state := await show(leaf, parts)) is None:
         raise _Refused(ClaimStatus.UNAVAILABLE, f"the checkpoint of leaf {leaf} was not provided")
-    return shown
+    return state
 
 
 async def _check_unit(order: Order, unit: int, show: RevealState) -> bytes:
-    """Raises _Refused unless this unit is right, and was work. Returns the weights before it."""
+    """Return the weights before `unit`. Raises _Refused if the unit is wrong or dead."""
     before = first_weights_of(order)
     if unit > 1:
         before = bytes((await _fetch(show, unit - 1, Part.WEIGHTS)).parts[Part.WEIGHTS][:32])
@@ -149,7 +153,7 @@ async def _check_unit(order: Order, unit: int, show: RevealState) -> bytes:
 
 
 async def _check_claim(order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> bytes:
-    """Raises _Refused. Returns the probe."""
+    """Verify a claim and return its probe. Raises _Refused if it cannot be approved."""
     claim = task.claim
     if (await _fetch(show, 0, Part.BUFFERS)).hashes != hashes_of(first_weights_of(order)):
         raise _Refused(ClaimStatus.INVALID, "it started from a different checkpoint")
@@ -159,15 +163,15 @@ async def _check_claim(order: Order, task: JudgingTask, result: Buffer, show: Re
     last = bytes((await _fetch(show, claim.units, Part.WEIGHTS)).parts[Part.WEIGHTS])
     if last != result:
         raise _Refused(ClaimStatus.INVALID, "the result does not match the final checkpoint")
-    if last[:32] == _LOST:
+    if last[:32] == _DEAD_WEIGHTS:
         await _check_unit(order, claim.units, show)
     return probe_at(before[0], task.probe_key)
 
 
 async def judge_claim(order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
-    """What an honest juror finds."""
+    """Verify a claim as an honest juror does."""
     try:
         probe = await _check_claim(order, task, result, show)
-    except _Refused as refused:
-        return Finding(*refused.args)
+    except _Refused as refusal:
+        return Finding(*refusal.args)
     return Finding(ClaimStatus.VALID, probe=probe, state_sizes=STATE_SIZES)

@@ -1,8 +1,8 @@
-"""The port Compute without a computation: machines that take their time over the states of `hash_chain.py`.
+"""A simulated `Compute` port for simulations, tests and trying out a network.
 
-A machine takes `unit_s` for a unit of one batch, and claims, shows and judges as a real one does. Its data may break
-an order on the way (`broken_data`), and it may lie (`Misbehavior`). Replays and, for an order with a `Workload`, steps,
-uploads and judging take the time that `costs.py` gives them. For simulated worlds, tests, and trying a network.
+A simulated machine computes the states of `hash_chain.py`, sleeping `unit_s` per batch, and claims, reveals and
+verifies them like a real one. An order can be made to fail (`broken_data`), and a worker can cheat (`Misbehavior`).
+`costs.py` gives the duration of replays and, for orders with a `Workload`, of steps, uploads and verification.
 """
 
 from __future__ import annotations
@@ -58,7 +58,8 @@ from .hash_chain import (
 
 POOL = pool_id("float32")
 REFERENCE_ENTRIES = 64
-REPORTS, REPORT_MOST_S = 8, 60.0  # of one order, about; of a long one more, each with a checkpoint
+REPORTS = 8  # approximate number of progress reports per order, each with a checkpoint
+REPORT_INTERVAL_MAX_S = 60.0  # long orders report more often, to stay within this interval
 Emit = Callable[[BatchDone], Awaitable[None]]
 Says = Callable[[JudgingTask], Awaitable[Finding]]
 
@@ -66,7 +67,7 @@ Says = Callable[[JudgingTask], Awaitable[Finding]]
 def simulated_order(
     steps: int, *, data: bytes = b"data", batches: int = 1, seed: int = 1, secret: bytes = bytes(32)
 ) -> tuple[TrainOrder, dict[str, bytes]]:
-    """A training for such machines, and its blobs. `batches` make one step."""
+    """Build a simulated training order and its blobs. `batches` is the number of batches per step."""
     cid = cid_of(data)
     order = TrainOrder(
         program=cid,
@@ -89,7 +90,7 @@ def _workload(order: Order) -> Workload | None:
 
 @dataclass
 class SimulatedWork:
-    """A WorkSession."""
+    """A `WorkSession` that sleeps instead of computing. The port documents its methods."""
 
     compute: SimulatedCompute
     order: Order
@@ -104,10 +105,9 @@ class SimulatedWork:
         batch_s = self.compute.unit_s if workload is None else hardware.step_s(workload.step_mflop, workload.precision)
         self.unit_s = batch_s * self.spec.accumulation / self.spec.ranks
         self._stored = StoredStates(1, 0)
-        self._result_mb = 0.0  # that the buyer has still to fetch
+        self._result_mb = 0.0  # size of the result that the buyer has yet to download
 
     async def attempt(self, perturbed_runs: int = PERTURBED_RUNS_MAX) -> TrialResult:
-        """See the port."""
         await self._spend(self.unit_s)
         state_bytes = STATE_BYTES if self.workload is None else self.workload.state_mb * MICRO
         memory_bytes = 0 if self.workload is None else self.workload.memory_mb * MICRO
@@ -116,52 +116,60 @@ class SimulatedWork:
         )
 
     def stop(self) -> None:
-        """See the port."""
         self.stopped.set()
 
     async def work(self, emit: Emit, units: int = 0) -> WorkDone:
-        """See the port. Wakes to report only, so that a unit costs next to nothing."""
+        """Simulate the units, waking only to report progress, so that long jobs are cheap to simulate."""
         total = min(units or self.spec.units, self.spec.units)
-        broken = broken_unit(self.order)
-        last = broken - 1 if 0 < broken <= total else total
-        done = min(total, self._checkpoint)
-        stretch = max(4, total // REPORTS)
+        failing_unit = broken_unit(self.order)
+        last = failing_unit - 1 if 0 < failing_unit <= total else total
+        done_count = min(total, self._checkpoint)
+        report_units = max(4, total // REPORTS)
         end = min(last, self.compute.lies.quits or last)
-        stretch = min(stretch, max(4, int(REPORT_MOST_S / max(1e-9, self.unit_s))))
-        while done < end and not self.stopped.is_set():
-            every = self.spec.eval_steps
+        report_units = min(report_units, max(4, int(REPORT_INTERVAL_MAX_S / max(1e-9, self.unit_s))))
+        while done_count < end and not self.stopped.is_set():
+            eval_steps = self.spec.eval_steps
             first = self.spec.first_step
-            done += await self._compute(
-                min(stretch, end - done, every - (first + done) % every if every else end), done
+            done_count += await self._compute(
+                min(
+                    report_units,
+                    end - done_count,
+                    eval_steps - (first + done_count) % eval_steps if eval_steps else end,
+                ),
+                done_count,
             )
-            self._keep(done)
-            evaluates = every and ((first + done) % every == 0 or first + done == self.spec.steps)
-            await emit(BatchDone(first + done, 0, (5,), 1, 1, (validation_at(first + done),) if evaluates else None))
-        if done == last < total:
-            return self._done(done, "a label does not exist", fault=True)
-        return self._done(done, "" if done == total else "stopped on request")
+            self._save_checkpoint(done_count)
+            evaluates = eval_steps and ((first + done_count) % eval_steps == 0 or first + done_count == self.spec.steps)
+            await emit(
+                BatchDone(
+                    first + done_count, 0, (5,), 1, 1, (validation_at(first + done_count),) if evaluates else None
+                )
+            )
+        if done_count == last < total:
+            return self._finish(done_count, "a label does not exist", fault=True)
+        return self._finish(done_count, "" if done_count == total else "stopped on request")
 
     @property
     def _checkpoint(self) -> int:
-        """Units that an earlier session of this job has left on the disk."""
+        """The number of units that earlier sessions of this job have checkpointed."""
         return self.compute.checkpoints.get(self.order.job, 0)
 
-    def _keep(self, units: int) -> None:
+    def _save_checkpoint(self, units: int) -> None:
         if self.order.job:
             self.compute.checkpoints[self.order.job] = units
 
-    async def _compute(self, units: int, done: int) -> int:
-        """Some units, or fewer when we are told to stop: how many are done."""
+    async def _compute(self, units: int, done_count: int) -> int:
+        """Sleep for `units` units, or until stopped, and return how many were completed."""
         compute = self.compute
         unit_s = self.unit_s * self.compute.lies.costs
-        if done < compute.dies_at <= done + units:
-            await self._spend((compute.dies_at - done) * unit_s)
+        if done_count < compute.dies_at <= done_count + units:
+            await self._spend((compute.dies_at - done_count) * unit_s)
             compute.dies_at *= compute.dies_always
             raise ExecutionFailed("the process died")
-        began = trio.current_time()
+        start_s = trio.current_time()
         with trio.move_on_after(units * unit_s):
             await self.stopped.wait()
-        spent_s = trio.current_time() - began
+        spent_s = trio.current_time() - start_s
         if self.stopped.is_set() and unit_s:
             units = min(units, math.ceil(spent_s / unit_s))
             await trio.sleep(units * unit_s - spent_s)
@@ -173,31 +181,29 @@ class SimulatedWork:
         await trio.sleep(seconds)
 
     async def repeat(self, units: int) -> WorkDone:
-        """See the port."""
         await self._spend(max(0, units - self._checkpoint) * self.unit_s * self.compute.lies.costs)
-        self._keep(max(units, self._checkpoint))
-        return self._done(units, "")
+        self._save_checkpoint(max(units, self._checkpoint))
+        return self._finish(units, "")
 
     async def recheck(self, units: Sequence[int]) -> str:
-        """See the port. A liar's recheck finds nothing."""
+        """Detect units that faulty hardware got wrong. A deliberate cheater reports nothing."""
         compute = self.compute
         weights = self.weights
         for unit in units:
             await self._replay(unit - 1)
         await self._spend(compute.judging_s(self.workload) * len(units) / STEPS_CHECKED)
-        false = (
+        wrong_units = (
             unit for unit in units if compute.lies.faulty_hardware and next_weights(weights[unit - 1]) != weights[unit]
         )
-        return next((f"unit {unit} is invalid" for unit in false), "")
+        return next((f"unit {unit} is invalid" for unit in wrong_units), "")
 
     async def probes(self, unit: int, keys: Sequence[bytes]) -> tuple[bytes, ...]:
-        """See the port."""
         await self._replay(unit - 1)
         await self._spend(self.unit_s / self.spec.accumulation)
         return tuple(probe_at(self.weights[unit - 1], key) for key in keys)
 
     async def _replay(self, leaf: int, *, gradient: bool = False) -> None:
-        """Take as long as rebuilding a state does."""
+        """Sleep for as long as rebuilding the state at `leaf` would take."""
         compute = self.compute
         unit_s = self.unit_s * self.compute.lies.costs
         replay_s = await self._stored.open(leaf, unit_s)
@@ -206,23 +212,22 @@ class SimulatedWork:
         compute.worked_s += replay_s
         compute.replayed_s += replay_s
 
-    def _done(self, units: int, ended: str, *, fault: bool = False) -> WorkDone:
+    def _finish(self, units: int, stop_reason: str, *, fault: bool = False) -> WorkDone:
         self._stored = StoredStates(self.compute.hardware.checkpoint_spacing(self.workload, units, self.unit_s), units)
         self._result_mb = 0.0 if self.workload is None else self.workload.weights_mb
         self.weights = states(self.order.encoded, units, self.compute.lies, first_weights_of(self.order))
         self.tree = Tree(list(map(leaf_hash, map(hashes_of, self.weights, [b"", *self.weights]))))
         result = b"rubbish" if self.compute.lies.other_result else self.weights[-1] * 8
-        return WorkDone(units, self.tree.root, b"", result, fault, ended, reference_entries=REFERENCE_ENTRIES)
+        return WorkDone(units, self.tree.root, b"", result, fault, stop_reason, reference_entries=REFERENCE_ENTRIES)
 
     async def show(self, leaf: int, part: Part, slices: bytes = b"") -> ShownState:
-        """See the port."""
-        shown = await self.copy(leaf, part)
-        if part is not Part.GRADIENT:  # its bytes count with those of the state
+        state = await self.copy(leaf, part)
+        if part is not Part.GRADIENT:  # a gradient's upload time is included in the state's
             await self._upload()
-        return shown
+        return state
 
     async def copy(self, leaf: int, part: Part) -> ShownState:
-        """See the port. Takes as long as rebuilding the state does."""
+        """Return one part of a state, after the time that rebuilding it would take."""
         await trio.lowlevel.checkpoint()
         compute = self.compute
         if self.tree is None or compute.lies.hides(leaf):
@@ -234,7 +239,7 @@ class SimulatedWork:
         return ShownState({part: parts.get(part, b"")}, hashes_of(weights, before), self.tree.proof(leaf))
 
     async def _upload(self) -> None:
-        """Wait for as long as uploading a state takes. The buyer's result shares the line."""
+        """Sleep for the upload of a state, and of the buyer's result if that is still pending."""
         compute = self.compute
         if self.workload is not None:
             mb = self.workload.juror_states_mb / STATES_SHOWN + self._result_mb
@@ -244,8 +249,11 @@ class SimulatedWork:
 
 @dataclass
 class SimulatedCompute:
-    """One machine. `says` replaces its findings as a juror; `dies_at` is a unit in which its process dies, once unless
-    `dies_always`."""
+    """One simulated machine, which implements the `Compute` port.
+
+    `says` overrides its findings as a juror. Its worker process dies in unit `dies_at`: once, or every time with
+    `dies_always`.
+    """
 
     unit_s: float = 1.0
     judge_s: float = 2.0
@@ -259,37 +267,33 @@ class SimulatedCompute:
     judged_s: float = 0.0
     hardware: Hardware = field(default_factory=Hardware)
     uplink: Uplink = field(default_factory=Uplink)
-    replayed_s: float = 0.0  # of `worked_s`
-    judged_core_s: float = 0.0  # of a CPU core, beside `judged_s` of the device
+    replayed_s: float = 0.0  # the part of `worked_s` spent on replays
+    judged_core_s: float = 0.0  # CPU time for verification, in addition to the device time `judged_s`
     checkpoints: dict[bytes, int] = field(default_factory=dict)  # units on disk, by job
-    sessions: int = 0  # that are open
+    sessions: int = 0  # number of open sessions
 
     pools = (POOL,)
 
     @property
     def slots(self) -> tuple[DeviceSlot, ...]:
-        """See the port."""
         return (self.hardware.slot(self.memory_mb),)
 
     @property
     def description(self) -> dict[str, str]:
-        """See the port."""
         return {"device": self.hardware.kind, "memory_mb": str(self.memory_mb), "sandbox": "simulated"}
 
     def offers(self) -> tuple[ModelOffer, ...]:
-        """None."""
+        """Return no offers, since a simulated machine serves no language models."""
         return ()
 
     def prepare(self) -> None:
-        """Nothing to warm up."""
+        """Do nothing, since there is no process to warm up."""
 
     def discard_checkpoints(self, is_obsolete: Callable[[bytes], bool]) -> None:
-        """See the port."""
         self.checkpoints = {job: units for job, units in self.checkpoints.items() if not is_obsolete(job)}
 
     @asynccontextmanager
     async def work(self, order: Order) -> AsyncIterator[SimulatedWork]:
-        """See the port."""
         await trio.lowlevel.checkpoint()
         self.sessions += 1
         try:
@@ -298,7 +302,6 @@ class SimulatedCompute:
             self.sessions -= 1
 
     async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
-        """See the port."""
         self.judged += 1
         if self.says is not None:
             return await self.says(task)
@@ -310,17 +313,17 @@ class SimulatedCompute:
         return await judge_claim(order, task, result, show)
 
     def judging_s(self, workload: Workload | None) -> float:
-        """For how long the device checks STEPS_CHECKED units."""
+        """Return the device time for verifying STEPS_CHECKED units."""
         return self.judge_s if workload is None else self.hardware.judging_s(workload)
 
 
 def fixed_verdict(status: ClaimStatus) -> Says:
-    """A juror who says the same of every claim, without a look. So its probe is wrong."""
+    """Build a lazy juror that returns `status` for every claim without checking it, so its probe is wrong."""
 
-    async def say(task: JudgingTask) -> Finding:
+    async def judge(task: JudgingTask) -> Finding:
         await trio.lowlevel.checkpoint()
         if status is ClaimStatus.VALID:
             return Finding(status, probe=bytes(PROBE_BYTES), state_sizes=STATE_SIZES)
         return Finding(status, "so I say")
 
-    return say
+    return judge

@@ -1,4 +1,4 @@
-"""Float64 arithmetic over named tensors, which the rules of both precisions share."""
+"""Float64 arithmetic on named tensors, shared by the float32 and bf16 verification rules."""
 
 from __future__ import annotations
 
@@ -12,26 +12,29 @@ from torch._utils import _flatten_dense_tensors
 from .port import State
 
 MEAN_MAX = 1e-6
-"""Distance of a norm's running mean, of the deviation beside it: where the mean should be zero it is rounding alone,
-and its change says nothing. Honest: 1e-7 at most."""
+"""The tolerance for a normalization layer's running mean, relative to its running standard deviation.
+
+A mean that should be zero is pure rounding error, so its relative change is meaningless. Honest workers stay within
+1e-7.
+"""
 ROUNDING_ALLOWED = 2
-"""Times the rounding that the juror measured, for each number: two machines may err in opposite directions."""
-_CHUNK = 1 << 15  # numbers of a tensor that are compared at once, so that they fit the CPU's cache
+"""The multiple of its measured rounding error that a juror allows, as two machines may err in opposite directions."""
+_CHUNK = 1 << 15  # elements compared at a time, so that they fit into the CPU cache
 
 
 def length(tensors: State) -> float:
-    """The L2 norm of all floating-point tensors together."""
+    """Return the L2 norm of all floating-point tensors together."""
     floats = (value for value in tensors.values() if value.is_floating_point())
     return math.hypot(*(float(torch.linalg.vector_norm(value, dtype=torch.float64)) for value in floats))
 
 
 def of_kinds(tensors: State, kinds: str) -> dict[str, Tensor]:
-    """The tensors whose prefix is one of these letters."""
+    """Select the tensors whose one-letter prefix is in `kinds`."""
     return {name: value for name, value in tensors.items() if name[0] in kinds}
 
 
 def batches(sizes: Mapping[str, int]) -> Iterator[list[str]]:
-    """The tensors that are compared together: small ones as far as they fit one chunk, and each large one alone."""
+    """Group tensor names for comparison. Small tensors share a chunk, and each large one is a group of its own."""
     batch = list[str]()
     total = 0
     for name, size in sizes.items():
@@ -46,31 +49,31 @@ def batches(sizes: Mapping[str, int]) -> Iterator[list[str]]:
 
 
 def chunks(rows: Sequence[list[Tensor]]) -> Iterator[Tensor]:
-    """The joined tensors of each row as a row of a float64 matrix, one chunk of columns at a time."""
+    """Concatenate each list of tensors into a row of a float64 matrix, and yield it in chunks of columns."""
     flat = [_flatten_dense_tensors(row) for row in rows]  # type: ignore[no-untyped-call]
     for first in range(0, len(flat[0]), _CHUNK):
         yield torch.stack([values[first : first + _CHUNK] for values in flat]).double()
 
 
 def means_rounding(gradient: State, names: list[str]) -> Tensor:
-    """What rounding may do to each number of these buffers: to running means only."""
-    allowed = []
+    """Return the rounding allowance for each element of the named buffers. It is zero except for running means."""
+    allowances = []
     for name in names:
-        spread = gradient.get(f"{name[:-4]}var") if name.endswith("running_mean") else None
-        if spread is None or spread.shape != gradient[name].shape:
-            spread = torch.zeros_like(gradient[name])
-        allowed.append(MEAN_MAX * spread.clamp(min=0).double().sqrt().reshape(-1))
-    return torch.cat(allowed)
+        variance = gradient.get(f"{name[:-4]}var") if name.endswith("running_mean") else None
+        if variance is None or variance.shape != gradient[name].shape:
+            variance = torch.zeros_like(gradient[name])
+        allowances.append(MEAN_MAX * variance.clamp(min=0).double().sqrt().reshape(-1))
+    return torch.cat(allowances)
 
 
 def piece_lengths(rows: list[Tensor], sizes: list[int]) -> list[tuple[float, ...]]:
-    """For each piece of `sizes` numbers, its length in every row."""
+    """Split each row into pieces of `sizes`, and return each piece's L2 norm in every row."""
     pieces = [piece for row in rows for piece in torch.split_with_sizes(row, sizes)]
-    lengths: list[float] = torch.stack(torch._foreach_norm(pieces)).tolist()
-    return [tuple(lengths[place :: len(sizes)]) for place in range(len(sizes))]
+    norms: list[float] = torch.stack(torch._foreach_norm(pieces)).tolist()
+    return [tuple(norms[index :: len(sizes)]) for index in range(len(sizes))]
 
 
 def ulp(values: Tensor) -> Tensor:
-    """Distance from each float32 to the next one away from zero, as float64."""
+    """Return the distance from each float32 value to the next one away from zero, as float64."""
     power = (values.view(torch.int32) & 0x7F800000).view(torch.float32).double()
     return power.mul_(2.0**-23).clamp_(min=2.0**-149)

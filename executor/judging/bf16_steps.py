@@ -1,4 +1,4 @@
-"""Judges the gradient and the buffers of one step of a bf16 training, by `bf16_tolerance.py`.
+"""Verifies the gradient and buffers of one bf16 training step, with the rule in `bf16_tolerance.py`.
 
 Nothing here depends on the shapes of tensors, so a juror may pass a sample of each.
 """
@@ -23,20 +23,20 @@ from .port import State, TrainingPort
 def judge_bf16_gradient(
     compute: TrainingPort, step: int, before: State, after: State, gradient: State, seed: int
 ) -> Generator[None, None, StepFinding]:
-    """`after` has the worker's gradient and buffers, and `gradient` the juror's own in bf16."""
+    """Verify the worker's gradient and buffers in `after`, given the juror's own bf16 `gradient`."""
     yield
     exact = _float32_gradient(compute, before, step)
     if exact is None:
         return StepFinding(math.inf, "its gradient cannot be computed in float32", unclear=True)
-    tensors = _lengths(after[name] - exact[name] for name in _names(exact, "g."))
-    shown = _with_whole(tensors, _buffer_distances(before, after, exact))
-    return (yield from judge_distances(_measure(compute, step, before, gradient, exact), shown, seed))
+    tensors = _norms(after[name] - exact[name] for name in _names(exact, "g."))
+    worker_distances = _prepend_total(tensors, _buffer_distances(before, after, exact))
+    return (yield from judge_distances(_measure(compute, step, before, gradient, exact), worker_distances, seed))
 
 
 def can_be_judged_in_bf16(
     compute: TrainingPort, step: int, state: State, gradient: State, seed: int, samples: int
 ) -> Generator[None, None, bool]:
-    """Whether the rule would reject half a batch at this step."""
+    """Return whether the tolerance at this step would reject a worker that computed only half of the batch."""
     yield
     exact = _float32_gradient(compute, state, step)
     if exact is None:
@@ -56,13 +56,13 @@ def _measure(compute: TrainingPort, step: int, state: State, gradient: State, ex
     tensors = _names(exact, "g.")
     buffers = _names(exact, "b.")
 
-    def distances(found: State) -> Distances:
+    def distances(result: State) -> Distances:
         with _disable_current_modes():
-            apart = _lengths(found[name] - exact[name] for name in tensors)
-            return _with_whole(apart, _buffer_distances(state, found, exact))
+            errors = _norms(result[name] - exact[name] for name in tensors)
+            return _prepend_total(errors, _buffer_distances(state, result, exact))
 
-    changes = _lengths(exact[name].double() - state[name].double() for name in buffers)
-    sizes = _with_whole(_lengths(exact[name] for name in tensors), changes)
+    changes = _norms(exact[name].double() - state[name].double() for name in buffers)
+    sizes = _prepend_total(_norms(exact[name] for name in tensors), changes)
     shares = sizes / (sizes[0] or 1)
     shares[1 + len(tensors) :] = 0
     names = ["the gradient", *(f"the gradient of {name[2:]}" for name in tensors)]
@@ -77,28 +77,28 @@ def _measure(compute: TrainingPort, step: int, state: State, gradient: State, ex
     )
 
 
-def _names(tensors: State, kind: str) -> list[str]:
-    return [name for name in tensors if name.startswith(kind)]
+def _names(tensors: State, prefix: str) -> list[str]:
+    return [name for name in tensors if name.startswith(prefix)]
 
 
-def _with_whole(tensors: list[float], buffers: list[float]) -> Distances:
+def _prepend_total(tensors: list[float], buffers: list[float]) -> Distances:
     return np.array([math.hypot(*tensors), *tensors, *buffers])
 
 
-def _lengths(tensors: Iterable[Tensor]) -> list[float]:
-    """One at a time, and read from the device together."""
-    lengths = [torch.linalg.vector_norm(value, dtype=torch.float64) for value in tensors]
-    return torch.stack(lengths).tolist() if lengths else []
+def _norms(tensors: Iterable[Tensor]) -> list[float]:
+    """Return each tensor's L2 norm, holding one tensor at a time and synchronizing with the device once."""
+    norms = [torch.linalg.vector_norm(value, dtype=torch.float64) for value in tensors]
+    return torch.stack(norms).tolist() if norms else []
 
 
 def _buffer_distances(before: State, after: State, exact: State) -> list[float]:
-    """Beyond what storing them in float32 explains."""
+    """Return each buffer's distance from the float32 result, less the rounding error of storing it."""
 
-    def beyond(name: str) -> Tensor:
-        apart = (after[name].double() - exact[name].double()).abs_().reshape(-1)
+    def unexplained_error(name: str) -> Tensor:
+        errors = (after[name].double() - exact[name].double()).abs_().reshape(-1)
         if not exact[name].is_floating_point():
-            return apart
+            return errors
         largest = torch.maximum(before[name].abs(), exact[name].abs()).float().reshape(-1)
-        return (apart - 2 * ulp(largest) - means_rounding(exact, [name])).clamp_(min=0)
+        return (errors - 2 * ulp(largest) - means_rounding(exact, [name])).clamp_(min=0)
 
-    return _lengths(map(beyond, _names(exact, "b.")))
+    return _norms(map(unexplained_error, _names(exact, "b.")))

@@ -1,10 +1,12 @@
-"""The limits of bf16: how far a result may lie from the float32 one, in units of the measured rounding error.
+"""The tolerance for bf16 results, expressed as a multiple of the measured rounding error.
 
-The error of bf16 ranges from 0.2 % to over 30 % of a gradient, so no fixed limit can work. The juror computes the same
-step or batch in float32 and in bf16, and the distance of the two is the error, as a whole and for each part. A result
-within a multiple of it passes. If it does not, the juror samples the error again with other rounding and with unfused
-attention. What still fails is false only if it also fails against much coarser rounding; between the two lies the grey
-zone, in which a step is inconclusive. docs/figures.md has the calibration.
+The error of a bf16 gradient ranges from 0.2 % to over 30 %, so no fixed tolerance can work. Instead the juror computes
+the step or batch in both float32 and bf16, and takes their distance as the rounding error, overall and for each part. A
+worker's result passes if it is within a multiple of that error.
+
+Otherwise the juror measures the error again, with perturbed rounding and with unfused attention. A result that still
+fails is invalid only if it also fails under much coarser rounding. In the grey zone between the two, the step is
+inconclusive. See docs/figures.md for the calibration.
 """
 
 from __future__ import annotations
@@ -23,40 +25,43 @@ from ...protocol.errors import OrderAtFault
 from .finding import StepFinding
 from .perturbation import Dithered
 
-WHOLE_LIMIT = 1.3  # times the rounding error, for the whole gradient or batch
-PART_LIMIT = 4.0  # the same for each tensor, buffer or example: there are many, and some have few numbers
-ERROR_MIN = 2.0**-9  # of a result's length: rounding it to bf16 once moves a number by up to twice as much
-SAMPLES = 8  # of the error with other rounding, at most
+WHOLE_LIMIT = 1.3  # multiple of the rounding error allowed for the whole gradient or batch
+PART_LIMIT = 4.0  # multiple allowed per tensor, buffer or example; higher, as they are many and may be small
+ERROR_MIN = 2.0**-9  # minimum error relative to the norm; one rounding to bf16 can cause twice as much
+SAMPLES = 8  # maximum number of error measurements with perturbed rounding
 COARSE_SAMPLES = 4
 TRIAL_SAMPLES = 2  # one with fused attention and one without
-INVALID_WHOLE, INVALID_PART = 2.0, 10.0
-"""Times the limit under coarse rounding, beyond which a result is false and not just inconclusive."""
+# Beyond these multiples of the tolerance under coarse rounding, a result is invalid rather than inconclusive.
+INVALID_WHOLE = 2.0
+INVALID_PART = 10.0
 
 Distances = NDArray[np.float64]
-"""Lengths of a difference from the float32 result: of the whole first, then of each part."""
+"""L2 distances from the float32 result: first overall, then for each part."""
 
 
 @dataclass(frozen=True, slots=True)
 class Measurement:
-    """One step or batch as a juror has computed it."""
+    """A juror's own results for one step or batch, and callbacks for measuring it again."""
 
-    names: Sequence[str]  # of the whole and of each part, for messages
-    sizes: Distances  # lengths of the float32 result itself
+    names: Sequence[str]  # names of the whole and of each part, for messages
+    sizes: Distances  # L2 norms of the float32 result
     shares: Distances
-    """The least error of each part, as a share of the whole's: one sample of a small part may be tiny by chance."""
-    own: Distances  # of the juror's bf16 result
-    recompute: Callable[[], Distances]  # the same once more. Raises OrderAtFault.
-    half_batch: Callable[[], Distances]  # of the bf16 result of half the batch. Raises OrderAtFault.
+    """Each part's minimum error as a fraction of the overall error, since a small part's may be tiny by chance."""
+    own: Distances  # the error of the juror's bf16 result
+    recompute: Callable[[], Distances]  # recomputes in bf16 and returns the error; may raise OrderAtFault
+    half_batch: Callable[[], Distances]  # returns the error of computing half the batch; may raise OrderAtFault
 
 
-def judge_distances(measurement: Measurement, shown: Distances, seed: int) -> Generator[None, None, StepFinding]:
-    """Judge a worker's result by its distances from the float32 one. Yields to show that it is alive."""
+def judge_distances(
+    measurement: Measurement, worker_distances: Distances, seed: int
+) -> Generator[None, None, StepFinding]:
+    """Verify a worker's result by its distances from the float32 result. Yields heartbeats."""
     error = _RoundingError(measurement, seed)
     try:
-        while error.samples < SAMPLES and error.excess(shown).max() > 1:
+        while error.samples < SAMPLES and error.excess(worker_distances).max() > 1:
             yield
             error.sample()
-        excess = error.excess(shown)
+        excess = error.excess(worker_distances)
         worst = int(excess.argmax())
         reason = f"{measurement.names[worst]} differs by more than bf16 rounding"
         if error.hides_everything:
@@ -75,20 +80,21 @@ def judge_distances(measurement: Measurement, shown: Distances, seed: int) -> Ge
         for _ in range(COARSE_SAMPLES):
             yield
             error.sample(coarse=True)
-    except OrderAtFault:  # with other rounding it cannot be computed at all
+    except OrderAtFault:  # the computation fails under perturbed rounding
         return StepFinding(
             math.inf, "it is numerically unstable: bf16 rounding errors dominate the result", unclear=True
         )
-    beyond = error.excess_beyond_grey_zone(shown)
-    if beyond.max() <= 1:
+    coarse_excess = error.excess_beyond_grey_zone(worker_distances)
+    if coarse_excess.max() <= 1:
         return StepFinding(float(excess[worst]), reason, inconclusive=True)
     return StepFinding(
-        float(beyond.max()), f"{measurement.names[int(beyond.argmax())]} differs by more than bf16 rounding"
+        float(coarse_excess.max()),
+        f"{measurement.names[int(coarse_excess.argmax())]} differs by more than bf16 rounding",
     )
 
 
 def is_verifiable(measurement: Measurement, seed: int, samples: int = TRIAL_SAMPLES) -> Generator[None, None, bool]:
-    """Whether the limits tell the work apart from half of it."""
+    """Return whether the tolerance distinguishes the full computation from one on half of the batch."""
     error = _RoundingError(measurement, seed)
     try:
         for _ in range(min(samples, TRIAL_SAMPLES)):
@@ -110,50 +116,56 @@ class _RoundingError:
         self.samples = 0
 
     def sample(self, *, coarse: bool = False) -> None:
-        """Compute once more with other rounding, every other time with unfused attention. Raises OrderAtFault."""
+        """Measure the error with perturbed rounding, alternating unfused and fused attention. Raises OrderAtFault."""
         attention = nullcontext() if self.samples % 2 else unfused_attention()
         with attention, Dithered(self._seed + self.samples, coarse=coarse):
-            found = self._measurement.recompute()
-        if not np.isfinite(found).all():
+            distances = self._measurement.recompute()
+        if not np.isfinite(distances).all():
             raise OrderAtFault("is not finite with other rounding")
-        self._largest = np.maximum(self._largest, found)
+        self._largest = np.maximum(self._largest, distances)
         self.samples += 1
 
-    def _allowed(self) -> Distances:
-        allowed: Distances = PART_LIMIT * np.maximum(self._largest, self._measurement.shares * self._largest[0])
-        allowed[0] = WHOLE_LIMIT * self._largest[0]
-        return allowed
+    def _tolerances(self) -> Distances:
+        tolerances: Distances = PART_LIMIT * np.maximum(self._largest, self._measurement.shares * self._largest[0])
+        tolerances[0] = WHOLE_LIMIT * self._largest[0]
+        return tolerances
 
     def excess(self, distances: Distances) -> Distances:
-        """Each distance in units of its limit. What is no number counts as infinite."""
+        """Return each distance divided by its tolerance. NaN counts as infinite."""
         with np.errstate(divide="ignore", invalid="ignore"):
-            ratios = np.where(distances == 0, 0.0, distances / self._allowed())
+            ratios = np.where(distances == 0, 0.0, distances / self._tolerances())
         return np.where(np.isnan(ratios), math.inf, ratios)
 
     def excess_beyond_grey_zone(self, distances: Distances) -> Distances:
-        """A finite change where the juror saw no gradient at all never counts: a ReLU or a router may have fallen the
-        other way for the worker alone."""
+        """Return each distance divided by the threshold at which a result is invalid.
+
+        A finite difference is ignored where the juror's gradient is zero, because a ReLU or an expert router may have
+        taken the other branch for the worker.
+        """
         excess = self.excess(distances) / INVALID_PART
         excess[0] *= INVALID_PART / INVALID_WHOLE
-        return np.where((self._allowed() == 0) & np.isfinite(distances), 0.0, excess)
+        return np.where((self._tolerances() == 0) & np.isfinite(distances), 0.0, excess)
 
     @property
     def hides_everything(self) -> bool:
         """Whether a result of zero would pass. A worker may have moved to such a state on purpose."""
-        return bool(self._allowed()[0] > self._measurement.sizes[0])
+        return bool(self._tolerances()[0] > self._measurement.sizes[0])
 
     def hides_half_a_batch(self) -> bool:
-        """Judged by the whole alone, since a cheater could compute a few telling parts exactly. Raises OrderAtFault."""
+        """Return whether a result from half of the batch would pass. Raises OrderAtFault.
+
+        Only the overall distance counts, because a cheater could compute a few revealing parts exactly.
+        """
         return bool(self.excess(self._measurement.half_batch())[0] <= 1)
 
 
 @contextmanager
 def unfused_attention() -> Iterator[None]:
-    """Attention as separate operations, each of which rounds to bf16."""
-    usual = torch.backends.cuda.fp16_bf16_reduction_math_sdp_allowed()  # type: ignore[no-untyped-call]
-    torch.backends.cuda.allow_fp16_bf16_reduction_math_sdp(True)  # the CPU reads it too
+    """Compute attention as separate operations within this block, each rounding to bf16."""
+    previous_setting = torch.backends.cuda.fp16_bf16_reduction_math_sdp_allowed()  # type: ignore[no-untyped-call]
+    torch.backends.cuda.allow_fp16_bf16_reduction_math_sdp(True)  # this CUDA setting also affects the CPU
     try:
         with sdpa_kernel(SDPBackend.MATH):
             yield
     finally:
-        torch.backends.cuda.allow_fp16_bf16_reduction_math_sdp(usual)
+        torch.backends.cuda.allow_fp16_bf16_reduction_math_sdp(previous_setting)

@@ -1,4 +1,4 @@
-"""What a rule says about one step or batch."""
+"""The result of checking one step or batch against a tolerance."""
 
 from __future__ import annotations
 
@@ -7,11 +7,14 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class StepFinding:
-    """`excess` is the largest measure in units of its limit: above 1 the step is false, and `reason` says by what."""
+    """The outcome of one check.
+
+    `excess` is the largest error divided by its tolerance. Above 1 the step is invalid, and `reason` says why.
+    """
 
     excess: float
     reason: str = ""
-    unclear: bool = False  # rounding decides about this step: nobody can judge it
+    unclear: bool = False  # the step is numerically unstable, so it cannot be verified
     inconclusive: bool = False  # in the grey zone just beyond a bf16 limit
 
     @property

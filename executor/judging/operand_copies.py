@@ -20,11 +20,11 @@ Change = Callable[[Tensor], Tensor]
 
 
 def changed_copy(value: Tensor, change: Change) -> Tensor:
-    """`change(value)`, with the dtype, the order of dimensions and the alignment of `value`."""
+    """Return `change(value)` with the dtype, dimension order and alignment of `value`."""
     if value.numel() > PIECE_ELEMENTS:
         return write_changed(value, change, _empty_aligned_as(value))
-    changed = change(value)
-    return changed if changed.stride() == value.stride() else _empty_aligned_as(value).copy_(changed)
+    result = change(value)
+    return result if result.stride() == value.stride() else _empty_aligned_as(value).copy_(result)
 
 
 def write_changed(value: Tensor, change: Change, out: Tensor) -> Tensor:
@@ -39,7 +39,7 @@ def write_changed(value: Tensor, change: Change, out: Tensor) -> Tensor:
 
 
 def _empty_aligned_as(value: Tensor) -> Tensor:
-    """Without the gaps of a slice, but for those that alignment needs. Broadcast elements get their own memory."""
+    """Allocate a tensor like `value`, dense except for alignment padding. Broadcast dimensions are materialized."""
     dense = torch.empty_like(value, device="meta")
     alignment = max(1, ALIGNMENT_BYTES // value.itemsize)
     strides = list(value.stride())

@@ -1,8 +1,8 @@
-"""Are these the outputs of that batch? The check of a prediction, across machines whose rounding differs.
+"""Verifies a batch of predictions across machines that round differently.
 
-They must be the juror's own within the limit that gradients have, the batch as a whole and each example by itself: who
-spoils one answer of many shall not hide behind the others. Where they are not, the juror shakes its operands, and what
-rounding alone brings about is forgiven; but not of a batch that it decides.
+The worker's outputs must match the juror's within the tolerances for gradients, both overall and per example, so that
+one wrong example cannot hide among many. If they do not, the juror perturbs its operands to measure the rounding error
+and allows for it. A batch that rounding dominates cannot be verified.
 """
 
 from __future__ import annotations
@@ -20,94 +20,99 @@ from .perturbation import REPETITIONS
 from .port import Batches
 from .rule import TENSOR_MAX, WHOLE_MAX, bounded_rounding
 
-ROUNDING_OF_ONE = 10
-"""Times the rounding that was measured, for a single example: a few numbers may all have moved little by chance."""
+EXAMPLE_ROUNDING_ALLOWED = 10
+"""The multiple of the measured error allowed per example, whose few values may all have moved little by chance."""
 _OUTPUTS = "outputs"
 
 
 def judge_batch(
-    compute: Batches, batch: int, shown: Tensor, own: Tensor, seed: int
+    compute: Batches, batch: int, worker_outputs: Tensor, juror_outputs: Tensor, seed: int
 ) -> Generator[None, None, StepFinding]:
-    """Judge the outputs `shown` for `batch` by the rule of the order's precision. `own` is `compute.outputs(batch)`."""
+    """Verify the worker's outputs for `batch` against the juror's, by the rule for the order's precision."""
     if compute.precision == "bf16":
-        return (yield from judge_bf16_batch(compute, batch, shown, own, seed))
-    return (yield from judge_outputs(lambda: compute.outputs(batch), shown, own, seed))
+        return (yield from judge_bf16_batch(compute, batch, worker_outputs, juror_outputs, seed))
+    return (yield from judge_outputs(lambda: compute.outputs(batch), worker_outputs, juror_outputs, seed))
 
 
 def batch_can_be_judged(
-    compute: Batches, batch: int, own: Tensor, seed: int, repetitions: int = REPETITIONS
+    compute: Batches, batch: int, juror_outputs: Tensor, seed: int, repetitions: int = REPETITIONS
 ) -> Generator[None, None, bool]:
-    """Whether that rule can tell honest outputs of `batch` from cheaper ones."""
+    """Return whether `judge_batch` could distinguish honest outputs of `batch` from cheaper ones."""
     if compute.precision == "bf16":
-        return (yield from batch_can_be_judged_in_bf16(compute, batch, own, seed))
-    return (yield from outputs_can_be_judged(lambda: compute.outputs(batch), own, seed, repetitions))
+        return (yield from batch_can_be_judged_in_bf16(compute, batch, juror_outputs, seed))
+    return (yield from outputs_can_be_judged(lambda: compute.outputs(batch), juror_outputs, seed, repetitions))
 
 
 def judge_outputs(
-    attempt: Callable[[], Tensor], shown: Tensor, own: Tensor, seed: int
+    recompute: Callable[[], Tensor], worker_outputs: Tensor, juror_outputs: Tensor, seed: int
 ) -> Generator[None, None, StepFinding]:
-    """Hold what is `shown` against the juror's `own`, which `attempt` has found; both of one type and shape, one row an
-    example. Yields to show that it is alive; `seed` is the juror's secret."""
-    first_look = _compare(shown, own, None)
-    if first_look.excess <= 1:
-        return first_look
-    noise = yield from _noise(attempt, own, seed)
-    return (
-        StepFinding(first_look.excess, "it is numerically unstable: rounding errors dominate the result", unclear=True)
-        if noise is None
-        else _compare(shown, own, noise)
-    )
+    """Compare the worker's outputs with the juror's, which `recompute` recomputes.
+
+    Both have the same dtype and shape, with one row per example. `seed` must be the juror's secret. Yields heartbeats.
+    """
+    plain_finding = _compare(worker_outputs, juror_outputs, None)
+    if plain_finding.excess <= 1:
+        return plain_finding
+    noise = yield from _measure_noise(recompute, juror_outputs, seed)
+    if noise is None:
+        reason = "it is numerically unstable: rounding errors dominate the result"
+        return StepFinding(plain_finding.excess, reason, unclear=True)
+    return _compare(worker_outputs, juror_outputs, noise)
 
 
 def outputs_can_be_judged(
-    attempt: Callable[[], Tensor], own: Tensor, seed: int, repetitions: int = REPETITIONS
+    recompute: Callable[[], Tensor], juror_outputs: Tensor, seed: int, repetitions: int = REPETITIONS
 ) -> Generator[None, None, bool]:
-    """Whether machines would agree about a batch. A worker looks before it binds itself to an order."""
-    return (yield from _noise(attempt, own, seed, repetitions)) is not None
+    """Return whether different machines would agree on a batch. A worker checks this before accepting an order."""
+    return (yield from _measure_noise(recompute, juror_outputs, seed, repetitions)) is not None
 
 
-def _noise(
-    attempt: Callable[[], Tensor], own: Tensor, seed: int, repetitions: int = REPETITIONS
+def _measure_noise(
+    recompute: Callable[[], Tensor], juror_outputs: Tensor, seed: int, repetitions: int = REPETITIONS
 ) -> Generator[None, None, Tensor | None]:
-    """What rounding may do to each number; None if it decides too much."""
+    """Return each element's rounding error, or None if rounding dominates the result."""
     noise = yield from bounded_rounding(
-        lambda: {_OUTPUTS: _numbers(attempt())}, {_OUTPUTS: _numbers(own)}, seed, repetitions
+        lambda: {_OUTPUTS: _finite_values(recompute())}, {_OUTPUTS: _finite_values(juror_outputs)}, seed, repetitions
     )
     return None if noise is None else noise[_OUTPUTS]
 
 
-def _compare(shown: Tensor, own: Tensor, noise: Tensor | None) -> StepFinding:
-    """`noise`: see `_noise`."""
-    mine = _numbers(own)
-    apart = (_numbers(shown) - mine).abs_().masked_fill_(~_alike(shown, own), math.inf)
-    each = _lengths(apart)
-    beyond = apart
-    allowed = mine.new_zeros(len(own))
+def _compare(worker_outputs: Tensor, juror_outputs: Tensor, noise: Tensor | None) -> StepFinding:
+    """Compare the outputs overall and per example, allowing for the rounding error `noise` if it is given."""
+    reference = _finite_values(juror_outputs)
+    errors = (
+        (_finite_values(worker_outputs) - reference)
+        .abs_()
+        .masked_fill_(~_comparable_mask(worker_outputs, juror_outputs), math.inf)
+    )
+    row_errors = _row_norms(errors)
+    unexplained_errors = errors
+    row_allowance = reference.new_zeros(len(juror_outputs))
     if noise is not None:
-        beyond = (apart - ROUNDING_ALLOWED * noise).clamp_(min=0)
-        allowed = ROUNDING_OF_ONE * _lengths(noise)
-    whole = float(_excess(beyond.norm(), WHOLE_MAX * mine.norm()))
-    alone = _excess(each, TENSOR_MAX * _lengths(mine) + allowed)
-    worst = int(alone.argmax())
-    if float(alone[worst]) > whole:
-        return StepFinding(float(alone[worst]), f"example {worst + 1} of the batch has a different output")
-    return StepFinding(whole, "the outputs differ")
+        unexplained_errors = (errors - ROUNDING_ALLOWED * noise).clamp_(min=0)
+        row_allowance = EXAMPLE_ROUNDING_ALLOWED * _row_norms(noise)
+    batch_excess = float(_excess(unexplained_errors.norm(), WHOLE_MAX * reference.norm()))
+    row_excess = _excess(row_errors, TENSOR_MAX * _row_norms(reference) + row_allowance)
+    worst = int(row_excess.argmax())
+    if float(row_excess[worst]) > batch_excess:
+        return StepFinding(float(row_excess[worst]), f"example {worst + 1} of the batch has a different output")
+    return StepFinding(batch_excess, "the outputs differ")
 
 
-def _numbers(values: Tensor) -> Tensor:
-    """To count with: what is not finite must be alike, and has no size."""
+def _finite_values(values: Tensor) -> Tensor:
+    """Convert to float64 and zero the non-finite values, which `_comparable_mask` compares separately."""
     return values.double().nan_to_num_(0, 0, 0)
 
 
-def _alike(one: Tensor, other: Tensor) -> Tensor:
-    """Where both are finite, or the same that is not."""
-    return (one.isfinite() & other.isfinite()) | (one == other) | (one.isnan() & other.isnan())
+def _comparable_mask(first: Tensor, second: Tensor) -> Tensor:
+    """Return a mask of the elements that are both finite, or the same non-finite value."""
+    return (first.isfinite() & second.isfinite()) | (first == second) | (first.isnan() & second.isnan())
 
 
-def _lengths(values: Tensor) -> Tensor:
-    """Of each row."""
-    lengths: Tensor = torch.linalg.vector_norm(values.flatten(1) if values.dim() > 1 else values[:, None], dim=1)
-    return lengths
+def _row_norms(values: Tensor) -> Tensor:
+    """Return the L2 norm of each row."""
+    norms: Tensor = torch.linalg.vector_norm(values.flatten(1) if values.dim() > 1 else values[:, None], dim=1)
+    return norms
 
 
 def _excess(distance: Tensor, limit: Tensor) -> Tensor:

@@ -1,7 +1,7 @@
-"""How much of a gradient rounding decides: it is computed again while all operands of all operations move a little.
+"""Estimates rounding error by repeating a computation with every operation's operands slightly perturbed.
 
-Moving the weights alone would not do. Whoever writes an order could let its gradient hang on the last bits of something
-that no weight touches, and so have honest machines reject one another's work.
+Perturbing only the weights would not be enough. A malicious order could make its gradient depend on the last bits of a
+value that no weight affects, so that honest machines would reject each other's work.
 """
 
 from __future__ import annotations
@@ -22,56 +22,64 @@ from .operand_copies import changed_copy, write_changed
 from .port import State
 
 REPETITIONS = PERTURBED_RUNS_MAX
-SWAYINGS = 3
-"""Enough that hardly one number in a hundred million moves less than a 512th of its usual way in all of them."""
-MOVED = 2e-7
-"""Relative standard deviation: about two units in the last place of float32, as sums in another order bring about."""
-DITHER, COARSE_DITHER = 2.0**-11, 2.0**-8  # the same for bf16, whose own rounding error is about 2^-9
+SENSITIVITY_RUNS = 3
+"""The runs that measure how far activations move.
+
+About one value in 10^8 moves less than 1/512 of its typical distance in all of them.
+"""
+RELATIVE_NOISE = 2e-7
+"""The noise's relative standard deviation: about two float32 ULPs, like summing in a different order."""
+# The relative standard deviations for bf16, whose own rounding error is about 2^-9.
+DITHER = 2.0**-11
+COARSE_DITHER = 2.0**-8
 
 
-DRAWN = 2**18
-"""Numbers that are drawn at once. An operand takes as many as it has, from any place on, and a large one several
-stretches: to draw for each operand takes longer than the gradient itself."""
+NOISE_TABLE_SIZE = 2**18
+"""The size of the pre-generated noise table.
+
+Each operand takes one or more slices at random offsets, because generating fresh noise for every operand would take
+longer than the gradient itself.
+"""
 
 
-_STRETCH = DRAWN // 2 + 1  # odd, so that the rows of a matrix do not move alike
+_SLICE_LENGTH = NOISE_TABLE_SIZE // 2 + 1  # odd, so that the rows of a matrix get different noise
 
 
 class Noise:
-    """Factors that are nearly 1, for one repetition after another."""
+    """A seeded source of random factors close to 1."""
 
-    def __init__(self, seed: int, moved: float = MOVED) -> None:
-        self._moved = moved
-        self._places = random.Random(seed)
+    def __init__(self, seed: int, relative_std: float = RELATIVE_NOISE) -> None:
+        self._relative_std = relative_std
+        self._rng = random.Random(seed)
         self._source = torch.Generator().manual_seed(seed)
-        self._drawn: dict[tuple[torch.device, torch.dtype], Tensor] = {}
+        self._tables: dict[tuple[torch.device, torch.dtype], Tensor] = {}
 
     def like(self, value: Tensor) -> Tensor:
-        """One for each number of `value`."""
-        kind = value.device, value.dtype
-        if kind not in self._drawn:
-            self._drawn[kind] = self._draw(DRAWN, value)
-        if value.numel() <= _STRETCH:
-            return self._some(kind, value.numel()).view(value.shape)
-        left = [_STRETCH] * (value.numel() // _STRETCH) + [value.numel() % _STRETCH]
-        return torch.cat([self._some(kind, count) for count in left]).view(value.shape)
+        """Return a tensor of factors with the shape, dtype and device of `value`."""
+        key = value.device, value.dtype
+        if key not in self._tables:
+            self._tables[key] = self._draw(NOISE_TABLE_SIZE, value)
+        if value.numel() <= _SLICE_LENGTH:
+            return self._random_slice(key, value.numel()).view(value.shape)
+        counts = [_SLICE_LENGTH] * (value.numel() // _SLICE_LENGTH) + [value.numel() % _SLICE_LENGTH]
+        return torch.cat([self._random_slice(key, count) for count in counts]).view(value.shape)
 
     def one_of(self, *values: float) -> float:
-        """Any of them."""
-        return self._places.choice(values)
+        """Choose one of `values` at random."""
+        return self._rng.choice(values)
 
-    def _some(self, kind: tuple[torch.device, torch.dtype], count: int) -> Tensor:
-        at = self._places.randrange(DRAWN - count)
-        return self._drawn[kind][at : at + count]
+    def _random_slice(self, key: tuple[torch.device, torch.dtype], count: int) -> Tensor:
+        offset = self._rng.randrange(NOISE_TABLE_SIZE - count)
+        return self._tables[key][offset : offset + count]
 
     def _draw(self, count: int, like: Tensor) -> Tensor:
         # on the CPU, so that a seed means the same on every device
         noise = torch.randn(count, generator=self._source, dtype=like.dtype)
-        return noise.mul_(self._moved).add_(1).to(like.device)
+        return noise.mul_(self._relative_std).add_(1).to(like.device)
 
 
 class PerturbedOperands(TorchDispatchMode):  # type: ignore[no-untyped-call]
-    """While it is active, no operation sees its operands quite as they are."""
+    """A dispatch mode that multiplies the floating-point operands of each operation by noise."""
 
     def __init__(self, noise: Noise) -> None:
         super().__init__()  # type: ignore[no-untyped-call]
@@ -79,57 +87,63 @@ class PerturbedOperands(TorchDispatchMode):  # type: ignore[no-untyped-call]
 
     @classmethod
     def _should_skip_dynamo(cls) -> bool:
-        # else torch imports its compiler at the first operation (1.5 s, 80 MB), only to switch it off
+        # Otherwise torch imports its compiler at the first operation (1.5 s, 80 MB), only to disable it.
         return False
 
     def __torch_dispatch__(
         self, func: Any, types: Sequence[type], args: tuple[Any, ...] = (), kwargs: Mapping[str, Any] | None = None
     ) -> Any:
         if func.overloadpacket.__name__ in ("native_batch_norm", "cudnn_batch_norm"):
-            # they write to the running statistics, which their schemas do not say: copies would lose the update
-            return func(*map(self._move, args[:3]), *args[3:], **(kwargs or {}))
-        move = self._move_shared if func.overloadpacket.__name__.startswith("_scaled_dot_product") else self._move
-        moved = args if _keeps_operands(func) or _counts(kwargs) else [move(value) for value in args]
-        if func.overloadpacket.__name__ in _OF_PROBABILITIES:
-            moved = [_up_to_one(*pair) for pair in zip(args, moved, strict=True)]
+            # These update the running statistics without declaring it in their schemas, so a copy would lose the
+            # update.
+            return func(*map(self._perturb, args[:3]), *args[3:], **(kwargs or {}))
+        perturb = (
+            self._perturb_broadcast if func.overloadpacket.__name__.startswith("_scaled_dot_product") else self._perturb
+        )
+        perturbed = args if _keeps_operands(func) or _casts_to_integer(kwargs) else [perturb(value) for value in args]
+        if func.overloadpacket.__name__ in _PROBABILITY_OPERATIONS:
+            perturbed = [_clamp_probability(*pair) for pair in zip(args, perturbed, strict=True)]
         if func is torch.ops.aten._log_softmax_backward_data.default and args[1].dtype == torch.float32:
             # a log-probability near 0 is the logarithm of a sum near 1, so its error does not shrink with it
-            copy = cast(Tensor, moved[1])
+            copy = cast(Tensor, perturbed[1])
             write_changed(copy, lambda piece: piece + (self._noise.like(piece) - 1), copy)
         if "convolution" in func.overloadpacket.__name__:
-            infinite = self._noise.one_of(0.0, math.nan)
-            moved = [_without_infinity(value, infinite) for value in moved]
+            replacement = self._noise.one_of(0.0, math.nan)
+            perturbed = [_without_infinity(value, replacement) for value in perturbed]
         if not func.overloadpacket.__name__.startswith("gelu"):
-            return func(*moved, **(kwargs or {}))
-        within = _within_gelu(*args) * (self._noise.like(args[0]) - 1)
-        return func(*moved, **(kwargs or {})).add_(within)
+            return func(*perturbed, **(kwargs or {}))
+        cancellation_error = _gelu_term_magnitude(*args) * (self._noise.like(args[0]) - 1)
+        return func(*perturbed, **(kwargs or {})).add_(cancellation_error)
 
-    def _move(self, value: object) -> object:
+    def _perturb(self, value: object) -> object:
         if isinstance(value, list | tuple):
-            return [self._move(each) for each in value]
+            return [self._perturb(item) for item in value]
         if not isinstance(value, Tensor) or not value.is_floating_point():
             return value
         return changed_copy(value, lambda piece: piece * self._noise.like(piece))
 
-    def _move_shared(self, value: object) -> object:
-        """An operand of fused attention. A mask that examples or heads share stays one matrix: they never meet."""
+    def _perturb_broadcast(self, value: object) -> object:
+        """Perturb an operand of fused attention.
+
+        A mask broadcast over examples or heads stays broadcast, since those never interact.
+        """
         if not isinstance(value, Tensor) or value.dim() != 4 or 0 not in value.stride()[:2]:
-            return self._move(value)
+            return self._perturb(value)
         shared = value[tuple(slice(None if stride else 1) for stride in value.stride()[:2])]
-        return cast(Tensor, self._move(shared)).expand(value.shape)
+        return cast(Tensor, self._perturb(shared)).expand(value.shape)
 
 
 class Dithered(PerturbedOperands):  # type: ignore[no-untyped-call]
-    """Shakes float32 operands, and makes bf16 round as another machine might.
+    """Perturbs float32 operands, and makes bf16 round as it might on another machine.
 
-    Noise before each cast to bf16 flips some of its roundings, and all later ones then fall anew, with errors of the
-    usual size. `coarse` also moves every bf16 operand by about one unit in the last place: more than any kernel does.
+    Noise before each cast to bf16 flips some roundings, which changes all later ones by errors of the usual size.
+    `coarse` also moves every bf16 operand by about one unit in the last place, which is more than any kernel does.
     """
 
     def __init__(self, seed: int, *, coarse: bool = False) -> None:
         super().__init__(Noise(seed))
-        self._before_cast = Noise(seed + 1, DITHER)
-        self._of_operand = Noise(seed + 2, COARSE_DITHER) if coarse else None
+        self._cast_noise = Noise(seed + 1, DITHER)
+        self._operand_noise = Noise(seed + 2, COARSE_DITHER) if coarse else None
 
     def __torch_dispatch__(
         self, func: Any, types: Sequence[type], args: tuple[Any, ...] = (), kwargs: Mapping[str, Any] | None = None
@@ -137,106 +151,130 @@ class Dithered(PerturbedOperands):  # type: ignore[no-untyped-call]
         rounds = func is torch.ops.aten._to_copy.default and (kwargs or {}).get("dtype") == torch.bfloat16
         if rounds and args[0].dtype == torch.float32:
             rounded = torch.empty_like(args[0], dtype=torch.bfloat16)
-            return write_changed(args[0], partial(_dithered, noise=self._before_cast), rounded)
+            return write_changed(args[0], partial(_dithered, noise=self._cast_noise), rounded)
         return super().__torch_dispatch__(func, types, args, kwargs)
 
-    def _move(self, value: object) -> object:
+    def _perturb(self, value: object) -> object:
         if not isinstance(value, Tensor) or value.dtype != torch.bfloat16:
-            return super()._move(value)
-        return value if self._of_operand is None else changed_copy(value, partial(_dithered, noise=self._of_operand))
+            return super()._perturb(value)
+        return (
+            value if self._operand_noise is None else changed_copy(value, partial(_dithered, noise=self._operand_noise))
+        )
 
 
 def _dithered(value: Tensor, noise: Noise) -> Tensor:
-    """Numbers moved in float32 and then rounded to bf16. The largest one, which masks use, does not become infinite."""
+    """Perturb in float32 and round to bf16. The largest finite value, which masks use, stays finite."""
     value = value.float()
-    moved = (value * noise.like(value)).bfloat16()
-    return torch.where(moved.isfinite(), moved, value.bfloat16())
+    perturbed = (value * noise.like(value)).bfloat16()
+    return torch.where(perturbed.isfinite(), perturbed, value.bfloat16())
 
 
-_DECIDING = (
-    "eq", "ne", "lt", "le", "gt", "ge", "floor", "ceil", "trunc", "round", "argmax", "argmin",
+_DISCRETE_OPERATIONS = (
+    "eq",
+    "ne",
+    "lt",
+    "le",
+    "gt",
+    "ge",
+    "floor",
+    "ceil",
+    "trunc",
+    "round",
+    "argmax",
+    "argmin",
     "max_pool2d_with_indices",
-)  # fmt: skip
+)
 
 
-_OF_PROBABILITIES = ("binary_cross_entropy", "binary_cross_entropy_backward")
+_PROBABILITY_OPERATIONS = ("binary_cross_entropy", "binary_cross_entropy_backward")
 
 
-def _within_gelu(first: Tensor, x: Tensor | None = None) -> Tensor:
-    """How large the numbers are that cancel within this operation: x and x · tanh(…), or what its gradient makes of
-    them. At -5 hardly anything is left of them, and machines disagree about half of it."""
+def _gelu_term_magnitude(first: Tensor, x: Tensor | None = None) -> Tensor:
+    """Return the magnitude of the terms that cancel inside GELU or its gradient, such as x and x · tanh(…).
+
+    At x = -5 they cancel almost entirely, and machines disagree on half of the remainder.
+    """
     return (first if x is None else first * (1 + x * x) / 2) / 2
 
 
-def _without_infinity(value: object, instead: float) -> object:
-    """Beside the zeros of a padding it makes what is no number, but for machines that leave these out."""
+def _without_infinity(value: object, replacement: float) -> object:
+    """Replace infinities in a convolution's operand.
+
+    Infinity times zero padding gives NaN, except on machines whose kernels skip the padding.
+    """
     if not isinstance(value, Tensor) or not value.is_floating_point():
         return value
-    return torch.nan_to_num(value, nan=math.nan, posinf=instead, neginf=instead)
+    return torch.nan_to_num(value, nan=math.nan, posinf=replacement, neginf=replacement)
 
 
-def _up_to_one(value: object, moved: object) -> object:
-    """A label of 1 is that on every machine, and there is no probability above it."""
-    if not isinstance(value, Tensor) or not isinstance(moved, Tensor):
-        return moved
-    return torch.where(value < 1, moved.clamp(max=1), value)
+def _clamp_probability(value: object, perturbed: object) -> object:
+    """Clamp a perturbed probability to 1, and leave a label of 1 exact, as it is on every machine."""
+    if not isinstance(value, Tensor) or not isinstance(perturbed, Tensor):
+        return perturbed
+    return torch.where(value < 1, perturbed.clamp(max=1), value)
 
 
 @cache
 def _keeps_operands(func: Any) -> bool:
-    """Views and writes must have the very tensors that they are given. And what only decides rounds nothing: its
-    operands have moved where they were computed, and where they are data they are the same everywhere. Nor does a
-    lookup round, and its table may have gigabytes."""
+    """Return whether an operation's operands must be left unperturbed.
+
+    Views and in-place operations need the original tensors. Comparisons and other discrete operations do not round:
+    their operands were perturbed when they were computed, or are data that is equal everywhere. An embedding lookup
+    does not round either, and its table may take gigabytes.
+    """
     name = func.overloadpacket.__name__
-    return name in _DECIDING or name == "embedding" or any(one.alias_info for one in func._schema.arguments)
+    return (
+        name in _DISCRETE_OPERATIONS
+        or name == "embedding"
+        or any(argument.alias_info for argument in func._schema.arguments)
+    )
 
 
-def _counts(named: Mapping[str, Any] | None) -> bool:
-    """Whether an operation makes whole numbers of its operand, which is another way to decide."""
-    kind = named.get("dtype") if named else None
-    return isinstance(kind, torch.dtype) and not kind.is_floating_point and not kind.is_complex
+def _casts_to_integer(kwargs: Mapping[str, Any] | None) -> bool:
+    """Return whether the keyword arguments request an integer or boolean result, which makes the operation discrete."""
+    dtype = kwargs.get("dtype") if kwargs else None
+    return isinstance(dtype, torch.dtype) and not dtype.is_floating_point and not dtype.is_complex
 
 
 def rounding(
-    attempt: Callable[[], State], found: State, seed: int, repetitions: int = REPETITIONS
+    attempt: Callable[[], State], baseline: State, seed: int, repetitions: int = REPETITIONS
 ) -> Generator[None, None, State | None]:
-    """The largest change under shaking of each number that `attempt` has `found`; None if some repetition cannot be
-    computed."""
-    noise = {name: torch.zeros_like(value) for name, value in found.items()}
-    shaken = PerturbedOperands(Noise(seed))
+    """Return each element's largest deviation from `baseline` over perturbed runs, or None if a run fails."""
+    noise = {name: torch.zeros_like(value) for name, value in baseline.items()}
+    perturbation = PerturbedOperands(Noise(seed))
     for _ in range(repetitions):
         yield
         try:
-            with shaken:
-                again = attempt()
+            with perturbation:
+                result = attempt()
         except OrderAtFault:
             return None
         for name, largest in noise.items():
-            torch.maximum(largest, (again[name] - found[name]).abs_(), out=largest)
+            torch.maximum(largest, (result[name] - baseline[name]).abs_(), out=largest)
     return noise
 
 
 def failures(attempt: Callable[[], object], seed: int) -> Generator[None, None, int]:
-    """How many of the repetitions end with the order at fault."""
-    failed = 0
-    shaken = Dithered(seed, coarse=True)
+    """Return how many of `REPETITIONS` coarsely perturbed runs raise OrderAtFault."""
+    failure_count = 0
+    perturbation = Dithered(seed, coarse=True)
     for _ in range(REPETITIONS):
         yield
         try:
-            with shaken:
+            with perturbation:
                 attempt()
         except OrderAtFault:
-            failed += 1
-    return failed
+            failure_count += 1
+    return failure_count
 
 
 def run_perturbed(attempt: Callable[[], object], seed: int) -> Generator[None, None, bool]:
-    """Let numbers sway as rounding moves them, see `Training.sway`. Returns whether that could be computed."""
-    shaken = PerturbedOperands(Noise(seed))
-    for _ in range(SWAYINGS):
+    """Call `attempt` a few times with perturbed operands, for `TrainingPort.sway`. Return whether all calls succeed."""
+    perturbation = PerturbedOperands(Noise(seed))
+    for _ in range(SENSITIVITY_RUNS):
         yield
         try:
-            with shaken:
+            with perturbation:
                 attempt()
         except OrderAtFault:
             return False

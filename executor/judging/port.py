@@ -1,7 +1,7 @@
-"""All that judging knows of a training: pure functions of states, whoever computes them.
+"""The interfaces through which verification recomputes training steps and prediction batches.
 
-A state is named tensors: weights `w.*`, first moments `m.*`, second moments `v.*` (none for SGD), buffers `b.*`.
-The gradient of a step is `g.*`.
+A training state is a mapping of named tensors: weights `w.*`, first moments `m.*`, second moments `v.*` (absent for
+SGD) and buffers `b.*`. A step's gradients are named `g.*`.
 """
 
 from __future__ import annotations
@@ -27,17 +27,17 @@ class Optimizer(Protocol):
     def step(self) -> int: ...
 
     def of(self, name: str) -> GroupStep:
-        """The group of a trained tensor. Tensors of one group get equal, hashable objects."""
+        """Return a trainable tensor's parameter group. Tensors of one group get equal, hashable objects."""
 
 
 class OrderPort(Protocol):
-    """Unit `n` is the step from leaf `n - 1` to leaf `n`."""
+    """The fields of an order that verification reads. Unit `n` is the step from leaf `n - 1` to leaf `n`."""
 
     @property
     def units(self) -> int: ...
     @property
     def first_step(self) -> int:
-        """Steps of the training that are done at leaf 0."""
+        """The number of the job's steps that are complete at leaf 0."""
 
     @property
     def also_deliver(self) -> object:
@@ -45,24 +45,24 @@ class OrderPort(Protocol):
 
     @property
     def reference_entries(self) -> int | UnsetType:
-        """See `protocol/dead_steps.py`."""
+        """The reference count of active gradient entries. See `protocol/dead_steps.py`."""
 
 
 class LayoutPort(Protocol):
-    """States as bytes."""
+    """Deserializes and hashes training states."""
 
     def read(self, part: Part, data: bytes | memoryview) -> State:
-        """One part from a stranger's bytes. Raises RemoteError."""
+        """Deserialize one part from untrusted bytes. Raises RemoteError if the size is wrong."""
 
     def hashes(self, state: State) -> PartHashes:
-        """What a leaf covers."""
+        """Return the hash of each part, as committed to in the state's Merkle leaf."""
 
 
 class TrainingPort(Protocol):
-    """The steps of an order on this machine. Steps are numbered from 0."""
+    """Computes an order's steps, numbered from 0. Methods that run a step raise OrderAtFault if it fails."""
 
     def new_first(self) -> State:
-        """The state that the order begins with. Only the caller keeps it in memory."""
+        """Return a new, uncached copy of the order's initial state."""
 
     @property
     def layout(self) -> LayoutPort: ...
@@ -71,48 +71,47 @@ class TrainingPort(Protocol):
     def precision(self) -> Precision: ...
 
     def variant(self, name: Variant) -> TrainingPort:
-        """The same steps of a bf16 order, computed in another way: see `program.variants`."""
+        """Return a copy that runs the named variant of a bf16 graph. See `program.variants`."""
 
     @property
     def edged(self) -> bool:
-        """Whether rounding may decide on which side of an edge a number falls: see `program.edges`."""
+        """Whether the graph has non-differentiable points where rounding can flip a branch. See `program.edges`."""
 
     def sides(self, state: State, step: int, *, cautious: bool = False) -> bytes:
-        """On which sides they fall here. Raises OrderAtFault. `cautious`: only those that any worker would tell of."""
+        """Return the step's activation masks. With `cautious`, include only entries that any worker would record."""
 
     def taking(self, sides: bytes) -> TrainingPort:
-        """The same for one step, in which they fall as they did elsewhere. Raises RemoteError."""
+        """Return a copy that follows another machine's masks for one step. Raises RemoteError if they are malformed."""
 
     def sway(self, state: State, step: int) -> None:
-        """Find out, while operands are shaken, which numbers `taking` may take. Raises OrderAtFault."""
+        """Measure, while the caller perturbs operands, which values the masks from `taking` may override."""
 
     def gradient(self, state: State, step: int) -> State:
-        """Gradients `g.*` of `step`, and buffers `b.*` after it; needs no moments. Raises OrderAtFault."""
+        """Return the step's gradients `g.*` and updated buffers `b.*`. `state` needs no optimizer state."""
 
     def probes(self, state: State, step: int, keys: Sequence[bytes]) -> tuple[bytes, ...]:
-        """See `protocol/probe.py`; needs no moments. Raises OrderAtFault."""
+        """Return one probe per key (see `protocol/probe.py`). `state` needs no optimizer state."""
 
     def has_no_items(self, state: State, step: int) -> bool:
-        """Whether the loss of `step` is a mean of nothing, so that the data leaves it no gradient. Raises
-        OrderAtFault."""
+        """Return whether the step's loss averages zero items, so that its data gives no gradient."""
 
     def update(self, state: State, gradient: State, step: int) -> State:
-        """The state after `step`. Raises OrderAtFault."""
+        """Apply the optimizer and return the state after `step`."""
 
     def optimizer(self, step: int) -> Optimizer: ...
 
     def deliver(self, state: State) -> bytes:
-        """The blob of weights that a worker hands over at `state`."""
+        """Serialize `state` as the result that a worker delivers."""
 
 
 class Batches(Protocol):
-    """The batches of an order of predictions on this machine, numbered from 0."""
+    """Computes the batches of a prediction order, numbered from 0."""
 
     @property
     def precision(self) -> Precision: ...
 
     def variant(self, name: Variant) -> Batches:
-        """The same batches of a bf16 order, computed in another way."""
+        """Return a copy that runs the named variant of a bf16 graph. See `program.variants`."""
 
     def outputs(self, batch: int) -> Tensor:
-        """One row for each example. Raises OrderAtFault."""
+        """Return a batch's outputs, one row per example. Raises OrderAtFault if it fails."""

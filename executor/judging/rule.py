@@ -1,10 +1,11 @@
-"""Is this the state after that one? The check of a single step, across machines whose rounding differs.
+"""Verifies a single training step across machines that round differently.
 
-The worker shows the gradient that entered its optimizer. Moments and weights must follow from it (`update.py`), and it
-must be the juror's own gradient, overall and in each tensor: otherwise a worker could shrink the last layer until the
-gradients of all others no longer count, and skip the backward pass. All arithmetic here is float64.
+The worker reveals the gradient that it passed to its optimizer. The new optimizer state and weights must follow from it
+(see `update.py`), and it must match the juror's gradient both overall and per tensor. Without the per-tensor check, a
+worker could shrink the last layer until all other gradients are negligible, and skip the backward pass. Comparisons use
+float64.
 
-These are the limits of float32. Steps of a bf16 order enter here too, and go on to `bf16_steps.py`.
+The tolerances here are for float32. Steps of bf16 orders are passed on to `bf16_steps.py`.
 """
 
 from __future__ import annotations
@@ -36,10 +37,13 @@ from .port import State, TrainingPort
 from .update import check_update
 
 WHOLE_MAX = 1e-4
-"""Distance of the two gradients, of the juror's length. docs/figures.md has the calibration."""
-TENSOR_MAX = 1e-3  # the same within each tensor
-BUFFERS_MAX = 1e-3  # distance of the buffers, of their change. Honest: 3e-4 at most.
-NOISE_MAX = 0.02  # share of the gradient that rounding may decide. Honest: 0.013 at most. Beyond, anything would pass.
+"""The maximum L2 distance between the gradients, relative to the juror's norm. Calibrated in docs/figures.md."""
+TENSOR_MAX = 1e-3
+"""The maximum relative distance for each tensor's gradient."""
+BUFFERS_MAX = 1e-3
+"""The maximum distance between buffers, relative to their change in the step. Honest workers stay within 3e-4."""
+NOISE_MAX = 0.02
+"""The maximum relative rounding error of a gradient, beyond which anything would pass. Honest jobs reach 0.013."""
 
 Y = TypeVar("Y")
 S = TypeVar("S")
@@ -52,13 +56,13 @@ def judge_step(
     after: State,
     gradient: State | None,
     seed: int,
-    elsewhere: Callable[[], Generator[Y, S, TrainingPort]],
+    fetch_masks: Callable[[], Generator[Y, S, TrainingPort]],
 ) -> Generator[Y | None, S, StepFinding]:
-    """Judge `step` from the state `before` it to the one `after` it, which holds the worker's gradient too."""
+    """Verify the transition from `before` to `after`, which also holds the worker's gradient."""
     update = check_update(compute.optimizer(step), before, after)
     if update.false:
         return update
-    finding = yield from judge_gradient(compute, step, before, after, gradient, seed, elsewhere)
+    finding = yield from judge_gradient(compute, step, before, after, gradient, seed, fetch_masks)
     return replace(finding, excess=max(finding.excess, update.excess))
 
 
@@ -69,37 +73,38 @@ def judge_gradient(
     after: State,
     gradient: State | None,
     seed: int,
-    elsewhere: Callable[[], Generator[Y, S, TrainingPort]],
+    fetch_masks: Callable[[], Generator[Y, S, TrainingPort]],
 ) -> Generator[Y | None, S, StepFinding]:
-    """Judge the worker's gradient and buffers, which are in `after`; yields None to show that it is alive.
+    """Verify the worker's gradient and buffers in `after`. Yields None as a heartbeat.
 
-    `gradient` is what `attempt_gradient` found at `before`. `seed` is the juror's own: nobody can prepare for it.
-    `elsewhere` gives `compute` with the sides on which numbers fell for the worker, see `TrainingPort.taking`.
+    `gradient` is the juror's result from `attempt_gradient`. `seed` must be secret, so that a worker cannot prepare for
+    it. `fetch_masks` returns `compute` with the worker's activation masks; see `TrainingPort.taking`.
     """
     if gradient is None:
-        failed = yield from failures(lambda: compute.gradient(before, step), seed)
-        return StepFinding(math.inf, "this step fails when it is recomputed", unclear=failed < REPETITIONS)
+        failure_count = yield from failures(lambda: compute.gradient(before, step), seed)
+        return StepFinding(math.inf, "this step fails when it is recomputed", unclear=failure_count < REPETITIONS)
     if compute.precision == "bf16":
         return (yield from judge_bf16_gradient(compute, step, before, after, gradient, seed))
-    first_look = _compare(before, after, gradient, None)
-    if first_look.excess <= 1:
-        return first_look
-    fallen = gradient
+    plain_finding = _compare(before, after, gradient, None)
+    if plain_finding.excess <= 1:
+        return plain_finding
+    masked_gradient = gradient
     if compute.edged:
-        there = yield from elsewhere()
-        # a state may be so made that all numbers look near an edge: whoever chose their sides could leave out the work
-        if (yield from run_perturbed(lambda: there.sway(before, step), seed)):
-            fallen = attempt_gradient(there, before, step) or gradient
-        second_look = _compare(before, after, fallen, None)
-        if second_look.excess <= 1:
-            return second_look
-    # of the juror's own sides: strange ones must not make a step unclear
+        masked_compute = yield from fetch_masks()
+        # A crafted state can make every activation look close to a kink, and a worker that could then choose all masks
+        # could skip the work. So masks apply only where perturbation really moves a value that far.
+        if (yield from run_perturbed(lambda: masked_compute.sway(before, step), seed)):
+            masked_gradient = attempt_gradient(masked_compute, before, step) or gradient
+        masked_finding = _compare(before, after, masked_gradient, None)
+        if masked_finding.excess <= 1:
+            return masked_finding
+    # Measure with the juror's own masks, so that a worker's masks cannot make the step look unstable.
     noise = yield from _bounded_rounding(compute, step, before, gradient, seed)
     if noise is None:
         return StepFinding(
-            first_look.excess, "it is numerically unstable: rounding errors dominate the result", unclear=True
+            plain_finding.excess, "it is numerically unstable: rounding errors dominate the result", unclear=True
         )
-    return _compare(before, after, fallen, noise)
+    return _compare(before, after, masked_gradient, noise)
 
 
 def can_be_judged(
@@ -110,9 +115,9 @@ def can_be_judged(
     repetitions: int = REPETITIONS,
     gradient: State | None = None,
 ) -> Generator[None, None, bool]:
-    """Whether machines would agree about `step` from `state`. A worker looks before it binds itself to an order.
+    """Return whether different machines would agree on `step`.
 
-    Pass the step's `gradient` if it is already computed.
+    A worker checks this before accepting an order. Pass the step's `gradient` if it is already computed.
     """
     gradient = gradient or attempt_gradient(compute, state, step)
     if gradient is None:
@@ -123,7 +128,7 @@ def can_be_judged(
 
 
 def why_unverifiable(precision: Precision, unit: str) -> str:
-    """The reason to decline an order whose first step or batch cannot be judged."""
+    """Return the reason for declining an order whose first step or batch cannot be verified."""
     if precision == "bf16":
         return "it cannot be verified in bf16, since half of a batch would pass for the whole: use float32"
     return f"its first {unit} is numerically unstable (rounding errors dominate the result), so it cannot be verified"
@@ -132,30 +137,32 @@ def why_unverifiable(precision: Precision, unit: str) -> str:
 def _bounded_rounding(
     compute: TrainingPort, step: int, state: State, gradient: State, seed: int, repetitions: int = REPETITIONS
 ) -> Generator[None, None, State | None]:
-    """What rounding may do to each number of the gradient and the buffers, edges apart; None if it decides too much
-    of the gradient."""
+    """Apply `bounded_rounding` to a step's gradient and buffers, with the activation masks held fixed."""
     try:
-        settled = compute.taking(compute.sides(state, step, cautious=True)) if compute.edged else compute
+        masked_compute = compute.taking(compute.sides(state, step, cautious=True)) if compute.edged else compute
     except OrderAtFault:
         return None
-    found = {name: value for name, value in gradient.items() if value.is_floating_point()}
-    return (yield from bounded_rounding(lambda: settled.gradient(state, step), found, seed, repetitions))
+    baseline = {name: value for name, value in gradient.items() if value.is_floating_point()}
+    return (yield from bounded_rounding(lambda: masked_compute.gradient(state, step), baseline, seed, repetitions))
 
 
 def bounded_rounding(
-    attempt: Callable[[], State], found: State, seed: int, repetitions: int = REPETITIONS
+    attempt: Callable[[], State], baseline: State, seed: int, repetitions: int = REPETITIONS
 ) -> Generator[None, None, State | None]:
-    """The same of whatever `attempt` has `found`."""
-    noise = yield from rounding(attempt, found, seed, repetitions)
-    bounded = [name for name in found if not name.startswith("b.")]  # a forged buffer saves no work
+    """Return the rounding error of each element of `baseline`, which `attempt` recomputes.
+
+    Returns None if a perturbed run fails, or if the relative error exceeds `NOISE_MAX`.
+    """
+    noise = yield from rounding(attempt, baseline, seed, repetitions)
+    names = [name for name in baseline if not name.startswith("b.")]  # a forged buffer saves no work
     if noise is None:
         return None
-    moved, size = (length({name: table[name] for name in bounded}) for table in (noise, found))
-    return noise if moved <= NOISE_MAX * size else None
+    noise_norm, norm = (length({name: table[name] for name in names}) for table in (noise, baseline))
+    return noise if noise_norm <= NOISE_MAX * norm else None
 
 
 def attempt_gradient(compute: TrainingPort, state: State, step: int) -> State | None:
-    """The juror's own gradient; None where it cannot be computed or is not finite."""
+    """Return the juror's own gradient, or None if the step fails or the gradient is not finite."""
     try:
         gradient = compute.gradient(state, step)
     except OrderAtFault:
@@ -164,28 +171,34 @@ def attempt_gradient(compute: TrainingPort, state: State, step: int) -> State | 
 
 
 def _compare(before: State, after: State, gradient: State, noise: State | None) -> StepFinding:
-    """`noise` is what rounding may do to each number of the juror's `gradient`, if that was measured."""
+    """Compare the worker's gradient and buffers with the juror's, allowing for the rounding error `noise` if given."""
     distances = dict(_distances(after, gradient, noise))
-    apart, size = (math.hypot(*column) for column in zip(*distances.values(), strict=True))
+    distance, norm = (math.hypot(*column) for column in zip(*distances.values(), strict=True))
     tensors = [(_ratio(*pair) / TENSOR_MAX, f"the gradient of {name[2:]} differs") for name, pair in distances.items()]
-    whole = _ratio(apart, size) / WHOLE_MAX, "the gradient differs"
-    return _worst([whole, *tensors, *_buffers(before, after, gradient, noise)])
+    whole = _ratio(distance, norm) / WHOLE_MAX, "the gradient differs"
+    return _worst([whole, *tensors, *_compare_buffers(before, after, gradient, noise)])
 
 
-def _distances(shown: State, own: State, noise: State | None) -> Iterator[tuple[str, tuple[float, ...]]]:
-    """For each tensor: the distance of the two gradients beyond what rounding explains, and the length of `own`."""
-    sizes = {name: value.numel() for name, value in of_kinds(own, "g").items()}
+def _distances(
+    worker_values: State, juror_values: State, noise: State | None
+) -> Iterator[tuple[str, tuple[float, ...]]]:
+    """Yield each tensor's name, with the gradient distance that rounding does not explain and the juror's norm."""
+    sizes = {name: value.numel() for name, value in of_kinds(juror_values, "g").items()}
     for names in batches(sizes):
         sums: list[tuple[float, ...]] = [(0.0, 0.0)] * len(names)
-        for rows in chunks([[table[name] for name in names] for table in (shown, own, noise) if table is not None]):
-            allowed = UNDERFLOW if noise is None else UNDERFLOW + ROUNDING_ALLOWED * rows[2]
-            beyond = ((rows[0] - rows[1]).abs_() - allowed).clamp_(min=0)
-            lengths = piece_lengths([beyond, rows[1]], [min(sizes[name], len(beyond)) for name in names])
-            sums = [tuple(map(math.hypot, *pair)) for pair in zip(sums, lengths, strict=True)]
+        for rows in chunks(
+            [[table[name] for name in names] for table in (worker_values, juror_values, noise) if table is not None]
+        ):
+            allowance = UNDERFLOW if noise is None else UNDERFLOW + ROUNDING_ALLOWED * rows[2]
+            unexplained_error = ((rows[0] - rows[1]).abs_() - allowance).clamp_(min=0)
+            norms = piece_lengths(
+                [unexplained_error, rows[1]], [min(sizes[name], len(unexplained_error)) for name in names]
+            )
+            sums = [tuple(map(math.hypot, *pair)) for pair in zip(sums, norms, strict=True)]
         yield from zip(names, sums, strict=True)
 
 
-def _buffers(before: State, after: State, gradient: State, noise: State | None) -> Iterator[tuple[float, str]]:
+def _compare_buffers(before: State, after: State, gradient: State, noise: State | None) -> Iterator[tuple[float, str]]:
     buffers = [name for name in gradient if name.startswith("b.")]
     for name in buffers:
         if not gradient[name].is_floating_point() and not torch.equal(after[name], gradient[name]):
@@ -194,21 +207,25 @@ def _buffers(before: State, after: State, gradient: State, noise: State | None) 
     if not names:
         return
     rows = torch.stack([torch.cat([table[name].reshape(-1) for name in names]) for table in (before, after, gradient)])
-    old, shown, own = rows.double().unbind()
-    allowed = 2 * ulp(rows[:2].abs().amax(0)) + means_rounding(gradient, names)
+    old, worker_values, juror_values = rows.double().unbind()
+    allowance = 2 * ulp(rows[:2].abs().amax(0)) + means_rounding(gradient, names)
     if noise is not None:
-        allowed += ROUNDING_ALLOWED * torch.cat([noise[name].reshape(-1) for name in names]).nan_to_num(0, 0, 0)
-    beyond = ((shown - own).abs_() - allowed).clamp_(min=0)
+        allowance += ROUNDING_ALLOWED * torch.cat([noise[name].reshape(-1) for name in names]).nan_to_num(0, 0, 0)
+    unexplained_error = ((worker_values - juror_values).abs_() - allowance).clamp_(min=0)
     sizes = [gradient[name].numel() for name in names]
-    for name, (apart, moved) in zip(names, piece_lengths([beyond, own - old], sizes), strict=True):
-        yield _ratio(apart, moved) / BUFFERS_MAX, f"the buffer {name[2:]} differs"
+    for name, (distance, change) in zip(
+        names, piece_lengths([unexplained_error, juror_values - old], sizes), strict=True
+    ):
+        yield _ratio(distance, change) / BUFFERS_MAX, f"the buffer {name[2:]} differs"
 
 
 def _worst(measures: list[tuple[float, str]]) -> StepFinding:
-    """The largest excess, and the first reason to call the step false."""
+    """Return a finding with the largest excess, and the reason of the first failed check."""
     reasons = (reason for excess, reason in measures if not excess <= 1)
     return StepFinding(max(math.inf if math.isnan(excess) else excess for excess, _ in measures), next(reasons, ""))
 
 
 def _ratio(part: float, whole: float) -> float:
-    return 0.0 if part == 0 else part / whole if whole > 0 else math.inf
+    if part == 0:
+        return 0.0
+    return part / whole if whole > 0 else math.inf

@@ -1,9 +1,9 @@
-"""A step of a large job, judged on a sample of slices.
+"""Verifies a step of a large job on a random sample of slices, to reduce the juror's download.
 
-The juror computes the whole gradient from the whole weights. Of the worker's gradient, the optimizer's state and the
-weights after the step, it sees only the slices that the draw's seed names: one in SLICE_SHARE, and some of every
-tensor. The rule then judges those numbers as if they were all. A sample can pass a step but never rejects one: a step
-that does not pass is fetched whole and judged again.
+The juror computes the full gradient from the full weights. From the worker's gradient, optimizer state and new weights
+it fetches only the slices chosen by the jury's seed: one in SLICE_SHARE, and some from every tensor. The usual rule is
+then applied to those values. A sample can approve a step but never reject it; a step that fails is fetched in full and
+checked again.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ from ...protocol.tree import Part
 from ...protocol.units import Buffer
 from .port import State, TrainingPort
 
-_NUMBERS = SLICE_BYTES // 4  # in a slice
-_WHOLE_UP_TO = 4  # slices of a tensor that is not sampled: the gains and biases of norms decide about all the rest
-_LEAST = 2  # slices of any other tensor
+_SLICE_ELEMENTS = SLICE_BYTES // 4
+_UNSAMPLED_MAX_SLICES = 4  # smaller tensors are checked in full, as normalization weights affect everything else
+_MIN_SLICES = 2  # minimum sample from a larger tensor
 
 
 def spans_of(state: State) -> dict[str, range]:
-    """Where each trained tensor lies in a part, in numbers, by its name without the prefix."""
+    """Return each trainable tensor's range of elements within a part, keyed by its name without the prefix."""
     spans = {}
     start = 0
     for name, value in state.items():
@@ -41,78 +41,80 @@ def spans_of(state: State) -> dict[str, range]:
 
 
 def draw_slices(spans: Mapping[str, range], seed: bytes) -> set[int]:
-    """The sample that `seed` names: the same on every machine."""
+    """Choose the slice indices for `seed`, identically on every machine."""
     count = slices_in(4 * sum(map(len, spans.values())))
     share = min(1 / SLICE_SHARE, SLICES_SAMPLED_MAX / count)
-    chosen = set[int]()
-    few = len(spans) * (_WHOLE_UP_TO + 2) <= SLICES_MAX - SLICES_SAMPLED_MAX
+    slice_indices = set[int]()
+    has_few_tensors = len(spans) * (_UNSAMPLED_MAX_SLICES + 2) <= SLICES_MAX - SLICES_SAMPLED_MAX
     for number, span in enumerate(span for span in spans.values() if span):
-        first = span.start // _NUMBERS
-        own = (span.stop - 1) // _NUMBERS - span.start // _NUMBERS + 1
-        if few and len(span) <= _WHOLE_UP_TO * _NUMBERS:
-            chosen.update(range(first, first + own))
+        first = span.start // _SLICE_ELEMENTS
+        slice_count = (span.stop - 1) // _SLICE_ELEMENTS - span.start // _SLICE_ELEMENTS + 1
+        if has_few_tensors and len(span) <= _UNSAMPLED_MAX_SLICES * _SLICE_ELEMENTS:
+            slice_indices.update(range(first, first + slice_count))
             continue
-        wanted = max(_LEAST if few else 1, math.ceil(own * share))
-        lots = np.frombuffer(shake_128(seed + number.to_bytes(4, "little")).digest(8 * wanted), "<u8")
-        chosen.update((first + lots % own).tolist())
-    return chosen
+        sample_count = max(_MIN_SLICES if has_few_tensors else 1, math.ceil(slice_count * share))
+        random_words = np.frombuffer(shake_128(seed + number.to_bytes(4, "little")).digest(8 * sample_count), "<u8")
+        slice_indices.update((first + random_words % slice_count).tolist())
+    return slice_indices
 
 
 class Sample:
-    """Some slices of weights, moments and gradient, which lie alike in their parts."""
+    """A set of slices that applies to weights, optimizer state and gradient, which share one layout."""
 
     def __init__(self, spans: Mapping[str, range], slices: Iterable[int], device: torch.device) -> None:
         self._device = device
         self._count = sum(map(len, spans.values()))
         self.request = encode_slices(slices)
-        """What a worker is asked for."""
-        chosen = np.frombuffer(self.request, "<u4").astype(np.int64)
-        numbers = (chosen[:, None] * _NUMBERS + np.arange(_NUMBERS)).reshape(-1)
-        self._places = {
-            name: torch.from_numpy(numbers[slice(*np.searchsorted(numbers, (span.start, span.stop)))] - span.start)
+        """The encoded slice indices to request from the worker."""
+        slice_indices = np.frombuffer(self.request, "<u4").astype(np.int64)
+        element_indices = (slice_indices[:, None] * _SLICE_ELEMENTS + np.arange(_SLICE_ELEMENTS)).reshape(-1)
+        self._indices = {
+            name: torch.from_numpy(
+                element_indices[slice(*np.searchsorted(element_indices, (span.start, span.stop)))] - span.start
+            )
             for name, span in spans.items()
         }
 
     def of(self, tensors: State) -> dict[str, Tensor]:
-        """The sampled numbers of whole weights, moments or gradients. Buffers stay whole."""
+        """Extract the sampled elements from full tensors. Buffers are returned whole."""
         return {
-            name: value if name[0] == "b" else value.reshape(-1)[self._places[name[2:]].to(value.device)]
+            name: value if name[0] == "b" else value.reshape(-1)[self._indices[name[2:]].to(value.device)]
             for name, value in tensors.items()
         }
 
     def read(self, part: Part, size: int, data: Buffer) -> dict[str, Tensor]:
-        """The same from the proven slices of a part of `size` bytes. Raises RemoteError."""
+        """Deserialize the proven slices of a part of `size` bytes. Raises RemoteError if that size is wrong."""
         if size != 4 * self._count:
             raise RemoteError(f"{part.name.lower()} of this model have {4 * self._count} bytes, not {size}")
         flat = torch.from_numpy(np.frombuffer(data, "<f4").astype(np.float32)).to(self._device)
-        pieces = flat.split_with_sizes([len(places) for places in self._places.values()])
-        return {f"{part.value}.{name}": piece for name, piece in zip(self._places, pieces, strict=True)}
+        pieces = flat.split_with_sizes([len(indices) for indices in self._indices.values()])
+        return {f"{part.value}.{name}": piece for name, piece in zip(self._indices, pieces, strict=True)}
 
 
 class SampledTraining:
-    """The port Training for the rule: whatever state it is given, it computes with `whole`, and tells the sample."""
+    """A `TrainingPort` that always computes from one full state, ignoring `state` arguments, and samples the result."""
 
-    def __init__(self, compute: TrainingPort, whole: State, sample: Sample) -> None:
+    def __init__(self, compute: TrainingPort, full_state: State, sample: Sample) -> None:
         self._compute = compute
-        self._whole = whole
+        self._full_state = full_state
         self._sample = sample
 
     def gradient(self, state: State, step: int) -> State:
-        return self._sample.of(self._compute.gradient(self._whole, step))
+        return self._sample.of(self._compute.gradient(self._full_state, step))
 
     def sides(self, state: State, step: int, *, cautious: bool = False) -> bytes:
-        return self._compute.sides(self._whole, step, cautious=cautious)
+        return self._compute.sides(self._full_state, step, cautious=cautious)
 
     def sway(self, state: State, step: int) -> None:
-        self._compute.sway(self._whole, step)
+        self._compute.sway(self._full_state, step)
 
     def taking(self, sides: bytes) -> SampledTraining:
-        return SampledTraining(self._compute.taking(sides), self._whole, self._sample)
+        return SampledTraining(self._compute.taking(sides), self._full_state, self._sample)
 
     def variant(self, name: Any) -> SampledTraining:
-        return SampledTraining(self._compute.variant(name), self._whole, self._sample)
+        return SampledTraining(self._compute.variant(name), self._full_state, self._sample)
 
     def __getattr__(self, name: str) -> Any:
-        if name not in ("edged", "optimizer", "precision"):  # all else takes or gives a whole state
+        if name not in ("edged", "optimizer", "precision"):  # other methods take or return a full state
             raise AttributeError(f"{name} cannot be computed on a sample")
         return getattr(self._compute, name)

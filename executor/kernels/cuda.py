@@ -55,11 +55,10 @@ class CudaLauncher:
             self._call_in_context("cuModuleGetFunction", byref(function), module, name.encode())
 
     def address(self, tensor: Tensor) -> int:
-        """See `Launcher`."""
         return tensor.data_ptr()
 
     def launch(self, name: str, blocks: int, arguments: ctypes.Structure) -> None:
-        """See `Launcher`. The driver copies the arguments before it returns."""
+        """Queue a kernel on the current stream. The driver copies the arguments before this returns."""
         parameters = (c_void_p * 1)(ctypes.addressof(arguments))
         shape = blocks, 1, 1, THREADS[name], 1, 1
         self._call_in_context("cuLaunchKernel", self._functions[name], *shape, 0, self._stream(), parameters, None)

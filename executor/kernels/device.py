@@ -1,4 +1,4 @@
-"""The kernels as operations on tensors. None waits for the device or copies anything to or from it.
+"""Tensor-level wrappers for our kernels. They neither synchronize with the device nor copy to or from it.
 
 The structs and constants repeat those of `kernels.cu`.
 """
@@ -27,12 +27,17 @@ NF4_KERNEL_TYPES = torch.bfloat16, torch.float32
 
 
 class Distribution(IntEnum):
-    """What the Philox kernel makes of its words; `philox.py` defines the numbers."""
+    """The output distributions of the Philox kernel, which `philox.py` defines."""
 
-    INTEGERS, UNIFORM, NORMAL, MASK, DROPOUT_FLOAT32, DROPOUT_BFLOAT16 = range(6)
+    INTEGERS = 0
+    UNIFORM = 1
+    NORMAL = 2
+    MASK = 3
+    DROPOUT_FLOAT32 = 4
+    DROPOUT_BFLOAT16 = 5
 
     def words(self, count: int) -> int:
-        """How many 64-bit words of the stream `count` numbers use up."""
+        """Return how many 64-bit words of the stream `count` values consume."""
         return -(-count * _BITS.get(self, 16) // 64)
 
 
@@ -87,7 +92,7 @@ class DeviceKernels:
         self._launcher = launcher
 
     def blake3(self, tensors: Sequence[Tensor], out: Tensor | None = None) -> Tensor:
-        """The digest of each tensor's bytes, as uint8 [len(tensors), 32], written to `out` if that is given.
+        """Return the digest of each tensor's bytes as uint8 [len(tensors), 32], written to `out` if that is given.
 
         Up to eight tensors take two launches together, or one if none exceeds 128 KiB."""
         shape = len(tensors), DIGEST_BYTES
@@ -102,28 +107,30 @@ class DeviceKernels:
         return out
 
     def _hash(self, tensors: list[Tensor], digests: int) -> None:
-        blocks = [_pieces(tensor, _BLOCK_CHUNKS * CHUNK_BYTES) for tensor in tensors]
+        blocks = [_piece_count(tensor, _BLOCK_CHUNKS * CHUNK_BYTES) for tensor in tensors]
         # torch's allocator reuses this memory only for work that is queued later on the same stream
         scratch = torch.empty((sum(blocks), DIGEST_BYTES), dtype=torch.uint8, device=self.device)
         arguments = _HashArguments(count=len(tensors), subtree_chunks=_BLOCK_CHUNKS)
         values = self._address(scratch)
         first = 0
-        for at, tensor in enumerate(tensors):
-            places = values + first * DIGEST_BYTES, digests + at * DIGEST_BYTES
-            arguments.inputs[at] = _HashInput(self._address(tensor), tensor.nbytes, first, *places)
-            first += blocks[at]
+        for index, tensor in enumerate(tensors):
+            output_addresses = values + first * DIGEST_BYTES, digests + index * DIGEST_BYTES
+            arguments.inputs[index] = _HashInput(self._address(tensor), tensor.nbytes, first, *output_addresses)
+            first += blocks[index]
         self._launcher.launch("blake3_chunks", first, arguments)
         if max(blocks) > 1:
             self._launcher.launch("blake3_merge", len(tensors), arguments)
 
     def subtree_values(self, tensor: Tensor) -> Tensor:
-        """The non-root chaining value of each aligned 4 KiB of a tensor's bytes, as uint32 [n, 8], in one launch. The
-        last one covers what is left; an empty tensor has one, that of the empty chunk."""
+        """Return the non-root BLAKE3 chaining value of each 4 KiB of a tensor, as uint32 [n, 8], in one launch.
+
+        The last value covers the remainder. An empty tensor gives the value of the empty chunk.
+        """
         tensor = tensor.contiguous()
-        out = torch.empty((_pieces(tensor, SUBTREE_BYTES), 8), dtype=torch.uint32, device=self.device)
+        out = torch.empty((_piece_count(tensor, SUBTREE_BYTES), 8), dtype=torch.uint32, device=self.device)
         arguments = _HashArguments(count=1, subtree_chunks=SUBTREE_BYTES // CHUNK_BYTES)
         arguments.inputs[0] = _HashInput(self._address(tensor), tensor.nbytes, 0, self._address(out), None)
-        self._launcher.launch("blake3_chunks", _pieces(tensor, _BLOCK_CHUNKS * CHUNK_BYTES), arguments)
+        self._launcher.launch("blake3_chunks", _piece_count(tensor, _BLOCK_CHUNKS * CHUNK_BYTES), arguments)
         return out
 
     def philox(
@@ -138,9 +145,11 @@ class DeviceKernels:
         scale: float = 0.0,
         source: Tensor | None = None,
     ) -> Tensor:
-        """Numbers from the stream of a 128-bit key, from word `position` on, in one launch. The keywords are those of
-        `PhiloxArguments`; `source` is what a dropout multiplies. A `key` of three int64 is read when the kernel
-        runs: the key's low and high word, and the position from which `position` counts."""
+        """Generate random values from the stream of a 128-bit key, starting at word `position`, in one launch.
+
+        The keywords match `PhiloxArguments` in `kernels.cu`, and `source` is dropout's input. `key` may also be a
+        tensor of three int64 that is read when the kernel runs: the key's low and high words, and a base position.
+        """
         dtype = _DTYPES.get(distribution, torch.float32)
         out = torch.empty(tuple(shape), dtype=dtype, device=self.device)
         arguments = _PhiloxArguments(
@@ -159,7 +168,7 @@ class DeviceKernels:
         return out
 
     def dequantize_nf4(self, codes: Tensor, scales: Tensor, levels: Sequence[float], dtype: torch.dtype) -> Tensor:
-        """Returns the level of each 4-bit code times the scale of its block, as [blocks, 64], in one launch."""
+        """Return the level of each 4-bit code times the scale of its block, as [blocks, 64], in one launch."""
         blocks = scales.numel()
         if dtype not in NF4_KERNEL_TYPES or scales.dtype != torch.float32:
             raise ValueError("the NF4 kernel reads float32 scales, and writes bfloat16 or float32")
@@ -173,7 +182,7 @@ class DeviceKernels:
         return out
 
     def _address(self, tensor: Tensor) -> int:
-        """A kernel would follow a pointer into another device's memory without complaint."""
+        """Return a tensor's pointer after checking its device and layout, which a kernel cannot do."""
         if tensor.device != self.device or not tensor.is_contiguous():
             raise ValueError(f"the kernels need a contiguous tensor on {self.device}; this one is on {tensor.device}")
         return self._launcher.address(tensor)
@@ -182,5 +191,5 @@ class DeviceKernels:
 _DTYPES = {Distribution.INTEGERS: torch.int64, Distribution.DROPOUT_BFLOAT16: torch.bfloat16}
 
 
-def _pieces(tensor: Tensor, size: int) -> int:
+def _piece_count(tensor: Tensor, size: int) -> int:
     return max(1, -(-tensor.nbytes // size))

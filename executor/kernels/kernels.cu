@@ -25,7 +25,7 @@ struct ChainingValue { u32 word[8]; };
 struct HashInput {
     const u8 *data;
     u64 bytes;
-    u64 first_block;        // of the grid of blake3_chunks
+    u64 first_block;        // this input's first block in the grid of blake3_chunks
     ChainingValue *values;  // one for each subtree
     ChainingValue *digest;  // null if only the subtrees are wanted
 };
@@ -79,7 +79,7 @@ FUNCTION ChainingValue parent(const ChainingValue &left, const ChainingValue &ri
     return compress(initial_value(), m, 0, BLOCK_BYTES, root ? PARENT | ROOT : PARENT);
 }
 
-// 16 bytes of the input, with zeros beyond its end.
+// Loads 16 bytes of the input, with zeros beyond its end.
 FUNCTION Quad load(const HashInput &input, u64 offset) {
     if (offset + 16 <= input.bytes && (u64)input.data % 16 == 0) return *(const Quad *)(input.data + offset);
     Quad quad = {};
@@ -159,22 +159,23 @@ KERNEL(MERGE_THREADS) blake3_merge(const HashArguments arguments) {
 // ---------------------------------------------------------------------------------------------------------- Philox
 
 constexpr u32 PHILOX_THREADS = 256;
-// Each thread makes four words. A block may begin at any of a counter's four, and a normal number takes three.
+// Each thread generates the four words of one counter. A block keeps four spare, because it may start in the middle of
+// a counter. The remaining count is a multiple of three, the words that one normal variate takes.
 constexpr u32 PHILOX_BLOCK_WORDS = 4 * PHILOX_THREADS - 4;
 
 enum Distribution : u64 { INTEGERS, UNIFORM, NORMAL, MASK, DROPOUT_FLOAT32, DROPOUT_BFLOAT16 };
 
 struct PhiloxArguments {
     u64 key[2];
-    u64 position;  // of the first word in the stream
-    u64 count;     // of numbers
+    u64 position;  // index of the first word in the stream
+    u64 count;     // number of output elements
     Distribution distribution;
     void *out;
-    const void *in;  // dropout
-    u64 low;         // integers: the smallest; mask and dropout: the smallest 16-bit number that is kept
-    u64 span;        // integers: how many there are, with 0 for 2^64
-    double scale;    // mask and dropout: the factor of what is kept, exact in the output's type
-    const u64 *origin;  // if not null: the key, and a position that is added; a CUDA graph's arguments never change
+    const void *in;  // dropout: the input tensor
+    u64 low;         // integers: the lower bound; mask and dropout: the smallest 16-bit number that is kept
+    u64 span;        // integers: the size of the range, with 0 for 2^64
+    double scale;    // mask and dropout: the factor for kept elements, exact in the output's type
+    const u64 *origin;  // optional key and base position in device memory, as a CUDA graph's arguments are fixed
 };
 
 FUNCTION void generate(u64 counter, u64 key0, u64 key1, u64 *words) {
@@ -192,7 +193,7 @@ FUNCTION void generate(u64 counter, u64 key0, u64 key1, u64 *words) {
 FUNCTION u32 piece16(const u64 *words, u32 i) { return (u16)(words[i / 4] >> i % 4 * 16); }
 FUNCTION u32 piece32(const u64 *words, u32 i) { return (u32)(words[i / 2] >> i % 2 * 32); }
 
-// To nearest, ties to even.
+// Rounds to nearest, ties to even.
 FUNCTION u16 to_bfloat16(float x) {
     const u32 bits = __float_as_uint(x);
     return x != x ? 0x7FC0 : (u16)((bits + 0x7FFF + (bits >> 16 & 1)) >> 16);

@@ -1,4 +1,4 @@
-"""What the kernels need from a kind of device."""
+"""The interface for launching our kernels on a device."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Launcher(Protocol):
     """Runs the kernels of `SOURCE` on one device."""
 
     def address(self, tensor: Tensor) -> int:
-        """The pointer by which a kernel reaches the tensor's first element."""
+        """Return the device pointer to the tensor's first element."""
 
     def launch(self, name: str, blocks: int, arguments: ctypes.Structure) -> None:
         """Queue a kernel behind the work that torch has queued, without waiting for it. Raises KernelError."""

@@ -20,24 +20,26 @@ class Nvrtc:
     def __init__(self, major: int) -> None:
         self._library = _load(major)
         self._library.nvrtcGetErrorString.restype = c_char_p
-        found = c_int()
+        library_major = c_int()
         minor = c_int()
         count = c_int()
-        self._call("nvrtcVersion", byref(found), byref(minor))
-        self.version = found.value, minor.value
+        self._call("nvrtcVersion", byref(library_major), byref(minor))
+        self.version = library_major.value, minor.value
         self._call("nvrtcGetNumSupportedArchs", byref(count))
         architectures = (c_int * count.value)()
         self._call("nvrtcGetSupportedArchs", architectures)
         self.architectures: list[int] = sorted(architectures)
-        """Compute capabilities, with 86 for 8.6."""
+        """The supported compute capabilities, with 86 for 8.6."""
 
     def compile(self, source: bytes, architecture: int) -> bytes:
-        """A cubin; for a GPU that this NVRTC does not know, PTX, which the driver compiles when it loads it."""
-        older = [known for known in self.architectures if known <= architecture]
-        if not older:
+        """Compile `source` to a cubin, or for an unknown architecture to PTX, which the driver compiles on load."""
+        candidates = [candidate for candidate in self.architectures if candidate <= architecture]
+        if not candidates:
             raise KernelError(f"NVRTC {self.version[0]}.{self.version[1]} no longer compiles for sm_{architecture}")
-        target, output = ("sm", "CUBIN") if older[-1] == architecture else ("compute", "PTX")
-        options = [f"--gpu-architecture={target}_{older[-1]}".encode(), b"--std=c++17"]
+        is_supported = candidates[-1] == architecture
+        target = "sm" if is_supported else "compute"
+        output = "CUBIN" if is_supported else "PTX"
+        options = [f"--gpu-architecture={target}_{candidates[-1]}".encode(), b"--std=c++17"]
         if self.version >= _CACHES_FROM:
             options.append(b"--no-cache")
         program = c_void_p()
@@ -51,11 +53,11 @@ class Nvrtc:
         finally:
             self._library.nvrtcDestroyProgram(byref(program))
 
-    def _read(self, program: c_void_p, what: str) -> bytes:
+    def _read(self, program: c_void_p, artifact: str) -> bytes:
         size = c_size_t()
-        self._call(f"nvrtcGet{what}Size", program, byref(size))
+        self._call(f"nvrtcGet{artifact}Size", program, byref(size))
         buffer = ctypes.create_string_buffer(size.value)
-        self._call(f"nvrtcGet{what}", program, buffer)
+        self._call(f"nvrtcGet{artifact}", program, buffer)
         return buffer.raw
 
     def _call(self, name: str, *arguments: object) -> None:
@@ -69,11 +71,11 @@ class Nvrtc:
 def _load(major: int) -> ctypes.CDLL:
     name = f"libnvrtc.so.{major}"
     folders = (Path(root, folder.format(major=major)) for root in sys.path for folder in _WHEEL_FOLDERS)
-    folder = next((one for one in folders if (one / name).exists()), None)
+    folder = next((candidate for candidate in folders if (candidate / name).exists()), None)
     try:
         if folder is None:
             return ctypes.CDLL(name)
-        # NVRTC opens this one by its bare name, and a wheel's folder is not on the loader's path
+        # Preload the builtins: NVRTC opens them by bare name, and a wheel's folder is not on the loader's path.
         for builtins in folder.glob(f"libnvrtc-builtins.so.{major}.*"):
             ctypes.CDLL(str(builtins))
         return ctypes.CDLL(str(folder / name))

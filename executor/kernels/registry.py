@@ -1,4 +1,4 @@
-"""The kernels of each device: compiled and self-tested once in a process, at first use.
+"""Compiles and self-tests each device's kernels on first use, once per process.
 
 Without them a device gives the same hashes and random numbers, computed on the host, and the same NF4 weights,
 computed by several of PyTorch's kernels.
@@ -21,15 +21,15 @@ _LOADED: dict[torch.device, DeviceKernels | str] = {}
 
 
 def kernels_for(device: torch.device) -> DeviceKernels | None:
-    """The device's kernels; None for the CPU, and where `fallback_reason` gives one."""
-    found = _load(device)
-    return found if isinstance(found, DeviceKernels) else None
+    """Return the device's kernels, or None for a CPU or if they are unavailable (see `fallback_reason`)."""
+    kernels_or_error = _load(device)
+    return kernels_or_error if isinstance(kernels_or_error, DeviceKernels) else None
 
 
 def fallback_reason(device: torch.device) -> str | None:
-    """Why an accelerator has to hash and generate random numbers on the host; None if it does not, and for the CPU."""
-    found = _load(device)
-    return found if isinstance(found, str) else None
+    """Return why an accelerator cannot use our kernels, or None if it can or if `device` is a CPU."""
+    kernels_or_error = _load(device)
+    return kernels_or_error if isinstance(kernels_or_error, str) else None
 
 
 def _load(device: torch.device) -> DeviceKernels | str | None:

@@ -24,21 +24,22 @@ _NF4_SCALES = 301  # several blocks of the grid, and a partial one
 
 
 def self_test(kernels: DeviceKernels) -> None:
-    """Raises KernelError that names the first result that differs. Waits for the device."""
+    """Check all kernels against references, and raise KernelError at the first mismatch. This waits for the device."""
     data = np.random.Philox(key=_KEY).random_raw(max(map(sum, _RANGES)) // 8 + 1).view(np.uint8)
-    placed = torch.from_numpy(data).to(kernels.device)
-    digests = kernels.blake3([placed[first : first + size] for first, size in _RANGES]).cpu().numpy()
+    device_data = torch.from_numpy(data).to(kernels.device)
+    digests = kernels.blake3([device_data[first : first + size] for first, size in _RANGES]).cpu().numpy()
     for (first, size), digest in zip(_RANGES, digests, strict=True):
         if digest.tobytes() != blake3(data[first : first + size].tobytes()).digest():
             raise KernelError(f"the BLAKE3 kernel gives a wrong digest for {size} bytes")
     part = data[: max(size for _, size in _RANGES)]
     expected_values = slice_values(part.data, np.arange(slices_in(len(part))))
-    if not np.array_equal(kernels.subtree_values(placed[: len(part)]).cpu().numpy(), expected_values):
+    if not np.array_equal(kernels.subtree_values(device_data[: len(part)]).cpu().numpy(), expected_values):
         raise KernelError("the BLAKE3 kernel gives wrong chaining values for slices")
-    for (name, found), (_, expected) in zip(_samples(kernels), _samples(None), strict=True):
-        if not torch.equal(found.cpu(), expected):
+    for (name, actual), (_, expected) in zip(_samples(kernels), _samples(None), strict=True):
+        if not torch.equal(actual.cpu(), expected):
             raise KernelError(f"the Philox kernel differs from numpy in {name}")
-    (stream := PhiloxStream(_KEY)).skip(_NUMBERS)
+    stream = PhiloxStream(_KEY)
+    stream.skip(_NUMBERS)
     origin = torch.from_numpy(np.array(stream.origin, np.uint64).view(np.int64)).to(kernels.device)
     if not torch.equal(PhiloxStream(origin).uniform((_NUMBERS,), kernels).cpu(), stream.uniform((_NUMBERS,), None)):
         raise KernelError("the Philox kernel differs from numpy with a key in device memory")
@@ -46,7 +47,7 @@ def self_test(kernels: DeviceKernels) -> None:
 
 
 def _test_nf4(kernels: DeviceKernels) -> None:
-    """Compares bits, for scales from subnormal to huge, and for products that lie halfway between two bfloat16."""
+    """Check NF4 bitwise, with scales from subnormal to huge and products halfway between two bfloat16 values."""
     random = np.random.Generator(np.random.Philox(key=_KEY))
     levels = np.linspace(-1, 1, 16, dtype=np.float32)
     codes = random.integers(0, 16, (_NF4_SCALES, NF4_BLOCK), np.uint8)

@@ -1,4 +1,4 @@
-"""AdamW."""
+"""The AdamW optimizer."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from .adam import Adam
 
 @dataclass(frozen=True, slots=True)
 class AdamW(Adam):
-    """Adam, but weight decay is taken from the weights."""
+    """Adam with decoupled weight decay, which is applied to the weights instead of the gradient."""
 
     torch_class = torch.optim.AdamW
     trainer_names = "adamw_torch", "adamw_torch_fused"

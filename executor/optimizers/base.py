@@ -1,4 +1,4 @@
-"""`GroupStep`: what each optimizer defines."""
+"""The base class of optimizers, which define both an update and the jurors' check of it."""
 
 from __future__ import annotations
 
@@ -21,18 +21,18 @@ COMMON_RANGES: Ranges = {"lr": (0.0, LEARNING_RATE_NANO_MAX / 1e9), "weight_deca
 
 @dataclass(frozen=True, slots=True)
 class GroupStep(ABC):
-    """A subclass is an optimizer. An instance has the settings of one parameter group at step number `step`."""
+    """The hyperparameters of one parameter group at one step. Each subclass implements an optimizer."""
 
     slots: ClassVar[str]
-    """The parts of the state that it keeps for each trained tensor, by their letters in `protocol/tree.py`."""
+    """The state parts kept for each trainable tensor, as their letters in `protocol/tree.py`."""
     ranges: ClassVar[Ranges]
-    """Its settings as an `OptimizerTable` names them, each with the range in which jurors can check a step."""
+    """The optimizer's settings by their `OptimizerTable` names, each with the range in which steps are verifiable."""
     implied: ClassVar[Mapping[str, float]]
-    """The settings of an order without a table, where the order has no field for them."""
+    """Default values for the settings that an order without a table has no field for."""
     torch_class: ClassVar[type[Optimizer]]
-    torch_names: ClassVar[Mapping[str, str]] = {}  # of settings that PyTorch calls otherwise
-    options: ClassVar[tuple[str, ...]]  # the fields of a `Recipe` that it reads, beside the rate and the decay
-    trainer_names: ClassVar[tuple[str, ...]] = ()  # values of `optim` in transformers that mean it
+    torch_names: ClassVar[Mapping[str, str]] = {}  # PyTorch's names for settings, where they differ
+    options: ClassVar[tuple[str, ...]]  # the `Recipe` fields used, besides learning rate and weight decay
+    trainer_names: ClassVar[tuple[str, ...]] = ()  # the matching values of `optim` in transformers
 
     step: int
     rate: float
@@ -41,40 +41,43 @@ class GroupStep(ABC):
     @classmethod
     @abstractmethod
     def at(cls, step: int, row: Mapping[str, float]) -> Self:
-        """From the settings in `ranges`."""
+        """Create an instance for `step` from a row with the settings in `ranges`."""
 
     @classmethod
     @abstractmethod
     def row_of(cls, group: Mapping[str, Any]) -> dict[str, float]:
-        """The settings in `ranges`, from an entry of PyTorch's `param_groups`."""
+        """Extract the settings in `ranges` from an entry of PyTorch's `param_groups`."""
 
     @classmethod
     def implements(cls, optimizer: Optimizer) -> bool:
-        """Whether it makes the same steps as this object."""
+        """Return whether this class computes the same updates as `optimizer`."""
         return type(optimizer) is cls.torch_class
 
     @classmethod
     def why_invalid(cls, settings: Mapping[str, Matrix]) -> str:
-        """Why nodes refuse settings that are all within their ranges, or nothing."""
+        """Return why a combination of individually valid settings is rejected, or an empty string."""
         return ""
 
     @classmethod
     def unsteady_setting(cls, settings: Mapping[str, Matrix]) -> str:
-        """A setting of one group that is 0 in some steps only, if PyTorch would then compute something else."""
+        """Name a setting that is zero in only some steps, if PyTorch would then behave differently; else return ""."""
         return ""
 
     @property
     def keeps_weights_finite(self) -> bool:
-        """Whether, with the `implied` settings, the weights are finite wherever the second moments are."""
+        """Whether finite second moments imply finite weights, given the `implied` settings."""
         return False
 
     @abstractmethod
     def update(
         self, weights: list[Tensor], moments: list[Tensor], squares: list[Tensor], gradient: list[Tensor]
     ) -> None:
-        """Make the step in place: all but the gradient change. The list of a slot that it does not have is empty."""
+        """Update weights and optimizer state in place. Lists for parts that are not in `slots` are empty."""
 
     @abstractmethod
     def errors(self, rows: Tensor) -> tuple[Tensor, Tensor]:
-        """A juror's check: how far the optimizer state and the weights after a step are from the formula, in units of
-        their tolerance. The float64 `rows` are the gradient, then each of the `slots` before and after the step."""
+        """Return the elementwise errors of the new optimizer state and weights, divided by their tolerances.
+
+        Jurors use this to verify an update. The float64 `rows` hold the gradient, then each of the `slots` before and
+        after the step.
+        """

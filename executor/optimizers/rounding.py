@@ -9,20 +9,23 @@ from __future__ import annotations
 
 from torch import Tensor
 
-ROUNDINGS_MAX = 8  # of 2^-23 each, of the absolute terms of a sum. docs/figures.md has the calibration.
+ROUNDINGS_MAX = 8  # each is 2^-23 of the sum of the terms' magnitudes; calibrated in docs/figures.md
 TOLERANCE = ROUNDINGS_MAX * 2.0**-23
 SETTING_ERROR = 2.0**-24  # twice the largest error of a setting below 1 that is rounded to float32
 UNDERFLOW = 2.0**-126  # the smallest normal float32: a result below it may lose all of its digits
 
 
 def with_decay(gradient: Tensor, weights: Tensor, decay: float) -> tuple[Tensor, Tensor]:
-    """The gradient plus its weight decay, and the absolute terms of that sum."""
+    """Return the gradient with weight decay added, and the sum of the two terms' magnitudes."""
     if not decay:
         return gradient, gradient.abs()
     return gradient + decay * weights, gradient.abs() + (decay + UNDERFLOW / TOLERANCE) * weights.abs()
 
 
-def average_error(old: Tensor, new: Tensor, beta: float, value: Tensor, size: Tensor, share: float) -> Tensor:
-    """Of `new = beta * old + share * value`. All of `old` counts as a term, since `lerp` subtracts it."""
-    allowed = TOLERANCE * old.abs() + (TOLERANCE * share + SETTING_ERROR) * size + 4 * UNDERFLOW
-    return (new - beta * old - share * value).abs_() / allowed
+def average_error(old: Tensor, new: Tensor, beta: float, value: Tensor, magnitude: Tensor, share: float) -> Tensor:
+    """Return the error of `new = beta * old + share * value`, divided by its tolerance.
+
+    The full magnitude of `old` counts as a term, because `lerp` subtracts it.
+    """
+    tolerance = TOLERANCE * old.abs() + (TOLERANCE * share + SETTING_ERROR) * magnitude + 4 * UNDERFLOW
+    return (new - beta * old - share * value).abs_() / tolerance

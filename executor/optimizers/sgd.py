@@ -15,7 +15,7 @@ from .rounding import TOLERANCE, UNDERFLOW, average_error, with_decay
 
 @dataclass(frozen=True, slots=True)
 class SGD(GroupStep):
-    """It keeps a momentum buffer even where the momentum is 0."""
+    """The SGD optimizer. Unlike PyTorch's, it keeps a momentum buffer even if the momentum is 0."""
 
     slots = "wm"
     ranges: ClassVar[Ranges] = {
@@ -41,8 +41,9 @@ class SGD(GroupStep):
 
     @classmethod
     def row_of(cls, group: Mapping[str, Any]) -> dict[str, float]:
-        others = (group[key] if group["momentum"] else 0 for key in ("dampening", "nesterov"))  # as PyTorch uses them
-        values = group["lr"], group["weight_decay"], group["momentum"], *others
+        # PyTorch ignores these two settings without momentum.
+        momentum_options = (group[key] if group["momentum"] else 0 for key in ("dampening", "nesterov"))
+        values = group["lr"], group["weight_decay"], group["momentum"], *momentum_options
         return dict(zip(cls.ranges, map(float, values), strict=True))
 
     @classmethod
@@ -58,7 +59,7 @@ class SGD(GroupStep):
 
     @classmethod
     def unsteady_setting(cls, settings: Mapping[str, Matrix]) -> str:
-        """PyTorch skips the buffer in a step without momentum."""
+        """Report a momentum that is zero in only some steps, since PyTorch skips the buffer in those."""
         return "momentum" if settings["beta1"].any() and not settings["beta1"].all() else ""
 
     def update(
@@ -66,9 +67,17 @@ class SGD(GroupStep):
     ) -> None:
         if self.momentum and (self.dampening or self.nesterov or not weights[0].is_cpu):
             torch._fused_sgd_(
-                weights, gradient, moments, weight_decay=self.decay, momentum=self.momentum, lr=self.rate,
-                dampening=self.dampening, nesterov=self.nesterov, maximize=False, is_first_step=False,
-            )  # fmt: skip
+                weights,
+                gradient,
+                moments,
+                weight_decay=self.decay,
+                momentum=self.momentum,
+                lr=self.rate,
+                dampening=self.dampening,
+                nesterov=self.nesterov,
+                maximize=False,
+                is_first_step=False,
+            )
         else:
             # The fused kernel refuses a momentum of zero. It also rounds in another order, and a CPU must still
             # reproduce jobs of earlier releases.
@@ -79,8 +88,13 @@ class SGD(GroupStep):
 
     def errors(self, rows: Tensor) -> tuple[Tensor, Tensor]:
         g, w0, w1, m0, m1 = rows.unbind()
-        g, size = with_decay(g, w0, self.decay)
-        momentum = average_error(m0, m1, self.momentum, g, size, 1 - self.dampening)
-        direction, terms = (g + self.momentum * m1, size + m1.abs()) if self.nesterov else (m1, m1.abs())
-        allowed = TOLERANCE * (w0.abs() + self.rate * terms) + (2 + 2 * self.rate) * UNDERFLOW
-        return momentum, (w1 - w0 + self.rate * direction).abs_() / allowed
+        g, magnitude = with_decay(g, w0, self.decay)
+        momentum = average_error(m0, m1, self.momentum, g, magnitude, 1 - self.dampening)
+        if self.nesterov:
+            direction = g + self.momentum * m1
+            terms = magnitude + m1.abs()
+        else:
+            direction = m1
+            terms = m1.abs()
+        tolerance = TOLERANCE * (w0.abs() + self.rate * terms) + (2 + 2 * self.rate) * UNDERFLOW
+        return momentum, (w1 - w0 + self.rate * direction).abs_() / tolerance

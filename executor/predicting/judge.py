@@ -1,6 +1,7 @@
-"""A juror at predictions: the delivered file against the claim, and the drawn batches computed once more.
+"""Verifies a prediction claim by recomputing the selected batches.
 
-All outputs are in the delivered file, which is held against the claim's root as a whole, so nothing has to be shown.
+The delivered file holds all outputs and is checked against the claim's Merkle root, so the juror needs nothing else
+from the worker.
 """
 
 from __future__ import annotations
@@ -23,33 +24,35 @@ from .juror import BatchJuror
 from .work import load
 
 
-def judge(order: Order, case: ClaimUnderReview, bring: Bring | None = None, device: torch.device = CPU) -> Judging:
-    """Look at a claim until there is something to say. `bring`: see `Examples`."""
-    predictions = load(order, device, judging=True, bring=bring)
-    asked = decode_order(order.encoded)
-    assert isinstance(asked, PredictOrder)
+def judge(order: Order, claim: ClaimUnderReview, bring: Bring | None = None, device: torch.device = CPU) -> Judging:
+    """Verify a claim and return the finding. `bring` fetches data on demand; see `Examples`."""
+    predictor = load(order, device, judging=True, bring=bring)
+    predict_order = decode_order(order.encoded)
+    assert isinstance(predict_order, PredictOrder)
     try:
-        outputs = _delivered(predictions, asked, case)
+        outputs = _read_claimed_outputs(predictor, predict_order, claim)
     except RemoteError as error:
         return Finding(ClaimStatus.INVALID, str(error))
-    juror = BatchJuror(predictions, outputs)
-    finding = yield from juror.judge(case.drawn)
-    if finding.status is not ClaimStatus.INVALID and case.fault and not (yield from juror.fails(case.units + 1)):
+    juror = BatchJuror(predictor, outputs)
+    finding = yield from juror.judge(claim.drawn)
+    if finding.status is not ClaimStatus.INVALID and claim.fault and not (yield from juror.fails(claim.units + 1)):
         return Finding(ClaimStatus.INVALID, "the next batch does not fail, and the order is not at fault")
-    if finding.status is ClaimStatus.VALID and case.drawn:
-        return replace(finding, probe=predictions.probes(asked.first_batch + case.drawn[0] - 1, [case.probe_key])[0])
+    if finding.status is ClaimStatus.VALID and claim.drawn:
+        return replace(
+            finding, probe=predictor.probes(predict_order.first_batch + claim.drawn[0] - 1, [claim.probe_key])[0]
+        )
     return finding
 
 
-def _delivered(predictions: BatchPredictor, asked: PredictOrder, case: ClaimUnderReview) -> Array:
-    """All outputs, if they are what was claimed. Raises RemoteError."""
-    checked = predictions.checked
-    if not 1 <= case.units <= asked.units - case.fault:
-        raise RemoteError(f"the order has fewer than {case.units + case.fault} units")
-    outputs = checked.read(case.delivered, asked.first_batch + case.units)
-    if checked.tree(outputs).root != case.root:
+def _read_claimed_outputs(predictor: BatchPredictor, predict_order: PredictOrder, claim: ClaimUnderReview) -> Array:
+    """Return the delivered outputs. Raises RemoteError if they do not match the claim."""
+    checked = predictor.checked
+    if not 1 <= claim.units <= predict_order.units - claim.fault:
+        raise RemoteError(f"the order has fewer than {claim.units + claim.fault} units")
+    outputs = checked.read(claim.delivered, predict_order.first_batch + claim.units)
+    if checked.tree(outputs).root != claim.root:
         raise RemoteError("the delivered outputs do not match the claim")
-    before = outputs[: asked.first_batch * checked.used.rows]
-    if len(before) and cid_of(write_tensors({OUTPUTS: before})) != asked.first_outputs:
+    earlier_outputs = outputs[: predict_order.first_batch * checked.used.rows]
+    if len(earlier_outputs) and cid_of(write_tensors({OUTPUTS: earlier_outputs})) != predict_order.first_outputs:
         raise RemoteError("the result does not start with the outputs of the earlier batches")
     return outputs

@@ -1,4 +1,4 @@
-"""The rule for batches of predictions, which jurors and a worker's own recheck share."""
+"""Verifies batches of predictions, for jurors and for a worker's check of its own results."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from torch import Tensor
 from ...protocol.errors import OrderAtFault
 from ...protocol.ports.compute import ClaimStatus, Finding
 from ..data.tensors import Array
-from ..judging.finding import StepFinding as Compared
+from ..judging.finding import StepFinding
 from ..judging.outputs import judge_batch
 from ..judging.perturbation import REPETITIONS, failures
 from ..steps.layout import aligned_copy
@@ -19,44 +19,51 @@ from ..steps.predictions import BatchPredictor
 
 
 class BatchJuror:
-    """Computes batches, and compares them."""
+    """Recomputes batches and compares them with the delivered `outputs`."""
 
-    def __init__(self, predictions: BatchPredictor, outputs: Array) -> None:
-        self._predictions = predictions
+    def __init__(self, predictor: BatchPredictor, outputs: Array) -> None:
+        self._predictor = predictor
         self._outputs = outputs
         self._seed = secrets.randbits(60)
-        self._before = predictions.checked.order.first_batch - 1
+        self._batch_offset = predictor.checked.order.first_batch - 1
 
     def _attempt(self, unit: int) -> Callable[[], Tensor]:
-        return lambda: self._predictions.outputs(self._before + unit)
+        return lambda: self._predictor.outputs(self._batch_offset + unit)
 
     def judge(self, units: Sequence[int]) -> Generator[None, None, Finding]:
-        """No other unit takes the place of one that cannot be judged. The rest are checked: a false one decides."""
+        """Verify `units`.
+
+        An unverifiable unit is not replaced: the claim is inconclusive, unless another is invalid.
+        """
         doubt = ""
         for unit in units:
-            found = yield from self._look(unit)
-            reason = f"unit {unit}: {found.reason} ({found.excess:.3g} times the limit)"
-            if found.false:
+            finding = yield from self._check_unit(unit)
+            reason = f"unit {unit}: {finding.reason} ({finding.excess:.3g} times the limit)"
+            if finding.false:
                 return Finding(ClaimStatus.INVALID, reason)
-            if found.unclear or found.inconclusive:
+            if finding.unclear or finding.inconclusive:
                 doubt = doubt or reason
         return Finding(ClaimStatus.INCONCLUSIVE, doubt) if doubt else Finding(ClaimStatus.VALID)
 
-    def _look(self, unit: int) -> Generator[None, None, Compared]:
-        """Whether a unit is right."""
+    def _check_unit(self, unit: int) -> Generator[None, None, StepFinding]:
+        """Recompute one unit and compare it with the worker's outputs."""
         attempt = self._attempt(unit)
-        rows = self._predictions.checked.rows(self._before + unit)
+        rows = self._predictor.checked.rows(self._batch_offset + unit)
         yield
         try:
-            own = attempt()
+            juror_outputs = attempt()
         except OrderAtFault:
-            failed = yield from failures(attempt, self._seed)
-            return Compared(math.inf, "this batch fails when it is recomputed", unclear=failed < REPETITIONS)
-        shown = aligned_copy(self._outputs[rows], own.device)
-        return (yield from judge_batch(self._predictions, self._before + unit, shown, own, self._seed))
+            failure_count = yield from failures(attempt, self._seed)
+            return StepFinding(math.inf, "this batch fails when it is recomputed", unclear=failure_count < REPETITIONS)
+        worker_outputs = aligned_copy(self._outputs[rows], juror_outputs.device)
+        return (
+            yield from judge_batch(
+                self._predictor, self._batch_offset + unit, worker_outputs, juror_outputs, self._seed
+            )
+        )
 
     def fails(self, unit: int) -> Generator[None, None, bool]:
-        """Whether a unit cannot be computed here either, if need be with other rounding."""
+        """Return whether `unit` also fails on this machine, with plain or perturbed rounding."""
         try:
             self._attempt(unit)()
         except OrderAtFault:

@@ -14,23 +14,26 @@ _HEADER = struct.Struct("<QQ32s")  # batches, bytes of the result, and its hash
 
 @dataclass(frozen=True, slots=True)
 class SavedOutputs:
-    """`file` is open, and may grow to `bytes_max`. Without room or without a file, nothing is kept."""
+    """Stores a result in the open `file`. Nothing is stored without a file, or if it would exceed `bytes_max`."""
 
     file: int | None
     bytes_max: int
 
     def write(self, batches: int, result: bytes) -> None:
-        """The result after so many batches of the whole job."""
+        """Store the result of the job's first `batches` batches."""
         if self.file is None or not os.fstat(self.file).st_nlink or _HEADER.size + len(result) > self.bytes_max:
             return
-        with suppress(OSError), open(self.file, "wb", closefd=False) as file:  # `read` finds what a full disk has cut
+        with suppress(OSError), open(self.file, "wb", closefd=False) as file:  # `read` detects a truncated write
             file.seek(0)
             file.write(_HEADER.pack(batches, len(result), part_hash(result)))
             file.write(result)
 
     def read(self) -> tuple[int, bytes] | None:
-        """What `write` has left, if it is whole."""
-        if self.file is None or len(header := os.pread(self.file, _HEADER.size, 0)) < _HEADER.size:
+        """Return the stored batch count and result, or None if they are missing or damaged."""
+        if self.file is None:
+            return None
+        header = os.pread(self.file, _HEADER.size, 0)
+        if len(header) < _HEADER.size:
             return None
         batches, size, digest = _HEADER.unpack(header)
         if _HEADER.size + size > os.fstat(self.file).st_size:

@@ -1,6 +1,6 @@
-"""A worker's session at predictions: a unit is a batch, and its leaf covers the outputs.
+"""A worker's prediction session, in which each unit is a batch and its Merkle leaf covers the outputs.
 
-Generators yield what happens, and None to show that they are alive, as those of trainings.
+As in training, the generators yield progress events, or None as a heartbeat.
 """
 
 from __future__ import annotations
@@ -36,83 +36,95 @@ from .saved_outputs import SavedOutputs
 
 
 def load(order: Order, device: torch.device, *, judging: bool = False, bring: Bring | None = None) -> BatchPredictor:
-    """The batches of an order. Raises LocalError when it is none of predictions, or does not fit its data. `bring`: see
-    `Examples`."""
-    asked = decode_order(order.encoded)
-    asked = as_judged(asked) if judging else asked
-    if not isinstance(asked, PredictOrder):
+    """Validate a prediction order and build its predictor.
+
+    See `Examples` for `bring`. Raises LocalError if the order is of another kind or does not match its data.
+    """
+    predict_order = decode_order(order.encoded)
+    predict_order = as_judged(predict_order) if judging else predict_order
+    if not isinstance(predict_order, PredictOrder):
         raise LocalError("is not a prediction order", field="order", fix="use the executor for this kind of order")
     blobs = {cid: bytes_of(blob) for cid, blob in order.blobs.items()}
-    return BatchPredictor(check_predictions(asked, blobs, bring), device)
+    return BatchPredictor(check_predictions(predict_order, blobs, bring), device)
 
 
 class PredictionWork:
-    """One order at work. Its result is kept in the open file `scratch`, if it fits `scratch_bytes`."""
+    """The worker's session for one prediction order. The result is saved in `scratch` if it fits `scratch_bytes`."""
 
     def __init__(self, order: Order, device: torch.device, scratch_bytes: int = 0, scratch: int | None = None) -> None:
-        self._saved = SavedOutputs(scratch, scratch_bytes)
+        self._saved_outputs = SavedOutputs(scratch, scratch_bytes)
         self._units = 0
         self.predictions = load(order, device)
         self._checked = self.predictions.checked
-        self._before = self._done_before(order)
+        self._earlier_outputs = self._read_earlier_outputs(order)
         self._device = device
         self._outputs: Array | None = None
         self._tree: Tree | None = None
-        self._stopped = ""
+        self._stop_reason = ""
 
-    def _done_before(self, order: Order) -> Array | None:
-        """The outputs with which the result begins. Raises LocalError, or RemoteError when they are others."""
-        asked = self._checked.order
-        if (asked.first_batch > 0) != (asked.first_outputs is not None):
+    def _read_earlier_outputs(self, order: Order) -> Array | None:
+        """Return the outputs of earlier instalments, if any.
+
+        Raises LocalError if the order is inconsistent, and RemoteError if the outputs do not match it.
+        """
+        predict_order = self._checked.order
+        if (predict_order.first_batch > 0) != (predict_order.first_outputs is not None):
             fix = "set both, or neither"
             raise LocalError("does not match the completed batches", field="first_outputs", fix=fix)
-        if asked.first_outputs is None:
+        if predict_order.first_outputs is None:
             return None
-        return self._checked.read(bytes_of(order.blobs[asked.first_outputs]), asked.first_batch)
+        return self._checked.read(bytes_of(order.blobs[predict_order.first_outputs]), predict_order.first_batch)
 
     def attempt(
         self, deadline: float = math.inf, perturbed_runs: int = PERTURBED_RUNS_MAX
     ) -> Generator[None, None, TrialResult]:
-        """The trial: see `training/trial.py`."""
+        """Run the order's trial. See `training/trial.py`."""
         checked = self._checked
         batch = self._checked.order.first_batch
         size = checked.result_bytes
         mflop = checked.work_mflop
-        needed = checked.judged_bytes
+        juror_bytes = checked.judged_bytes
         outputs = partial(self.predictions.outputs, batch)
         try:
-            took = yield from time_unit(lambda: part_hash(bytes_of_array(array_of(outputs()))), self._device, deadline)
+            timing = yield from time_unit(
+                lambda: part_hash(bytes_of_array(array_of(outputs()))), self._device, deadline
+            )
         except OrderAtFault as fault:
-            return TrialResult(0, size, mflop, str(fault), needed)
+            return TrialResult(0, size, mflop, str(fault), juror_bytes)
         except DeviceFailed:
             unit_mflop = mflop / checked.order.units
-            if self._device != CPU and (
-                why := fault_on_cpu(lambda: BatchPredictor(checked, CPU).outputs(batch), unit_mflop, deadline)
-            ):
-                return TrialResult(0, size, mflop, why, needed)
+            if self._device != CPU:
+                reason = fault_on_cpu(lambda: BatchPredictor(checked, CPU).outputs(batch), unit_mflop, deadline)
+                if reason:
+                    return TrialResult(0, size, mflop, reason, juror_bytes)
             raise
-        runs = took.perturbed_runs(deadline, perturbed_runs)
-        clear = not runs or (yield from batch_can_be_judged(self.predictions, batch, outputs(), 0, runs))
-        against = "" if clear else why_unverifiable(checked.order.precision, "batch")
+        runs = timing.perturbed_runs(deadline, perturbed_runs)
+        verifiable = not runs or (yield from batch_can_be_judged(self.predictions, batch, outputs(), 0, runs))
+        objection = "" if verifiable else why_unverifiable(checked.order.precision, "batch")
         return TrialResult(
-            max(1, round(1_000 * took.device_s)), size, mflop, against, needed, memory_bytes=checked.memory_bytes
+            max(1, round(1_000 * timing.device_s)),
+            size,
+            mflop,
+            objection,
+            juror_bytes,
+            memory_bytes=checked.memory_bytes,
         )
 
     def work(self, units: int = 0) -> Generator[BatchDone | None, None, WorkDone]:
-        """The first `units` (0: all), or until one fails, or until `stop`."""
-        return self._predict(min(units, self._checked.order.units) or self._checked.order.units, may_drop=True)
+        """Compute `units` batches, or all if 0. This ends early if a batch fails or `stop` is called."""
+        return self._predict(min(units, self._checked.order.units) or self._checked.order.units, interruptible=True)
 
     def repeat(self, units: int) -> Generator[BatchDone | None, None, WorkDone]:
-        """The first units once more."""
-        self._stopped = ""
+        """Reproduce the first `units` batches, so that they can be revealed again."""
+        self._stop_reason = ""
         return self._predict(units)
 
     def stop(self) -> None:
-        """End after the batch that it is at."""
-        self._stopped = "stopped"
+        """Stop after the current batch."""
+        self._stop_reason = "stopped"
 
     def show(self, leaf: int, part: Part, slices: bytes = b"") -> Generator[None, None, ShownState]:
-        """The outputs of a batch; of leaf 0 those that were there before."""
+        """Reveal the outputs at Merkle leaf `leaf`. Leaf 0 holds those of earlier instalments."""
         order = self._checked.order
         if self._outputs is None or self._tree is None:
             raise LocalError("there is no checkpoint or output yet", field="leaf", fix="run the job first")
@@ -122,62 +134,67 @@ class PredictionWork:
         return ShownState({part: data if part is Part.WEIGHTS else b""}, single(data), self._tree.proof(leaf))
 
     def recheck(self, units: Sequence[int]) -> Generator[None, None, str]:
-        """Why a juror with other kernels would refuse these units, or nothing."""
+        """Verify our own `units` with different kernels. Return the reason for a rejection, or an empty string."""
         check_finished(units, self._units)
         assert self._outputs is not None
-        return (
-            yield from on_other_kernels(BatchJuror(self.predictions, self._outputs).judge(units), self._device)
-        ).reason
+        juror = BatchJuror(self.predictions, self._outputs)
+        finding = yield from on_other_kernels(juror.judge(units), self._device)
+        return finding.reason
 
     def probes(self, unit: int, keys: Sequence[bytes]) -> Generator[None, None, tuple[bytes, ...]]:
-        """The probe of a finished unit for each key."""
+        """Return one probe per key for a finished unit."""
         check_finished([unit], self._units)
         yield
         return self.predictions.probes(self._checked.order.first_batch + unit - 1, keys)
 
     def _restore(self, outputs: Array) -> int:
-        """Fill in what was computed before this session. Returns how many batches of the job that are."""
+        """Copy the results of earlier sessions into `outputs`, and return how many batches they cover."""
         batches = self._checked.order.first_batch
-        before = self._before
-        if (saved := self._saved.read()) is not None:
+        earlier_outputs = self._earlier_outputs
+        if (saved := self._saved_outputs.read()) is not None:
             batches = saved[0]
-            before = self._checked.read(saved[1], saved[0])
-        if before is not None:
-            outputs[: len(before)] = before
+            earlier_outputs = self._checked.read(saved[1], saved[0])
+        if earlier_outputs is not None:
+            outputs[: len(earlier_outputs)] = earlier_outputs
         return batches
 
-    def _predict(self, units: int, *, may_drop: bool = False) -> Generator[BatchDone | None, None, WorkDone]:
+    def _predict(self, units: int, *, interruptible: bool = False) -> Generator[BatchDone | None, None, WorkDone]:
         checked = self._checked
         order = self._checked.order
         outputs = empty_outputs(checked.form)
         end = order.first_batch + units
         fault = False
-        done = restored = min(end, self._restore(outputs))
-        pace = ReportTimer()
-        began = time.monotonic()
-        launched = done
+        done_count = restored_count = min(end, self._restore(outputs))
+        report_timer = ReportTimer()
+        start_s = time.monotonic()
+        next_batch = done_count
         results = Readback[int](self._device)
-        while done < launched or (launched < end and not self._stopped):
-            if launched < end and not self._stopped:
+        while done_count < next_batch or (next_batch < end and not self._stop_reason):
+            if next_batch < end and not self._stop_reason:
                 try:
-                    with INTERRUPTION.allowed(may_drop):
-                        computed = self.predictions.outputs(launched)
-                    results.put(launched, [computed])
-                    launched += 1
+                    with INTERRUPTION.allowed(interruptible):
+                        batch_outputs = self.predictions.outputs(next_batch)
+                    results.put(next_batch, [batch_outputs])
+                    next_batch += 1
                 except Interrupted:
-                    self._stopped = REASON
+                    self._stop_reason = REASON
                 except OrderAtFault as error:
-                    self._stopped = str(error)
+                    self._stop_reason = str(error)
                     fault = True
-            arrived = results.take(wait=launched == end or bool(self._stopped))
-            for batch, (values,) in arrived:
-                outputs[checked.rows(batch)], done = array_of(values), batch + 1
-            each_us = round(1e6 * (time.monotonic() - began) / max(1, done - restored))
-            yield BatchDone(done, 0, (), each_us, 0) if arrived and (done == end or pace.progress_due()) else None
-        outputs = self._outputs = outputs[: checked.rows(done - 1).stop if done else 0]
+            ready_batches = results.take(wait=next_batch == end or bool(self._stop_reason))
+            for batch, (values,) in ready_batches:
+                outputs[checked.rows(batch)] = array_of(values)
+                done_count = batch + 1
+            batch_us = round(1e6 * (time.monotonic() - start_s) / max(1, done_count - restored_count))
+            yield (
+                BatchDone(done_count, 0, (), batch_us, 0)
+                if ready_batches and (done_count == end or report_timer.progress_due())
+                else None
+            )
+        outputs = self._outputs = outputs[: checked.rows(done_count - 1).stop if done_count else 0]
         self._tree = checked.tree(outputs)
         result = write_tensors({OUTPUTS: outputs})
-        if done > restored:
-            self._saved.write(done, result)
-        self._units = done - order.first_batch
-        return WorkDone(self._units, self._tree.root, b"", result, fault, self._stopped if done < end else "")
+        if done_count > restored_count:
+            self._saved_outputs.write(done_count, result)
+        self._units = done_count - order.first_batch
+        return WorkDone(self._units, self._tree.root, b"", result, fault, self._stop_reason if done_count < end else "")

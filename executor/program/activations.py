@@ -1,6 +1,6 @@
-"""When each intermediate result of a graph is alive, and what autograd saves of them, from declared shapes.
+"""Estimates from declared shapes how long each activation of a graph lives, and which ones autograd saves.
 
-The rules follow what PyTorch's operators allocate. Where they are unsure they count too much.
+The rules mirror what PyTorch's operators allocate, and overestimate when in doubt.
 """
 
 from __future__ import annotations
@@ -38,20 +38,20 @@ _SAVE_INDICES = frozenset(("where", "masked_fill", "masked_fill_", "embedding", 
 _SAVE_RESULT = frozenset(("relu", "relu_", "sigmoid", "tanh", "exp", "sqrt", "rsqrt", "softmax", "log_softmax"))
 _COPY_IF_STRIDED = frozenset(("contiguous", "flatten", "ravel", "reshape", "reshape_as", "view", "view_as"))
 _KEEP_LAYOUT = _COPY_IF_STRIDED | {"alias", "detach", "getitem", "squeeze", "to", "type_as", "unflatten", "unsqueeze"}
-_SAVED_BESIDE = {"dropout": 1, "dropout_": 1, "rms_norm": 1, "max_pool1d": 2, "max_pool2d": 2, "max_pool3d": 2,
+_EXTRA_SAVED = {"dropout": 1, "dropout_": 1, "rms_norm": 1, "max_pool1d": 2, "max_pool2d": 2, "max_pool3d": 2,
                  "gru": 8, "lstm": 20, "rnn_relu": 3, "rnn_tanh": 3, "gru_cell": 8, "lstm_cell": 6}  # fmt: skip
 """Masks, indices and gates that an operator saves without returning them, in units of its result in float32."""
 _TEMPORARIES = {"pow": 2, "div": 2, "rms_norm": 3, "cosine_similarity": 3}
 """Temporaries of a backward pass, in units of the largest operand, where that is more than one."""
-_EDGE_TEMPORARIES = 4  # with which a juror finds and moves the numbers near an edge, in units of the operand
+_EDGE_TEMPORARIES = 4  # operand-sized temporaries with which a juror applies activation masks
 _ATTENTION_MATRICES = 3  # probabilities, dropout mask and their product, where attention cannot be fused
 _EMPTY = TensorSpec("bool", (0,))
-_LAYERS_COUNTED = 64  # of a stacked recurrent operator, whose argument may be any number
-_DEQUANTIZING_BYTES = 10  # for each number of a piece: its index, its level, and their product
+_LAYERS_COUNTED = 64  # cap on the untrusted layer count of a stacked recurrent operator
+_DEQUANTIZING_BYTES = 10  # per element of a chunk, for its index, its level and the scaled value
 
 
 class _Value(NamedTuple):
-    """A piece of memory. Its places are those of nodes."""
+    """One allocation and its lifetime, in node indices."""
 
     size: int
     born: int
@@ -61,7 +61,7 @@ class _Value(NamedTuple):
 
 
 class Activations:
-    """The memory of one graph beside its tensors, in bytes for each node.
+    """The activation memory of one graph, as arrays of bytes per node. The model's tensors are not included.
 
     `stored` names the frozen tensors that are converted for each use. With `perturbed`, every operator also gets
     copies of its operands, as in a juror's runs.
@@ -81,28 +81,31 @@ class Activations:
         table = np.array(walk.values(), np.int64).reshape(-1, len(_Value._fields))
         self.sizes, self.born, self.last_use, saved_at, has_gradient = table.T
         self.saved = self._sum(self.sizes, saved_at, np.full_like(saved_at, self.length))
-        """What autograd has saved up to and including each node."""
+        """The bytes that autograd has saved up to and including each node."""
         self.unsaved = self._sum(self.sizes, self.born, np.minimum(self.last_use + 1, saved_at))
-        """What else is alive while the node runs."""
+        """The other activations that are alive while each node runs."""
         self.gradients = self._sum(self.sizes * has_gradient, self.born, self.last_use + 1)
         self.crossing = self._sum(self.sizes, self.born + 1, self.last_use + 1)
-        """What is alive just before the node."""
+        """The activations that are alive just before each node."""
         self.gradients_crossing = self._sum(self.sizes * has_gradient, self.born + 1, self.last_use + 1)
-        self.scratch, self.temporaries = (np.array(one, np.int64) for one in (walk.scratch, walk.temporaries))
-        """What an operator takes while it runs, in either pass; and what more it takes in the backward pass."""
+        self.scratch = np.array(walk.scratch, np.int64)
+        """Each operator's working memory, in either pass."""
+        self.temporaries = np.array(walk.temporaries, np.int64)
+        """Each operator's additional working memory in the backward pass."""
         self.can_cut = self._sum(np.ones(len(walk.uncut), np.int64), *np.array(walk.uncut, int).reshape(-1, 2).T) == 0
-        """Whether a segment may begin with the node."""
+        """Whether a recomputed segment may begin at each node."""
 
     def _sum(self, sizes: Bytes, starts: Bytes, stops: Bytes) -> Bytes:
         changes = np.zeros(self.length + 1, np.int64)
-        starts, stops = np.minimum(starts, self.length), np.clip(stops, starts, None).clip(max=self.length)
+        stops = np.clip(stops, starts, None).clip(max=self.length)
+        starts = np.minimum(starts, self.length)
         np.add.at(changes, starts, sizes)
         np.subtract.at(changes, stops, sizes)
         return changes.cumsum()[:-1]
 
 
 class _ActivationWalk:
-    """Along the nodes of a graph."""
+    """Walks through a graph's nodes and records their allocations."""
 
     def __init__(
         self, document: ProgramDocument, graph: Graph, stored: Collection[str], *, training: bool, perturbed: bool
@@ -111,15 +114,15 @@ class _ActivationWalk:
         self._end = len(graph.nodes)
         self._perturbed = perturbed
         self._casts = deferred_casts(document.tensors, graph, flow)
-        self._converting: dict[int, int] = {}
-        """For each value that is converted at its use, the bytes that this takes."""
+        self._conversion_bytes: dict[int, int] = {}
+        """The memory needed to convert each value that is upcast or dequantized on use."""
         quantized = set(document.nf4 or ())
-        self._dequantized = {slot for slot, held in enumerate(document.tensors) if held.name in quantized}
-        for slot, held in enumerate(document.tensors):
-            if held.name in stored:
-                piece = min(NF4_PIECE, math.prod(held.shape)) if held.name in quantized else 0
-                self._converting[slot] = form_bytes(held) + _DEQUANTIZING_BYTES * piece
-        trained = {slot for slot, held in enumerate(document.tensors) if held.kind == "trained"}
+        self._dequantized = {slot for slot, tensor in enumerate(document.tensors) if tensor.name in quantized}
+        for slot, tensor in enumerate(document.tensors):
+            if tensor.name in stored:
+                piece = min(NF4_PIECE, math.prod(tensor.shape)) if tensor.name in quantized else 0
+                self._conversion_bytes[slot] = form_bytes(tensor) + _DEQUANTIZING_BYTES * piece
+        trained = {slot for slot, tensor in enumerate(document.tensors) if tensor.kind == "trained"}
         self._differentiable = trained if training else set()
         self._owners = list(range(flow.first))
         self._strided = set[int]()
@@ -129,46 +132,52 @@ class _ActivationWalk:
         self._unnamed: list[_Value] = []
         self.scratch = list[int]()
         self.temporaries = list[int]()
-        for place, node in enumerate(graph.nodes):
-            self._add(place, node)
+        for index, node in enumerate(graph.nodes):
+            self._add(index, node)
         self._last_use |= {self._owners[slot]: self._end for slot in graph.outputs.values()}
         self.uncut = _uncut_ranges(document, graph, flow)
 
     def values(self) -> list[_Value]:
         first = self._flow.first
         return self._unnamed + [
-            _Value(size, at - first, self._last_use[at], self._saved_at.get(at, self._end), at in self._differentiable)
-            for at, size in self._sizes.items()
+            _Value(
+                size,
+                slot - first,
+                self._last_use[slot],
+                self._saved_at.get(slot, self._end),
+                slot in self._differentiable,
+            )
+            for slot, size in self._sizes.items()
         ]
 
-    def _add(self, place: int, node: GraphNode) -> None:
-        slot = self._flow.first + place
-        read = operands(node)
+    def _add(self, index: int, node: GraphNode) -> None:
+        slot = self._flow.first + index
+        input_slots = operands(node)
         name = _name(node)
-        made = sum(map(form_bytes, result_forms(node)))
+        output_bytes = sum(map(form_bytes, result_forms(node)))
         if slot in self._casts:
-            self._converting[slot] = made + self._converting.get(read[0], 0)
-            made = 0
-            self._dequantized |= {slot} if read[0] in self._dequantized else set()
-        if made and family_of(node) == "view" and read and read[0] in self._converting:
+            self._conversion_bytes[slot] = output_bytes + self._conversion_bytes.get(input_slots[0], 0)
+            output_bytes = 0
+            self._dequantized |= {slot} if input_slots[0] in self._dequantized else set()
+        if output_bytes and family_of(node) == "view" and input_slots and input_slots[0] in self._conversion_bytes:
             self._owners.append(slot)
-            self._sizes[slot] = self._converting[read[0]]  # a view keeps the whole converted copy alive
-        elif read and self._shares_memory(node, read[0]):
-            self._owners.append(self._owners[read[0]])
-            if read[0] in self._strided or (family_of(node) == "view" and name not in _KEEP_LAYOUT):
+            self._sizes[slot] = self._conversion_bytes[input_slots[0]]  # a view keeps the whole converted copy alive
+        elif input_slots and self._shares_memory(node, input_slots[0]):
+            self._owners.append(self._owners[input_slots[0]])
+            if input_slots[0] in self._strided or (family_of(node) == "view" and name not in _KEEP_LAYOUT):
                 self._strided.add(slot)
         else:
             self._owners.append(slot)
-            self._sizes[slot] = made
-        self._last_use |= dict.fromkeys((self._owners[one] for one in (slot, *read)), place)
-        self.scratch.append(0 if slot in self._casts else self._scratch(node, read, made))
+            self._sizes[slot] = output_bytes
+        self._last_use |= dict.fromkeys((self._owners[operand] for operand in (slot, *input_slots)), index)
+        self.scratch.append(0 if slot in self._casts else self._scratch(node, input_slots, output_bytes))
         self.temporaries.append(0)
         floats = any(map(_is_float, result_forms(node)))
-        if node.grad is not False and name != "detach" and floats and not self._differentiable.isdisjoint(read):
-            self._add_backward(place, node, read, made)
+        if node.grad is not False and name != "detach" and floats and not self._differentiable.isdisjoint(input_slots):
+            self._add_backward(index, node, input_slots, output_bytes)
 
-    def _form(self, slot: int) -> TensorSpec:
-        """An empty one for a value that is several tensors: only `getitem` reads those."""
+    def _spec(self, slot: int) -> TensorSpec:
+        """Return a value's spec. A tuple of tensors, which only `getitem` reads, gets an empty spec."""
         return self._flow.forms[slot] or _EMPTY
 
     def _shares_memory(self, node: GraphNode, source: int) -> bool:
@@ -178,116 +187,131 @@ class _ActivationWalk:
             return False
         return family_of(node) in ("view", "write") or _drops_nothing(node)
 
-    def _scratch(self, node: GraphNode, read: list[int], made: int) -> int:
+    def _scratch(self, node: GraphNode, input_slots: list[int], output_bytes: int) -> int:
         family = family_of(node)
         name = _name(node)
-        forms = list(map(self._form, read))
+        specs = list(map(self._spec, input_slots))
         if family == "view":
             return 0
-        if name == "embedding" and self._dequantized.isdisjoint(read):  # neither converts nor perturbs the table
-            return 0 if self._converting.keys().isdisjoint(read) else made
+        if name == "embedding" and self._dequantized.isdisjoint(input_slots):  # neither converts nor perturbs the table
+            return 0 if self._conversion_bytes.keys().isdisjoint(input_slots) else output_bytes
         as_stored = set(converted_by_operator(node)) - self._dequantized
-        scratch = sum(self._converting.get(one, 0) for one in read if one not in as_stored)
-        given = sum(form_bytes(form) for one in read if one not in as_stored and _is_float(form := self._form(one)))
+        scratch = sum(self._conversion_bytes.get(operand, 0) for operand in input_slots if operand not in as_stored)
+        operand_specs = [self._spec(operand) for operand in input_slots if operand not in as_stored]
+        input_bytes = sum(form_bytes(spec) for spec in operand_specs if _is_float(spec))
         if self._perturbed and family != "write":
-            scratch += (given + made) * (2 if family == "convolution" else 1)
+            scratch += (input_bytes + output_bytes) * (2 if family == "convolution" else 1)
         if self._perturbed and (node.operation in EDGES or node.operation in (POOL, TOP_K)):
-            scratch += _EDGE_TEMPORARIES * given
-        if is_product(node) and family != "attention" and "bfloat16" in (form.dtype for form in forms):
-            scratch += 2 * given + 3 * made  # a CPU may multiply float32 copies
+            scratch += _EDGE_TEMPORARIES * input_bytes
+        if is_product(node) and family != "attention" and "bfloat16" in (spec.dtype for spec in specs):
+            scratch += 2 * input_bytes + 3 * output_bytes  # a CPU may multiply float32 copies
         if node.operation in FUSED:
             scratch += FUSED[node.operation](node, self._flow.forms).scratch_bytes(perturbed=self._perturbed)
         elif family in ("convolution", "recurrent"):  # cuDNN's workspace, for operands in another layout
-            scratch += given + made
+            scratch += input_bytes + output_bytes
         elif family in ("loss", "norm", "random", "einsum", "image", "index"):  # made of several kernels
-            scratch += max([made, *map(form_bytes, forms[:1])])
+            scratch += max([output_bytes, *map(form_bytes, specs[:1])])
         elif family == "attention":
-            scratch += _attention_bytes(node, forms, self._perturbed)[1]
+            scratch += _attention_bytes(node, specs, self._perturbed)[1]
         return scratch
 
-    def _add_backward(self, place: int, node: GraphNode, read: list[int], made: int) -> None:
-        slot = self._flow.first + place
+    def _add_backward(self, index: int, node: GraphNode, input_slots: list[int], output_bytes: int) -> None:
+        slot = self._flow.first + index
         name = _name(node)
         self._differentiable.add(slot)
-        beside = _SAVED_BESIDE.get(name, 0) * 4 * sum(math.prod(form.shape) for form in result_forms(node))
+        extra_bytes = _EXTRA_SAVED.get(name, 0) * 4 * sum(math.prod(spec.shape) for spec in result_forms(node))
         if node.operation.endswith(".input") and family_of(node) == "recurrent":
-            beside *= min(max(1, node.args[4]), _LAYERS_COUNTED)
-        if name == "rms_norm" and self._differentiable.isdisjoint(read[1:]):
-            beside = max(0, beside - made)  # without a trained weight it saves only its input, in float32 on a CPU
-        beside *= not _drops_nothing(node)
-        for one in self._saved_by(node, slot, read):
-            self._saved_at.setdefault(self._owners[one], place)
-            if one in self._strided and family_of(node) in ("matmul", "einsum") and len(self._form(one).shape) > 2:
-                beside += form_bytes(self._form(one))  # the product works on a contiguous copy
+            extra_bytes *= min(max(1, node.args[4]), _LAYERS_COUNTED)
+        if name == "rms_norm" and self._differentiable.isdisjoint(input_slots[1:]):
+            extra_bytes = max(
+                0, extra_bytes - output_bytes
+            )  # without a trained weight it saves only its input, in float32 on a CPU
+        extra_bytes *= not _drops_nothing(node)
+        for operand in self._saved_by(node, slot, input_slots):
+            self._saved_at.setdefault(self._owners[operand], index)
+            if (
+                operand in self._strided
+                and family_of(node) in ("matmul", "einsum")
+                and len(self._spec(operand).shape) > 2
+            ):
+                extra_bytes += form_bytes(self._spec(operand))  # the product works on a contiguous copy
         if node.operation in FUSED:
-            beside += FUSED[node.operation](node, self._flow.forms).saved_bytes(self._differentiable.__contains__)
+            extra_bytes += FUSED[node.operation](node, self._flow.forms).saved_bytes(self._differentiable.__contains__)
         elif family_of(node) == "attention":
-            beside += _attention_bytes(node, list(map(self._form, read)), self._perturbed)[0]
-        if beside:
-            self._unnamed.append(_Value(beside, place, place, place, False))
-        inputs = [form_bytes(self._form(one)) for one in read if one in self._differentiable]
-        self.temporaries[-1] = _TEMPORARIES.get(name, 1) * max([made, *inputs])
+            extra_bytes += _attention_bytes(node, list(map(self._spec, input_slots)), self._perturbed)[0]
+        if extra_bytes:
+            self._unnamed.append(_Value(extra_bytes, index, index, index, False))
+        inputs = [form_bytes(self._spec(operand)) for operand in input_slots if operand in self._differentiable]
+        self.temporaries[-1] = _TEMPORARIES.get(name, 1) * max([output_bytes, *inputs])
 
-    def _saved_by(self, node: GraphNode, slot: int, read: list[int]) -> list[int]:
+    def _saved_by(self, node: GraphNode, slot: int, input_slots: list[int]) -> list[int]:
         name = _name(node)
         family = family_of(node)
         if family == "view" or name in _SAVE_NOTHING or name == "dropout" or node.operation == LINEAR_CROSS_ENTROPY:
             return []
         if name in _SAVE_INDICES:
-            return [one for one in read if not _is_float(self._form(one))]
+            return [operand for operand in input_slots if not _is_float(self._spec(operand))]
         if name in _SAVE_RESULT:
             return [slot]
-        if name == "addmm":  # the summand is no factor
-            read = read[1:]
+        if name == "addmm":  # the bias is not needed for any gradient
+            input_slots = input_slots[1:]
         if family in ("matmul", "einsum") or name == "mul":  # a factor is needed for the gradients of the others
-            return [one for at, one in enumerate(read) if self._differentiable & {*read[:at], *read[at + 1 :]}]
-        return [*read, slot] if family in ("attention", "recurrent") else read
+            return [
+                operand
+                for position, operand in enumerate(input_slots)
+                if self._differentiable & {*input_slots[:position], *input_slots[position + 1 :]}
+            ]
+        return [*input_slots, slot] if family in ("attention", "recurrent") else input_slots
 
 
-def _attention_bytes(node: GraphNode, forms: list[TensorSpec], perturbed: bool) -> tuple[int, int]:
-    """What `scaled_dot_product_attention` saves beside its operands and result, and its scratch memory."""
-    if len(forms) < 3 or min(len(form.shape) for form in forms[:2]) < 2:
+def _attention_bytes(node: GraphNode, specs: list[TensorSpec], perturbed: bool) -> tuple[int, int]:
+    """Return the bytes that attention saves in addition to its operands and result, and its scratch memory."""
+    if len(specs) < 3 or min(len(spec.shape) for spec in specs[:2]) < 2:
         return 0, 0
-    query, key = forms[:2]
+    query, key = specs[:2]
     scores = math.prod(query.shape[:-1]) * key.shape[-2]
     if len(node.args) > 4 and node.args[4]:
         causal = bool(node.args[5:] and node.args[5])
         grouped = bool(node.named.get("enable_gqa"))
-        regular = is_regular_attention([form.shape for form in forms], causal=causal, grouped=grouped)
+        regular = is_regular_attention([spec.shape for spec in specs], causal=causal, grouped=grouped)
         if regular and scores > SCORES_MAX and type(node.args[4]) is float and 0 < node.args[4] <= DROPOUT_MAX:
-            operands = 4 * 4 * sum(math.prod(form.shape) for form in forms)
+            operands = 4 * 4 * sum(math.prod(spec.shape) for spec in specs)
             return 0, operands + unfused_attention_bytes(scores, perturbed, drops=True)
         return _ATTENTION_MATRICES * 4 * scores, 2 * 4 * scores
-    mask = SIZES[query.dtype] * math.prod(forms[3].shape) if len(forms) > 3 else 0
-    repeated = 2 * form_bytes(query) if node.named.get("enable_gqa") else 0
-    return mask + repeated, 4 * 4 * math.prod(query.shape) + unfused_attention_bytes(scores, perturbed)
+    mask = SIZES[query.dtype] * math.prod(specs[3].shape) if len(specs) > 3 else 0
+    repeated_bytes = 2 * form_bytes(query) if node.named.get("enable_gqa") else 0
+    return mask + repeated_bytes, 4 * 4 * math.prod(query.shape) + unfused_attention_bytes(scores, perturbed)
 
 
 def _uncut_ranges(document: ProgramDocument, graph: Graph, flow: Dataflow) -> list[tuple[int, int]]:
-    """Places before which no segment may begin: its inputs must be single tensors that keep their numbers. Buffers
-    and batch columns themselves are copied, but a view of one would no longer follow its copy."""
-    groups = list(range(len(flow.forms)))  # of values that may share memory
+    """Return the ranges of nodes at which a recomputed segment must not begin.
+
+    A segment's inputs must be single tensors that are not modified later. Buffers and batch columns are exempt because
+    they are copied, but a view of one would not follow its copy.
+    """
+    groups = list(range(len(flow.forms)))  # union-find over values that may share memory
 
     def group_of(slot: int) -> int:
         while groups[slot] != slot:
-            groups[slot] = slot = groups[groups[slot]]
+            groups[slot] = groups[groups[slot]]
+            slot = groups[slot]
         return slot
 
     mutable = mutable_values(document.tensors, graph, flow)
     last_use = dict[int, int]()
     writes = [(slot, len(graph.nodes)) for slot in mutable]
-    for place, node in enumerate(graph.nodes):
-        last_use |= dict.fromkeys(operands(node), place)
+    for index, node in enumerate(graph.nodes):
+        last_use |= dict.fromkeys(operands(node), index)
         for source in _may_alias(node):
-            groups[group_of(flow.first + place)] = group_of(source)
+            groups[group_of(flow.first + index)] = group_of(source)
         if family_of(node) == "write" or _name(node).endswith("_"):
-            writes.append((flow.first + place, place))
+            writes.append((flow.first + index, index))
     last_write: dict[int, int] = {}
-    for slot, place in writes:
-        last_write[group_of(slot)] = max(place, last_write.get(group_of(slot), 0))
-    # the fused loss computes its gradient in its forward pass, which is too dear to repeat
-    losses = [place for place, node in enumerate(graph.nodes) if node.operation == LINEAR_CROSS_ENTROPY]
-    return [(place + 1, len(graph.nodes)) for place in losses[-1:]] + [
+    for slot, index in writes:
+        last_write[group_of(slot)] = max(index, last_write.get(group_of(slot), 0))
+    # The fused loss computes its gradient in the forward pass, which is too expensive to repeat.
+    losses = [index for index, node in enumerate(graph.nodes) if node.operation == LINEAR_CROSS_ENTROPY]
+    return [(index + 1, len(graph.nodes)) for index in losses[-1:]] + [
         (slot - flow.first + 1, 1 + (end if flow.forms[slot] is None else min(end, last_write.get(group_of(slot), -1))))
         for slot, end in last_use.items()
         if slot >= flow.first and slot not in mutable
@@ -295,7 +319,7 @@ def _uncut_ranges(document: ProgramDocument, graph: Graph, flow: Dataflow) -> li
 
 
 def _may_alias(node: GraphNode) -> list[int]:
-    """The operands that a node's result may share memory with."""
+    """Return the operands that may share memory with a node's result."""
     name = _name(node)
     if node.operation == "div.out":
         return references(list(node.named.values()))
@@ -305,8 +329,8 @@ def _may_alias(node: GraphNode) -> list[int]:
     return operands(node)[:1] if returns_operand or name.endswith("_") or family_of(node) in ("view", "write") else []
 
 
-def _is_float(form: TensorSpec) -> bool:
-    return form.dtype.startswith(("float", "bfloat", "complex"))
+def _is_float(spec: TensorSpec) -> bool:
+    return spec.dtype.startswith(("float", "bfloat", "complex"))
 
 
 def _drops_nothing(node: GraphNode) -> bool:

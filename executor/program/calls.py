@@ -1,8 +1,8 @@
-"""A checked graph as a list of calls: ordinary PyTorch with ordinary autograd, and no code of the buyer's.
+"""Interprets a validated graph with ordinary PyTorch operators and autograd, running none of the buyer's code.
 
-A value is dropped after its last use, as in Python. The first run holds every claimed type and shape against what torch
-gives, for what a program costs was reckoned from them; and no tensor may be written to that is not said to be: what one
-batch left there would decide about later ones, and jurors would compute something else.
+Each value is freed after its last use. The first run checks every declared dtype and shape, because the job's cost was
+estimated from them. It also checks that only tensors declared as mutable are modified. Otherwise one batch could leave
+hidden state for later ones, and jurors would compute different results.
 """
 
 from __future__ import annotations
@@ -36,15 +36,18 @@ from .recompute import PassState, Tap, run_group
 from .stored_weights import StoredWeight, Weight, before_widening, deferred_cast, embedding, materialized, pack, unpack
 from .upcasting import needs_upcast, upcast
 
-_SEEN = {"_unsafe_view.default": "view.default"}
-"""Who writes through the first is not counted, and what one step left in a fixed tensor would decide about the next."""
+_VERSIONED_VIEWS = {"_unsafe_view.default": "view.default"}
+"""Substitutes for modified views. `_unsafe_view` skips version counting, which would hide writes to frozen tensors."""
 _RESHAPED = {
     "view.default": "reshape.default",
     "_unsafe_view.default": "reshape.default",
     "view_as.default": "reshape_as.default",
 }
-"""For views of memory that nothing writes to. A trace omits each `contiguous()` that did nothing on the buyer's CPU,
-and another kernel, of attention for example, may lay its result out differently."""
+"""Substitutes for views of memory that is never modified.
+
+A trace omits each `contiguous()` that was a no-op on the buyer's CPU, but another device's kernel, such as attention,
+may return a layout that `view` rejects.
+"""
 
 
 def _signbit(x: Tensor) -> Tensor:
@@ -55,23 +58,25 @@ def _copysign(x: Tensor, sign: Any) -> Tensor:
     return torch.copysign(x, torch.nan_to_num(sign) if isinstance(sign, Tensor) else sign)
 
 
-def _batch_norm(x: Tensor, *others: Any) -> Tensor:
-    return torch.ops.aten.batch_norm.default(x.contiguous(), *others)  # type: ignore[no-any-return]
+def _batch_norm(x: Tensor, *args: Any) -> Tensor:
+    return torch.ops.aten.batch_norm.default(x.contiguous(), *args)  # type: ignore[no-any-return]
 
 
-_ALIKE: Mapping[str, Callable[..., Tensor]] = {
+_PORTABLE_OPERATORS: Mapping[str, Callable[..., Tensor]] = {
     "signbit.default": _signbit,
     "copysign.Tensor": _copysign,
     "batch_norm.default": _batch_norm,
 }
-"""Made alike on all machines, or an order could have honest ones disagree. What is no number has a sign that
-depends on a processor's instructions: here it has none. The variance of numbers that lie in another order is
-a difference of squares on processors, of which nothing may be left, and none on graphics cards."""
+"""Replacements for operators through which an order could make honest machines disagree.
+
+The sign of a NaN depends on the CPU instruction set, so it is ignored here. For non-contiguous input, CPUs compute
+batch norm's variance as a difference of squares, which can cancel completely, while GPUs do not.
+"""
 
 
-def _linear_cross_entropy(inputs: list[Weight], weights: list[Weight], target: Weight, **named: Any) -> Any:
-    stored = [materialized(before_widening(one)) for one in weights]
-    return function_of(LINEAR_CROSS_ENTROPY)(materialized(inputs), stored, materialized(target), **named)
+def _linear_cross_entropy(inputs: list[Weight], weights: list[Weight], target: Weight, **kwargs: Any) -> Any:
+    stored = [materialized(before_widening(weight)) for weight in weights]
+    return function_of(LINEAR_CROSS_ENTROPY)(materialized(inputs), stored, materialized(target), **kwargs)
 
 
 def _expert_linear(input: Weight, weight: Weight, experts: Weight) -> Any:
@@ -87,7 +92,7 @@ _TAKING_STORED: Mapping[str, Callable[..., Any]] = {
 
 
 class _Slot(int):
-    """The number of a value, where an argument refers to one."""
+    """An argument that refers to a graph value by its index."""
 
 
 @dataclass(slots=True)
@@ -96,43 +101,46 @@ class _Call:
     args: list[Any]
     named: dict[str, Any]
     grad: bool | None
-    drawn: bool
-    converts: bool = False  # whether a `StoredWeight` may be among its arguments, and it needs a tensor
-    direct: list[tuple[int, int]] = field(init=False)  # arguments that are values: (place, slot)
-    nested: list[int] = field(init=False)  # arguments that are lists with values in them
-    over: list[int] = field(default_factory=list)  # values that nobody needs after it
+    is_random: bool
+    converts: bool = False  # whether `StoredWeight` arguments may need to be materialized
+    direct: list[tuple[int, int]] = field(init=False)  # (argument position, slot) of each reference to a value
+    nested: list[int] = field(init=False)  # positions of the list arguments that contain references
+    dead_slots: list[int] = field(default_factory=list)  # values whose last use is this call
 
     def __post_init__(self) -> None:
-        self.direct = [(at, int(arg)) for at, arg in enumerate(self.args) if type(arg) is _Slot]
-        self.nested = [at for at, arg in enumerate(self.args) if type(arg) is list and _slots(arg)]
+        self.direct = [(position, int(arg)) for position, arg in enumerate(self.args) if type(arg) is _Slot]
+        self.nested = [position for position, arg in enumerate(self.args) if type(arg) is list and _slots(arg)]
 
-    def filled(self, values: Mapping[int, Any]) -> list[Any]:
-        """Its arguments, with values in their places."""
+    def resolve_args(self, values: Mapping[int, Any]) -> list[Any]:
+        """Return the positional arguments with each reference replaced by its value."""
         args = self.args.copy()
-        for at, slot in self.direct:
-            args[at] = values[slot]
-        for at in self.nested:
-            args[at] = _fill(args[at], values)
+        for position, slot in self.direct:
+            args[position] = values[slot]
+        for position in self.nested:
+            args[position] = _fill(args[position], values)
         return materialized(args) if self.converts else args
 
 
 class GraphRunner:
-    """One graph of a document on one device."""
+    """Runs one graph of a document on one device."""
 
     def __init__(self, document: ProgramDocument, graph: Graph, device: torch.device) -> None:
         self._graph = graph
-        self._held = document.tensors
-        self._names = [held.name for held in document.tensors]
-        self._inputs = [one.name for one in graph.inputs]
+        self._tensor_specs = document.tensors
+        self._names = [spec.name for spec in document.tensors]
+        self._inputs = [column.name for column in graph.inputs]
         self._first = len(self._names) + len(self._inputs)
         flow = Dataflow(document.tensors, graph)
-        self._calls = [_call(node, device, flow.is_written(slot)) for slot, node in enumerate(graph.nodes, self._first)]
+        self._calls = [
+            _build_call(node, device, flow.is_written(slot)) for slot, node in enumerate(graph.nodes, self._first)
+        ]
         casts = deferred_casts(document.tensors, graph, flow)
-        frozen = casts | {slot for slot, held in enumerate(document.tensors) if held.kind == "fixed"}
+        frozen = casts | {slot for slot, spec in enumerate(document.tensors) if spec.kind == "fixed"}
         self._converts = bool(casts)
         for slot, (node, call) in enumerate(zip(graph.nodes, self._calls, strict=True), self._first):
             if slot in casts:
-                call.function, call.named = deferred_cast, {"dtype": call.named["dtype"]}
+                call.function = deferred_cast
+                call.named = {"dtype": call.named["dtype"]}
             elif node.operation in _TAKING_STORED:
                 call.function = _TAKING_STORED[node.operation]
             else:
@@ -144,18 +152,18 @@ class GraphRunner:
         self._inputs_of: dict[range, set[int]] = {}
         self._target_nodes = {} if device.type == "cpu" else target_nodes(document, graph, flow)
         self._batch_shapes = 1 + len(document.other_shapes or ())
-        self._confirmed = False
-        self._plan_ends()
+        self._declarations_checked = False
+        self._find_last_uses()
 
-    def _plan_ends(self) -> None:
-        last: dict[int, int] = {}
-        for place, call in enumerate(self._calls):
-            last.update(dict.fromkeys(_slots([call.args, *call.named.values()]), place))
-            last.setdefault(self._first + place, place)
-        kept = set(self._graph.outputs.values())
-        for slot, place in last.items():
-            if slot >= self._first and slot not in kept:
-                self._calls[place].over.append(slot)
+    def _find_last_uses(self) -> None:
+        last_use: dict[int, int] = {}
+        for index, call in enumerate(self._calls):
+            last_use.update(dict.fromkeys(_slots([call.args, *call.named.values()]), index))
+            last_use.setdefault(self._first + index, index)
+        output_slots = set(self._graph.outputs.values())
+        for slot, index in last_use.items():
+            if slot >= self._first and slot not in output_slots:
+                self._calls[index].dead_slots.append(slot)
 
     @property
     def edged(self) -> bool:
@@ -172,93 +180,102 @@ class GraphRunner:
         recomputed: Groups = (),
         tap: Tap | None = None,
     ) -> dict[str, Tensor]:
-        """The outputs by name. Without `draws`, torch's own generator serves, and nothing may be `recomputed`: see
-        `RecomputePlan`. Raises LocalError for a false claim."""
-        given = [*(tensors[name] for name in self._names), *(batch[name] for name in self._inputs)]
-        state = PassState(dict(enumerate(given)), draws, edges, tap, self.loss_capacities(batch))
-        before = [] if self._confirmed else self._versions(tensors)
+        """Run the graph and return its outputs by name.
+
+        `recomputed` lists the segments to recompute in the backward pass (see `RecomputePlan`). Without `draws`,
+        torch's generator is used and nothing may be recomputed. Raises LocalError if the graph's declarations prove
+        wrong.
+        """
+        inputs = [*(tensors[name] for name in self._names), *(batch[name] for name in self._inputs)]
+        state = PassState(dict(enumerate(inputs)), draws, edges, tap, self.loss_capacities(batch))
+        versions = [] if self._declarations_checked else self._versions(tensors)
         for segments in recomputed:
             run_group(self, segments, state)
-        converts = self._converts or StoredWeight in map(type, given)
+        converts = self._converts or StoredWeight in map(type, inputs)
         with saved_tensors_hooks(pack, unpack) if converts else nullcontext():
             self.execute(range(recomputed[-1][-1].stop if recomputed else 0, len(self._calls)), state)
-        if not self._confirmed:
-            self._confirm_held(tensors, before)
-        self._confirmed = True
+        if not self._declarations_checked:
+            self._check_model_tensors(tensors, versions)
+        self._declarations_checked = True
         return {name: materialized(state.values[slot]) for name, slot in self._graph.outputs.items()}
 
     def loss_capacities(self, batch: Mapping[str, Tensor]) -> dict[int, int]:
-        """Returns how many tokens each loss node computes for this batch on a GPU: see `labelled_tokens`."""
+        """Return how many tokens each loss node computes for this batch on a GPU: see `labelled_tokens`."""
         if not isinstance(batch, UploadedBatch):
             return {}
         capacities = {}
-        for loss, places in self._target_nodes.items():
+        for loss, indices in self._target_nodes.items():
             values = {slot: batch.host_columns[name] for slot, name in enumerate(self._inputs, len(self._names))}
-            for place in places:
-                call = self._calls[place]
-                values[self._first + place] = call.function(*call.filled(values), **call.named)
+            for index in indices:
+                call = self._calls[index]
+                values[self._first + index] = call.function(*call.resolve_args(values), **call.named)
             capacities[loss] = capacity_for(values[self._calls[loss].args[2]], self._batch_shapes)
         return capacities
 
-    def execute(self, places: range, state: PassState) -> None:
-        """Run some consecutive nodes."""
+    def execute(self, indices: range, state: PassState) -> None:
+        """Run a range of nodes, storing their results in `state`."""
         values = state.values
         draws = state.draws
         edges = state.edges
         tap = state.tap
-        outer = enabled = torch.is_grad_enabled()
+        caller_grad = enabled = torch.is_grad_enabled()
         try:
-            for place in places:
-                call, node = self._calls[place], self._graph.nodes[place]
-                if enabled is not (grad := outer and call.grad is not False):
+            for index in indices:
+                call = self._calls[index]
+                node = self._graph.nodes[index]
+                grad = caller_grad and call.grad is not False
+                if enabled is not grad:
                     torch.set_grad_enabled(grad)
                     enabled = grad
                 if INTERRUPTION.due:
                     raise Interrupted
-                args = call.filled(values)
-                function = call.function if edges is None else _meet(edges, call, node.operation, args)
-                named = {key: materialized(_fill(one, values)) for key, one in call.named.items()} if call.named else {}
-                if place in state.loss_capacities:
-                    named["capacity"] = state.loss_capacities[place]
-                if draws is not None and call.drawn:
-                    values[self._first + place] = DRAWN[node.operation](draws, *args, **named)
+                args = call.resolve_args(values)
+                function = call.function if edges is None else _apply_edges(edges, call, node.operation, args)
+                kwargs = (
+                    {key: materialized(_fill(item, values)) for key, item in call.named.items()} if call.named else {}
+                )
+                if index in state.loss_capacities:
+                    kwargs["capacity"] = state.loss_capacities[index]
+                if draws is not None and call.is_random:
+                    values[self._first + index] = DRAWN[node.operation](draws, *args, **kwargs)
                 else:
-                    values[self._first + place] = function(*args, **named)
-                del args, named  # converted weights must not outlive their use
-                if not self._confirmed:
-                    _confirm(node, values[self._first + place], place)
-                if tap is not None and tap.place == place:
-                    values[self._first + place] = tap.see(materialized(values[self._first + place]))
-                for slot in call.over:
+                    values[self._first + index] = function(*args, **kwargs)
+                del args, kwargs  # converted weights must not outlive their use
+                if not self._declarations_checked:
+                    _check_result(node, values[self._first + index], index)
+                if tap is not None and tap.place == index:
+                    values[self._first + index] = tap.see(materialized(values[self._first + index]))
+                for slot in call.dead_slots:
                     del values[slot]
         finally:
-            torch.set_grad_enabled(outer)
+            torch.set_grad_enabled(caller_grad)
 
-    def inputs_of(self, places: range) -> set[int]:
-        """The earlier values that some consecutive nodes read."""
-        if places not in self._inputs_of:
-            read = (slot for place in places for slot in operands(self._graph.nodes[place]))
-            self._inputs_of[places] = {slot for slot in read if slot < self._first + places.start}
-        return self._inputs_of[places]
+    def inputs_of(self, indices: range) -> set[int]:
+        """Return the earlier values that a range of nodes reads."""
+        if indices not in self._inputs_of:
+            read = (slot for index in indices for slot in operands(self._graph.nodes[index]))
+            self._inputs_of[indices] = {slot for slot in read if slot < self._first + indices.start}
+        return self._inputs_of[indices]
 
-    def _confirm_held(self, tensors: Mapping[str, Weight], before: list[int]) -> None:
-        """Whether the model's own tensors are what the next step and its jurors will take them for."""
+    def _check_model_tensors(self, tensors: Mapping[str, Weight], versions: list[int]) -> None:
+        """Raise LocalError if the run modified an immutable model tensor or changed any model tensor's shape."""
         fix = "keep changing state in a buffer, and capture it again"
-        if self._versions(tensors) != before:
+        if self._versions(tensors) != versions:
             raise LocalError("writes to a tensor that is not declared as mutable", field="program.nodes", fix=fix)
-        for held in self._held:
-            if tensors[held.name].shape != held.shape:
-                # a worker would go on with it, and a juror read the same bytes in the shape that is claimed
-                raise LocalError(f"changes the shape of {held.name[:60]!a}", field="program.nodes", fix=fix)
+        for spec in self._tensor_specs:
+            if tensors[spec.name].shape != spec.shape:
+                # The worker would continue with the new shape, while a juror would load the declared one.
+                raise LocalError(f"changes the shape of {spec.name[:60]!a}", field="program.nodes", fix=fix)
 
     def _versions(self, tensors: Mapping[str, Weight]) -> list[int]:
-        """Torch counts the writes to each tensor, through whatever views."""
-        unwritten = (tensors[held.name] for held in self._held if held.kind != "written")
-        return [one._version for one in unwritten if isinstance(one, Tensor)]  # of others a graph gets only copies
+        """Return the immutable tensors' version counters, which also count writes through views."""
+        unwritten = (tensors[spec.name] for spec in self._tensor_specs if spec.kind != "written")
+        # A graph only ever gets copies of a `StoredWeight`.
+        return [tensor._version for tensor in unwritten if isinstance(tensor, Tensor)]
 
 
-def _meet(edges: Edges, call: _Call, operation: str, args: list[Any]) -> Callable[..., Any]:
-    """What is called instead of an operation that has edges, or with which arguments. Others only pass numbers on."""
+def _apply_edges(edges: Edges, call: _Call, operation: str, args: list[Any]) -> Callable[..., Any]:
+    """Pass a non-smooth operation's operand through `edges`, updating `args`, and return the function to call."""
     if operation == TOP_K and isinstance(args[0], Tensor) and args[0].is_floating_point():
         return partial(top_k, edges)
     edged = operation in EDGES or operation == POOL
@@ -269,51 +286,57 @@ def _meet(edges: Edges, call: _Call, operation: str, args: list[Any]) -> Callabl
     return edges.pool if operation == POOL else call.function
 
 
-def _call(node: GraphNode, device: torch.device, written: bool) -> _Call:
-    function = function_of((_SEEN if written else _RESHAPED).get(node.operation, node.operation))
-    function = embedding_bag(node) if node.operation == EMBEDDING_BAG else _ALIKE.get(node.operation, function)
+def _build_call(node: GraphNode, device: torch.device, written: bool) -> _Call:
+    function = function_of((_VERSIONED_VIEWS if written else _RESHAPED).get(node.operation, node.operation))
+    function = (
+        embedding_bag(node) if node.operation == EMBEDDING_BAG else _PORTABLE_OPERATORS.get(node.operation, function)
+    )
     if device.type == "cuda" and may_lack_kernel(node):
         function = with_cpu_fallback(function, device)
-    named = {key: _decode(value, device) for key, value in node.named.items()}
-    if (known := operations().get(node.operation)) and "device" in known.named and named.get("device") is None:
-        named["device"] = device  # torch's default is the CPU
-    return _Call(function, [_decode(arg, device) for arg in node.args], named, node.grad, node.operation in DRAWN)
+    kwargs = {key: _decode(value, device) for key, value in node.named.items()}
+    signature = operations().get(node.operation)
+    if signature and "device" in signature.named and kwargs.get("device") is None:
+        kwargs["device"] = device  # torch's default is the CPU
+    return _Call(function, [_decode(arg, device) for arg in node.args], kwargs, node.grad, node.operation in DRAWN)
 
 
 def _decode(value: Any, device: torch.device) -> Any:
-    """An argument as torch wants it."""
+    """Convert an argument from its JSON form to the value that torch expects."""
     if not isinstance(value, dict):
-        return [_decode(one, device) for one in value] if isinstance(value, list) else value
-    ((kind, inner),) = value.items()
+        return [_decode(item, device) for item in value] if isinstance(value, list) else value
+    ((kind, payload),) = value.items()
     if kind in ("dtype", "format"):
-        return getattr(torch, inner)
-    return _Slot(inner) if kind == "v" else device if kind == "device" else float(inner)
+        return getattr(torch, payload)
+    if kind == "v":
+        return _Slot(payload)
+    return device if kind == "device" else float(payload)
 
 
 def _fill(value: Any, values: Mapping[int, Any]) -> Any:
     if type(value) is _Slot:
         return values[value]
-    return [_fill(one, values) for one in value] if type(value) is list else value
+    return [_fill(item, values) for item in value] if type(value) is list else value
 
 
 def _slots(value: Any) -> list[int]:
     if type(value) is _Slot:
         return [value]
-    return [slot for one in value for slot in _slots(one)] if type(value) is list else []
+    return [slot for item in value for slot in _slots(item)] if type(value) is list else []
 
 
-def _confirm(node: GraphNode, result: Any, place: int) -> None:
-    found = forms_of(result)
-    if found != (node.result, node.results):
-        claimed, given = (one[1] if one[1] is not None else one[0] for one in ((node.result, node.results), found))
-        message = f"[{place}] {node.operation[:60]!a} declares {claimed}, but returns {given}"
+def _check_result(node: GraphNode, result: Any, index: int) -> None:
+    specs = forms_of(result)
+    if specs != (node.result, node.results):
+        declared_spec = node.result if node.results is None else node.results
+        actual_spec = specs[0] if specs[1] is None else specs[1]
+        message = f"[{index}] {node.operation[:60]!a} declares {declared_spec}, but returns {actual_spec}"
         raise LocalError(shortened(message, 300), field="program.nodes", fix="capture it again")
 
 
 def forms_of(result: Any) -> tuple[TensorSpec | None, tuple[TensorSpec | None, ...] | None]:
-    """`result` and `results` of a node that gave this."""
+    """Describe an operator's return value as the `result` and `results` fields of a `GraphNode`."""
     if isinstance(result, (list, tuple)):
-        return None, tuple(forms_of(one)[0] for one in result)
+        return None, tuple(forms_of(item)[0] for item in result)
     if not isinstance(result, Tensor | StoredWeight):
         return None, None
     return TensorSpec(str(result.dtype).removeprefix("torch."), tuple(result.shape)), None  # type: ignore[arg-type]

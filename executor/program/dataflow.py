@@ -1,4 +1,4 @@
-"""What rewriting a graph needs to know about its values: their types, and which of them share memory. No torch."""
+"""Analyses the dtypes and aliasing of a graph's values, for graph rewrites. This module does not import torch."""
 
 from __future__ import annotations
 
@@ -9,104 +9,111 @@ from .document import Graph, GraphNode, ModelTensor, TensorSpec
 from .operations import operations, references
 
 CASTS = ("_to_copy.default", "to.device", "to.dtype", "to.dtype_layout", "type_as.default")
-FLOAT_TYPES = "float32", "bfloat16", "float16"  # in which a frozen weight may be stored
+FLOAT_TYPES = "float32", "bfloat16", "float16"  # storage dtypes of frozen weights
 _PRODUCT_FAMILIES = ("attention", "convolution", "einsum", "matmul", "recurrent")
 
 
 def family_of(node: GraphNode) -> str:
-    """Its family in the table of operations; "" for a candidate that is not in it yet."""
-    known = operations().get(node.operation)
-    return "" if known is None else known.family
+    """Return the node's family in `operations.tsv`, or an empty string for an operator that is not listed."""
+    operation = operations().get(node.operation)
+    return "" if operation is None else operation.family
 
 
 def is_product(node: GraphNode) -> bool:
-    """Whether it multiplies matrices: the operations whose cost depends on the precision."""
+    """Return whether the node multiplies matrices, which makes its cost depend on the precision."""
     return family_of(node) in _PRODUCT_FAMILIES
 
 
 def is_view(node: GraphNode) -> bool:
-    """Whether its result may share the memory of its first argument, which it leaves as it is."""
+    """Return whether the node's result may be a view of its first argument."""
     return family_of(node) == "view"
 
 
 def is_write(node: GraphNode) -> bool:
-    """Whether it changes its first argument in place."""
+    """Return whether the node modifies its first argument in place."""
     return node.operation.partition(".")[0].endswith("_") and not node.operation.startswith("__")
 
 
 def operands(node: GraphNode) -> list[int]:
-    """The values that it reads."""
+    """Return the indices of the values that the node reads."""
     return references([node.args, *node.named.values()])
 
 
 def result_forms(node: GraphNode) -> list[TensorSpec]:
-    """The tensors that it gives."""
-    return [form for form in (node.result, *(node.results or ())) if form is not None]
+    """Return the specs of the tensors that the node produces."""
+    return [spec for spec in (node.result, *(node.results or ())) if spec is not None]
 
 
-def renumbered(value: Any, number: Callable[[int], int]) -> Any:
-    """Arguments in which each reference to a value is replaced by `number` of it."""
+def renumbered(value: Any, new_slot: Callable[[int], int]) -> Any:
+    """Return a copy of the arguments with each value index mapped through `new_slot`."""
     if isinstance(value, dict):
         if value.keys() == {"v"}:
-            return {"v": number(value["v"])}
-        return {key: renumbered(one, number) for key, one in value.items()}
-    return [renumbered(one, number) for one in value] if isinstance(value, list) else value
+            return {"v": new_slot(value["v"])}
+        return {key: renumbered(item, new_slot) for key, item in value.items()}
+    return [renumbered(item, new_slot) for item in value] if isinstance(value, list) else value
 
 
-def cast_node(source: int, form: TensorSpec, grad: bool | None) -> GraphNode:
-    """A copy of value `source` in the type of `form`."""
-    return GraphNode("_to_copy.default", [{"v": source}], {"dtype": {"dtype": form.dtype}}, grad, form)
+def cast_node(source: int, spec: TensorSpec, grad: bool | None) -> GraphNode:
+    """Build a node that copies the value `source` to the dtype of `spec`."""
+    return GraphNode("_to_copy.default", [{"v": source}], {"dtype": {"dtype": spec.dtype}}, grad, spec)
 
 
 class Dataflow:
-    """The values of one checked graph, by number: the model's tensors, the inputs, then one for each node."""
+    """The specs and aliases of a validated graph's values.
+
+    A value's index is called its slot. The model's tensors come first, then the inputs, then one value per node.
+    """
 
     def __init__(self, tensors: Sequence[ModelTensor], graph: Graph) -> None:
-        self.forms: list[TensorSpec | None] = [TensorSpec(held.dtype, held.shape) for held in tensors]
-        self.forms += [TensorSpec(one.dtype, one.shape) for one in graph.inputs]
+        self.forms: list[TensorSpec | None] = [TensorSpec(tensor.dtype, tensor.shape) for tensor in tensors]
+        self.forms += [TensorSpec(column.dtype, column.shape) for column in graph.inputs]
         self.first = len(self.forms)
-        """The number of the first node's value."""
+        """The slot of the first node's value."""
         self.owners = list(range(self.first))
-        """For each value, the one whose memory it may be a view of."""
-        self._written = {slot for slot, held in enumerate(tensors) if held.kind == "written"}
+        """The slot of the base tensor that each value may be a view of."""
+        self._written = {slot for slot, tensor in enumerate(tensors) if tensor.kind == "written"}
         for slot, node in enumerate(graph.nodes, self.first):
             source = next(iter(references(node.args[:1])), slot)
             self.forms.append(node.result)
             converts = node.operation in CASTS and self.dtype(source) != self.dtype(slot)
-            shares = is_write(node) or (is_view(node) and not converts)
-            self.owners.append(self.owners[source] if shares and source != slot else slot)
+            shares_memory = is_write(node) or (is_view(node) and not converts)
+            self.owners.append(self.owners[source] if shares_memory and source != slot else slot)
             if is_write(node):
                 self._written.add(self.owners[slot])
 
     def dtype(self, slot: int) -> str | None:
-        """The type of a value; None unless it is one tensor."""
-        form = self.forms[slot]
-        return None if form is None else form.dtype
+        """Return a value's dtype, or None if it is not a single tensor."""
+        spec = self.forms[slot]
+        return None if spec is None else spec.dtype
 
     def is_written(self, slot: int) -> bool:
-        """Whether any node changes its memory."""
+        """Return whether any node modifies the value's memory."""
         return self.owners[slot] in self._written
 
 
 def mutable_values(tensors: Sequence[ModelTensor], graph: Graph, flow: Dataflow) -> dict[int, int]:
-    """The buffers and inputs that may change, and what writes to them return, each with the tensor that it is."""
+    """Map each mutable buffer or input, and each result of an in-place write to one, to the original's slot."""
     inputs = range(len(tensors), flow.first)
-    found = {slot: slot for slot, held in enumerate(tensors) if held.kind == "written"}
+    originals = {slot: slot for slot, tensor in enumerate(tensors) if tensor.kind == "written"}
     if any(map(flow.is_written, inputs)):  # they may be views of one tensor
-        found |= {slot: slot for slot in inputs}
+        originals |= {slot: slot for slot in inputs}
     for slot, node in enumerate(graph.nodes, flow.first):
-        if is_write(node) and (target := next(iter(references(node.args[:1])), slot)) in found:
-            found[slot] = found[target]
-    return found
+        if is_write(node) and (target := next(iter(references(node.args[:1])), slot)) in originals:
+            originals[slot] = originals[target]
+    return originals
 
 
 def deferred_casts(tensors: Sequence[ModelTensor], graph: Graph, flow: Dataflow) -> set[int]:
-    """The values that are only a frozen weight in another floating-point type. They are computed at each use."""
-    frozen = {slot for slot, held in enumerate(tensors) if held.kind == "fixed"}
+    """Return the values that are plain floating-point casts of frozen weights. These are recomputed on each use."""
+    frozen = {slot for slot, tensor in enumerate(tensors) if tensor.kind == "fixed"}
     casts = set[int]()
     for slot, node in enumerate(graph.nodes, flow.first):
-        if node.operation == "_to_copy.default" and node.named.keys() == {"dtype"} and (read := operands(node)):
-            plain = {flow.dtype(slot), flow.dtype(read[0])} <= {*FLOAT_TYPES} and not flow.is_written(slot)
-            if plain and (read[0] in frozen or read[0] in casts) and node.named["dtype"] == {"dtype": flow.dtype(slot)}:
+        if node.operation == "_to_copy.default" and node.named.keys() == {"dtype"} and (input_slots := operands(node)):
+            plain = {flow.dtype(slot), flow.dtype(input_slots[0])} <= {*FLOAT_TYPES} and not flow.is_written(slot)
+            if (
+                plain
+                and (input_slots[0] in frozen or input_slots[0] in casts)
+                and node.named["dtype"] == {"dtype": flow.dtype(slot)}
+            ):
                 casts.add(slot)
     return casts

@@ -1,10 +1,11 @@
-"""The document of a program, as a buyer's machine wrote it: a model's tensors, and two graphs of operations over them.
+"""The serialized form of a captured model: its tensors, and graphs of operations on them.
 
-`training` leads from a batch to its loss, `evaluation` does the same as in `module.eval()`; a model that is only used
-has no training. Values of a graph are numbered: the tensors, its inputs, then one for each node; arguments refer to
-them as `{"v": 3}`, and only backwards.
-Shapes are fixed, so nothing is ever computed from them, and each shape of batch has its own training graph. Decoding
-bounds every count; `check.py` does the rest.
+`training` computes a batch's loss, and `evaluation` does the same in `module.eval()` mode. An inference-only model has
+no training graph. A graph's values are numbered: first the model's tensors, then the inputs, then one per node.
+Arguments refer to earlier values as `{"v": 3}`.
+
+All shapes are static, so each batch shape has its own training graph. Decoding bounds every count, and `check.py` does
+the remaining validation.
 """
 
 from __future__ import annotations
@@ -51,11 +52,11 @@ class ModelTensor(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
     dtype: Type
     shape: Shape
     kind: Literal["trained", "written", "fixed"]
-    """Moved by the optimizer; written by the graph itself, as a norm's running mean; or neither."""
+    """`trained` by the optimizer, `written` by the graph itself (such as a running mean), or `fixed` (frozen)."""
 
 
 class Input(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A column of the data, as many rows as a batch has."""
+    """A graph input: one column of the dataset, whose first dimension is the batch size."""
 
     name: Name
     dtype: Type
@@ -63,7 +64,7 @@ class Input(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
 
 
 class ZeroGradientSpan(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Numbers of a trained tensor, counted flat, without effect on the loss: their gradient would be rounding only."""
+    """A flat range of a trainable tensor that does not affect the loss, so that its gradient is only rounding noise."""
 
     name: Name
     first: Side
@@ -71,19 +72,19 @@ class ZeroGradientSpan(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
 
 
 class GraphNode(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """One operation."""
+    """One operator call, with positional `args` and keyword arguments in `named`."""
 
     operation: Name
     args: Annotated[list[Any], Meta(max_length=LIST_MAX)]
     named: Annotated[dict[Name, Any], Meta(max_length=INPUTS_MAX)]
-    grad: bool | None  # of `torch.no_grad` and `torch.enable_grad` around it; None outside of both
-    result: TensorSpec | None  # what it gives, as the buyer's machine saw it
+    grad: bool | None  # False under `torch.no_grad`, True under `torch.enable_grad`, otherwise None
+    result: TensorSpec | None  # the output's spec, as recorded on the buyer's machine
     results: Annotated[tuple[TensorSpec | None, ...], Meta(max_length=LIST_MAX)] | None = None
-    """The same of an operation that gives several tensors, which `getitem` takes apart."""
+    """The output specs of an operator that returns several tensors, which `getitem` nodes unpack."""
 
 
 class Graph(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """From a batch to named results; `loss` is one of them, others that are single numbers are metrics."""
+    """A computation from a batch to named outputs. Scalar outputs, including `loss`, are metrics."""
 
     inputs: Annotated[tuple[Input, ...], Meta(min_length=1, max_length=INPUTS_MAX)]
     nodes: Annotated[tuple[GraphNode, ...], Meta(max_length=NODES_MAX)]
@@ -91,49 +92,51 @@ class Graph(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ProgramDocument(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """All of a model that decides about its training, but for numbers."""
+    """A captured model's structure, without its weights."""
 
     version: Literal[1]
     torch: Annotated[str, Meta(pattern=r"^\d{1,3}\.\d{1,3}\Z")]
-    """Whose operations these are: another version may understand them otherwise."""
+    """The PyTorch version used for the capture. Operators may behave differently in another version."""
     tensors: Annotated[tuple[ModelTensor, ...], Meta(max_length=HELD_MAX)]
     evaluation: Graph
     training: Graph | None = None
     still: Annotated[tuple[ZeroGradientSpan, ...], Meta(max_length=HELD_MAX)] = ()
+    """The ranges of weights whose gradients are forced to zero."""
     aliases: Annotated[dict[Name, Name], Meta(max_length=HELD_MAX)] = {}
-    """Further names of tensors that the module has in several places."""
+    """Maps the additional names of tied tensors to their primary names."""
     other_shapes: Annotated[tuple[Graph, ...], Meta(min_length=1, max_length=SHAPES_MAX - 1)] | UnsetType = UNSET
-    """`training` again for each further shape of batch. Absent if all batches have one shape."""
+    """The training graph for each further batch shape. Absent if all batches have one shape."""
     nf4: Annotated[tuple[Name, ...], Meta(min_length=1, max_length=HELD_MAX)] | UnsetType = UNSET
     """Frozen tensors that each node quantizes to NF4 when it loads them. The graphs use the dequantized numbers."""
 
     @property
     def graphs(self) -> tuple[Graph, ...]:
-        """All of its graphs."""
+        """The evaluation graph and all training graphs."""
         return self.evaluation, *([self.training] if self.training else []), *(self.other_shapes or ())
 
     def names(self, kind: Literal["trained", "written", "fixed"]) -> list[str]:
-        """The tensors of one kind, in order."""
-        return [held.name for held in self.tensors if held.kind == kind]
+        """Return the names of the tensors of one kind, in order."""
+        return [tensor.name for tensor in self.tensors if tensor.kind == kind]
 
 
 _DECODER = msgspec.json.Decoder(ProgramDocument)
-_DECODED_BYTES = {b"{": 200, b"[": 70, b",": 50, b":": 50}  # at most, of what each character of JSON introduces
+# upper bounds on the memory that each JSON delimiter allocates
+_DECODED_BYTES = {b"{": 200, b"[": 70, b",": 50, b":": 50}
 _DECODED_MAX_BYTES = 512 * 1024**2  # an operation counts about 2 kB
 
 
 def encode_document(document: ProgramDocument) -> bytes:
-    """The blob that an order names."""
+    """Serialize a document as the blob that an order references."""
     return msgspec.json.encode(document)
 
 
 def decode_document(blob: bytes | memoryview) -> ProgramDocument:
-    """A document from hostile bytes, its graphs still unchecked. Raises LocalError."""
+    """Parse an untrusted document without validating its graphs. Raises LocalError if it is malformed or too large."""
     if len(blob) > PROGRAM_MAX_BYTES:
         fix = f"at most {PROGRAM_MAX_BYTES >> 20} MiB; keep large constants in the module as buffers"
         raise LocalError(f"has {len(blob) >> 20} MiB", field="program", fix=fix)
     blob = bytes(blob)
-    # the decoder checks a list's length only after building it, and three bytes of JSON make a list of 64
+    # The decoder checks a list's length only after building it, and 3 bytes of JSON can allocate 64.
     if sum(size * blob.count(mark) for mark, size in _DECODED_BYTES.items()) > _DECODED_MAX_BYTES:
         raise LocalError("has more lists and values than a node accepts", field="program", fix="use a smaller model")
     try:

@@ -1,7 +1,7 @@
-"""The random operations of a program, drawn from the protocol's own generator: every make of machine draws alike.
+"""PyTorch's random operators, reimplemented on `RandomStream` so that all hardware draws the same numbers.
 
-Where torch has chance inside a larger operation (attention, stacked recurrent layers), that is taken apart: chance
-comes from here, the rest stays torch's. Each function takes the arguments of the overload that it stands for.
+Operators with built-in dropout (attention and stacked recurrent layers) are decomposed, so that only their random part
+is replaced. Each function takes a stream, followed by the arguments of the ATen overload that it replaces.
 """
 
 from __future__ import annotations
@@ -20,111 +20,113 @@ from .fused import DROPOUT_MAX, PACKED_ATTENTION
 from .packed_attention import packed_attention
 
 _ALPHA = 1.7580993408473766
-"""What SELU tends to for very negative numbers, with its sign changed: alpha dropout sets units to that."""
+"""The magnitude of SELU's negative saturation value, to which alpha dropout sets dropped units."""
 
 
-def _mask(draws: RandomStream, x: Tensor, shape: Sequence[int], dropped: float) -> Tensor:
-    return draws.mask(shape, dropped, x.device).to(x.dtype)
+def _mask(rng: RandomStream, x: Tensor, shape: Sequence[int], p: float) -> Tensor:
+    return rng.mask(shape, p, x.device).to(x.dtype)
 
 
-def _dropout(draws: RandomStream, x: Tensor, p: float, train: bool) -> Tensor:
+def _dropout(rng: RandomStream, x: Tensor, p: float, train: bool) -> Tensor:
     if not train or p == 0:
         return x
-    return draws.dropout(x, p) if p < 1 else torch.zeros_like(x)
+    return rng.dropout(x, p) if p < 1 else torch.zeros_like(x)
 
 
-def _dropout_(draws: RandomStream, x: Tensor, p: float, train: bool) -> Tensor:
-    return x if not train or p == 0 else x.mul_(_mask(draws, x, x.shape, p)) if p < 1 else x.zero_()
+def _dropout_(rng: RandomStream, x: Tensor, p: float, train: bool) -> Tensor:
+    if not train or p == 0:
+        return x
+    return x.mul_(_mask(rng, x, x.shape, p)) if p < 1 else x.zero_()
 
 
-def _feature_dropout(draws: RandomStream, x: Tensor, p: float, train: bool) -> Tensor:
+def _feature_dropout(rng: RandomStream, x: Tensor, p: float, train: bool) -> Tensor:
     if not train or p == 0:
         return x
     shape = (*x.shape[:2], *[1] * (x.dim() - 2))
-    return x * _mask(draws, x, shape, p) if p < 1 else torch.zeros_like(x)
+    return x * _mask(rng, x, shape, p) if p < 1 else torch.zeros_like(x)
 
 
-def _alpha_dropout(draws: RandomStream, x: Tensor, p: float, train: bool) -> Tensor:
+def _alpha_dropout(rng: RandomStream, x: Tensor, p: float, train: bool) -> Tensor:
     if not train or p == 0:
         return x
     if p == 1:
         return torch.zeros_like(x)
     scale = 1 / math.sqrt((_ALPHA * _ALPHA * p + 1) * (1 - p))
-    kept = _mask(draws, x, x.shape, p) * (1 - p)
-    return x * (kept * scale) + (kept - 1) * (_ALPHA * scale) + _ALPHA * scale * p
+    keep_mask = _mask(rng, x, x.shape, p) * (1 - p)
+    return x * (keep_mask * scale) + (keep_mask - 1) * (_ALPHA * scale) + _ALPHA * scale * p
 
 
-def _rand(draws: RandomStream, size: Sequence[int], *, dtype: Any = None, device: Any = None) -> Tensor:
-    return draws.share(size, device or CPU).to(dtype or torch.float32)
+def _rand(rng: RandomStream, size: Sequence[int], *, dtype: Any = None, device: Any = None) -> Tensor:
+    return rng.share(size, device or CPU).to(dtype or torch.float32)
 
 
-def _randn(draws: RandomStream, size: Sequence[int], *, dtype: Any = None, device: Any = None) -> Tensor:
-    return draws.normal(size, device or CPU).to(dtype or torch.float32)
+def _randn(rng: RandomStream, size: Sequence[int], *, dtype: Any = None, device: Any = None) -> Tensor:
+    return rng.normal(size, device or CPU).to(dtype or torch.float32)
 
 
-def _rand_like(draws: RandomStream, x: Tensor, **options: Any) -> Tensor:
-    return draws.share(x.shape, x.device).to(options.get("dtype") or x.dtype)
+def _rand_like(rng: RandomStream, x: Tensor, **options: Any) -> Tensor:
+    return rng.share(x.shape, x.device).to(options.get("dtype") or x.dtype)
 
 
-def _randn_like(draws: RandomStream, x: Tensor, **options: Any) -> Tensor:
-    return draws.normal(x.shape, x.device).to(options.get("dtype") or x.dtype)
+def _randn_like(rng: RandomStream, x: Tensor, **options: Any) -> Tensor:
+    return rng.normal(x.shape, x.device).to(options.get("dtype") or x.dtype)
 
 
 def _randint(
-    draws: RandomStream, low: int, high: int, size: Sequence[int], *, dtype: Any = None, device: Any = None
+    rng: RandomStream, low: int, high: int, size: Sequence[int], *, dtype: Any = None, device: Any = None
 ) -> Tensor:
-    return draws.integers(low, high, size, device or CPU).to(dtype or torch.int64)
+    return rng.integers(low, high, size, device or CPU).to(dtype or torch.int64)
 
 
-def _randint_like(draws: RandomStream, x: Tensor, low: int, high: int, **options: Any) -> Tensor:
-    return draws.integers(low, high, x.shape, x.device).to(options.get("dtype") or x.dtype)
+def _randint_like(rng: RandomStream, x: Tensor, low: int, high: int, **options: Any) -> Tensor:
+    return rng.integers(low, high, x.shape, x.device).to(options.get("dtype") or x.dtype)
 
 
-def _randperm(draws: RandomStream, n: int, *, dtype: Any = None, device: Any = None) -> Tensor:
-    return draws.permutation(n, device or CPU).to(dtype or torch.int64)
+def _randperm(rng: RandomStream, n: int, *, dtype: Any = None, device: Any = None) -> Tensor:
+    return rng.permutation(n, device or CPU).to(dtype or torch.int64)
 
 
-def _bernoulli(draws: RandomStream, p: Tensor) -> Tensor:
-    return (draws.share(p.shape, p.device) < p).to(p.dtype)
+def _bernoulli(rng: RandomStream, p: Tensor) -> Tensor:
+    return (rng.share(p.shape, p.device) < p).to(p.dtype)
 
 
-def _bernoulli_(draws: RandomStream, x: Tensor, p: Tensor | float = 0.5) -> Tensor:
-    return x.copy_(draws.share(x.shape, x.device) < p)
+def _bernoulli_(rng: RandomStream, x: Tensor, p: Tensor | float = 0.5) -> Tensor:
+    return x.copy_(rng.share(x.shape, x.device) < p)
 
 
-def _normal(draws: RandomStream, mean: Tensor | float, spread: Tensor | float = 1.0) -> Tensor:
-    both = mean + spread
-    assert isinstance(both, Tensor)
-    return mean + spread * draws.normal(both.shape, both.device).to(both.dtype)
+def _normal(rng: RandomStream, mean: Tensor | float, std: Tensor | float = 1.0) -> Tensor:
+    broadcast = mean + std
+    assert isinstance(broadcast, Tensor)
+    return mean + std * rng.normal(broadcast.shape, broadcast.device).to(broadcast.dtype)
 
 
-def _normal_(draws: RandomStream, x: Tensor, mean: float = 0.0, spread: float = 1.0) -> Tensor:
-    return x.copy_(mean + spread * draws.normal(x.shape, x.device))
+def _normal_(rng: RandomStream, x: Tensor, mean: float = 0.0, std: float = 1.0) -> Tensor:
+    return x.copy_(mean + std * rng.normal(x.shape, x.device))
 
 
-def _uniform_(draws: RandomStream, x: Tensor, low: float = 0.0, high: float = 1.0) -> Tensor:
-    return x.copy_(low + (high - low) * draws.share(x.shape, x.device))
+def _uniform_(rng: RandomStream, x: Tensor, low: float = 0.0, high: float = 1.0) -> Tensor:
+    return x.copy_(low + (high - low) * rng.share(x.shape, x.device))
 
 
-def _multinomial(draws: RandomStream, weights: Tensor, count: int, replacement: bool = False) -> Tensor:
-    """Whoever comes first of those that wait for exponential times, each as fast as its weight."""
+def _multinomial(rng: RandomStream, weights: Tensor, count: int, replacement: bool = False) -> Tensor:
+    """Sample by an exponential race: divide each weight by an exponential variate and take the largest."""
     shape = (*weights.shape[:-1], count, weights.shape[-1]) if replacement else weights.shape
-    speeds = weights.unsqueeze(-2) if replacement else weights
-    first = speeds / -torch.log1p(-draws.share(shape, weights.device)).to(weights.dtype).clamp(max=-1e-9)
-    return first.argmax(-1) if replacement else first.topk(count).indices
+    rates = weights.unsqueeze(-2) if replacement else weights
+    scores = rates / -torch.log1p(-rng.share(shape, weights.device)).to(weights.dtype).clamp(max=-1e-9)
+    return scores.argmax(-1) if replacement else scores.topk(count).indices
 
 
-def _exponential_(draws: RandomStream, x: Tensor, rate: float = 1.0) -> Tensor:
-    return x.copy_(-torch.log1p(-draws.share(x.shape, x.device)) / rate)
+def _exponential_(rng: RandomStream, x: Tensor, rate: float = 1.0) -> Tensor:
+    return x.copy_(-torch.log1p(-rng.share(x.shape, x.device)) / rate)
 
 
 def _in_place(function: Callable[..., Tensor]) -> Callable[..., Tensor]:
-    """The overload that writes its result over the operand."""
-    return lambda draws, x, *args: x.copy_(function(draws, x, *args))
+    """Build the in-place overload of `function`."""
+    return lambda rng, x, *args: x.copy_(function(rng, x, *args))
 
 
 def _rrelu(
-    draws: RandomStream,
+    rng: RandomStream,
     x: Tensor,
     lower: float = 1 / 8,
     upper: float = 1 / 3,
@@ -133,12 +135,12 @@ def _rrelu(
 ) -> Tensor:
     if not training:
         return functional.leaky_relu(x, (lower + upper) / 2)
-    slopes = lower + (upper - lower) * draws.share(x.shape, x.device).to(x.dtype)
+    slopes = lower + (upper - lower) * rng.share(x.shape, x.device).to(x.dtype)
     return torch.where(x < 0, x * slopes, x)
 
 
 def _attention(
-    draws: RandomStream,
+    rng: RandomStream,
     query: Tensor,
     key: Tensor,
     value: Tensor,
@@ -153,7 +155,7 @@ def _attention(
     if dropout_p == 0:
         return attention(query, key, value, attn_mask, scoring, grouped=enable_gqa)
     if 0 < dropout_p <= DROPOUT_MAX and is_large(query, key, value, attn_mask, scoring, grouped=enable_gqa):
-        return blockwise_attention(query, key, value, scoring, mask=attn_mask, draws=draws)
+        return blockwise_attention(query, key, value, scoring, mask=attn_mask, draws=rng)
     if enable_gqa:
         groups = query.shape[-3] // key.shape[-3]
         key = key.repeat_interleave(groups, -3)
@@ -161,16 +163,16 @@ def _attention(
     scores = query @ key.transpose(-2, -1) * (1 / math.sqrt(query.shape[-1]) if scale is None else scale)
     if is_causal:
         attn_mask = torch.ones(scores.shape[-2:], dtype=torch.bool, device=scores.device).tril()
-    return _dropout(draws, masked_softmax(scores, attn_mask), dropout_p, True) @ value
+    return _dropout(rng, masked_softmax(scores, attn_mask), dropout_p, True) @ value
 
 
 def _recurrent(name: str) -> Callable[..., tuple[Tensor, ...]]:
-    """Stacked layers with dropout between them: each layer by itself, then its mask."""
+    """Build a stacked recurrent operator that runs one layer at a time, with our dropout in between."""
     call = getattr(torch.ops.aten, name).input
-    single = name != "lstm"
+    has_one_state = name != "lstm"
 
     def run(
-        draws: RandomStream,
+        rng: RandomStream,
         x: Tensor,
         hidden: Any,
         weights: Sequence[Tensor],
@@ -178,31 +180,33 @@ def _recurrent(name: str) -> Callable[..., tuple[Tensor, ...]]:
         layers: int,
         dropout: float,
         train: bool,
-        both_ways: bool,
+        bidirectional: bool,
         batch_first: bool,
     ) -> tuple[Tensor, ...]:
-        # cuDNN has no backward pass outside training mode, which without dropout computes the same
-        options = (0.0, train or (x.device != CPU and torch.is_grad_enabled()), both_ways, batch_first)
+        # cuDNN has a backward pass only in training mode, which gives the same result without dropout.
+        options = (0.0, train or (x.device != CPU and torch.is_grad_enabled()), bidirectional, batch_first)
         if not train or dropout == 0 or layers < 2:
             return tuple(call(x, hidden, weights, biases, layers, *options))
-        ways = 1 + both_ways
-        states = [hidden] if single else list(hidden)
-        each = ways * (4 if biases else 2)
-        ends = []
+        directions = 1 + bidirectional
+        states = [hidden] if has_one_state else list(hidden)
+        weights_per_layer = directions * (4 if biases else 2)
+        final_states = []
         for layer in range(layers):
-            begin = [state[ways * layer : ways * (layer + 1)] for state in states]
-            own = weights[each * layer : each * (layer + 1)]
-            x, *end = call(x, begin[0] if single else begin, own, biases, 1, *options)
-            ends.append(end)
+            initial_state = [state[directions * layer : directions * (layer + 1)] for state in states]
+            layer_weights = weights[weights_per_layer * layer : weights_per_layer * (layer + 1)]
+            x, *final_state = call(
+                x, initial_state[0] if has_one_state else initial_state, layer_weights, biases, 1, *options
+            )
+            final_states.append(final_state)
             if layer < layers - 1:
-                x = _dropout(draws, x, dropout, True)
-        return x, *(torch.cat(parts) for parts in zip(*ends, strict=True))
+                x = _dropout(rng, x, dropout, True)
+        return x, *(torch.cat(parts) for parts in zip(*final_states, strict=True))
 
     return run
 
 
 DRAWN: Mapping[str, Callable[..., Any]] = {
-    PACKED_ATTENTION: lambda draws, *args, **named: packed_attention(*args, **named, draws=draws),
+    PACKED_ATTENTION: lambda draws, *args, **kwargs: packed_attention(*args, **kwargs, draws=draws),
     "alpha_dropout.default": _alpha_dropout,
     "bernoulli.default": _bernoulli,
     "bernoulli_.Tensor": _bernoulli_,
@@ -235,4 +239,4 @@ DRAWN: Mapping[str, Callable[..., Any]] = {
     "scaled_dot_product_attention.default": _attention,
     "uniform_.default": _uniform_,
 }
-"""By the name of the operation; each takes the draws first."""
+"""The replacement for each random operator, by name. Each takes a `RandomStream` as its first argument."""

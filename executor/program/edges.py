@@ -1,9 +1,11 @@
-"""Which side of an edge a number falls on: what rounding can decide about a step.
+"""Activation masks, which let a juror take the worker's branch where a ReLU's input is almost zero.
 
-Where the operand of a ReLU is nearly zero, one machine passes the gradient on and the next one does not. That concerns
-three numbers in a million of a ResNet-50, and 5 % of its gradient. So a worker says on which side the numbers fell that
-are close to an edge, and whoever judges its step takes them as they fell there, as far as they are close on its own
-machine, too. All else rounds smoothly. docs/adr/0026-activation-masks.md has the figures.
+An *edge* is a non-differentiable point, such as zero for ReLU or a tie in max pooling. Near an edge, rounding decides
+whether the gradient passes. In a ResNet-50 this affects three activations in a million, but changes the gradient by 5
+%.
+
+So the worker records the *side* on which each value near an edge fell. The juror follows that record, but only for
+values that are also near the edge on its own machine. See docs/adr/0026-activation-masks.md for measurements.
 """
 
 from __future__ import annotations
@@ -23,133 +25,152 @@ from ...protocol.limits.compute import SIDES_MAX_BYTES
 from .windows import Windows
 
 NEAR = 2.0**-10
-"""Distance from an edge that is close, in units of the operands' root mean square. Between machines a ResNet-50's
-numbers differ by 2·10^-5 at most where they fall apart; the rest is for graphics cards."""
-SWAYS = 512  # times as far as shaken operands move a number, beyond which no rounding takes it across its edge
-LEAST = 2.0**-18  # distance that a number gets from an edge on which it lies
-MANY = 1e-3
-"""Share of numbers exactly on an edge from which on they come of masks or of an earlier ReLU, and not of rounding."""
+"""The distance that counts as near an edge, relative to the operand's root mean square.
+
+Where machines take different branches in a ResNet-50, their values differ by at most 2e-5. The remaining margin is for
+GPUs.
+"""
+PERTURBATION_MARGIN = 512  # rounding is assumed to move a value at most this many times as far as perturbation does
+MIN_OFFSET = 2.0**-18  # relative distance by which a value exactly on an edge is moved off it
+ON_EDGE_FRACTION_MAX = 1e-3
+"""If a larger fraction of values lies exactly on an edge, the cause is a mask or an earlier ReLU, not rounding."""
 NOTE_BYTES = 256
-"""That a note of one operation counts for beside what it says: a stranger's empty ones cost memory, too."""
+"""The size charged per record on top of its contents, since empty records from a peer also take memory."""
 POOL = "max_pool2d.default"
-"""It passes the gradient to the largest number of each window: an edge where two are nearly equal."""
+"""Max pooling, which has an edge wherever a window's two largest values are nearly equal."""
 TOP_K = "topk.default"
-"""An edge between the last number that it takes and the first that it leaves, as where a router chooses experts."""
+"""Top-k, as used by expert routers, which has an edge between the last selected and the first rejected value."""
 _MASKED = 1e8
-Find = Callable[[Sequence[Any]], tuple[float, ...]]
-_Note = tuple[bytes, bytes]
-"""Of one operation: places, and what is so at each, the side or the place that a window has chosen."""
-_Notes = Annotated[list[_Note], msgspec.Meta(max_length=SIDES_MAX_BYTES // NOTE_BYTES)]
+EdgeFinder = Callable[[Sequence[Any]], tuple[float, ...]]
+_Record = tuple[bytes, bytes]
+"""One operation's record: flat indices, and for each the side or, for pooling, the selected input's index."""
+_Records = Annotated[list[_Record], msgspec.Meta(max_length=SIDES_MAX_BYTES // NOTE_BYTES)]
 
 
-def _at(*edges: float) -> Find:
+def _fixed_edges(*edges: float) -> EdgeFinder:
     return lambda args: edges
 
 
-def _given(low: float | None = None, high: float | None = None) -> Find:
-    """Edges that are arguments, unless they are left out."""
+def _edges_from_arguments(low: float | None = None, high: float | None = None) -> EdgeFinder:
+    """Build a function that reads the edges from an operator's arguments, with defaults `low` and `high`."""
 
     def edges(args: Sequence[Any]) -> tuple[float, ...]:
-        given = [args[at] if len(args) > at else usual for at, usual in ((1, low), (2, high))]
-        return tuple(float(edge) for edge in given if edge is not None)
+        bounds = [args[position] if len(args) > position else default for position, default in ((1, low), (2, high))]
+        return tuple(float(edge) for edge in bounds if edge is not None)
 
     return edges
 
 
-_KINDS: Mapping[str, Find] = {
-    "abs": _at(0), "absolute": _at(0), "clamp": _given(), "clamp_max": _given(), "clamp_min": _given(),
-    "clip": _given(), "hardsigmoid": _at(-3, 3), "hardswish": _at(-3, 3), "hardtanh": _given(-1, 1),
-    "leaky_relu": _at(0), "prelu": _at(0), "relu": _at(0), "relu6": _at(0, 6),
+_KINDS: Mapping[str, EdgeFinder] = {
+    "abs": _fixed_edges(0),
+    "absolute": _fixed_edges(0),
+    "clamp": _edges_from_arguments(),
+    "clamp_max": _edges_from_arguments(),
+    "clamp_min": _edges_from_arguments(),
+    "clip": _edges_from_arguments(),
+    "hardsigmoid": _fixed_edges(-3, 3),
+    "hardswish": _fixed_edges(-3, 3),
+    "hardtanh": _edges_from_arguments(-1, 1),
+    "leaky_relu": _fixed_edges(0),
+    "prelu": _fixed_edges(0),
+    "relu": _fixed_edges(0),
+    "relu6": _fixed_edges(0, 6),
     "threshold": lambda args: (float(args[1]),),
-}  # fmt: skip
-EDGES: Mapping[str, Find] = {
+}
+EDGES: Mapping[str, EdgeFinder] = {
     f"{name}{written}.default": edges for name, edges in _KINDS.items() for written in ("", "_")
 }
-"""Operations whose slope jumps, by name: at which values of the first argument it does, by all arguments."""
+"""Maps each piecewise operator to a function that computes its edges from the call's arguments."""
 
 
 class Edges(Protocol):
-    """Meets each operand before an operation that has edges."""
+    """A hook that observes or adjusts the operand of each operation that has edges."""
 
     def meet(self, operand: Tensor, edge: float, *, write: bool) -> Tensor:
-        """What the operation gets instead; with `write` the same tensor, which is written to."""
+        """Return the tensor to use in place of `operand`. With `write`, any adjustment is made in place."""
 
     def pool(self, operand: Tensor, *window: Any) -> Tensor:
-        """Stands for `POOL`, whose other arguments are `window`."""
+        """Compute max pooling. `window` holds the remaining arguments of `POOL`."""
 
     def fork(self) -> Edges:
-        """A copy that treats the coming operands alike, for their recomputation. It adds nothing to this one."""
+        """Return an independent copy that handles the coming operands identically, for recomputing them."""
 
 
 def top_k(edges: Edges, operand: Tensor, k: int, dim: int = -1, *order: bool) -> tuple[Tensor, Tensor]:
-    """Stands for `TOP_K`. Its edge lies halfway between those two numbers."""
+    """Compute `TOP_K` through `edges`, with the edge halfway between the k-th and the next value."""
     if operand.dim() and 0 < k < operand.shape[dim]:
-        numbers = operand.detach()
-        apart = numbers - numbers.topk(k + 1, dim, *order[:1]).values.narrow(dim, k - 1, 2).mean(dim, keepdim=True)
-        # beside the huge numbers of a mask, all others would look close to the edge
-        bound = 2 * apart.abs().where(apart.abs() < _MASKED, 0).amax()
-        apart = apart.clamp(-bound, bound)
-        moved = edges.meet(apart, 0, write=False)
-        chosen = (numbers if moved is apart else moved).topk(k, dim, *order).indices
-        return operand.gather(dim, chosen), chosen  # either way, so that a recomputation saves the same tensors
-    values, chosen = operand.topk(k, dim, *order)
-    return values, chosen
+        scores = operand.detach()
+        distances = scores - scores.topk(k + 1, dim, *order[:1]).values.narrow(dim, k - 1, 2).mean(dim, keepdim=True)
+        # Clamp masked scores, whose magnitude would make all other values look near the edge.
+        bound = 2 * distances.abs().where(distances.abs() < _MASKED, 0).amax()
+        distances = distances.clamp(-bound, bound)
+        adjusted_distances = edges.meet(distances, 0, write=False)
+        selection = (scores if adjusted_distances is distances else adjusted_distances).topk(k, dim, *order).indices
+        return operand.gather(
+            dim, selection
+        ), selection  # Always gather, so that a recomputation saves the same tensors.
+    values, selection = operand.topk(k, dim, *order)
+    return values, selection
 
 
 class SideRecorder:
-    """Notes the sides as they fall.
+    """Records the side of each value that is near an edge.
 
-    A `cautious` one leaves out all of which a worker may have told nothing: where many numbers are rounding alone, they
-    may all have been exactly on the edge there. Who took them for settled would reject it.
+    With `cautious`, it omits entries that an honest worker might not have recorded. If many values are pure rounding
+    noise, they may all have been exactly on the edge for the worker. Treating them as fixed would underestimate the
+    rounding error and reject that worker.
     """
 
     def __init__(self, *, cautious: bool = False) -> None:
-        self._found: list[tuple[bytes, ...]] = []
+        self._records: list[tuple[bytes, ...]] = []
         self._cautious = cautious
-        self._room = SIDES_MAX_BYTES // (2 if cautious else 1)
+        self._remaining_bytes = SIDES_MAX_BYTES // (2 if cautious else 1)
 
     def meet(self, operand: Tensor, edge: float, *, write: bool) -> Tensor:
-        apart = operand.detach().reshape(-1) - edge
-        near = apart.abs() <= (NEAR / 16 if self._cautious else NEAR) * _scale(operand)
-        on = apart == 0
-        if int(on.sum()) > MANY * len(apart):
-            near &= ~on
-        if self._cautious and int(near.sum()) > MANY / 2 * len(apart):
+        distances = operand.detach().reshape(-1) - edge
+        near = distances.abs() <= (NEAR / 16 if self._cautious else NEAR) * _rms(operand)
+        on_edge = distances == 0
+        if int(on_edge.sum()) > ON_EDGE_FRACTION_MAX * len(distances):
+            near &= ~on_edge
+        if self._cautious and int(near.sum()) > ON_EDGE_FRACTION_MAX / 2 * len(distances):
             near.zero_()
-        places = near.nonzero().reshape(-1)
-        self._note(places, _side(apart[places]))
+        indices = near.nonzero().reshape(-1)
+        self._record(indices, _side(distances[indices]))
         return operand
 
     def pool(self, operand: Tensor, *window: Any) -> Tensor:
         windows = Windows(operand.detach(), *window)
-        close = NEAR * _scale(operand)
-        least = windows.largest - close
-        alike = torch.zeros_like(least, dtype=torch.int16)
-        for one in windows:
-            alike += one >= least
-        # behind a ReLU most windows of equal numbers are zero, and pass nothing on
-        places = (
-            ((alike > 1) & (windows.largest.abs() > (close if self._cautious else 0))).reshape(-1).nonzero().reshape(-1)
+        tolerance = NEAR * _rms(operand)
+        threshold = windows.largest - tolerance
+        tie_counts = torch.zeros_like(threshold, dtype=torch.int16)
+        for candidates in windows:
+            tie_counts += candidates >= threshold
+        # After a ReLU most ties are between zeros, which pass no gradient.
+        indices = (
+            ((tie_counts > 1) & (windows.largest.abs() > (tolerance if self._cautious else 0)))
+            .reshape(-1)
+            .nonzero()
+            .reshape(-1)
         )
-        self._note(places, windows.chosen.reshape(-1)[places])
+        self._record(indices, windows.chosen.reshape(-1)[indices])
         pooled: Tensor = torch.ops.aten.max_pool2d.default(operand, *window)
         return pooled
 
     def fork(self) -> SideRecorder:
         return SideRecorder(cautious=self._cautious)
 
-    def _note(self, places: Tensor, sides: Tensor) -> None:
-        self._room -= 8 * len(places) + NOTE_BYTES
-        if self._room >= 0:
-            self._found.append(tuple(one.cpu().numpy().astype("<u4").tobytes() for one in (places, sides)))
+    def _record(self, indices: Tensor, sides: Tensor) -> None:
+        self._remaining_bytes -= 8 * len(indices) + NOTE_BYTES
+        if self._remaining_bytes >= 0:
+            self._records.append(tuple(array.cpu().numpy().astype("<u4").tobytes() for array in (indices, sides)))
 
     def encoded(self) -> bytes:
-        """What `Sides` reads."""
-        return msgspec.msgpack.encode(self._found)
+        """Serialize the records for `Sides`."""
+        return msgspec.msgpack.encode(self._records)
 
 
 class Sides:
-    """Those of one step, as they fell on another machine. Raises RemoteError for a stranger's bytes that are none."""
+    """Another machine's activation masks for one step. Raises RemoteError if the untrusted bytes are invalid."""
 
     def __init__(self, encoded: bytes) -> None:
         if len(encoded) > SIDES_MAX_BYTES:
@@ -157,110 +178,112 @@ class Sides:
                 f"the activation masks have {len(encoded)} bytes, but at most {SIDES_MAX_BYTES} are allowed"
             )
         try:
-            self._noted = msgspec.msgpack.decode(encoded, type=_Notes)
+            self._records = msgspec.msgpack.decode(encoded, type=_Records)
         except msgspec.MsgspecError:
             raise RemoteError("the activation masks are malformed") from None
-        if any(len(places) % 4 or len(places) != len(sides) for places, sides in self._noted):
+        if any(len(indices) % 4 or len(indices) != len(sides) for indices, sides in self._records):
             raise RemoteError("the activation masks do not have as many values as positions")
         self._runs: list[EdgeDistances] = []
 
     def swayed(self) -> EdgeDistances:
-        """For a run whose operands are shaken."""
-        self._runs.append(run := EdgeDistances(self._noted))
+        """Return a hook for a perturbed run, which measures how far the recorded values move."""
+        run = EdgeDistances(self._records)
+        self._runs.append(run)
         return run
 
     def settled(self) -> ImposedSides:
-        """For one run of the step."""
-        return ImposedSides(self._noted, [run.found for run in self._runs])
+        """Return a hook that applies the masks during one run of the step."""
+        return ImposedSides(self._records, [run.distances for run in self._runs])
 
 
-class _Told:
-    """Meets one operation after another, and what a stranger has noted of each."""
+class _RecordReader:
+    """The base of hooks that read one untrusted record per operation."""
 
-    def __init__(self, noted: Sequence[_Note]) -> None:
-        self._noted = noted
-        self._met = 0
+    def __init__(self, records: Sequence[_Record]) -> None:
+        self._records = records
+        self._position = 0
 
     def fork(self) -> Self:
         return copy(self)
 
     def _next(self, count: int, device: torch.device) -> tuple[Tensor, Tensor]:
-        """What was noted of the next operation, as far as it has such places."""
-        note = self._noted[self._met] if self._met < len(self._noted) else (b"", b"")
-        self._met = self._met + 1
-        places, sides = (torch.from_numpy(np.frombuffer(one, "<u4").astype(np.int64)) for one in note)
-        there = places < count
-        return places[there].to(device), sides[there].to(device)
+        """Return the next operation's indices and values, dropping indices that are out of range."""
+        record = self._records[self._position] if self._position < len(self._records) else (b"", b"")
+        self._position = self._position + 1
+        indices, sides = (torch.from_numpy(np.frombuffer(array, "<u4").astype(np.int64)) for array in record)
+        in_range = indices < count
+        return indices[in_range].to(device), sides[in_range].to(device)
 
     def _next_pool(self, windows: Windows, values: Tensor) -> tuple[Tensor, Tensor, Tensor]:
-        """The same of a pooling, and how much smaller than the largest the number is that a window has chosen."""
-        places, wanted = self._next(windows.largest.numel(), values.device)
-        inside = windows.have(places, wanted)
-        places = places[inside]
-        wanted = wanted[inside]
-        return places, wanted, windows.largest.reshape(-1)[places] - values.reshape(-1)[wanted]
+        """Return the next pooling's windows, their selected inputs, and each selection's gap to the maximum."""
+        indices, choices = self._next(windows.largest.numel(), values.device)
+        inside = windows.contains(indices, choices)
+        indices = indices[inside]
+        choices = choices[inside]
+        return indices, choices, windows.largest.reshape(-1)[indices] - values.reshape(-1)[choices]
 
 
-class EdgeDistances(_Told):
-    """Notes how far from their edge the numbers are that somebody tells of."""
+class EdgeDistances(_RecordReader):
+    """Measures each recorded value's signed distance from its edge."""
 
-    def __init__(self, noted: Sequence[_Note]) -> None:
-        super().__init__(noted)
-        self.found: list[Tensor] = []
+    def __init__(self, records: Sequence[_Record]) -> None:
+        super().__init__(records)
+        self.distances: list[Tensor] = []
 
     def meet(self, operand: Tensor, edge: float, *, write: bool) -> Tensor:
-        places, _ = self._next(operand.numel(), operand.device)
-        self.found.append(operand.detach().reshape(-1)[places] - edge)
+        indices, _ = self._next(operand.numel(), operand.device)
+        self.distances.append(operand.detach().reshape(-1)[indices] - edge)
         return operand
 
     def pool(self, operand: Tensor, *window: Any) -> Tensor:
-        self.found.append(self._next_pool(Windows(operand.detach(), *window), operand.detach())[2])
+        self.distances.append(self._next_pool(Windows(operand.detach(), *window), operand.detach())[2])
         pooled: Tensor = torch.ops.aten.max_pool2d.default(operand, *window)
         return pooled
 
 
-class ImposedSides(_Told):
-    """Has numbers near an edge fall on the side where they fell elsewhere. All others stay as they are, whatever a
-    stranger says of them."""
+class ImposedSides(_RecordReader):
+    """Moves values near an edge to their recorded side. Other values are unchanged, whatever the record says."""
 
-    def __init__(self, noted: Sequence[_Note], runs: Sequence[Sequence[Tensor]] = ()) -> None:
-        super().__init__(noted)
+    def __init__(self, records: Sequence[_Record], runs: Sequence[Sequence[Tensor]] = ()) -> None:
+        super().__init__(records)
         self._runs = list(zip(*runs, strict=True))
 
     def meet(self, operand: Tensor, edge: float, *, write: bool) -> Tensor:
-        places, sides = self._next(operand.numel(), operand.device)
-        apart = operand.detach().reshape(-1)[places] - edge
-        wrong = (_side(apart) != sides) & self._near(apart, operand)
-        if not wrong.any():
+        indices, sides = self._next(operand.numel(), operand.device)
+        distances = operand.detach().reshape(-1)[indices] - edge
+        mismatch = (_side(distances) != sides) & self._near(distances, operand)
+        if not mismatch.any():
             return operand
-        places = places[wrong]
-        sides = sides[wrong].clamp(max=2)
-        apart = apart[wrong]
-        beyond = apart.abs().clamp(min=LEAST * abs(edge) + 2 * torch.finfo(operand.dtype).tiny)
-        moved = torch.zeros_like(operand, memory_format=torch.contiguous_format)
-        moved.view(-1)[places] = (sides - 1) * beyond - apart
-        return operand.add_(moved) if write else operand + moved
+        indices = indices[mismatch]
+        sides = sides[mismatch].clamp(max=2)
+        distances = distances[mismatch]
+        margin = distances.abs().clamp(min=MIN_OFFSET * abs(edge) + 2 * torch.finfo(operand.dtype).tiny)
+        correction = torch.zeros_like(operand, memory_format=torch.contiguous_format)
+        correction.view(-1)[indices] = (sides - 1) * margin - distances
+        return operand.add_(correction) if write else operand + correction
 
     def pool(self, operand: Tensor, *window: Any) -> Tensor:
         windows = Windows(operand.detach(), *window)
-        places, wanted, apart = self._next_pool(windows, operand.detach())
-        near = self._near(apart, operand)
-        chosen = windows.chosen.reshape(-1).index_copy(0, places[near], wanted[near])
-        return operand.reshape(-1)[chosen.view_as(windows.largest)]
+        indices, choices, distances = self._next_pool(windows, operand.detach())
+        near = self._near(distances, operand)
+        selection = windows.chosen.reshape(-1).index_copy(0, indices[near], choices[near])
+        return operand.reshape(-1)[selection.view_as(windows.largest)]
 
-    def _near(self, apart: Tensor, operand: Tensor) -> Tensor:
-        """Which numbers are so near that rounding can have moved them across."""
-        near = apart.abs() <= 2 * NEAR * _scale(operand)
-        if self._met <= len(self._runs):
-            near &= apart.abs() <= SWAYS * torch.stack(self._runs[self._met - 1]).sub_(apart).abs_().amax(0)
+    def _near(self, distances: Tensor, operand: Tensor) -> Tensor:
+        """Return a mask of the values that are close enough for rounding to have moved them across the edge."""
+        near = distances.abs() <= 2 * NEAR * _rms(operand)
+        if self._position <= len(self._runs):
+            near &= distances.abs() <= PERTURBATION_MARGIN * torch.stack(self._runs[self._position - 1]).sub_(
+                distances
+            ).abs_().amax(0)
         return near
 
 
-def _side(apart: Tensor) -> Tensor:
-    """Of its edge: 0 below, 1 on it, 2 above."""
-    return 1 + (apart > 0).int() - (apart < 0).int()
+def _side(distances: Tensor) -> Tensor:
+    """Classify signed distances from an edge: 0 for below, 1 for on it, and 2 for above."""
+    return 1 + (distances > 0).int() - (distances < 0).int()
 
 
-def _scale(operand: Tensor) -> float:
-    """Root mean square."""
+def _rms(operand: Tensor) -> float:
+    """Return the operand's root mean square."""
     return float(torch.linalg.vector_norm(operand.detach())) / math.sqrt(max(1, operand.numel()))

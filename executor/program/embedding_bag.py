@@ -16,18 +16,22 @@ from torch import Tensor
 from .document import GraphNode
 
 EMBEDDING_BAG = "embedding_bag.padding_idx"
-_MODE, _MAX = 4, 2  # the argument's position, and its value for maxima
+_MODE_ARGUMENT_INDEX = 4
+_MODE_MAX = 2
 
 
 def embedding_bag(node: GraphNode) -> Callable[..., tuple[Tensor, ...]]:
-    """The function to call for `node`."""
-    declared = {at: form.shape for at, form in enumerate(node.results or ()) if form}
+    """Return the device-independent implementation of `node`."""
+    declared_shapes = {index: spec.shape for index, spec in enumerate(node.results or ()) if spec}
 
-    def run(*args: Any, **named: Any) -> tuple[Tensor, ...]:
-        bags, *auxiliary = torch.ops.aten.embedding_bag.padding_idx(*args, **named)
+    def run(*args: Any, **kwargs: Any) -> tuple[Tensor, ...]:
+        bags, *auxiliary = torch.ops.aten.embedding_bag.padding_idx(*args, **kwargs)
         _, sizes, rows = auxiliary
-        results = [bags, *(one.new_zeros(declared.get(at, 0)) for at, one in enumerate(auxiliary, 1))]
-        if (args[_MODE] if len(args) > _MODE else named["mode"]) == _MAX:
+        results = [
+            bags,
+            *(tensor.new_zeros(declared_shapes.get(index, 0)) for index, tensor in enumerate(auxiliary, 1)),
+        ]
+        if (args[_MODE_ARGUMENT_INDEX] if len(args) > _MODE_ARGUMENT_INDEX else kwargs["mode"]) == _MODE_MAX:
             results[3] = torch.where(sizes[: len(rows), None] > 0, rows, 0)  # an empty bag has no row
         return tuple(results)
 

@@ -1,6 +1,6 @@
-"""The fused operators, which are ours and not ATen's: which calls are valid, and what they cost. No torch.
+"""Validates calls of cyxnode's own fused operators and estimates their cost, without importing torch.
 
-A new one needs a row in `operations.tsv`, an entry in FUSED, an entry in `operators.py`, and valid calls in
+A new operator needs a row in `operations.tsv`, an entry in FUSED, an entry in `operators.py`, and valid calls in
 `tests/fuzz/operation_calls.tsv`.
 """
 
@@ -21,16 +21,16 @@ EXPERT_LINEAR = "cyxnode::expert_linear.default"
 GATED_DELTA_RULE = "cyxnode::gated_delta_rule.default"
 IGNORED = -100  # the target of a token that has no loss
 SCORES_MAX = 1 << 23  # attention scores that exist at once where no kernel fuses them
-QUERIES_MAX = 1_024  # of one block of attention
+QUERIES_MAX = 1_024  # per attention block
 DROPOUT_MAX = 1 - 2**-16  # masks are made of 16-bit numbers
 DELTA_CHUNK = 64  # tokens whose updates of the state the gated delta rule solves together; a power of 2
-_LOGITS_MAX = 1 << 25  # that exist at once
+_LOGITS_MAX = 1 << 25  # logits held in memory at a time
 _CHUNK_TOKENS_MAX = 512
-_SLICE_WEIGHTS_MAX = 1 << 23  # that are converted at once
+_SLICE_WEIGHTS_MAX = 1 << 23  # weight elements converted at a time
 _TERMS_MAX = 4  # products that add up to the logits: the head, its bias, an adapter
-_CALL_FLOP = 4_000_000  # what one round of a loop in Python is charged, however small its tensors are
-_COMPUTED = ("float32", "bfloat16")
-_STORED = ("float32", "bfloat16", "float16")
+_CALL_FLOP = 4_000_000  # the overhead charged per iteration of a Python loop
+_COMPUTE_DTYPES = ("float32", "bfloat16")
+_STORAGE_DTYPES = ("float32", "bfloat16", "float16")
 _SM_MAX = 192  # streaming multiprocessors of a GPU, by which FlashAttention's backward pass splits its work
 
 
@@ -39,58 +39,65 @@ class FusedCall(Protocol):
 
     @property
     def product_type(self) -> str:
-        """The type in which it multiplies matrices."""
+        """The dtype of the call's matrix products."""
 
     @property
     def operations(self) -> int:
-        """Multiplications and additions of its forward pass, at most."""
+        """An upper bound on the FLOPs of the forward pass."""
 
     def saved_bytes(self, trained: Callable[[int], bool]) -> int:
-        """What it keeps for the backward pass beside its operands and its result. `trained` says whether the value of
-        that number needs a gradient."""
+        """Return the bytes saved for the backward pass, in addition to operands and result.
+
+        `trained` tells whether the value in a given slot needs a gradient.
+        """
 
     def scratch_bytes(self, *, perturbed: bool = False) -> int:
-        """The most that it holds for a moment, in either pass and on any device. `perturbed`: under a juror's noise."""
+        """Return the peak temporary memory of either pass on any device, optionally under a juror's perturbation."""
 
 
 def loss_chunks(classes: int, width: int) -> tuple[int, int]:
-    """How many tokens have their logits at once, and how many rows of a weight of this `width` are read at once."""
+    """Return the tokens per chunk of logits, and the rows per slice of a weight of the given `width`."""
     return max(1, min(_CHUNK_TOKENS_MAX, _LOGITS_MAX // classes)), max(1, _SLICE_WEIGHTS_MAX // width)
 
 
 @dataclass(frozen=True, slots=True)
 class LinearCrossEntropy:
-    """A call of `linear_cross_entropy.py`. It saves gradients, and its operands only for a loss per token with a
-    trained weight."""
+    """A call of `linear_cross_entropy`.
+
+    It saves gradients for the backward pass. Operands are saved only for a per-token loss with a trainable weight.
+    """
 
     product_type: str
     tokens: int
     classes: int
-    width: int  # of all terms together
+    width: int  # the summed width of all inputs
     capped: bool
-    differentiable: Mapping[int, TensorSpec]  # the inputs and the weights, by their numbers
-    weights_in_backward: tuple[int, ...]  # those whose gradient, if they need one, only the backward pass computes
+    differentiable: Mapping[int, TensorSpec]  # the inputs and weights, by slot
+    weights_in_backward: tuple[int, ...]  # weights whose gradient is not computed until the backward pass
 
     @classmethod
-    def of(cls, node: GraphNode, forms: Sequence[Any]) -> LinearCrossEntropy:
-        """Raises ValueError."""
-        inputs, weights = ([_form(one, forms, 2) for one in listed] for listed in node.args[:2])
-        target = _form(node.args[2], forms, 1)
+    def of(cls, node: GraphNode, specs: Sequence[Any]) -> LinearCrossEntropy:
+        """Parse the call in `node`. Raises ValueError if it is invalid."""
+        inputs, weights = ([_tensor_spec(operand, specs, 2) for operand in arguments] for arguments in node.args[:2])
+        target = _tensor_spec(node.args[2], specs, 1)
         _require(0 < len(inputs) == len(weights) <= _TERMS_MAX, f"1 to {_TERMS_MAX} inputs, each with a weight")
         _require(target.dtype == "int64", "targets of int64")
         (tokens,) = target.shape
         classes = weights[0].shape[0]
         dtype = inputs[0].dtype
         for x, weight in zip(inputs, weights, strict=True):
-            _require(x.dtype == dtype in _COMPUTED and weight.dtype in _STORED, "inputs all in float32 or all in bf16")
+            _require(
+                x.dtype == dtype in _COMPUTE_DTYPES and weight.dtype in _STORAGE_DTYPES,
+                "inputs all in float32 or all in bf16",
+            )
             matches = x.shape[0] == tokens and weight.shape == (classes, x.shape[1])
             _require(matches, "inputs [tokens, width] and weights [classes, width]")
         _require_positive(node, "scale", "softcap")
-        slots = [one["v"] for listed in node.args[:2] for one in listed]
+        slots = [operand["v"] for arguments in node.args[:2] for operand in arguments]
         width = sum(x.shape[1] for x in inputs)
         capped = node.named.get("softcap") is not None
-        late = tuple(slots[len(inputs) :]) if node.named.get("per_token") else ()
-        return cls(dtype, tokens, classes, width, capped, {slot: forms[slot] for slot in slots}, late)
+        deferred_weights = tuple(slots[len(inputs) :]) if node.named.get("per_token") else ()
+        return cls(dtype, tokens, classes, width, capped, {slot: specs[slot] for slot in slots}, deferred_weights)
 
     @property
     def operations(self) -> int:
@@ -99,8 +106,8 @@ class LinearCrossEntropy:
         return self.tokens * self.classes * (2 * self.width + 8) + (rounds - 1) * _CALL_FLOP
 
     def saved_bytes(self, trained: Callable[[int], bool]) -> int:
-        gradients = sum(4 * math.prod(form.shape) for slot, form in self.differentiable.items() if trained(slot))
-        operands = sum(SIZES[form.dtype] * math.prod(form.shape) for form in self.differentiable.values())
+        gradients = sum(4 * math.prod(spec.shape) for slot, spec in self.differentiable.items() if trained(slot))
+        operands = sum(SIZES[spec.dtype] * math.prod(spec.shape) for spec in self.differentiable.values())
         return gradients + operands * any(map(trained, self.weights_in_backward))
 
     def scratch_bytes(self, *, perturbed: bool = False) -> int:
@@ -109,8 +116,9 @@ class LinearCrossEntropy:
         rows = min(rows, self.classes)
         logits = 4 * tokens * self.classes
         piece = 4 * (rows * self.width + tokens * (rows + self.width))
-        # the matrices of a chunk and the pieces of a weight are not at their most together
-        matrices, pieces = (3, 4) if perturbed else (2.25, 2)
+        # The logits of a chunk and the slices of a weight do not peak at the same time.
+        matrices = 3 if perturbed else 2.25
+        pieces = 4 if perturbed else 2
         return math.ceil(self.capped * logits + max(matrices * logits + piece / 2, logits + pieces * piece))
 
 
@@ -121,27 +129,28 @@ class PackedAttention:
     product_type: str
     rows: int
     heads: int
-    tokens: int  # of a row
-    width: int  # of a head: the larger of key and value
-    sequences: int  # of a row, at most
+    tokens: int  # per row
+    width: int  # head dimension: the larger of the key's and the value's
+    sequences: int  # maximum per row
     window: int
     drops: bool
 
     @classmethod
-    def of(cls, node: GraphNode, forms: Sequence[Any]) -> PackedAttention:
-        """Raises ValueError."""
-        query, key, value = (_form(one, forms, 4) for one in node.args[:3])
+    def of(cls, node: GraphNode, specs: Sequence[Any]) -> PackedAttention:
+        """Parse the call in `node`. Raises ValueError if it is invalid."""
+        query, key, value = (_tensor_spec(operand, specs, 4) for operand in node.args[:3])
         rows, heads, tokens, width = query.shape
-        _require(query.dtype == key.dtype == value.dtype in _COMPUTED, "operands all in float32 or all in bf16")
+        _require(query.dtype == key.dtype == value.dtype in _COMPUTE_DTYPES, "operands all in float32 or all in bf16")
         matches = key.shape == (rows, key.shape[1], tokens, width) and value.shape[:3] == key.shape[:3]
         _require(matches and heads % key.shape[1] == 0, "query, key and value of [rows, heads, tokens, width]")
         _require(
-            _form(node.args[3], forms, 2) == TensorSpec("int64", (rows, tokens)), "positions of int64 [rows, tokens]"
+            _tensor_spec(node.args[3], specs, 2) == TensorSpec("int64", (rows, tokens)),
+            "positions of int64 [rows, tokens]",
         )
         sequences = node.named.get("sequences")
         window = node.named.get("window")
-        counted = is_integer(sequences, 1) and rows * node.named["sequences"] <= LIST_MAX
-        _require(counted, f"from 1 to {LIST_MAX} sequences in all rows together")
+        is_valid_count = is_integer(sequences, 1) and rows * node.named["sequences"] <= LIST_MAX
+        _require(is_valid_count, f"from 1 to {LIST_MAX} sequences in all rows together")
         _require(window is None or is_integer(window, 1), "a window of at least 1")
         _require_positive(node, "scale", "softcap")
         dropout = node.named.get("dropout", 0)
@@ -161,7 +170,7 @@ class PackedAttention:
         return self.rows * self.heads * self.tokens * self.width
 
     def saved_bytes(self, trained: Callable[[int], bool]) -> int:
-        """A copy of the query (FlashAttention) or of the result (CPU), and the logarithm of each softmax's sum."""
+        """Count a copy of the query (FlashAttention) or of the result (CPU), and each softmax's log-sum-exp."""
         return SIZES[self.product_type] * self._elements + 4 * self.rows * self.heads * self.tokens
 
     def scratch_bytes(self, *, perturbed: bool = False) -> int:
@@ -175,23 +184,29 @@ class PackedAttention:
 
 
 def unfused_attention_bytes(scores: int, perturbed: bool, *, drops: bool = False) -> int:
-    """The scratch memory of `blockwise_attention.py` for matrices of so many scores in all."""
+    """Return the scratch memory of blockwise attention for a call with `scores` attention scores in total."""
     return (8 if perturbed or drops else 5) * 4 * min(scores, SCORES_MAX)
 
 
 def is_regular_attention(shapes: Sequence[Sequence[int]], *, causal: bool, grouped: bool) -> bool:
-    """By the shapes of query, key, value and perhaps a mask: whether only the mask is broadcast. All other calls of
-    `scaled_dot_product_attention`, the invalid ones too, are not cut into blocks."""
+    """Return whether the shapes of query, key, value and an optional mask need no broadcasting except of the mask.
+
+    Only such calls of `scaled_dot_product_attention` are split into blocks.
+    """
     query, key, value, *masks = shapes
-    if not all(len(one) == 4 and all(one) for one in (query, key, value)):
+    if not all(len(shape) == 4 and all(shape) for shape in (query, key, value)):
         return False
     heads_match = query[1] % key[1] == 0 if grouped else query[1] == key[1]
     if not heads_match or query[0] != key[0] or key[:3] != value[:3]:
         return False
     if not masks:
         return True
-    sides = zip(reversed(masks[0]), reversed((*query[:3], key[2])), strict=False)
-    return not causal and 2 <= len(masks[0]) <= 4 and all(side in (1, whole) for side, whole in sides)
+    size_pairs = zip(reversed(masks[0]), reversed((*query[:3], key[2])), strict=False)
+    return (
+        not causal
+        and 2 <= len(masks[0]) <= 4
+        and all(mask_size in (1, full_size) for mask_size, full_size in size_pairs)
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -205,12 +220,17 @@ class ExpertLinear:
     inputs: int
 
     @classmethod
-    def of(cls, node: GraphNode, forms: Sequence[Any]) -> ExpertLinear:
-        """Raises ValueError."""
-        x, weight, chosen = (_form(one, forms, dims) for one, dims in zip(node.args, (2, 3, 1), strict=True))
-        _require(x.dtype in _COMPUTED and weight.dtype in _STORED, "an input in float32 or bf16, and a float weight")
+    def of(cls, node: GraphNode, specs: Sequence[Any]) -> ExpertLinear:
+        """Parse the call in `node`. Raises ValueError if it is invalid."""
+        x, weight, expert_indices = (
+            _tensor_spec(operand, specs, dims) for operand, dims in zip(node.args, (2, 3, 1), strict=True)
+        )
+        _require(
+            x.dtype in _COMPUTE_DTYPES and weight.dtype in _STORAGE_DTYPES,
+            "an input in float32 or bf16, and a float weight",
+        )
         _require(weight.shape[2] == x.shape[1], "an input [rows, width] and a weight [experts, outputs, width]")
-        _require(chosen == TensorSpec("int64", x.shape[:1]), "an int64 expert for each row")
+        _require(expert_indices == TensorSpec("int64", x.shape[:1]), "an int64 expert for each row")
         _require(weight.shape[0] <= LIST_MAX, f"at most {LIST_MAX} experts")
         return cls(x.dtype, x.shape[0], *weight.shape)
 
@@ -219,11 +239,11 @@ class ExpertLinear:
         return 2 * self.rows * self.outputs * self.inputs + min(self.rows, self.experts) * _CALL_FLOP // 16
 
     def saved_bytes(self, trained: Callable[[int], bool]) -> int:
-        """The order of the rows."""
+        """Count the permutation that sorts the rows by expert."""
         return 8 * self.rows
 
     def scratch_bytes(self, *, perturbed: bool = False) -> int:
-        """Sorted rows and results, and the product of one expert, which may have all rows."""
+        """Count the sorted rows and results, and the product of one expert that may receive all rows."""
         rows = 4 * self.rows * (self.inputs + self.outputs)
         weight = 4 * self.inputs * self.outputs
         return (4 if perturbed else 2) * (rows + weight) + 48 * self.rows
@@ -233,20 +253,22 @@ class ExpertLinear:
 class GatedDeltaRule:
     """A call of `gated_delta_rule.py`. Autograd saves what the operations within it need."""
 
-    heads: int  # of all rows
+    heads: int  # heads times rows
     chunks: int
     key_width: int
     value_width: int
     product_type: str = "float32"
 
     @classmethod
-    def of(cls, node: GraphNode, forms: Sequence[Any]) -> GatedDeltaRule:
-        """Raises ValueError."""
-        *floats, positions = (_form(one, forms, dims) for one, dims in zip(node.args, (4, 4, 4, 3, 3, 2), strict=True))
+    def of(cls, node: GraphNode, specs: Sequence[Any]) -> GatedDeltaRule:
+        """Parse the call in `node`. Raises ValueError if it is invalid."""
+        *floats, positions = (
+            _tensor_spec(operand, specs, dims) for operand, dims in zip(node.args, (4, 4, 4, 3, 3, 2), strict=True)
+        )
         query, key, *others = floats
         rows, heads, tokens, width = query.shape
-        _require(all(one.dtype == "float32" for one in floats), "operands in float32")
-        matches = key == query and all(one.shape[:3] == (rows, heads, tokens) for one in others)
+        _require(all(operand.dtype == "float32" for operand in floats), "operands in float32")
+        matches = key == query and all(operand.shape[:3] == (rows, heads, tokens) for operand in others)
         _require(matches, "query, key and value of [rows, heads, tokens, width], and gates of [rows, heads, tokens]")
         _require(positions == TensorSpec("int64", (rows, tokens)), "positions of int64 [rows, tokens]")
         _require(tokens <= LIST_MAX * DELTA_CHUNK, f"at most {LIST_MAX * DELTA_CHUNK} tokens in a row")
@@ -266,7 +288,7 @@ class GatedDeltaRule:
         return 4 * self.heads * self.chunks * per_chunk
 
     def scratch_bytes(self, *, perturbed: bool = False) -> int:
-        """Without gradients it holds for a moment what it would save, and with them the gradients of that."""
+        """Count the saved tensors, which exist briefly even without autograd, or else their gradients."""
         return (3 if perturbed else 2) * self.saved_bytes(lambda _: True) // 2
 
 
@@ -276,27 +298,30 @@ FUSED: Mapping[str, Callable[[GraphNode, Sequence[Any]], FusedCall]] = {
     EXPERT_LINEAR: ExpertLinear.of,
     GATED_DELTA_RULE: GatedDeltaRule.of,
 }
-"""Each takes a node whose arguments fit `operations.tsv`, and the form of each value before it. For an invalid call it
-raises a ValueError that says what it needs."""
+"""The parser for each fused operator.
+
+It takes a node whose arguments match `operations.tsv`, and the specs of all earlier values. For an invalid call it
+raises a ValueError that states the requirement.
+"""
 
 
 def converted_by_operator(node: GraphNode) -> list[int]:
-    """The operands that may keep their stored type, whatever the node computes in: it converts them piece by piece."""
+    """Return the operands that may stay in their storage dtype, because the operator converts them in slices."""
     if node.operation == EXPERT_LINEAR:
         return references(node.args[1:2])
-    return [one["v"] for one in node.args[1]] if node.operation == LINEAR_CROSS_ENTROPY else []
+    return [operand["v"] for operand in node.args[1]] if node.operation == LINEAR_CROSS_ENTROPY else []
 
 
-def _form(argument: Any, forms: Sequence[Any], dims: int) -> TensorSpec:
-    form = forms[argument["v"]] if isinstance(argument, dict) and "v" in argument else None
-    if not isinstance(form, TensorSpec) or len(form.shape) != dims or 0 in form.shape:
+def _tensor_spec(argument: Any, specs: Sequence[Any], dims: int) -> TensorSpec:
+    spec = specs[argument["v"]] if isinstance(argument, dict) and "v" in argument else None
+    if not isinstance(spec, TensorSpec) or len(spec.shape) != dims or 0 in spec.shape:
         raise ValueError(f"a tensor of {dims} dimensions where it has {ascii(argument)[:40]}")
-    return form
+    return spec
 
 
-def _require(condition: bool, what: str) -> None:
+def _require(condition: bool, requirement: str) -> None:
     if not condition:
-        raise ValueError(what)
+        raise ValueError(requirement)
 
 
 def _require_positive(node: GraphNode, *names: str) -> None:

@@ -20,26 +20,29 @@ from .fused import DELTA_CHUNK
 def gated_delta_rule(
     query: Tensor, key: Tensor, value: Tensor, decay: Tensor, beta: Tensor, positions: Tensor
 ) -> Tensor:
-    """All in float32. `query`, `key`, `value` and the result are [rows, heads, tokens, width], `decay` and `beta`
-    [rows, heads, tokens]. A sequence begins wherever `positions` [rows, tokens] is 0."""
+    """Apply the gated delta rule in float32.
+
+    `query`, `key`, `value` and the result have the shape [rows, heads, tokens, width], and `decay` and `beta` [rows,
+    heads, tokens]. A sequence begins wherever `positions` [rows, tokens] is 0.
+    """
     rows, heads, tokens, width = key.shape
     query, key, value = map(_chunks, (query, key, value))
-    decay, beta, starts = (_chunks(one[..., None]) for one in (decay, beta, (positions == 0).long()[:, None]))
+    decay, beta, starts = (_chunks(tensor[..., None]) for tensor in (decay, beta, (positions == 0).long()[:, None]))
     causal = key.new_ones(DELTA_CHUNK, DELTA_CHUNK).tril()
     sequence = starts.cumsum(3)
-    # a sum for each pair of tokens: differences of running sums would lose more digits than jurors allow
-    between = _kept(causal @ (decay * causal.tril(-1)), causal.bool() & (sequence == sequence.mT))
-    from_start = _kept(causal @ decay, sequence == 0)
-    to_end = between[..., -1:, :].mT
+    # Sum the decay for each pair of tokens. Differences of cumulative sums would be too imprecise for jurors.
+    pair_decay = _decay_factor(causal @ (decay * causal.tril(-1)), causal.bool() & (sequence == sequence.mT))
+    from_start = _decay_factor(causal @ decay, sequence == 0)
+    to_end = pair_decay[..., -1:, :].mT
 
-    inverse = _UnitTriangularInverse.apply((beta * key) @ key.mT * between)  # type: ignore[no-untyped-call]
+    inverse = _UnitTriangularInverse.apply((beta * key) @ key.mT * pair_decay)  # type: ignore[no-untyped-call]
     fresh = inverse @ (beta * value)
     recalled = inverse @ (beta * from_start * key)
-    operands = fresh, recalled, query @ key.mT * between, query * from_start, key * to_end, from_start[..., -1:, :]
+    operands = fresh, recalled, query @ key.mT * pair_decay, query * from_start, key * to_end, from_start[..., -1:, :]
 
     state = key.new_zeros(rows, heads, width, value.shape[-1])
     results = []
-    for new, recall, within, read, write, carry in zip(*(one.unbind(2) for one in operands), strict=True):
+    for new, recall, within, read, write, carry in zip(*(tensor.unbind(2) for tensor in operands), strict=True):
         update = new - recall @ state
         results.append(read @ state + within @ update)
         state = state * carry + write.mT @ update
@@ -47,37 +50,40 @@ def gated_delta_rule(
 
 
 def shapes_only(query: Tensor, key: Tensor, value: Tensor, decay: Tensor, beta: Tensor, positions: Tensor) -> Tensor:
-    """For fake tensors: a result of the right form that depends on the same operands."""
+    """Return a result with the right shape, dtype and dependencies, for tracing with fake tensors."""
     return (value * ((query * key).sum(-1) * decay * beta)[..., None]).contiguous()
 
 
 class _UnitTriangularInverse(torch.autograd.Function):
-    """Of the identity plus what lies below the diagonal. It takes matrix products alone, which every device pins and
-    a CUDA graph can hold: each round joins the inverses of two diagonal blocks."""
+    """Inverts the identity plus a matrix's strictly lower triangle.
+
+    Each round merges the inverses of pairs of diagonal blocks. It uses only matrix products, which are deterministic on
+    every device and can be captured in a CUDA graph.
+    """
 
     @staticmethod
     def forward(ctx: Any, matrix: Tensor) -> Tensor:
-        places = torch.arange(DELTA_CHUNK, device=matrix.device)
-        inverse = (places[:, None] == places).to(matrix.dtype)
+        indices = torch.arange(DELTA_CHUNK, device=matrix.device)
+        inverse = (indices[:, None] == indices).to(matrix.dtype)
         for level in range(DELTA_CHUNK.bit_length() - 1):
-            block = places >> level
-            joining = (block[:, None] == block + 1) & (block % 2 == 0)
-            inverse = inverse - inverse @ (matrix * joining) @ inverse
+            block = indices >> level
+            merge_mask = (block[:, None] == block + 1) & (block % 2 == 0)
+            inverse = inverse - inverse @ (matrix * merge_mask) @ inverse
         ctx.save_for_backward(inverse)
         return inverse
 
     @staticmethod
     @once_differentiable
-    def backward(ctx: Any, outer: Tensor) -> Tensor:
+    def backward(ctx: Any, grad_output: Tensor) -> Tensor:
         inverse: Tensor = ctx.saved_tensors[0]
-        return -(inverse.mT @ outer @ inverse.mT).tril(-1)
+        return -(inverse.mT @ grad_output @ inverse.mT).tril(-1)
 
 
 def _chunks(x: Tensor) -> Tensor:
-    """[rows, heads, chunks, tokens of a chunk, width], with zeros after the last token."""
+    """Pad the tokens with zeros and reshape to [rows, heads, chunks, tokens per chunk, width]."""
     return torch.unflatten(functional.pad(x, (0, 0, 0, -x.shape[2] % DELTA_CHUNK)), 2, (-1, DELTA_CHUNK))
 
 
-def _kept(logarithm: Tensor, reaches: Tensor) -> Tensor:
-    """The share of the state that is left after a decay, and nothing across the start of a sequence."""
-    return logarithm.masked_fill(~reaches, -torch.inf).exp()
+def _decay_factor(log_decay: Tensor, reaches: Tensor) -> Tensor:
+    """Convert log decays to factors, which are zero where `reaches` is False, as across sequence boundaries."""
+    return log_decay.masked_fill(~reaches, -torch.inf).exp()

@@ -19,16 +19,16 @@ if sys.platform == "win32":
 else:
     SIGNAL = signal.SIGURG
 REASON = "the worker's owner paused it"
-LONG_STEP_S = 0.2  # from which the backward pass is watched too; hooks would slow down shorter ones
+LONG_STEP_S = 0.2  # longer steps are also checked during the backward pass; hooks would slow shorter ones
 HOOKS_MIN = 128  # a larger backward pass is checked at even intervals, since each hook costs as much as a launch
 
 
 class Interrupted(Exception):
-    """The step was dropped."""
+    """Raised inside a step to discard it."""
 
 
 class Interruption:
-    """Of this process. `due` is true while a step that may be dropped should be."""
+    """The process-wide interrupt state. `due` is True if an interrupt was requested and the current step allows it."""
 
     def __init__(self) -> None:
         self.requested = self.due = self._allowed = False
@@ -40,38 +40,41 @@ class Interruption:
         return self._allowed
 
     def listen(self) -> None:
-        """Call it in the main thread."""
+        """Install the signal handler. This must be called from the main thread."""
         signal.signal(SIGNAL, self.request)
 
     def request(self, *_: object) -> None:
-        self.requested, self.due = True, self._allowed
+        self.requested = True
+        self.due = self._allowed
 
     @contextmanager
     def allowed(self, allowed: bool = True) -> Iterator[None]:
-        """Around one step, which may then raise Interrupted."""
-        began_s = time.monotonic()
+        """Mark the enclosed step as interruptible, so that it may raise Interrupted."""
+        start_s = time.monotonic()
         self._allowed = allowed
         self.due = allowed and self.requested
         try:
             yield
         finally:
             self.due = self._allowed = False
-            self._step_s = max(time.monotonic() - began_s, 0.99 * self._step_s)  # batches differ in size
+            self._step_s = max(time.monotonic() - start_s, 0.99 * self._step_s)  # batches differ in size
 
     @contextmanager
     def watching_backward(self, root: Any) -> Iterator[None]:
-        """Around the backward pass from this autograd node. That is a single call into torch, so hooks check between
-        its operations; they change no number. Python handles signals in the main thread only, so the pass runs in the
-        caller's thread and not in the one that autograd keeps for a GPU."""
+        """Make the backward pass from the autograd node `root` interruptible.
+
+        That pass is a single call into torch, so hooks check between its operations, without affecting results. Python
+        handles signals only in the main thread, so the pass runs there instead of in autograd's GPU thread.
+        """
         import torch  # the node's own process needs this module and never imports torch
 
         pending = [root] if self._allowed and self._step_s >= LONG_STEP_S else []
-        seen = dict[Any, None]()
+        nodes = dict[Any, None]()
         while pending:
-            if (node := pending.pop()) is not None and node not in seen:
-                seen[node] = None
-                pending += [following for following, _ in node.next_functions]
-        for node in list(seen)[:: max(1, len(seen) // HOOKS_MIN)]:
+            if (node := pending.pop()) is not None and node not in nodes:
+                nodes[node] = None
+                pending += [next_node for next_node, _ in node.next_functions]
+        for node in list(nodes)[:: max(1, len(nodes) // HOOKS_MIN)]:
             node.register_prehook(self._check)
         with torch.autograd.set_multithreading_enabled(False):
             yield

@@ -33,7 +33,7 @@ class UploadedBatch(dict[str, Tensor]):
 
 
 def target_nodes(document: ProgramDocument, graph: Graph, flow: Dataflow) -> dict[int, list[int]]:
-    """Maps the index of each loss node to those of the nodes that compute its target from the batch.
+    """Map the index of each loss node to those of the nodes that compute its target from the batch.
 
     A loss is left out, and then computes all tokens, unless the host is certain to find the GPU's target.
     """
@@ -45,7 +45,7 @@ def target_nodes(document: ProgramDocument, graph: Graph, flow: Dataflow) -> dic
 
 
 def capacity_for(target: Tensor, batch_shapes: int) -> int:
-    """Returns how many tokens the loss computes for this target on the host, in a job with so many batch shapes."""
+    """Return how many tokens the loss computes for a host-side `target`, in a job with `batch_shapes` shapes."""
     capacities = max(1, min(_CAPACITIES_PER_SHAPE_MAX, _CAPACITIES_PER_JOB_MAX // batch_shapes))
     spacing = _TOKEN_MULTIPLE * math.ceil(len(target) / capacities / _TOKEN_MULTIPLE)
     labels = max(1, int((target != IGNORED).sum()))
@@ -53,13 +53,13 @@ def capacity_for(target: Tensor, batch_shapes: int) -> int:
 
 
 def _may_overwrite_labels(graph: Graph) -> bool:
-    """Checks types and not aliases, since an operator such as `einsum` can return a view without saying so."""
+    """Return whether the graph modifies any int64 tensor. Alias analysis would miss views such as `einsum`'s."""
     writes = (node for node in graph.nodes if is_write(node) or family_of(node) == "write")
     return any(form.dtype == "int64" for node in writes for form in result_forms(node))
 
 
 def _sources(target: int, document: ProgramDocument, graph: Graph, flow: Dataflow) -> list[int] | None:
-    """Returns the nodes that lead to a value in their order, or None unless they only rearrange the batch."""
+    """Return the sorted nodes that compute `target`, or None unless they only rearrange the batch."""
     indices = set[int]()
     pending = [target]
     while pending:

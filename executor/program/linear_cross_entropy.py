@@ -33,14 +33,15 @@ def linear_cross_entropy(
     per_token: bool = False,
     capacity: int | None = None,
 ) -> Tensor:
-    """The float32 sum of the cross entropies of all tokens whose target is not IGNORED. With `per_token`, the terms of
-    that sum, and 0 for the other tokens.
+    """Return the float32 sum of the cross entropies of all tokens whose target is not IGNORED.
+
+    With `per_token`, return each token's loss instead, which is 0 for ignored tokens.
 
     The logits are `scale` times the sum of each `input @ weight.T`, and then `softcap * tanh(logits / softcap)`. The
-    products are in the type of the inputs. A target that is no class makes the sum NaN.
+    products are in the type of the inputs. An out-of-range target makes the sum NaN.
 
-    With a `capacity`, which must be at least the number of labelled tokens, only so many tokens are computed. It is
-    no argument of the operator in a graph: a node derives it from the batch, in `labelled_tokens.py`.
+    With a `capacity`, which must be at least the number of labelled tokens, only that many are computed. It is
+    not an argument of the operator in a graph: a node derives it from the batch, in `labelled_tokens.py`.
     """
     if capacity is not None and capacity < len(target):
         compact, expand = _compaction(target, capacity)
@@ -50,17 +51,17 @@ def linear_cross_entropy(
         loss = linear_cross_entropy(rows, weights, labels, scale=scale, softcap=softcap, per_token=per_token)
         return gather.apply(loss, expand, compact) if per_token else loss
     operands = *inputs, *weights
-    wanted = [torch.is_grad_enabled() and one.requires_grad for one in operands]
+    needs_grad = [torch.is_grad_enabled() and tensor.requires_grad for tensor in operands]
     function: Any = _PerToken if per_token else _Summed
-    total: Tensor = function.apply(target, scale, softcap, wanted, *operands)
+    total: Tensor = function.apply(target, scale, softcap, needs_grad, *operands)
     return total
 
 
 def shapes_only(
     inputs: Sequence[Tensor], weights: Sequence[Tensor], target: Tensor, per_token: bool = False, **_: Any
 ) -> Tensor:
-    """For fake tensors: a result of the right form that depends on the same operands."""
-    total = torch.stack([one.sum(dtype=torch.float32) for one in (*inputs, *weights)]).sum()
+    """Return a result with the right shape, dtype and dependencies, for tracing with fake tensors."""
+    total = torch.stack([tensor.sum(dtype=torch.float32) for tensor in (*inputs, *weights)]).sum()
     return total.repeat(len(target)) if per_token else total
 
 
@@ -77,7 +78,7 @@ class _RowSelection:
 
 
 def _compaction(target: Tensor, capacity: int) -> tuple[_RowSelection, _RowSelection]:
-    """Returns the selection that moves the labelled tokens into `capacity` rows, and the one that moves them back."""
+    """Return the selection that moves the labelled tokens into `capacity` rows, and the one that moves them back."""
     has_label = target != IGNORED
     labels_so_far = has_label.cumsum(0)
     positions = torch.searchsorted(labels_so_far, torch.arange(1, capacity + 1, device=target.device))
@@ -103,67 +104,73 @@ class _Gather(torch.autograd.Function):
 class _Summed(torch.autograd.Function):
     @staticmethod
     def forward(
-        ctx: Any, target: Tensor, scale: float | None, softcap: float | None, wanted: list[bool], *operands: Tensor
+        ctx: Any, target: Tensor, scale: float | None, softcap: float | None, needs_grad: list[bool], *operands: Tensor
     ) -> Tensor:
-        gradients = _zeros(operands, wanted)
+        gradients = _zeros(operands, needs_grad)
         head = _Head(operands, gradients, scale or 1.0, softcap)
         total = torch.zeros((), dtype=torch.float32, device=target.device)
         for tokens in _chunks(target, head.chunk_tokens):
             total = total + head.losses(tokens, target[tokens]).sum()
         ctx.save_for_backward(*gradients)
-        ctx.types = [one.dtype for one in operands]
+        ctx.types = [tensor.dtype for tensor in operands]
         return total
 
     @staticmethod
     @once_differentiable
-    def backward(ctx: Any, outer: Tensor) -> tuple[Tensor | None, ...]:
+    def backward(ctx: Any, grad_output: Tensor) -> tuple[Tensor | None, ...]:
         pairs = zip(ctx.saved_tensors, ctx.types, strict=True)
-        return None, None, None, None, *(None if one is None else (one * outer).to(dtype) for one, dtype in pairs)
+        return (
+            None,
+            None,
+            None,
+            None,
+            *(None if tensor is None else (tensor * grad_output).to(dtype) for tensor, dtype in pairs),
+        )
 
 
 class _PerToken(torch.autograd.Function):
     @staticmethod
     def forward(
-        ctx: Any, target: Tensor, scale: float | None, softcap: float | None, wanted: list[bool], *operands: Tensor
+        ctx: Any, target: Tensor, scale: float | None, softcap: float | None, needs_grad: list[bool], *operands: Tensor
     ) -> Tensor:
         terms = len(operands) // 2
-        gradients = _zeros(operands, [*wanted[:terms], *[False] * terms])
+        gradients = _zeros(operands, [*needs_grad[:terms], *[False] * terms])
         head = _Head(operands, gradients, scale or 1.0, softcap)
         losses = torch.zeros(target.shape, dtype=torch.float32, device=target.device)
         for tokens in _chunks(target, head.chunk_tokens):
             losses[tokens] = head.losses(tokens, target[tokens])
-        ctx.save_for_backward(*gradients[:terms], *((target, *operands) if any(wanted[terms:]) else ()))
-        ctx.types = [one.dtype for one in operands]
-        ctx.wanted = wanted
+        ctx.save_for_backward(*gradients[:terms], *((target, *operands) if any(needs_grad[terms:]) else ()))
+        ctx.types = [tensor.dtype for tensor in operands]
+        ctx.needs_grad = needs_grad
         ctx.logits = (scale or 1.0, softcap)
         return losses
 
     @staticmethod
     @once_differentiable
-    def backward(ctx: Any, outer: Tensor) -> tuple[Tensor | None, ...]:
+    def backward(ctx: Any, grad_output: Tensor) -> tuple[Tensor | None, ...]:
         terms = len(ctx.types) // 2
         saved = ctx.saved_tensors
         gradients: list[Tensor | None] = [None for _ in ctx.types]
         if saved[terms:]:
             target, *operands = saved[terms:]
-            gradients = _zeros(operands, [*[False] * terms, *ctx.wanted[terms:]])
+            gradients = _zeros(operands, [*[False] * terms, *ctx.needs_grad[terms:]])
             head = _Head(operands, gradients, *ctx.logits)
             for tokens in _chunks(target, head.chunk_tokens):
-                head.losses(tokens, target[tokens], outer[tokens])
-        gradients[:terms] = [None if one is None else one * outer[:, None] for one in saved[:terms]]
+                head.losses(tokens, target[tokens], grad_output[tokens])
+        gradients[:terms] = [None if tensor is None else tensor * grad_output[:, None] for tensor in saved[:terms]]
         pairs = zip(gradients, ctx.types, strict=True)
-        return None, None, None, None, *(None if one is None else one.to(dtype) for one, dtype in pairs)
+        return None, None, None, None, *(None if tensor is None else tensor.to(dtype) for tensor, dtype in pairs)
 
 
-def _zeros(operands: Sequence[Tensor], wanted: Sequence[bool]) -> list[Tensor | None]:
+def _zeros(operands: Sequence[Tensor], needs_grad: Sequence[bool]) -> list[Tensor | None]:
     return [
-        torch.zeros(one.shape, dtype=torch.float32, device=one.device) if needed else None
-        for one, needed in zip(operands, wanted, strict=True)
+        torch.zeros(tensor.shape, dtype=torch.float32, device=tensor.device) if is_needed else None
+        for tensor, is_needed in zip(operands, needs_grad, strict=True)
     ]
 
 
 def _chunks(target: Tensor, size: int) -> Sequence[slice | Tensor]:
-    """The tokens of each chunk. A CPU skips those without a target; a GPU needs a `capacity` for that."""
+    """Split the tokens into chunks. A CPU skips unlabelled tokens here, while a GPU needs a `capacity` for that."""
     if target.device.type != "cpu":
         return [slice(first, first + size) for first in range(0, len(target), size)]
     labelled = (target != IGNORED).nonzero()[:, 0]
@@ -180,7 +187,7 @@ class _Head:
         self._inputs = operands[:terms]
         self._weights = operands[terms:]
         self._gradients = list(zip(gradients[:terms], gradients[terms:], strict=True))
-        self._differentiates = any(one is not None for one in gradients)
+        self._differentiates = any(tensor is not None for tensor in gradients)
         self._scale = scale
         self._softcap = softcap
         self._dtype = operands[0].dtype
@@ -188,29 +195,29 @@ class _Head:
         self._widens = self._dtype == torch.bfloat16 and not has_fast_bf16(device)
         classes = len(self._weights[0])
         self._classes = torch.arange(classes, device=device)
-        self.chunk_tokens, rows = loss_chunks(classes, sum(one.shape[1] for one in self._inputs))
+        self.chunk_tokens, rows = loss_chunks(classes, sum(tensor.shape[1] for tensor in self._inputs))
         self._slices = [slice(first, first + rows) for first in range(0, classes, rows)]
 
-    def losses(self, tokens: slice | Tensor, target: Tensor, outer: Tensor | None = None) -> Tensor:
-        """Of each of these tokens. `outer` is their gradient, if that is not 1."""
-        inputs = [one[tokens] for one in self._inputs]
+    def losses(self, tokens: slice | Tensor, target: Tensor, grad_output: Tensor | None = None) -> Tensor:
+        """Return each token's loss and accumulate the gradients, scaled by `grad_output` if it is given."""
+        inputs = [tensor[tokens] for tensor in self._inputs]
         logits = self._logits(inputs)
-        counted = target != IGNORED
+        has_label = target != IGNORED
         if self._softcap is not None:
             logits.mul_(self._scale / self._softcap).tanh_().mul_(self._softcap)
         elif self._scale != 1:
             logits.mul_(self._scale)
-        logarithms = logits.log_softmax(1)
+        log_probs = logits.log_softmax(1)
         slope = None if self._softcap is None else logits.div_(self._softcap).square_().neg_().add_(1)
         del logits
-        known = target.clamp(0, len(self._classes) - 1)
-        losses = torch.where(known == target, -logarithms.gather(1, known[:, None])[:, 0], math.nan)
+        valid_target = target.clamp(0, len(self._classes) - 1)
+        losses = torch.where(valid_target == target, -log_probs.gather(1, valid_target[:, None])[:, 0], math.nan)
         if self._differentiates:
-            # a comparison, since deterministic scattering on a GPU sorts
-            errors = logarithms.exp_().sub_((self._classes == target[:, None]).view(torch.uint8))
-            errors.mul_((counted * (self._scale if outer is None else self._scale * outer))[:, None])
-            self._add_gradients(errors if slope is None else errors.mul_(slope), inputs, tokens)
-        return torch.where(counted, losses, 0.0)
+            # Build the one-hot by comparison, because a deterministic scatter on a GPU needs a sort.
+            grad_logits = log_probs.exp_().sub_((self._classes == target[:, None]).view(torch.uint8))
+            grad_logits.mul_((has_label * (self._scale if grad_output is None else self._scale * grad_output))[:, None])
+            self._add_gradients(grad_logits if slope is None else grad_logits.mul_(slope), inputs, tokens)
+        return torch.where(has_label, losses, 0.0)
 
     def _logits(self, inputs: Sequence[Tensor]) -> Tensor:
         logits = torch.empty(len(inputs[0]), len(self._classes), dtype=torch.float32, device=self._classes.device)
@@ -220,17 +227,17 @@ class _Head:
                 logits[:, rows].add_(self._product(x, weight[rows].T))
         return logits
 
-    def _add_gradients(self, errors: Tensor, inputs: Sequence[Tensor], tokens: slice | Tensor) -> None:
-        """`errors` is the gradient of the logits."""
-        for x, weight, (of_input, of_weight) in zip(inputs, self._weights, self._gradients, strict=True):
-            if of_input is not None:
+    def _add_gradients(self, grad_logits: Tensor, inputs: Sequence[Tensor], tokens: slice | Tensor) -> None:
+        """Accumulate the gradients of inputs and weights from the gradient of the logits."""
+        for x, weight, (grad_input, grad_weight) in zip(inputs, self._weights, self._gradients, strict=True):
+            if grad_input is not None:
                 total = torch.zeros_like(x, dtype=torch.float32)
                 for rows in self._slices:
-                    total.add_(self._product(errors[:, rows], weight[rows]))
-                of_input[tokens] = total
-            if of_weight is not None:
+                    total.add_(self._product(grad_logits[:, rows], weight[rows]))
+                grad_input[tokens] = total
+            if grad_weight is not None:
                 for rows in self._slices:
-                    of_weight[rows].add_(self._product(errors[:, rows].T, x))
+                    grad_weight[rows].add_(self._product(grad_logits[:, rows].T, x))
 
     def _product(self, left: Tensor, right: Tensor) -> Tensor:
         left = left.to(self._dtype)

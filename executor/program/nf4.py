@@ -36,10 +36,10 @@ class Nf4Weight:
     codes: Tensor  # uint8, two numbers in a byte, the first in the high bits
     scales: Tensor  # float32
     shape: torch.Size
-    dtype: torch.dtype  # that the graph computes with
+    dtype: torch.dtype  # the dtype after dequantization
 
     def dequantize(self) -> Tensor:
-        """Returns its numbers in `dtype`, with the same bits on every machine."""
+        """Return the values in `dtype`. The result is bitwise identical on every machine."""
         kernels = kernels_for(self.codes.device)
         if kernels is not None and self.dtype in NF4_KERNEL_TYPES:
             blocks = kernels.dequantize_nf4(self.codes, self.scales, LEVELS, self.dtype)
@@ -48,42 +48,43 @@ class Nf4Weight:
         return blocks.view(-1)[: math.prod(self.shape)].view(self.shape)
 
     def _dequantize_with_torch(self) -> Tensor:
-        """Uses only operators that write to a given tensor, which a juror's perturbation leaves alone."""
+        """Dequantize using only `out=` operators, which a juror's perturbation does not affect."""
         device = self.codes.device
         blocks = len(self.codes)
         step = min(blocks, (_CPU_PIECE if device.type == "cpu" else NF4_PIECE) // NF4_BLOCK)
-        whole = torch.empty(blocks, NF4_BLOCK, dtype=self.dtype, device=device)
+        output = torch.empty(blocks, NF4_BLOCK, dtype=self.dtype, device=device)
         scratch = torch.empty(step * NF4_BLOCK // 2, dtype=torch.int64, device=device)
         for codes, scales, piece in zip(
-            *(torch.split(one, step) for one in (self.codes, self.scales, whole)), strict=True
+            *(torch.split(tensor, step) for tensor in (self.codes, self.scales, output)), strict=True
         ):
             pairs = torch.index_select(_level_pairs(device), 0, codes.view(-1).int(), out=scratch[: codes.numel()])
             torch.mul(pairs.view(torch.float32).view(piece.shape), scales, out=piece)
-        return whole
+        return output
 
 
 def quantize(pieces: Iterable[Tensor], shape: torch.Size, dtype: torch.dtype, device: torch.device) -> Nf4Weight:
-    """The tensor whose numbers come in flat `pieces`, each but the last a whole number of blocks."""
+    """Quantize a tensor from flat `pieces`. Each piece but the last must consist of whole blocks."""
     blocks = -(-math.prod(shape) // NF4_BLOCK)
     first = 0
     codes = torch.empty(blocks, NF4_BLOCK // 2, dtype=torch.uint8, device=device)
     scales = torch.empty(blocks, 1, device=device)
     levels = torch.tensor(LEVELS)
     borders = ((levels[1:] + levels[:-1]) / 2).to(device)
-    _level_pairs(device)  # now, since a step must not copy from the host
-    kernels_for(device)  # nor wait for their self-test
+    _level_pairs(device)  # upload the table now, because a step must not copy from the host
+    kernels_for(device)  # run the kernels' self-test now, so that no step waits for it
     for piece in pieces:
-        numbers = piece.to(device).to(dtype).float()
-        numbers = torch.nn.functional.pad(numbers, (0, -len(numbers) % NF4_BLOCK)).view(-1, NF4_BLOCK)
-        rows = slice(first, first := first + len(numbers))
-        scales[rows] = numbers.abs().amax(1, keepdim=True)
-        nearest = torch.bucketize(numbers * scales[rows].clamp(min=_SCALE_MIN).reciprocal(), borders, out_int32=True)
+        values = piece.to(device).to(dtype).float()
+        values = torch.nn.functional.pad(values, (0, -len(values) % NF4_BLOCK)).view(-1, NF4_BLOCK)
+        rows = slice(first, first + len(values))
+        first = rows.stop
+        scales[rows] = values.abs().amax(1, keepdim=True)
+        nearest = torch.bucketize(values * scales[rows].clamp(min=_SCALE_MIN).reciprocal(), borders, out_int32=True)
         codes[rows] = nearest[:, ::2] * 16 + nearest[:, 1::2]
     return Nf4Weight(codes, scales, shape, dtype)
 
 
 @cache
 def _level_pairs(device: torch.device) -> Tensor:
-    """For each byte its two float32 levels, as one int64 so that a lookup moves both."""
+    """Return a table from each code byte to its two float32 levels, packed as one int64 for a single lookup."""
     levels = torch.tensor(LEVELS)
     return torch.cartesian_prod(levels, levels).view(torch.int64).view(-1).to(device)

@@ -1,4 +1,4 @@
-"""From the name of an operation to its function, which is ATen's or that of a fused operator (`fused.py`).
+"""Resolves operator names to ATen functions or to our fused operators (see `fused.py`).
 
 Importing this defines the fused ones as `torch.ops.cyxnode.*`. Capture records such a call as one operation, whereas
 autograd and a juror's noise see the ATen operations within it.
@@ -22,7 +22,7 @@ _FUSED: dict[str, Function] = {}
 
 
 def function_of(name: str) -> Function:
-    """What a node calls for an operation of `operations.tsv`."""
+    """Return the function that implements an operator from `operations.tsv`."""
     if name in _FUSED:
         return _FUSED[name]
     packet, _, overload = name.partition(".")
@@ -31,16 +31,16 @@ def function_of(name: str) -> Function:
 
 
 def _define(function: Function, shapes_only: Function, schema: str) -> Function:
-    def call(*args: Any, **named: Any) -> Any:
-        fake = any(isinstance(one, FakeTensor) for one in tree_leaves(args))
-        return (shapes_only if fake else function)(*args, **named)
+    def call(*args: Any, **kwargs: Any) -> Any:
+        fake = any(isinstance(argument, FakeTensor) for argument in tree_leaves(args))
+        return (shapes_only if fake else function)(*args, **kwargs)
 
     name = function.__name__
     _LIBRARY.define(name + schema)  # type: ignore[no-untyped-call]
     _LIBRARY.impl(name, call, "CompositeImplicitAutograd")  # type: ignore[no-untyped-call]
     _FUSED[f"cyxnode::{name}.default"] = function
-    captured: Function = getattr(torch.ops.cyxnode, name).default
-    return captured
+    overload: Function = getattr(torch.ops.cyxnode, name).default
+    return overload
 
 
 fused_linear_cross_entropy = _define(

@@ -1,6 +1,7 @@
-"""A program as its author thinks of it: a row of layers, as far as the names of tensors tell. Nodes do not need it.
+"""Summarizes a captured graph as a list of layers, for display to the buyer.
 
-An operation belongs to the module whose weights it reads; one without weights, to the one before it.
+Layers are inferred from tensor names. An operation belongs to the module whose weights it reads, or to the previous
+module if it reads none.
 """
 
 from __future__ import annotations
@@ -15,75 +16,79 @@ from .operations import operations, references
 
 INPUT = "(input)"
 LOSS = "(loss)"
-_UNSEEN = ("view", "write")
+_HIDDEN_FAMILIES = ("view", "write")
 
 
 @dataclass(frozen=True, slots=True)
 class Layer:
-    """Operations of one module, one after the other."""
+    """Consecutive operations that belong to one module."""
 
-    name: str  # its path in the model
-    operations: tuple[str, ...]  # what it computes, without what only looks at tensors in another way
-    shape: tuple[int, ...]  # of what it gives for one batch
-    trained: int  # numbers that are trained, each counted where it is first used
-    cost: int  # multiplications and additions of one batch, there and not back
-    sources: tuple[int, ...]  # earlier layers whose results it reads, by their places
+    name: str  # the module's path in the model
+    operations: tuple[str, ...]  # operator names, without views and writes
+    shape: tuple[int, ...]  # output shape for one batch
+    trained: int  # trainable parameters, each counted at its first use
+    cost: int  # forward FLOPs for one batch
+    sources: tuple[int, ...]  # indices of the layers whose outputs this one reads
 
 
-def outline(document: ProgramDocument, whole: CheckedGraph, most: int) -> list[Layer]:
-    """The layers of one pass. Inner modules are taken together as long as there are more than `most`."""
-    paths = _paths(document, whole)
+def outline(document: ProgramDocument, checked: CheckedGraph, max_layers: int) -> list[Layer]:
+    """Return a graph's layers, merging submodules while there are more than `max_layers`."""
+    paths = _paths(document, checked)
     for depth in range(max(path.count(".") for path in paths) + 1, 0, -1):
-        cut = [".".join(path.split(".")[:depth]) for path in paths]
-        if 1 + sum(one != other for one, other in pairwise(cut)) <= most:
+        prefixes = [".".join(path.split(".")[:depth]) for path in paths]
+        if 1 + sum(previous != current for previous, current in pairwise(prefixes)) <= max_layers:
             break
-    return _layers(document, whole, cut)
+    return _layers(document, checked, prefixes)
 
 
-def _paths(document: ProgramDocument, whole: CheckedGraph) -> list[str]:
-    """The module of each operation."""
-    found = []
+def _paths(document: ProgramDocument, checked: CheckedGraph) -> list[str]:
+    """Return the module path of each node."""
+    paths = []
     path = INPUT
-    for node in whole.graph.nodes:
-        read = [document.tensors[slot].name for slot in _read(node) if slot < len(document.tensors)]
-        if read:
-            path = read[0].rpartition(".")[0] or read[0]
+    for node in checked.graph.nodes:
+        names = [document.tensors[slot].name for slot in _operands(node) if slot < len(document.tensors)]
+        if names:
+            path = names[0].rpartition(".")[0] or names[0]
         elif operations()[node.operation].family == "loss":
             path = LOSS
-        found.append(path)
-    return found
+        paths.append(path)
+    return paths
 
 
-def _layers(document: ProgramDocument, whole: CheckedGraph, paths: list[str]) -> list[Layer]:
+def _layers(document: ProgramDocument, checked: CheckedGraph, paths: list[str]) -> list[Layer]:
     layers = list[Layer]()
-    held = len(document.tensors)
-    made: dict[int, int] = {}
-    counted = set[int]()
+    tensor_count = len(document.tensors)
+    layer_by_slot: dict[int, int] = {}
+    counted_slots = set[int]()
     first = 0
     for end in range(1, len(paths) + 1):
         if end < len(paths) and paths[end] == paths[first]:
             continue
-        nodes = whole.graph.nodes[first:end]
-        slots = held + len(whole.graph.inputs) + first
-        read = {slot for node in nodes for slot in _read(node)}
-        trained = {slot for slot in read if slot < held and document.tensors[slot].kind == "trained"} - counted
-        counted |= trained
+        nodes = checked.graph.nodes[first:end]
+        first_slot = tensor_count + len(checked.graph.inputs) + first
+        input_slots = {slot for node in nodes for slot in _operands(node)}
+        trainable_slots = {
+            slot for slot in input_slots if slot < tensor_count and document.tensors[slot].kind == "trained"
+        } - counted_slots
+        counted_slots |= trainable_slots
         layers.append(
             Layer(
                 name=paths[first],
-                operations=tuple(_name(node) for node in nodes if operations()[node.operation].family not in _UNSEEN),
-                shape=next((one.result.shape for one in reversed(nodes) if isinstance(one.result, TensorSpec)), ()),
-                trained=sum(math.prod(document.tensors[slot].shape) for slot in trained),
-                cost=sum(whole.costs[first:end]),
-                sources=tuple(sorted({made[slot] for slot in read if slot in made})),
+                operations=tuple(
+                    _name(node) for node in nodes if operations()[node.operation].family not in _HIDDEN_FAMILIES
+                ),
+                shape=next((node.result.shape for node in reversed(nodes) if isinstance(node.result, TensorSpec)), ()),
+                trained=sum(math.prod(document.tensors[slot].shape) for slot in trainable_slots),
+                cost=sum(checked.costs[first:end]),
+                sources=tuple(sorted({layer_by_slot[slot] for slot in input_slots if slot in layer_by_slot})),
             )
         )
-        made |= {slots + place: len(layers) - 1 for place in range(len(nodes))}
+        layer_by_slot |= {first_slot + offset: len(layers) - 1 for offset in range(len(nodes))}
         first = end
     return layers
 
 
-def _read(node: GraphNode) -> list[int]:
+def _operands(node: GraphNode) -> list[int]:
     return references([node.args, *node.named.values()])
 
 

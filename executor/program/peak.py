@@ -1,4 +1,4 @@
-"""The peak memory of a graph's activations, and how much of it to recompute to stay within a budget."""
+"""Estimates a graph's peak activation memory, and plans activation checkpointing to fit a budget."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ import numpy as np
 from .activations import Activations
 from .document import Graph, ProgramDocument
 
-_SEGMENT_COUNTS = tuple(1.5**power for power in range(1, 16))  # that are tried, roughly
-_PARTIAL_STEPS = 8  # in which the recomputed share of a graph grows
+_SEGMENT_COUNTS = tuple(1.5**power for power in range(1, 16))  # approximate segment counts to try
+_PARTIAL_STEPS = 8  # the recomputed fraction of a graph grows in this many increments
 
 Groups = tuple[tuple[range, ...], ...]
 
@@ -27,12 +27,12 @@ class RecomputePlan:
     """
 
     groups: Groups
-    peak_bytes: int  # of a forward and a backward pass, without the gradients of the weights
+    peak_bytes: int  # peak over both passes, excluding the weights' gradients
 
 
 @dataclass(frozen=True, slots=True)
 class ActivationBudget:
-    """The memory that the training passes of one model may take. `stored` and `perturbed`: see `Activations`."""
+    """The activation memory limit for one model's training graphs. See `Activations` for `stored` and `perturbed`."""
 
     document: ProgramDocument
     stored: Collection[str]
@@ -40,87 +40,94 @@ class ActivationBudget:
     perturbed: bool = True
 
     def plan(self, graph: Graph) -> RecomputePlan:
-        """The plan that recomputes least among those that fit; if none does, the one with the lowest peak."""
+        """Return the fastest plan that fits the limit, or the one with the lowest peak if none fits."""
         memory = Activations(self.document, graph, self.stored, training=True, perturbed=self.perturbed)
-        tried = []
+        candidates = []
         for plan in recompute_plans(memory):
             if plan.peak_bytes <= self.limit_bytes:
                 return plan
-            tried.append(plan)
-        return min(tried, key=lambda plan: plan.peak_bytes)
+            candidates.append(plan)
+        return min(candidates, key=lambda plan: plan.peak_bytes)
 
 
 def peak_bytes(document: ProgramDocument, graph: Graph, stored: Collection[str] = ()) -> int:
-    """Of a pass without gradients. `stored`: see `Activations`."""
+    """Return the peak activation memory of a pass without gradients. See `Activations` for `stored`."""
     memory = Activations(document, graph, stored, training=False)
     return int((memory.unsaved + memory.scratch).max(initial=0))
 
 
 def recompute_plans(memory: Activations) -> Iterator[RecomputePlan]:
-    """From the quickest to the slowest."""
-    yield _planned(memory, ())
+    """Yield candidate plans, from the fastest to the slowest."""
+    yield _make_plan(memory, ())
     total = int(memory.saved[-1]) if memory.length else 0
     if not total:
         return
-    whole = range(memory.length)
-    options = {total / count: _segments(memory, whole, total / count) for count in _SEGMENT_COUNTS}
-    size = min(options, key=lambda one: _planned(memory, _ungrouped(options[one][:-1])).peak_bytes)
+    all_nodes = range(memory.length)
+    options = {total / count: _segments(memory, all_nodes, total / count) for count in _SEGMENT_COUNTS}
+    size = min(options, key=lambda option: _make_plan(memory, _ungrouped(options[option][:-1])).peak_bytes)
     segments = options[size]
     for step in range(1, _PARTIAL_STEPS + 1):
-        yield _planned(memory, _ungrouped(segments[: (len(segments) - 1) * step // _PARTIAL_STEPS]))
-    starts = [one.start for one in segments[:: max(2, math.isqrt(len(segments)))]]
-    for share in (1, 2, 4):
-        *groups, last = (_segments(memory, range(*ends), size / share) for ends in pairwise([*starts, memory.length]))
-        yield _planned(memory, (*map(tuple, groups), *_ungrouped(last[:-1])))
+        yield _make_plan(memory, _ungrouped(segments[: (len(segments) - 1) * step // _PARTIAL_STEPS]))
+    starts = [segment.start for segment in segments[:: max(2, math.isqrt(len(segments)))]]
+    for divisor in (1, 2, 4):
+        *groups, last = (_segments(memory, range(*ends), size / divisor) for ends in pairwise([*starts, memory.length]))
+        yield _make_plan(memory, (*map(tuple, groups), *_ungrouped(last[:-1])))
 
 
 def _ungrouped(segments: list[range]) -> Groups:
-    return tuple((one,) for one in segments)
+    return tuple((segment,) for segment in segments)
 
 
-def _segments(memory: Activations, places: range, saved_bytes: float) -> list[range]:
-    """Segments that each save a third of `saved_bytes` to all of it where they can, cut where least is alive."""
-    cuts = places.start + 1 + np.flatnonzero(memory.can_cut[places.start + 1 : places.stop])
+def _segments(memory: Activations, nodes: range, saved_bytes: float) -> list[range]:
+    """Split nodes into segments that save between a third and all of `saved_bytes`, cutting where least is alive."""
+    cuts = nodes.start + 1 + np.flatnonzero(memory.can_cut[nodes.start + 1 : nodes.stop])
     saved_before = memory.saved[cuts - 1]
-    starts = [places.start]
-    while memory.saved[places.stop - 1] - (begun := _saved_before(memory, starts[-1])) > saved_bytes:
-        low, high = np.searchsorted(saved_before, [begun + saved_bytes / 3, begun + saved_bytes], "right")
+    starts = [nodes.start]
+    while memory.saved[nodes.stop - 1] - _saved_before(memory, starts[-1]) > saved_bytes:
+        base_bytes = _saved_before(memory, starts[-1])
+        low, high = np.searchsorted(saved_before, [base_bytes + saved_bytes / 3, base_bytes + saved_bytes], "right")
         if low == len(cuts):
             break
         high = max(high, np.searchsorted(saved_before, saved_before[low], "right"))
         candidates = cuts[low:high][::-1]
         starts.append(int(candidates[memory.crossing[candidates].argmin()]))
-    return [range(*ends) for ends in pairwise([*starts, places.stop])]
+    return [range(*ends) for ends in pairwise([*starts, nodes.stop])]
 
 
-def _saved_before(memory: Activations, place: int) -> int:
-    return int(memory.saved[place - 1]) if place else 0
+def _saved_before(memory: Activations, index: int) -> int:
+    return int(memory.saved[index - 1]) if index else 0
 
 
-def _planned(memory: Activations, groups: Groups) -> RecomputePlan:
-    every = *groups, (range(groups[-1][-1].stop if groups else 0, memory.length),)
-    starts = [group[0].start for group in every]
+def _make_plan(memory: Activations, groups: Groups) -> RecomputePlan:
+    all_groups = *groups, (range(groups[-1][-1].stop if groups else 0, memory.length),)
+    starts = [group[0].start for group in all_groups]
     peak = 0
-    kept = _kept_bytes(memory, starts)
-    for at, group in enumerate(every):
-        own = kept[at : at + 1]
+    kept_bytes = _kept_bytes(memory, starts)
+    for index, group in enumerate(all_groups):
+        group_bytes = kept_bytes[index : index + 1]
         if len(group) > 1:
-            own = _kept_bytes(memory, starts[:at] + [one.start for one in group])[at:]
-        peak = max(peak, *(int(before) + _segment_peak(memory, one) for before, one in zip(own, group, strict=True)))
+            group_bytes = _kept_bytes(memory, starts[:index] + [segment.start for segment in group])[index:]
+        peak = max(
+            peak,
+            *(
+                int(input_bytes) + _segment_peak(memory, segment)
+                for input_bytes, segment in zip(group_bytes, group, strict=True)
+            ),
+        )
     return RecomputePlan(groups, peak)
 
 
 def _kept_bytes(memory: Activations, cuts: list[int]) -> list[int]:
-    """For each cut, the size of the values that are alive across it or across an earlier one."""
+    """Return, for each cut, the size of the values that are alive across it or across an earlier cut."""
     first = np.searchsorted(cuts, memory.born, "right")
     crosses = np.array([*cuts, memory.length + 1])[first] <= memory.last_use
     return list(map(int, np.bincount(first[crosses], memory.sizes[crosses], len(cuts)).cumsum()))
 
 
-def _segment_peak(memory: Activations, places: range) -> int:
-    """While a segment is recomputed, the gradients of its results are waiting."""
-    part = slice(places.start, places.stop)
-    waiting = memory.gradients_crossing[places.stop] if places.stop < memory.length else 0
-    either_pass = np.maximum(memory.unsaved[part] + waiting, memory.gradients[part] + memory.temporaries[part])
-    alive = memory.saved[part] - _saved_before(memory, places.start) + either_pass + memory.scratch[part]
-    return int(alive.max(initial=0))
+def _segment_peak(memory: Activations, nodes: range) -> int:
+    """Return a segment's peak memory, including its outputs' gradients, which stay alive during recomputation."""
+    part = slice(nodes.start, nodes.stop)
+    pending_bytes = memory.gradients_crossing[nodes.stop] if nodes.stop < memory.length else 0
+    either_pass = np.maximum(memory.unsaved[part] + pending_bytes, memory.gradients[part] + memory.temporaries[part])
+    live_bytes = memory.saved[part] - _saved_before(memory, nodes.start) + either_pass + memory.scratch[part]
+    return int(live_bytes.max(initial=0))

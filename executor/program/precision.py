@@ -1,4 +1,4 @@
-"""Whether a checked program fits the precision of its order. No torch.
+"""Makes a validated graph conform to its order's precision, without importing torch.
 
 Jurors choose their rule by the order's precision. A float32 order that multiplied in bf16 would cost an honest worker
 its deposit, so every node widens such a training to float32, and refuses such predictions.
@@ -19,33 +19,37 @@ from .variants import HALF_TYPES, variant_graph
 
 
 def product_types(document: ProgramDocument) -> set[str]:
-    """The types in which its graphs multiply matrices."""
+    """Return the dtypes in which the document's graphs multiply matrices."""
     nodes = [node for graph in document.graphs for node in graph.nodes]
-    types: set[str] = {form.dtype for node in nodes if is_product(node) for form in result_forms(node)}
+    types: set[str] = {spec.dtype for node in nodes if is_product(node) for spec in result_forms(node)}
     for graph in document.graphs:
-        if fused := [node for node in graph.nodes if node.operation in FUSED]:  # a loss is float32 in any case
-            forms = [TensorSpec(one.dtype, one.shape) for one in document.tensors]
-            forms += [TensorSpec(one.dtype, one.shape) for one in graph.inputs]
-            known = [*forms, *(node.result for node in graph.nodes)]
-            types |= {FUSED[node.operation](node, known).product_type for node in fused}
+        # The fused loss always returns float32, so its result does not reveal the dtype of its products.
+        if fused := [node for node in graph.nodes if node.operation in FUSED]:
+            specs = [TensorSpec(tensor.dtype, tensor.shape) for tensor in document.tensors]
+            specs += [TensorSpec(tensor.dtype, tensor.shape) for tensor in graph.inputs]
+            all_specs = [*specs, *(node.result for node in graph.nodes)]
+            types |= {FUSED[node.operation](node, all_specs).product_type for node in fused}
     return types
 
 
 def program_in(program: Program, precision: Precision) -> Program:
-    """A training as nodes run it. In float32, frozen half-precision weights are widened for each use, and nothing is
-    rounded to 16 bits. Raises LocalError if it multiplies in a type that jurors of `precision` do not allow for."""
+    """Return a training program as nodes run it at `precision`.
+
+    In float32, frozen half-precision weights are upcast on each use and nothing is rounded to 16 bits. Raises
+    LocalError like `check_precision`.
+    """
     document = program.document
     if precision == "float32" and product_types(document).intersection(HALF_TYPES):
         graphs = {"training": program.training.graph, "evaluation": program.evaluation.graph}
         widened = {name: variant_graph(document.tensors, graph, "float32") for name, graph in graphs.items()}
-        others = tuple(variant_graph(document.tensors, one.graph, "float32") for one in program.other_shapes)
+        others = tuple(variant_graph(document.tensors, checked.graph, "float32") for checked in program.other_shapes)
         program = read_program(encode_document(replace(document, **widened, other_shapes=others or UNSET)))
     check_precision(program.document, precision)
     return program
 
 
 def check_precision(document: ProgramDocument, precision: Precision) -> None:
-    """Raises LocalError if the program multiplies in a type that jurors of `precision` do not allow for."""
+    """Raise LocalError if a graph multiplies in a dtype that cannot be verified at `precision`."""
     types = product_types(document)
     if "float16" in types:
         fix = 'call model.float(), or store frozen weights in bfloat16 and use precision="bf16"'

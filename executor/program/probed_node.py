@@ -1,4 +1,4 @@
-"""Chooses the node of a graph at which a juror's probe is taken (`protocol/probe.py`). No torch.
+"""Chooses the node of a graph at which a juror's probe is taken (`protocol/probe.py`), without importing torch.
 
 A graph has no layers. Here a layer is a node that combines an activation with trained weights, or with something that
 was computed from them alone, such as their cast to bf16.
@@ -16,59 +16,66 @@ _FLOATS = "float64", "float32", "bfloat16", "float16"
 
 
 def middle_trained_layer(tensors: Sequence[ModelTensor], graph: Graph) -> int | None:
-    """The index of a node whose output has a gradient. Layers that read only data are the last resort: their weight
-    gradient, which the worker shows, gives that of their output away."""
+    """Return the node index of the middle trainable layer, or None if there is none.
+
+    Layers that read only the data are a last resort, because their output gradient can be derived from the weight
+    gradient that the worker reveals.
+    """
     first = len(tensors) + len(graph.inputs)
     activations = _activations(tensors, graph)
-    differentiable = {slot for slot, held in enumerate(tensors) if held.kind == "trained"}
+    differentiable = {slot for slot, tensor in enumerate(tensors) if tensor.kind == "trained"}
     for slot, node in enumerate(graph.nodes, first):
-        passes = node.grad is not False and not node.operation.startswith("detach")
-        if passes and any(form.dtype in _FLOATS for form in result_forms(node)) and differentiable & {*operands(node)}:
+        passes_gradient = node.grad is not False and not node.operation.startswith("detach")
+        if (
+            passes_gradient
+            and any(spec.dtype in _FLOATS for spec in result_forms(node))
+            and differentiable & {*operands(node)}
+        ):
             differentiable.add(slot)
-    needed = _sources(graph, first, differentiable, "loss")
+    ancestors = _sources(graph, first, differentiable, "loss")
     weights = differentiable - activations
     layers = [
         (slot, node)
         for slot, node in _candidates(graph, first)
-        if slot in needed and slot in activations and not weights.isdisjoint(operands(node))
+        if slot in ancestors and slot in activations and not weights.isdisjoint(operands(node))
     ]
     hidden = differentiable & activations
-    deep = [slot for slot, node in layers if not hidden.isdisjoint(operands(node))]
-    return _middle(deep or [slot for slot, _ in layers], first)
+    hidden_layers = [slot for slot, node in layers if not hidden.isdisjoint(operands(node))]
+    return _middle(hidden_layers or [slot for slot, _ in layers], first)
 
 
 def middle_activation(tensors: Sequence[ModelTensor], graph: Graph, output: str) -> int | None:
-    """The index of the middle matrix product on the way from the inputs to `output`; without one, of any node."""
+    """Return the index of the middle matrix product between the inputs and `output`, or else of the middle node."""
     first = len(tensors) + len(graph.inputs)
-    needed = _sources(graph, first, _activations(tensors, graph), output)
-    nodes = [(slot, node) for slot, node in _candidates(graph, first) if slot in needed]
+    ancestors = _sources(graph, first, _activations(tensors, graph), output)
+    nodes = [(slot, node) for slot, node in _candidates(graph, first) if slot in ancestors]
     return _middle([slot for slot, node in nodes if is_product(node)] or [slot for slot, _ in nodes], first)
 
 
 def _activations(tensors: Sequence[ModelTensor], graph: Graph) -> set[int]:
-    """The values that depend on the batch."""
+    """Return the slots of the values that depend on the batch."""
     first = len(tensors) + len(graph.inputs)
-    found = set(range(len(tensors), first))
+    slots = set(range(len(tensors), first))
     for slot, node in enumerate(graph.nodes, first):
-        if not found.isdisjoint(operands(node)):
-            found.add(slot)
-    return found
+        if not slots.isdisjoint(operands(node)):
+            slots.add(slot)
+    return slots
 
 
-def _sources(graph: Graph, first: int, among: set[int], output: str) -> set[int]:
-    """The values `among` these that lead to an output."""
-    found = {graph.outputs[output]} & among
+def _sources(graph: Graph, first: int, candidates: set[int], output: str) -> set[int]:
+    """Return the slots in `candidates` on which `output` depends."""
+    slots = {graph.outputs[output]} & candidates
     for slot in reversed(range(first, first + len(graph.nodes))):
-        if slot in found:
-            found.update(among.intersection(operands(graph.nodes[slot - first])))
-    return found
+        if slot in slots:
+            slots.update(candidates.intersection(operands(graph.nodes[slot - first])))
+    return slots
 
 
 def _candidates(graph: Graph, first: int) -> Iterator[tuple[int, GraphNode]]:
-    """Nodes that give one new tensor of several real numbers, with the number of that value."""
+    """Yield the slot and node of each operation that allocates one non-scalar floating-point tensor."""
     for slot, node in enumerate(graph.nodes, first):
-        form = node.result
-        if form and form.dtype in _FLOATS and math.prod(form.shape) > 1 and not is_view(node) and not is_write(node):
+        spec = node.result
+        if spec and spec.dtype in _FLOATS and math.prod(spec.shape) > 1 and not is_view(node) and not is_write(node):
             yield slot, node
 
 

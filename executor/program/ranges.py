@@ -1,8 +1,8 @@
-"""Which whole numbers a program's inputs may hold: classes that its loss knows, rows that its embeddings have.
+"""Infers the valid range of a graph's integer inputs from its losses and embedding tables.
 
-A label that does not exist is found here, before anything is paid, and not by the step that meets it: on a graphics
-card that step would end the process. Followed are inputs that reach such an operation as they are, or as a view: also
-single columns of a table, each of which may have a range of its own.
+This catches an out-of-range label before anything is paid; on a GPU, the step that hit it would crash the process. The
+analysis follows inputs that reach such an operator unchanged or as a view, including single columns of a table, which
+may each have their own range.
 """
 
 from __future__ import annotations
@@ -15,84 +15,90 @@ from .document import Graph, GraphNode, ProgramDocument, TensorSpec
 from .fused import LINEAR_CROSS_ENTROPY
 from .operations import operations, references
 
-_AS_IT_IS = frozenset({"clone.default", "pad.default", "contiguous.default", "to.dtype", "lift_fresh_copy.default"})
-_IGNORED = -100  # the label that cross entropy leaves out unless told otherwise
-Picked = tuple[int | slice, ...]  # of an example's numbers, as an array is indexed
+_VALUE_PRESERVING = frozenset(
+    {"clone.default", "pad.default", "contiguous.default", "to.dtype", "lift_fresh_copy.default"}
+)
+_IGNORED = -100  # cross entropy's default `ignore_index`
+Picked = tuple[int | slice, ...]  # a NumPy index into one example
 
 
 @dataclass(frozen=True, slots=True)
 class Range:
-    """From 0 to `limit`, without it, and `ignored` where something is left out."""
+    """The valid values of an input: [0, limit), and `ignored` if that is set."""
 
     limit: int
     ignored: int | None
-    what: str  # for people: what the numbers are
-    picked: Picked = ()  # of which numbers it is
+    what: str  # describes the values in error messages
+    picked: Picked = ()  # the elements of an example to which the range applies
 
 
 @dataclass(frozen=True, slots=True)
 class _Origin:
-    """What a value shows of an input. `sides` are those of the input that its own are; None once they are others."""
+    """The part of an input that a value views. `dims` maps its dimensions to the input's; None after a reshape."""
 
     name: str
     picked: Picked
-    sides: tuple[int, ...] | None
+    dims: tuple[int, ...] | None
 
 
 def input_ranges(document: ProgramDocument, graph: Graph) -> Mapping[str, tuple[Range, ...]]:
-    """The ranges of each input that has some; of the same numbers the narrowest."""
-    forms: list[TensorSpec | None] = [TensorSpec(one.dtype, one.shape) for one in document.tensors]
-    forms += [TensorSpec(one.dtype, one.shape) for one in graph.inputs]
+    """Return the ranges of each constrained input, keeping the narrowest one for each selection of elements."""
+    specs: list[TensorSpec | None] = [TensorSpec(tensor.dtype, tensor.shape) for tensor in document.tensors]
+    specs += [TensorSpec(tensor.dtype, tensor.shape) for tensor in graph.inputs]
     origins = {
-        len(document.tensors) + place: _Origin(one.name, (slice(None),) * len(one.shape[1:]), (*range(len(one.shape)),))
-        for place, one in enumerate(graph.inputs)
+        len(document.tensors) + index: _Origin(
+            tensor.name, (slice(None),) * len(tensor.shape[1:]), (*range(len(tensor.shape)),)
+        )
+        for index, tensor in enumerate(graph.inputs)
     }
-    found: dict[tuple[str, str], Range] = {}
+    ranges: dict[tuple[str, str], Range] = {}
     for node in graph.nodes:
         slots = references(node.args)
-        for slot, limit in _limits(node, forms):
+        for slot, limit in _limits(node, specs):
             if (origin := origins.get(slot)) is not None:
                 key = origin.name, str(origin.picked)
-                if key not in found or limit.limit < found[key].limit:
-                    found[key] = replace(limit, picked=origin.picked)
-        if slots and slots[0] in origins and _passes(node):
-            shown = _shown(node, origins[slots[0]], forms[slots[0]])
-            if shown is not None:
-                origins[len(forms)] = shown
-        forms.append(node.result)
-    return {name: tuple(one for (of, _), one in found.items() if of == name) for name, _ in found}
+                if key not in ranges or limit.limit < ranges[key].limit:
+                    ranges[key] = replace(limit, picked=origin.picked)
+        if slots and slots[0] in origins and _preserves_values(node):
+            view_origin = _origin_of_view(node, origins[slots[0]], specs[slots[0]])
+            if view_origin is not None:
+                origins[len(specs)] = view_origin
+        specs.append(node.result)
+    return {name: tuple(limit for (source, _), limit in ranges.items() if source == name) for name, _ in ranges}
 
 
-def _passes(node: GraphNode) -> bool:
-    """Whether it gives numbers of its first operand, in whatever shape."""
-    return node.operation in _AS_IT_IS or operations()[node.operation].family == "view"
+def _preserves_values(node: GraphNode) -> bool:
+    """Return whether the node passes on values of its first operand unchanged, in any shape."""
+    return node.operation in _VALUE_PRESERVING or operations()[node.operation].family == "view"
 
 
-def _shown(node: GraphNode, origin: _Origin, before: TensorSpec | None) -> _Origin | None:
-    """What of an input can be seen behind a view; None when that is not known."""
-    after = node.result
-    if before is None or after is None:
+def _origin_of_view(node: GraphNode, origin: _Origin, input_spec: TensorSpec | None) -> _Origin | None:
+    """Return the part of an input that a view's result exposes, or None if that is unknown."""
+    output_spec = node.result
+    if input_spec is None or output_spec is None:
         return None
-    if before.shape == after.shape:
+    if input_spec.shape == output_spec.shape:
         return origin
-    if math.prod(after.shape) >= math.prod(before.shape):
-        return replace(origin, sides=None)
-    if origin.sides is None or node.operation not in ("select.int", "slice.Tensor"):
+    if math.prod(output_spec.shape) >= math.prod(input_spec.shape):
+        return replace(origin, dims=None)
+    if origin.dims is None or node.operation not in ("select.int", "slice.Tensor"):
         return None
-    single = node.operation == "select.int"
-    chosen = node.args[1:]
-    dim = chosen[0] % len(before.shape) if chosen else 0
-    side = origin.sides[dim]
-    if side == 0 or origin.picked[side - 1] != slice(None):
+    is_select = node.operation == "select.int"
+    arguments = node.args[1:]
+    dim = arguments[0] % len(input_spec.shape) if arguments else 0
+    input_dim = origin.dims[dim]
+    if input_dim == 0 or origin.picked[input_dim - 1] != slice(None):
         return None
-    picked = chosen[1] if single else slice(*(*chosen[1:], None, None, None)[:3])
-    kept = tuple(one for place, one in enumerate(origin.sides) if not single or place != dim)
-    return replace(origin, picked=(*origin.picked[: side - 1], picked, *origin.picked[side:]), sides=kept)
+    selection = arguments[1] if is_select else slice(*(*arguments[1:], None, None, None)[:3])
+    remaining_dims = tuple(axis for index, axis in enumerate(origin.dims) if not is_select or index != dim)
+    return replace(
+        origin, picked=(*origin.picked[: input_dim - 1], selection, *origin.picked[input_dim:]), dims=remaining_dims
+    )
 
 
-def _limits(node: GraphNode, forms: list[TensorSpec | None]) -> list[tuple[int, Range]]:
+def _limits(node: GraphNode, specs: list[TensorSpec | None]) -> list[tuple[int, Range]]:
     if node.operation == LINEAR_CROSS_ENTROPY:
-        weight = forms[node.args[1][0]["v"]]
+        weight = specs[node.args[1][0]["v"]]
         return [] if weight is None else [(node.args[2]["v"], Range(weight.shape[0], _IGNORED, "classes"))]
     operands = references(node.args[:2])
     if len(operands) < 2:
@@ -100,15 +106,19 @@ def _limits(node: GraphNode, forms: list[TensorSpec | None]) -> list[tuple[int, 
     match node.operation:
         case "cross_entropy_loss.default" | "nll_loss_nd.default":
             logits, labels = operands
-            form = forms[logits]
-            numbers = forms[labels]
+            logits_spec = specs[logits]
+            labels_spec = specs[labels]
             ignored = node.args[4] if len(node.args) > 4 else _IGNORED
-            classes = form.shape[1 if len(form.shape) > 1 else 0] if form is not None and form.shape else 0
-            numbered = numbers is not None and numbers.dtype.startswith("int")
-            return [(labels, Range(classes, ignored, "classes"))] if numbered else []
+            classes = (
+                logits_spec.shape[1 if len(logits_spec.shape) > 1 else 0]
+                if logits_spec is not None and logits_spec.shape
+                else 0
+            )
+            has_integer_labels = labels_spec is not None and labels_spec.dtype.startswith("int")
+            return [(labels, Range(classes, ignored, "classes"))] if has_integer_labels else []
         case "embedding.default":
             table, index = operands
-            rows = forms[table]
+            rows = specs[table]
             return [(index, Range(rows.shape[0], None, "rows of an embedding"))] if rows is not None else []
         case _:
             return []

@@ -24,7 +24,7 @@ from .stored_weights import Packed, pack
 
 @dataclass(frozen=True, slots=True)
 class Tap:
-    """The result of the node at `place` goes through `see`: once, and not again when it is recomputed."""
+    """A hook that passes the result of node `place` through `see`. It is not called again during recomputation."""
 
     place: int
     see: Callable[[Tensor], Tensor]
@@ -32,9 +32,9 @@ class Tap:
 
 @dataclass(slots=True)
 class PassState:
-    """All that changes during a pass through a graph."""
+    """The mutable state of one pass through a graph."""
 
-    values: dict[int, Any]  # by number
+    values: dict[int, Any]  # by slot
     draws: RandomStream | None
     edges: Edges | None
     tap: Tap | None = None
@@ -46,53 +46,56 @@ class Interpreter(Protocol):
 
     @property
     def mutable(self) -> Mapping[int, int]:
-        """See `dataflow.mutable_values`."""
+        """The slots that may be modified in place. See `dataflow.mutable_values`."""
 
-    def inputs_of(self, places: range) -> Collection[int]:
-        """The earlier values that these nodes read."""
+    def inputs_of(self, indices: range) -> Collection[int]:
+        """Return the earlier values that a range of nodes reads."""
 
-    def execute(self, places: range, state: PassState) -> None:
+    def execute(self, indices: range, state: PassState) -> None:
         """Run these nodes, and put their results into `state`."""
 
 
 def run_group(interpreter: Interpreter, segments: Sequence[range], state: PassState) -> None:
-    """The forward pass through consecutive segments, of which only the inputs of the first are kept."""
+    """Run consecutive segments forward, keeping only the group's inputs for the backward pass."""
     group = _Group(interpreter, segments, state)
-    for index, places in enumerate(segments):
+    for index, indices in enumerate(segments):
         segment = _Segment(group, index)
         with saved_tensors_hooks(segment.new_handle, _unpack):
-            interpreter.execute(places, state)
+            interpreter.execute(indices, state)
 
 
 class _Snapshot:
-    """The state in which some nodes begin. It is used once."""
+    """A single-use copy of the inputs and random state with which a range of nodes starts."""
 
-    def __init__(self, interpreter: Interpreter, places: range, state: PassState) -> None:
+    def __init__(self, interpreter: Interpreter, indices: range, state: PassState) -> None:
         values = {}
         copies = dict[int, Tensor]()
-        for slot in interpreter.inputs_of(places):
+        for slot in interpreter.inputs_of(indices):
             value = state.values[slot]
             if isinstance(value, Tensor):
                 value = value.detach().requires_grad_(value.requires_grad)
                 if slot in interpreter.mutable:
                     value = copies.setdefault(interpreter.mutable[slot], value.clone())
             values[slot] = value
-        self._versions = [(one, one._version) for one in values.values() if isinstance(one, Tensor)]
+        self._versions = [(tensor, tensor._version) for tensor in values.values() if isinstance(tensor, Tensor)]
         draws = state.draws and state.draws.fork()
         edges = state.edges and state.edges.fork()
         self._state = PassState(values, draws, edges, loss_capacities=state.loss_capacities)
 
     def restore(self) -> PassState:
-        """Raises DeviceFailed, never a fault of the order: a node that does not recompute would find none."""
-        if any(one._version != version for one, version in self._versions):
+        """Return the saved state.
+
+        Raises DeviceFailed if an input was modified. The order is not blamed, because a node that does not recompute
+        would see no fault.
+        """
+        if any(tensor._version != version for tensor, version in self._versions):
             raise DeviceFailed("activations cannot be recomputed: the graph overwrites one through an alias")
         self._versions = []
         return self._state
 
 
 class _Group:
-    """Gives each of its segments the state that it began in. The first request costs a forward pass through all but
-    the last segment."""
+    """Provides each segment's initial state. The first request reruns all segments but the last."""
 
     def __init__(self, interpreter: Interpreter, segments: Sequence[range], state: PassState) -> None:
         self.interpreter = interpreter
@@ -104,20 +107,20 @@ class _Group:
         if self._first is not None:
             state = self._first.restore()
             self._first = None
-            for at, places in enumerate(self.segments):
-                self._snapshots[at] = _Snapshot(self.interpreter, places, state)
-                if at < len(self.segments) - 1:
-                    self.run_again(at, state, lambda saved: None)
+            for position, indices in enumerate(self.segments):
+                self._snapshots[position] = _Snapshot(self.interpreter, indices, state)
+                if position < len(self.segments) - 1:
+                    self.run_again(position, state, lambda saved: None)
         return self._snapshots.pop(index).restore()
 
     def run_again(self, index: int, state: PassState, on_saved: Callable[[Tensor], None]) -> None:
-        # with gradients, as the first time: PyTorch chooses some kernels by whether an operand needs one
+        # Gradients stay enabled, as in the first run, because `requires_grad` affects PyTorch's choice of kernels.
         with saved_tensors_hooks(on_saved, _unpack):
             self.interpreter.execute(self.segments[index], state)
 
 
 class _Handle:
-    """Held by autograd alone, so a recomputed tensor is freed as early as a saved one would be."""
+    """A placeholder for a saved tensor. Only autograd owns it, so it is freed as early as that tensor would be."""
 
     __slots__ = "__weakref__", "packed", "segment"
 
@@ -140,17 +143,17 @@ class _Segment:
         return handle
 
     def recompute(self) -> None:
-        left = self._handles[::-1]
+        pending_handles = self._handles[::-1]
 
         def fill(saved: Tensor) -> None:
-            if not left:
+            if not pending_handles:
                 raise DeviceFailed("activations cannot be recomputed: a second run saves more tensors")
-            if (handle := left.pop()()) is not None:
+            if (handle := pending_handles.pop()()) is not None:
                 handle.packed = pack(saved)
 
         with torch.enable_grad():
             self._group.run_again(self._index, self._group.take(self._index), fill)
-        if left:
+        if pending_handles:
             raise DeviceFailed("activations cannot be recomputed: a second run saves fewer tensors")
 
 

@@ -20,24 +20,23 @@ _SOURCE = "_stored_weight"  # attribute of a converted copy
 
 @dataclass(frozen=True, slots=True)
 class StoredWeight:
-    """Stands for `source` converted to `dtype`."""
+    """A lazy conversion of `source` to `dtype`."""
 
     source: Tensor | Nf4Weight | StoredWeight
     dtype: torch.dtype
 
     @property
     def shape(self) -> torch.Size:
-        """As of a tensor."""
         return self.source.shape
 
     def materialize(self) -> Tensor:
-        """A new tensor with its numbers, for which `pack` keeps only this object."""
+        """Return the converted tensor, marked so that `pack` saves this object instead of the data."""
         source = self.source
         if isinstance(source, Nf4Weight):
             copy = source.dequantize()
         else:
             source = source.materialize() if isinstance(source, StoredWeight) else source
-            # a write, which a juror's perturbation leaves alone: every machine converts alike
+            # A juror's perturbation skips `copy_`, which is right because the conversion is equal on all machines.
             copy = torch.empty_like(source, dtype=self.dtype).copy_(source)
         return mark_converted(copy.data, self)  # `data` is neither a view nor written to, as far as autograd knows
 
@@ -46,41 +45,41 @@ Weight = Tensor | StoredWeight
 
 
 def mark_converted(copy: Tensor, weight: StoredWeight) -> Tensor:
-    """Note that `copy` holds the numbers of `weight`, and return it."""
+    """Mark `copy` as a conversion of `weight`, and return it."""
     setattr(copy, _SOURCE, weight)
     return copy
 
 
 def source_of(tensor: Tensor) -> StoredWeight | None:
-    """What a converted copy was made of, unless it was written to since."""
+    """Return the stored weight that `tensor` was converted from, or None if it has none or was modified since."""
     return None if tensor._version else getattr(tensor, _SOURCE, None)
 
 
 def before_widening(weight: Weight) -> Weight:
-    """The same numbers in the type that they are stored in, where only a conversion to float32 is pending."""
+    """Return the stored tensor if `weight` is only a lossless upcast to float32, and otherwise `weight` itself."""
     if isinstance(weight, StoredWeight) and isinstance(weight.source, Tensor) and weight.dtype == torch.float32:
         return weight.source
     return weight
 
 
 def deferred_cast(weight: Weight, *, dtype: torch.dtype) -> Weight:
-    """A frozen weight in another floating-point type. Nothing is computed yet."""
+    """Return a lazy cast of a frozen weight to `dtype`."""
     weight = before_widening(weight)
     return weight if weight.dtype == dtype else StoredWeight(weight, dtype)
 
 
 def materialized(value: Any) -> Any:
-    """An argument with tensors in the place of stored weights."""
+    """Replace each `StoredWeight` in an argument with its converted tensor."""
     if type(value) is list:
-        return [materialized(one) for one in value]
+        return [materialized(item) for item in value]
     return value.materialize() if type(value) is StoredWeight else value
 
 
-def embedding(weight: Weight, *args: Any, **named: Any) -> Tensor:
-    """Converts the rows that it looks up, and not the whole table."""
+def embedding(weight: Weight, *args: Any, **kwargs: Any) -> Tensor:
+    """Look up embeddings, converting only the selected rows unless the table is quantized."""
     if isinstance(weight, StoredWeight) and not isinstance(weight.source, Nf4Weight):
-        return embedding(weight.source, *args, **named).to(weight.dtype)
-    rows: Tensor = torch.ops.aten.embedding.default(materialized(weight), *materialized(list(args)), **named)
+        return embedding(weight.source, *args, **kwargs).to(weight.dtype)
+    rows: Tensor = torch.ops.aten.embedding.default(materialized(weight), *materialized(list(args)), **kwargs)
     return rows
 
 
@@ -88,28 +87,28 @@ Packed = Callable[[], Tensor]
 
 
 def pack(saved: Tensor) -> Packed:
-    """What autograd keeps in the place of a tensor that it saves for the backward pass."""
+    """Pack a tensor that autograd saves, replacing a converted weight with its stored form."""
     weight = source_of(saved if saved._base is None else saved._base)
     if weight is None:
-        kept = saved.detach()
-        return _checked(kept, lambda: kept)
+        tensor = saved.detach()
+        return _with_version_check(tensor, lambda: tensor)
     view = saved.shape, saved.stride(), saved.storage_offset()
     convert: Packed = lambda: weight.materialize().as_strided(*view)  # noqa: E731
-    return _checked(weight.source, convert) if isinstance(weight.source, Tensor) else convert
+    return _with_version_check(weight.source, convert) if isinstance(weight.source, Tensor) else convert
 
 
 def unpack(packed: Packed) -> Tensor:
-    """The tensor that was saved."""
+    """Restore a tensor that `pack` has saved."""
     return packed()
 
 
-def _checked(tensor: Tensor, give: Packed) -> Packed:
-    """Autograd leaves its check for later writes to whoever installs hooks."""
+def _with_version_check(tensor: Tensor, restore: Packed) -> Packed:
+    """Wrap `restore` with autograd's check for in-place modification, which saved-tensor hooks disable."""
     version = tensor._version
 
     def checked() -> Tensor:
         if tensor._version != version:
             raise RuntimeError("a tensor needed for the gradient has been modified by an inplace operation")
-        return give()
+        return restore()
 
     return checked

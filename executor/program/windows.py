@@ -1,4 +1,4 @@
-"""The windows of a largest pooling (`max_pool2d`): what is in them, and which number was the largest."""
+"""Inspects the windows of `max_pool2d`: their elements, and which one is the maximum."""
 
 from __future__ import annotations
 
@@ -10,12 +10,15 @@ import torch
 from torch import Tensor
 from torch.nn import functional
 
-WINDOW_MAX = 64  # numbers of a window, beyond which nobody looks into it
+WINDOW_MAX = 64  # larger windows are not searched for ties
 
 
 class Windows:
-    """Those of a largest pooling, by its arguments. Iterating gives the first number of each, then the second ones, and
-    so on; nothing of very large windows."""
+    """The windows of one `max_pool2d` call.
+
+    Iterating yields a tensor with the first element of every window, then one with the second, and so on. It yields
+    nothing for windows larger than WINDOW_MAX.
+    """
 
     def __init__(
         self, values: Tensor, kernel: Any, stride: Any = (), padding: Any = 0, dilation: Any = 1, ceil: bool = False
@@ -26,67 +29,69 @@ class Windows:
         self._padding = _pair(padding)
         self._dilation = _pair(dilation)
         arguments = self._size, self._stride, self._padding, self._dilation, ceil
-        self.largest, within = torch.ops.aten.max_pool2d_with_indices.default(values, *arguments)
+        self.largest, plane_indices = torch.ops.aten.max_pool2d_with_indices.default(values, *arguments)
         self._plane = values.shape[-2] * values.shape[-1]
         first = torch.arange(0, values.numel(), self._plane, device=values.device).view(*values.shape[:-2], 1, 1)
-        self.chosen: Tensor = within + first
-        """The place of the largest number among all `values`."""
+        self.chosen: Tensor = plane_indices + first
+        """The flat index into `values` of each window's maximum."""
 
     def __iter__(self) -> Iterator[Tensor]:
         if math.prod(self._size) > WINDOW_MAX:
             return
-        down, right = (_Side(*one) for one in zip(*self._measures(), strict=True))
-        edges = right.before, right.after, down.before, down.after
-        padded = functional.pad(self._values, edges, value=-math.inf)
-        for y in down.starts:
-            for x in right.starts:
-                yield padded[..., y : y + down.reach : down.step, x : x + right.reach : right.step]
+        vertical, horizontal = (_Axis(*geometry) for geometry in zip(*self._measures(), strict=True))
+        padding = horizontal.before, horizontal.after, vertical.before, vertical.after
+        padded = functional.pad(self._values, padding, value=-math.inf)
+        for y in vertical.starts:
+            for x in horizontal.starts:
+                yield padded[..., y : y + vertical.reach : vertical.step, x : x + horizontal.reach : horizontal.step]
 
     def _measures(self) -> tuple[Sequence[int], ...]:
         shapes = self._values.shape[-2:], self.largest.shape[-2:]
         return *shapes, self._size, self._stride, self._padding, self._dilation
 
-    def have(self, windows: Tensor, places: Tensor) -> Tensor:
-        """Whether each of the `places` is in the window beside it."""
-        (high, wide) = self.largest.shape[-2:]
-        across = self._values.shape[-1]
-        inside: Tensor = (windows // (high * wide) == places // self._plane) & (places < self._values.numel())
-        found = (places % self._plane // across, places % across)
-        asked = (windows % (high * wide) // wide, windows % wide)
-        for at, window, size, step, before, apart in zip(
-            found, asked, self._size, self._stride, self._padding, self._dilation, strict=True
+    def contains(self, windows: Tensor, indices: Tensor) -> Tensor:
+        """Return a mask of whether each flat input index lies in the corresponding entry of `windows`."""
+        (output_height, output_width) = self.largest.shape[-2:]
+        input_width = self._values.shape[-1]
+        inside: Tensor = (windows // (output_height * output_width) == indices // self._plane) & (
+            indices < self._values.numel()
+        )
+        input_coordinates = (indices % self._plane // input_width, indices % input_width)
+        window_coordinates = (windows % (output_height * output_width) // output_width, windows % output_width)
+        for coordinate, window, size, step, padding, dilation in zip(
+            input_coordinates, window_coordinates, self._size, self._stride, self._padding, self._dilation, strict=True
         ):
-            offset = at - (window * step - before)
-            inside &= (offset >= 0) & (offset % apart == 0) & (offset // apart < size)
+            offset = coordinate - (window * step - padding)
+            inside &= (offset >= 0) & (offset % dilation == 0) & (offset // dilation < size)
         return inside
 
 
-class _Side(NamedTuple):
-    """Of windows, along one dimension."""
+class _Axis(NamedTuple):
+    """The geometry of the pooling windows along one dimension."""
 
     length: int
     windows: int
     size: int
     step: int
-    before: int
-    apart: int
+    before: int  # padding at the start
+    dilation: int
 
     @property
     def reach(self) -> int:
-        """From the first window's first number to the last one's."""
+        """The number of elements from the first window's start to the last window's start, inclusive."""
         return (self.windows - 1) * self.step + 1
 
     @property
     def after(self) -> int:
-        """What the last window reaches beyond the end."""
-        return max(0, self.reach + (self.size - 1) * self.apart - self.length - self.before)
+        """The padding that the last window needs at the end."""
+        return max(0, self.reach + (self.size - 1) * self.dilation - self.length - self.before)
 
     @property
     def starts(self) -> range:
-        return range(0, self.size * self.apart, self.apart)
+        return range(0, self.size * self.dilation, self.dilation)
 
 
-def _pair(given: Any) -> tuple[int, int]:
-    """As torch reads one number, or one or two in a list."""
-    first, *second = [given] if isinstance(given, int) else given
+def _pair(value: Any) -> tuple[int, int]:
+    """Expand an int, or a list of one or two ints, to a pair as torch does."""
+    first, *second = [value] if isinstance(value, int) else value
     return first, *(second or [first])

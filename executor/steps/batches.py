@@ -1,4 +1,4 @@
-"""The training batches of an order, which follow from the step's number alone."""
+"""Loads an order's training batches. The step number alone determines each batch."""
 
 from __future__ import annotations
 
@@ -28,13 +28,15 @@ _DTYPES = {kind: getattr(torch, name) for name, kind in TYPES.items()}
 def gather(
     examples: Examples, rows: NDArray[np.int64], device: torch.device, shapes: Sequence[tuple[int, ...]] | None = None
 ) -> Batch:
-    """Some rows of every column, in host memory from which `upload` can copy them to `device`. With `shapes`, one for
-    each column, examples are cut to them."""
+    """Copy `rows` of every column into host memory, ready for `upload` to `device`.
+
+    If `shapes` gives a shape for each column, the examples are truncated to it.
+    """
     examples.need(rows)
     transfers = transfers_for(device)
     batch = {}
-    for at, (name, column) in enumerate(examples.columns.items()):
-        shape = (len(rows), *column.shape[1:]) if shapes is None else shapes[at]
+    for index, (name, column) in enumerate(examples.columns.items()):
+        shape = (len(rows), *column.shape[1:]) if shapes is None else shapes[index]
         batch[name] = transfers.host_empty(shape, _DTYPES[column.dtype])
         target = byte_view(batch[name]).numpy().view(column.dtype).reshape(shape)
         if shape[1:] == column.shape[1:]:
@@ -54,13 +56,13 @@ def gather_tokens(blob: TokenBlob, number: int, device: torch.device) -> Batch:
 
 
 def upload(batch: Mapping[str, Tensor], device: torch.device) -> Batch:
-    """A gathered batch on the device. The host does not wait for the copy."""
+    """Start copying a gathered batch to the device, without waiting for the copy."""
     columns = transfers_for(device).upload(list(batch.values()))
     return UploadedBatch(dict(zip(batch, columns, strict=True)), batch)
 
 
 class TrainingBatches:
-    """Batch number `step * accumulation + part` of an order, on one device."""
+    """Provides an order's batches on one device. Batches are numbered `step * accumulation + part`."""
 
     def __init__(self, checked: CheckedOrder, device: torch.device) -> None:
         self._examples = checked.train
@@ -76,7 +78,7 @@ class TrainingBatches:
 
     @contextmanager
     def prefetching(self) -> Iterator[None]:
-        """While this is open, a thread gathers each batch as the one before it is launched. A CPU gains nothing."""
+        """Gather each next batch in a background thread within this block, except on a CPU, which gains nothing."""
         with ThreadPoolExecutor(1, "prefetch") as thread:
             self._thread = None if self._device.type == "cpu" else thread
             try:
@@ -85,27 +87,27 @@ class TrainingBatches:
                 self._thread = self._next = None
 
     def get(self, number: int) -> Batch:
-        """The batch, on the device."""
-        ahead = self._next
+        """Return batch `number` on the device."""
+        prefetched = self._next
         self._next = None
-        batch = ahead[1].result() if ahead is not None and ahead[0] == number else self._gather(number)
+        batch = prefetched[1].result() if prefetched is not None and prefetched[0] == number else self._gather(number)
         if self._thread is not None:
-            following = number + self._checked.order.ranks  # other ranks take those in between
-            self._next = following, self._thread.submit(self._gather, following)
+            next_number = number + self._checked.order.ranks  # other ranks take those in between
+            self._next = next_number, self._thread.submit(self._gather, next_number)
         return upload(batch, self._device)
 
     def _gather(self, number: int) -> Batch:
-        epoch, place = divmod(number, self._per_epoch)
+        epoch, position = divmod(number, self._per_epoch)
         if isinstance(self._examples, TokenBlob):
             epochs, per_epoch = self._examples.shape_numbers.shape
-            return gather_tokens(self._examples, epoch % epochs * per_epoch + place, self._device)
+            return gather_tokens(self._examples, epoch % epochs * per_epoch + position, self._device)
         if (plan := self._examples.plan) is not None:
-            at = epoch % self._examples.plan_epochs * self._checked.batches_per_epoch + place
-            plan.need(np.array([at]))
-            entry = plan.columns[PLAN][at]
-            one = self._checked.program.passes[entry[0]]
-            return gather(self._examples, entry[1 : 1 + one.rows].astype(np.int64), self._device, one.shapes)
+            index = epoch % self._examples.plan_epochs * self._checked.batches_per_epoch + position
+            plan.need(np.array([index]))
+            entry = plan.columns[PLAN][index]
+            graph = self._checked.program.passes[entry[0]]
+            return gather(self._examples, entry[1 : 1 + graph.rows].astype(np.int64), self._device, graph.shapes)
         shuffled = self._shuffled  # read once: the thread may replace it
         if shuffled[0] != epoch:
             shuffled = self._shuffled = epoch, permutation(self._seed, epoch, len(self._examples))
-        return gather(self._examples, shuffled[1][place * self._rows : (place + 1) * self._rows], self._device)
+        return gather(self._examples, shuffled[1][position * self._rows : (position + 1) * self._rows], self._device)

@@ -1,10 +1,10 @@
-"""The steps of one order as pure functions: (state, step) → gradient, and (state, gradient, step) → state.
+"""An order's training steps as pure functions: (state, step) → gradient, and (state, gradient, step) → state.
 
-Nothing is remembered between two calls, and a state changes in place only where nobody needs it any more. The batches
-follow from the step's number, as do all random numbers.
+The step number determines the batches and all random numbers, so any step can be recomputed on its own. A state is
+modified in place only when the caller asks for it.
 
-`attempt` and `update(inplace=True)` only launch work and never wait for the device, so they cannot know whether the
-numbers are finite. The trainer learns that later, from its `StepRecorder`. `gradient` and a plain `update` check.
+`attempt` and `update(inplace=True)` launch kernels without waiting for the device, so they cannot detect NaN or
+infinity. The trainer learns of those later, from its `StepRecorder`. `gradient` and a plain `update` do check.
 """
 
 from __future__ import annotations
@@ -48,30 +48,32 @@ _ITEMS_MIN = 1e-12  # a step without any item has a gradient of zero
 
 @dataclass(frozen=True, slots=True)
 class StepGradient:
-    """A step up to its gradient, on the device: `metrics` of its batches as scalars, the loss first; `tensors` are
-    `g.*`, and the buffers `b.*` as they are afterwards."""
+    """The result of a step's forward and backward passes, on the device.
+
+    `metrics` are scalars, starting with the loss. `tensors` holds the gradients `g.*` and the updated buffers `b.*`.
+    """
 
     metrics: Sequence[Tensor]
     tensors: State
-    items: Tensor | None = None  # that its loss is the mean of, such as labelled tokens, if the graph counts them
+    items: Tensor | None = None  # how many items (such as labelled tokens) the loss averages, if the graph counts them
 
 
 class OtherRanks(Protocol):
     """The devices that share the work with this one, which is rank 0."""
 
     def step_sum(self, state: State, step: int) -> tuple[Tensor, State]:
-        """Every `Computation.rank_sum`, added from the last rank to the first, and the buffers of rank 0."""
+        """Return the total of all `Computation.rank_sum`s, added from last rank to first, and rank 0's buffers."""
 
     def validation_sums(self, state: State) -> Generator[None, None, list[float]]:
-        """`validation.validation_sums` of all validation batches."""
+        """Return `validation.validation_sums` over all validation batches, which the ranks share."""
 
 
 class Computation:
-    """Every step of an order. One device computes all ranks in turn, unless `other_ranks` is set; the bits are the
-    same either way.
+    """Computes any training step of an order.
 
-    It recomputes activations as far as it must to stay within the memory that the order announces, or within
-    `available_bytes` if that is more. The bits do not depend on this either.
+    One device computes all ranks in turn, unless `other_ranks` is set. Activations are recomputed as needed to stay
+    within the order's announced memory, or within `available_bytes` if that is larger. Results are bitwise identical in
+    all these cases.
     """
 
     def __init__(self, checked: CheckedOrder, device: torch.device, available_bytes: int = 0) -> None:
@@ -80,7 +82,7 @@ class Computation:
         self.device = device
         program = checked.program
         self.metrics = program.training.metrics
-        """Names of what each batch is measured by, the loss first."""
+        """The names of the per-batch metrics, starting with the loss."""
         self._fixed = checked.frozen.on(device)
         self.announced_bytes = memory_bytes(checked, SLOT_MEMORY_MIN_MB * MICRO)
         self._budget = activation_budget(checked, self.announced_bytes)
@@ -88,7 +90,7 @@ class Computation:
         own_budget = activation_budget(checked, self._available_bytes)
         self._model = Model(program, self._fixed, device, own_budget)
         self.batches = TrainingBatches(checked, device)
-        self.layout = Layout(_example(checked), device)
+        self.layout = Layout(_meta_state(checked), device)
         self._first: list[State] = []
         """The first state while it is cached. Copies of this object share the list."""
         self._first.append(self.new_first())
@@ -102,10 +104,17 @@ class Computation:
 
     @contextmanager
     def graphed(self, steps: int) -> Iterator[BatchGraphs | None]:
-        """While this is open, batches run as CUDA graphs where they can, and the next step may overwrite the gradients
-        of a step. `steps` is how many are to come, on one state that is updated in place."""
-        waits = any(node.operation == EXPERT_LINEAR for node in self.checked.program.training.graph.nodes)
-        kernels = kernels_for(self.device) if self.device.type == "cuda" and steps >= STEPS_MIN and not waits else None
+        """Run batches as CUDA graphs within this block, where possible.
+
+        `steps` is the number of steps to come, which must update one state in place. Each step may overwrite the
+        previous step's gradients.
+        """
+        needs_host_sync = any(node.operation == EXPERT_LINEAR for node in self.checked.program.training.graph.nodes)
+        kernels = (
+            kernels_for(self.device)
+            if self.device.type == "cuda" and steps >= STEPS_MIN and not needs_host_sync
+            else None
+        )
         graphs = self._graphs = None if kernels is None else BatchGraphs(self._model, kernels, self._available_bytes)
         try:
             yield graphs
@@ -117,98 +126,111 @@ class Computation:
                 graphs.close()
 
     def _attempt_batch(
-        self, state: State, batch: Batch, draws: RandomStream, share: float | None, edges: Edges | None
+        self, state: State, batch: Batch, rng: RandomStream, share: float | None, edges: Edges | None
     ) -> Result:
         if self._graphs is None or edges is not None:
-            return self._model.attempt(state, batch, draws, share, edges)
-        return self._graphs.attempt(state, batch, draws, share)
+            return self._model.attempt(state, batch, rng, share, edges)
+        return self._graphs.attempt(state, batch, rng, share)
 
     def on_one_device(self) -> Computation:
-        """The same steps as a juror computes them: without the other ranks' devices, in the announced memory."""
-        other = copy(self)
-        other.other_ranks = other._graphs = None
-        other._model = self._model.within(self._budget)
-        return other
+        """Return a copy that computes as a juror does: on one device, within the announced memory."""
+        clone = copy(self)
+        clone.other_ranks = clone._graphs = None
+        clone._model = self._model.within(self._budget)
+        return clone
 
     @property
     def first(self) -> State:
-        """The state that the order begins with. Nobody may change it."""
+        """The order's initial training state, which is cached and must not be modified."""
         if not self._first:
             self._first.append(self.new_first())
         return self._first[0]
 
     def new_first(self) -> State:
-        """A first state that the caller may change. The cached one is released, so that only one takes memory."""
+        """Return an initial state that the caller may modify, and drop the cached one to save memory."""
         self._first.clear()
         return self.layout.load(
             self.checked.first_state, fresh=not (self.order.first_step or self.order.optimizer_steps)
         )
 
     def with_program(self, program: Program) -> Computation:
-        """The same order with a transformed graph, which must have the same held tensors and inputs. Fixed tensors,
-        first state, layout and data are shared, and so are the sides from `taking`."""
-        other = self.on_one_device()
-        other.checked = replace(self.checked, program=program)
-        other._budget = replace(self._budget, perturbed=False)
-        other._model = Model(program, self._fixed, self.device, other._budget)
-        return other
+        """Return a copy that runs a transformed graph with the same model tensors and inputs.
+
+        The copy shares the frozen weights, initial state, layout, data and any activation masks from `taking`.
+        """
+        clone = self.on_one_device()
+        clone.checked = replace(self.checked, program=program)
+        clone._budget = replace(self._budget, perturbed=False)
+        clone._model = Model(program, self._fixed, self.device, clone._budget)
+        return clone
 
     @property
     def precision(self) -> Precision:
-        """The order's."""
+        """The precision that the order specifies."""
         return self.order.precision
 
     def variant(self, name: Variant) -> Computation:
-        """The same steps, computed in another way."""
+        """Return a copy that runs the named variant of the graph. See `program.variants`."""
         return self.with_program(variant_of(self.checked.program, name))
 
     def epoch_of(self, step: int) -> int:
-        """The epoch (0-based) that `step` belongs to."""
+        """Return the zero-based epoch of `step`."""
         return step // self.batches.steps_per_epoch
 
     def evaluates_after(self, steps: int) -> bool:
-        """Whether an evaluation is due once so many steps are done."""
+        """Return whether an evaluation is due after `steps` completed steps."""
         if self.order.eval_steps:
             return steps % self.order.eval_steps == 0
         return self.epoch_of(steps) != self.epoch_of(steps - 1)
 
     def optimizer(self, step: int) -> OptimizerStep:
-        """The optimizer's values at `step`."""
+        """Return the optimizer with its hyperparameters at `step`."""
         return self._schedule.at(step)
 
     @property
     def edged(self) -> bool:
-        """Whether rounding may decide on which side of an edge a number falls: see `program.edges`."""
+        """Whether the graph has non-differentiable points where rounding can flip a branch. See `program.edges`."""
         return self._model.edged
 
     def sides(self, state: State, step: int, *, cautious: bool = False) -> bytes:
-        """On which sides they fall here in `step` at `state`. Raises OrderAtFault. `cautious`: see `SideRecorder`."""
-        watched = SideRecorder(cautious=cautious)
-        _checked(self.attempt(state, step, watched), step)
-        return watched.encoded()
+        """Run `step` from `state` and return its encoded activation masks.
+
+        See `SideRecorder` for `cautious`. Raises OrderAtFault if the step fails.
+        """
+        recorder = SideRecorder(cautious=cautious)
+        _require_finite_loss(self.attempt(state, step, recorder), step)
+        return recorder.encoded()
 
     def taking(self, sides: bytes) -> Computation:
-        """The same, but for numbers near an edge: they fall as they did elsewhere, in the one step that `sides` are of.
-        Raises RemoteError."""
-        other = self.on_one_device()
-        other._sides = Sides(sides)
-        return other
+        """Return a copy that follows another machine's activation masks near non-differentiable points.
+
+        The copy is valid only for the step in which `sides` were recorded. Raises RemoteError if they are malformed.
+        """
+        clone = self.on_one_device()
+        clone._sides = Sides(sides)
+        return clone
 
     def sway(self, state: State, step: int) -> None:
-        """Go through `step` as far as its loss, while somebody shakes the operands: of what `taking` was told, only
-        numbers that this moves near their edge will fall as they did elsewhere. Raises OrderAtFault."""
-        assert self._sides is not None, "nothing was told"
+        """Run the forward pass of `step` to measure how far rounding can move each masked activation.
+
+        The caller must be perturbing the operands. Afterwards the masks from `taking` apply only to values that this
+        perturbation brings close to a non-differentiable point. Raises OrderAtFault if the step fails.
+        """
+        assert self._sides is not None, "the worker's activation masks must be set first"
         edges = self._sides.swayed()
         for rank in reversed(range(self.order.ranks)):
-            written: State = {}
-            for batch, draws in self._batches_of(step, rank):
+            buffers: State = {}
+            for batch, rng in self._batches_of(step, rank):
                 try:
-                    written = self._model.meet({**state, **written}, batch, draws, edges)
+                    buffers = self._model.meet({**state, **buffers}, batch, rng, edges)
                 except REFUSALS as error:
                     raise at_fault(error, f"step {step}", self.device) from None
 
     def attempt(self, state: State, step: int, edges: Edges | None = None) -> StepGradient:
-        """Metrics and gradient of `step` at `state`, which needs no moments. Raises OrderAtFault if torch refuses."""
+        """Launch the forward and backward passes of `step`, and return its metrics and clipped gradient.
+
+        `state` needs no optimizer state. Raises OrderAtFault if torch rejects an operation.
+        """
         count = self.order.accumulation
         if edges is None and self._sides is not None:
             edges = self._sides.settled()
@@ -218,79 +240,85 @@ class Computation:
         metrics: list[Tensor] = []
         gradients: list[Tensor] = []
         items: list[Tensor] = []
-        by_items = count > 1 and bool(self.item_outputs)
+        weight_by_items = count > 1 and bool(self.item_outputs)
         rows = 0
-        usual_rows = count * self.checked.program.training.rows
-        for part, (batch, draws) in enumerate(self._batches_of(step, 0)):
-            rows += (own_rows := len(next(iter(batch.values()))))
-            share = None if by_items else own_rows / usual_rows if count > 1 else 1.0
+        nominal_rows = count * self.checked.program.training.rows
+        for part, (batch, rng) in enumerate(self._batches_of(step, 0)):
+            batch_rows = len(next(iter(batch.values())))
+            rows += batch_rows
+            row_share = batch_rows / nominal_rows if count > 1 else 1.0
+            share = None if weight_by_items else row_share
             try:
-                outputs, found = self._attempt_batch(state, batch, draws, share, edges)
+                outputs, tensors = self._attempt_batch(state, batch, rng, share, edges)
             except REFUSALS as error:
                 raise at_fault(error, f"step {step}", self.device) from None
             metrics += [outputs[name].detach().reshape(()) for name in self.metrics]
-            items += [outputs[name].detach() for name in self.item_outputs if by_items]
+            items += [outputs[name].detach() for name in self.item_outputs if weight_by_items]
             if part:
-                torch._foreach_add_(gradients, [found.pop(name) for name in names])
+                torch._foreach_add_(gradients, [tensors.pop(name) for name in names])
             else:
-                gradients = [found.pop(name) for name in names]
+                gradients = [tensors.pop(name) for name in names]
                 gradients = copies(gradients) if count > 1 else gradients
-            state = {**state, **found}  # the buffers
-        counted = outputs[LOSS_ITEMS].detach() if self.item_outputs else None
-        if by_items:  # the mean over all items, as if they had been one batch
+            state = {**state, **tensors}  # the buffers
+        item_count = outputs[LOSS_ITEMS].detach() if self.item_outputs else None
+        if weight_by_items:  # the mean over all items, as if they had been one batch
             values, weights = torch.stack(metrics + items).view(2, count, -1).unbind()
             totals = weights.sum(0)
-            counted = totals[0]
+            item_count = totals[0]
             inverse = totals.clamp(min=_ITEMS_MIN).reciprocal()
             torch._foreach_mul_(gradients, inverse[0])
             metrics = list(((values * weights).sum(0) * inverse).unbind())
         elif count > 1:
-            if rows != usual_rows:
-                torch._foreach_mul_(gradients, usual_rows / rows)
+            if rows != nominal_rows:
+                torch._foreach_mul_(gradients, nominal_rows / rows)
             metrics = list(torch.stack(metrics).view(count, -1).mean(0, dtype=torch.float64).unbind())
         if self.order.clip_micro:
-            gradients = self._clipped(gradients)
-        return StepGradient(metrics, dict(zip(names, gradients, strict=True)) | found, counted)
+            gradients = self._clip(gradients)
+        return StepGradient(metrics, dict(zip(names, gradients, strict=True)) | tensors, item_count)
 
     def _attempt_by_ranks(self, state: State, step: int, edges: Edges | None) -> StepGradient:
-        """The ranks' sums are added from the last to the first. The buffers are those of rank 0, as in PyTorch's
-        DistributedDataParallel."""
+        """Compute a data-parallel step, adding the ranks' sums from last to first.
+
+        The buffers come from rank 0, as in PyTorch's DistributedDataParallel.
+        """
         if self.other_ranks is not None and edges is None:
             total, buffers = self.other_ranks.step_sum(state, step)
         else:
             total, buffers = self.rank_sum(state, step, self.order.ranks - 1, edges)
             for rank in reversed(range(self.order.ranks - 1)):
-                own, buffers = self.rank_sum(state, step, rank, edges)
-                total = own.add_(total)
-                del own
+                rank_total, buffers = self.rank_sum(state, step, rank, edges)
+                total = rank_total.add_(total)
+                del rank_total
         count = len(self.metrics)
         flat, values, weights = torch.split(total, [len(total) - 2 * count, count, count])
         inverse = weights.clamp(min=_ITEMS_MIN).reciprocal()
         gradients = list(self.layout.split(Part.WEIGHTS, flat.mul_(inverse[0])).values())
         if self.order.clip_micro:
-            gradients = self._clipped(gradients)
-        named = {f"g.{name}": gradient for name, gradient in zip(self._model.names, gradients, strict=True)}
+            gradients = self._clip(gradients)
+        named_gradients = {f"g.{name}": gradient for name, gradient in zip(self._model.names, gradients, strict=True)}
         return StepGradient(
-            (values * inverse).unbind(), {**named, **buffers}, weights[0] if self.item_outputs else None
+            (values * inverse).unbind(), {**named_gradients, **buffers}, weights[0] if self.item_outputs else None
         )
 
     @property
     def rank_sum_length(self) -> int:
-        """The number of float32 in a `rank_sum`."""
+        """The number of float32 elements in the tensor that `rank_sum` returns."""
         return self.layout.part_bytes(Part.WEIGHTS) // 4 + 2 * len(self.metrics)
 
     def rank_sum(self, state: State, step: int, rank: int, edges: Edges | None = None) -> tuple[Tensor, State]:
-        """What one rank adds to a step, and the buffers after its batches. Raises OrderAtFault.
+        """Return one rank's contribution to a step, and its updated buffers.
 
-        The flat tensor has the weighted sums of its gradients and of its metrics, then the sums of the weights. A batch
-        weighs as much as it has items, such as tokens that are not padding, or else examples."""
-        usual_rows = self.order.accumulation * self.checked.program.training.rows
+        The flat tensor holds the weighted sums of the gradients and of the metrics, followed by the sums of the
+        weights. Batches are weighted by their items (such as non-padding tokens), or else by their examples. Raises
+        OrderAtFault if a batch fails.
+        """
+        nominal_rows = self.order.accumulation * self.checked.program.training.rows
         total: Tensor | None = None
         buffers: State = {}
-        for batch, draws in self._batches_of(step, rank):
-            share = None if self.item_outputs else len(next(iter(batch.values()))) / usual_rows
+        for batch, rng in self._batches_of(step, rank):
+            share = None if self.item_outputs else len(next(iter(batch.values()))) / nominal_rows
             try:
-                outputs, found = self._attempt_batch({**state, **buffers}, batch, draws, share, edges)
+                outputs, tensors = self._attempt_batch({**state, **buffers}, batch, rng, share, edges)
             except REFUSALS as error:
                 raise at_fault(error, f"step {step}", self.device) from None
             values = torch.stack([outputs[name].detach().reshape(()) for name in self.metrics]).float()
@@ -298,53 +326,58 @@ class Computation:
                 weights = torch.stack([outputs[name].detach() for name in self.item_outputs])
             else:
                 weights = torch.full_like(values, share)
-            pieces = [*(found.pop(f"g.{name}").view(-1) for name in self._model.names), values * weights, weights]
+            pieces = [*(tensors.pop(f"g.{name}").view(-1) for name in self._model.names), values * weights, weights]
             if total is None:
                 total = torch.cat(pieces)
             else:
                 torch._foreach_add_(list(torch.split(total, [len(piece) for piece in pieces])), pieces)
-            buffers = found
+            buffers = tensors
             del pieces  # the next batch needs their memory
         assert total is not None, "each rank has a batch"
         return total, buffers
 
     def gradient(self, state: State, step: int) -> State:
-        """Gradients `g.*` of `step`, and buffers `b.*` after it. Raises OrderAtFault."""
-        return _checked(self.attempt(state, step), step).tensors
+        """Return the gradients `g.*` and updated buffers `b.*` of `step`. Raises OrderAtFault if the step fails."""
+        return _require_finite_loss(self.attempt(state, step), step).tensors
 
     def probes(self, state: State, step: int, keys: Sequence[bytes]) -> tuple[bytes, ...]:
-        """The probe of the first batch of `step` for each key. Raises OrderAtFault."""
+        """Return one probe per key for the first batch of `step`. Raises OrderAtFault if the batch fails."""
         try:
             return project(self._model.activation_gradient(state, *next(self._batches_of(step, 0))), keys)
         except REFUSALS as error:
             raise at_fault(error, f"step {step}", self.device) from None
 
     def has_no_items(self, state: State, step: int) -> bool:
-        """Whether the loss of `step` is a mean of nothing, as in a batch without labels. Raises OrderAtFault."""
+        """Return whether the loss of `step` averages zero items, as in a batch without labels. Raises OrderAtFault."""
         return bool(self.item_outputs) and not self.attempt(state, step).items
 
-    def _clipped(self, gradients: list[Tensor]) -> list[Tensor]:
-        """Scaled down to the order's maximum gradient norm. Below it the factor, a device scalar, is exactly 1."""
+    def _clip(self, gradients: list[Tensor]) -> list[Tensor]:
+        """Clip the gradients to the order's maximum norm, on the device. Below that norm the factor is exactly 1."""
         norm = torch.linalg.vector_norm(torch.stack(torch._foreach_norm(gradients, 2, dtype=torch.float64)))
         factor = torch.div(self._max_norm, torch.maximum(norm, self._max_norm), out=gradients[0].new_empty(()))
         return list(torch._foreach_mul(gradients, factor))
 
     def _batches_of(self, step: int, rank: int) -> Iterator[tuple[Batch, RandomStream]]:
-        """A rank's batches with their random numbers. On one device they share a stream; with several ranks each has
-        its own, since no rank knows how many numbers the others draw."""
+        """Yield a rank's batches of `step`, each with its random stream.
+
+        With one rank, the batches share a stream. With several, each batch has its own, because a rank cannot know how
+        many numbers the others draw.
+        """
         order = self.order
         shared = RandomStream("step", order.seed, step)
         for part in range(rank, order.accumulation, order.ranks):
-            draws = shared if order.ranks == 1 else RandomStream("step", order.seed, step, part)
-            yield self._batch(step, part), draws
+            rng = shared if order.ranks == 1 else RandomStream("step", order.seed, step, part)
+            yield self._batch(step, part), rng
 
     def _batch(self, step: int, part: int) -> Batch:
         return self.batches.get(step * self.order.accumulation + part)
 
     def update(self, state: State, gradient: State, step: int, *, inplace: bool = False) -> State:
-        """The state after `step`, from the one before it and its gradient. Raises OrderAtFault if that is not finite.
+        """Apply the optimizer and return the state after `step`.
 
-        With `inplace` the state is updated in place, and the caller checks `finite_if` itself."""
+        Raises OrderAtFault if the new state is not finite. With `inplace`, `state` is modified and the caller must
+        check the tensors from `finite_if` itself.
+        """
         parts = Part.WEIGHTS, Part.MOMENTS, Part.SQUARES
         if inplace:
             tables = [self.layout.own(state, part) for part in parts]
@@ -359,19 +392,20 @@ class Computation:
         return after
 
     def finite_if(self, after: State, step: int) -> list[Tensor]:
-        """A few flat tensors: the state that `step` led to is finite if they are."""
-        # First moments that are not finite show in the weights.
-        group = self.optimizer(step).groups[0]  # the only one; a table's epsilon may be too small for that bound
+        """Return a few flat tensors whose finiteness implies that the whole state after `step` is finite."""
+        # Non-finite first moments propagate to the weights, so they need no check of their own.
+        # Without a table there is one group. With a table, epsilon may be too small to bound the weights.
+        group = self.optimizer(step).groups[0]
         bounded = self.checked.optimizer_table is None and group.keeps_weights_finite
         return self.layout.floats(after, [*(() if bounded else (Part.WEIGHTS,)), Part.SQUARES, Part.BUFFERS])
 
     def deliver(self, state: State) -> bytes:
-        """The result, as safetensors: see `delivery.py`."""
+        """Serialize `state` as the job's result, in safetensors format. See `delivery.py`."""
         names = [(part, name) for part in delivered_parts(self.order) for name in self.layout.names(part)]
         return write_tensors({delivered_name(part, name): array_of(state[name]) for part, name in names})
 
     def predict(self, state: State, batch: Mapping[str, Tensor], number: int) -> dict[str, Tensor]:
-        """All outputs of the trained model for batch `number`. Raises OrderAtFault."""
+        """Run the evaluation graph on batch `number` and return its outputs. Raises OrderAtFault if it fails."""
         if self._graphs is not None:
             self._graphs.release()
         try:
@@ -380,25 +414,25 @@ class Computation:
             raise at_fault(error, "the evaluation", self.device) from None
 
 
-def not_finite(what: str, step: int) -> OrderAtFault:
-    """The error for "the loss of" or "the state after" a step."""
-    return OrderAtFault(f"{what} step {step} is not finite: the learning rate may be too high")
+def not_finite(subject: str, step: int) -> OrderAtFault:
+    """Build the error for a non-finite value. `subject` is a phrase such as "the loss of"."""
+    return OrderAtFault(f"{subject} step {step} is not finite: the learning rate may be too high")
 
 
-def _checked(attempt: StepGradient, step: int) -> StepGradient:
+def _require_finite_loss(attempt: StepGradient, step: int) -> StepGradient:
     if not math.isfinite(attempt.metrics[0]):
         raise not_finite("the loss of", step)
     return attempt
 
 
-def _example(checked: CheckedOrder) -> dict[str, Tensor]:
-    """A state without numbers, for names, types and shapes."""
+def _meta_state(checked: CheckedOrder) -> dict[str, Tensor]:
+    """Return a training state of meta tensors, which describes names, dtypes and shapes."""
     slots = OPTIMIZERS[checked.order.optimizer].slots
-    found: dict[str, Tensor] = {}
-    for held in checked.program.document.tensors:
-        empty = torch.empty(held.shape, dtype=getattr(torch, held.dtype), device="meta")
-        if held.kind == "trained":
-            found |= {f"{slot}.{held.name}": empty for slot in slots}
-        elif held.kind == "written":
-            found[f"b.{held.name}"] = empty
-    return found
+    state: dict[str, Tensor] = {}
+    for spec in checked.program.document.tensors:
+        empty = torch.empty(spec.shape, dtype=getattr(torch, spec.dtype), device="meta")
+        if spec.kind == "trained":
+            state |= {f"{slot}.{spec.name}": empty for slot in slots}
+        elif spec.kind == "written":
+            state[f"b.{spec.name}"] = empty
+    return state

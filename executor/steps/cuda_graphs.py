@@ -1,4 +1,4 @@
-"""The forward and backward pass of a batch as one CUDA graph: one launch instead of thousands, with the same bits.
+"""Runs a batch's forward and backward pass as one CUDA graph, which is bitwise equal to thousands of launches.
 
 There is a graph for each batch shape and capacity of its loss, so accumulation and ranks can combine them freely.
 Adding gradients up, clipping, the optimizer and hashing take a few launches each, and stay outside.
@@ -28,21 +28,22 @@ from .model import REFUSALS, Model, State
 from .packing import copies, copy_into, packed_copies
 
 Result = tuple[dict[str, Tensor], dict[str, Tensor]]
-"""As `Model.attempt` returns it: outputs; gradients and buffers."""
+"""The return value of `Model.attempt`: the outputs, then the gradients and buffers."""
 OTHER_BITS = "a replay gave other bits than the eager run"
-STEPS_MIN = 4  # fewer do not repay a capture
+STEPS_MIN = 4  # capturing does not pay off for fewer steps
 BATCH_MAX_MS = 1_000.0
-"""A replay cannot be interrupted when the owner pauses the node, and so long a batch does not wait for its launches."""
+"""Slower batches run eagerly: their launch overhead is negligible, and a pause cannot interrupt a replay."""
 QUEUED_MS = 250.0  # the host waits for replays that it launched this much device time ago
 SHAPES_MAX = 32
-CAPTURES_PER_SHAPE, REPLAYS_PER_CAPTURE = 8, 4  # each capture beyond the former has to be earned by so many replays
+CAPTURES_PER_SHAPE = 8  # always allowed
+REPLAYS_PER_CAPTURE = 4  # replays required for each further capture
 GRADIENT_COPIES = 3  # outside the pool: the graphs' output, the accumulated sum, and its clipped or flat copy
 SEGMENTS_BYTES = 32 * 1024**2  # a pool has partly used segments of its own
 DRIVER_BYTES = 256 * 1024**2  # left free for the driver, which keeps the graphs in the GPU's memory
 
 
-class _NoGraph(Exception):
-    """Why this job goes on eagerly."""
+class _EagerFallback(Exception):
+    """Raised, with the reason, when the job must fall back to eager execution."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,13 +57,13 @@ class _Shape:
 
     @property
     def size(self) -> tuple[int, int]:
-        """Orders shapes by the memory that they need."""
+        """A sort key that orders shapes by their memory use."""
         return sum(map(torch.numel, self.inputs.values())), self.loss_tokens
 
 
 @dataclass(frozen=True, slots=True)
 class _Graph:
-    """`outputs` and `buffers` lie in the pool, where the next replay of any graph may overwrite them."""
+    """A captured graph. Its `outputs` and `buffers` are in the shared pool, where any replay may overwrite them."""
 
     graph: torch.cuda.CUDAGraph
     outputs: dict[str, Tensor]
@@ -71,10 +72,11 @@ class _Graph:
 
 
 class BatchGraphs:
-    """`Model.attempt` through CUDA graphs. The process's memory stays within `memory_bytes`, or its eager peak.
+    """Runs `Model.attempt` through CUDA graphs, within `memory_bytes` or the eager peak, whichever is larger.
 
-    A shape first runs eagerly, and its graph is trusted only if a replay of that batch gives the same bits. If any
-    shape fails in that, or in capture, time or memory, all further batches run eagerly."""
+    Each shape first runs eagerly, and its graph is used only if a replay of that batch is bitwise equal. If any shape
+    fails this check, cannot be captured, or takes too much time or memory, all further batches run eagerly.
+    """
 
     def __init__(self, model: Model, kernels: DeviceKernels, memory_bytes: int) -> None:
         self._model = model
@@ -85,7 +87,7 @@ class BatchGraphs:
         self.captures = self.replays = 0
         self._weights = [f"w.{name}" for name in model.names]
         self._addresses: list[int] = []
-        self._state: State = {}  # whose weights lie there
+        self._state: State = {}  # the state whose weights are at `_addresses`
         self._shapes: dict[object, _Shape] = {}
         self._slow: set[object] = set()
         self._graphs: dict[object, _Graph] = {}
@@ -96,47 +98,49 @@ class BatchGraphs:
         self._queued_ms = 0.0
         self._last_event = None
 
-    def attempt(self, state: State, batch: Mapping[str, Tensor], draws: RandomStream, share: float | None) -> Result:
-        """See `Model.attempt`. The next call may overwrite the gradients."""
+    def attempt(self, state: State, batch: Mapping[str, Tensor], rng: RandomStream, share: float | None) -> Result:
+        """Compute a batch like `Model.attempt`. The next call may overwrite the returned gradients."""
         if not self.fallback_reason:
             key = share, self._model.loss_capacities(batch), *(column.shape for column in batch.values())
-            before = draws.position
+            rng_position = rng.position
             if (addresses := [state[name].data_ptr() for name in self._weights]) != self._addresses:
                 self.release()
                 self._addresses = addresses
                 self._state = state
             try:
                 if key not in self._shapes:
-                    return self._first_attempt(key, state, batch, draws, share)
-                return self._replay(key, state, batch, draws)
-            except (_NoGraph, torch.OutOfMemoryError) as reason:
+                    return self._first_attempt(key, state, batch, rng, share)
+                return self._replay(key, state, batch, rng)
+            except (_EagerFallback, torch.OutOfMemoryError) as reason:
                 self.fallback_reason = str(reason)
             self.close()  # not in the handler: its traceback holds tensors of the pool
-            draws.seek(before)
-        return self._model.attempt(state, batch, draws, share)
+            rng.seek(rng_position)
+        return self._model.attempt(state, batch, rng, share)
 
     def release(self) -> None:
-        """Give the pool's memory back to the GPU."""
+        """Destroy the captured graphs and free their memory pool."""
         if self._graphs:
             torch.cuda.synchronize(self._device)
             self._graphs.clear()
             _empty_cache()
 
     def finish(self) -> None:
-        """Close, and take the memory of eager steps back by running one: jurors may ask for replays much later, when
-        another program could have taken it."""
-        shape = self._shapes[self._largest()] if self._shapes else None
+        """Close the graphs, and run one eager batch to reserve its memory again.
+
+        Jurors may ask for replays much later, by which time another program could have taken that memory.
+        """
+        shape = self._shapes[self._largest_shape_key()] if self._shapes else None
         state = self._state
         self.close()
         if shape is not None and not INTERRUPTION.requested:
             with suppress(torch.OutOfMemoryError):
                 self._model.attempt(state, shape.inputs, RandomStream("step"), shape.share)
 
-    def _largest(self) -> object:
+    def _largest_shape_key(self) -> object:
         return max(self._shapes, key=lambda key: self._shapes[key].size)
 
     def close(self) -> None:
-        """Give all memory back."""
+        """Free the graphs and their static tensors."""
         had_graphs = bool(self._shapes)
         self.release()
         self._shapes = {}
@@ -153,21 +157,26 @@ class BatchGraphs:
             _empty_cache()
 
     def _first_attempt(
-        self, key: object, state: State, batch: Mapping[str, Tensor], draws: RandomStream, share: float | None
+        self, key: object, state: State, batch: Mapping[str, Tensor], rng: RandomStream, share: float | None
     ) -> Result:
-        """The eager run also makes all that a capture must not: library handles, plans and cached tensors."""
+        """Run a new shape eagerly, then capture and check its graph.
+
+        The eager run also creates the library handles, plans and cached tensors that cannot be created during a
+        capture.
+        """
         self.release()
         _empty_cache()
-        again = draws.fork()
+        replay_rng = rng.fork()
         allocated = torch.cuda.memory_allocated(self._device)
-        began = _recorded_event()
-        result = self._model.attempt(state, batch, draws, share)
-        (ended := _recorded_event()).synchronize()
-        eager_ms = began.elapsed_time(ended)
+        start_event = _recorded_event()
+        result = self._model.attempt(state, batch, rng, share)
+        end_event = _recorded_event()
+        end_event.synchronize()
+        eager_ms = start_event.elapsed_time(end_event)
         if eager_ms > BATCH_MAX_MS and key not in self._slow:
             self._slow.add(key)  # loading kernels may have taken the time
             return result
-        if reason := self._objection(eager_ms, allocated, state):
+        if reason := self._reason_not_to_capture(eager_ms, allocated, state):
             self.fallback_reason = reason
             self.close()
             return result
@@ -181,13 +190,13 @@ class BatchGraphs:
         if not self._gradients:
             self._gradients = {f"g{name[1:]}": torch.empty_like(state[name]) for name in self._weights}
             self._buffers = {f"b.{name}": torch.empty_like(state[f"b.{name}"]) for name in self._model.buffers}
-        result = self._replay(key, state, batch, again)
-        if self._digest(result) != expected or again.position != draws.position:
-            raise _NoGraph(OTHER_BITS)
+        result = self._replay(key, state, batch, replay_rng)
+        if self._digest(result) != expected or replay_rng.position != rng.position:
+            raise _EagerFallback(OTHER_BITS)
         return result
 
-    def _objection(self, eager_ms: float, allocated_before: int, state: State) -> str:
-        """Against a graph of the batch that has just run; empty if there is none."""
+    def _reason_not_to_capture(self, eager_ms: float, allocated_before: int, state: State) -> str:
+        """Return the reason not to capture the batch that has just run, or an empty string."""
         if eager_ms > BATCH_MAX_MS:
             return f"a batch takes over {BATCH_MAX_MS / 1000:g} s"
         if len(self._shapes) == SHAPES_MAX:
@@ -196,7 +205,7 @@ class BatchGraphs:
         free = torch.cuda.mem_get_info(self._device)[0]
         self._memory_bytes = max(self._memory_bytes, reserved + SEGMENTS_BYTES)
         gradients = GRADIENT_COPIES * sum(state[name].nbytes for name in self._weights)
-        # at worst, the eager run lay in gaps of segments that cannot be given back
+        # In the worst case, the eager run used gaps in allocator segments that cannot be freed.
         gaps = min(
             torch.cuda.memory_stats(self._device)["inactive_split_bytes.all.current"], reserved - allocated_before
         )
@@ -208,9 +217,9 @@ class BatchGraphs:
         tensors = [table[name] for table in result for name in sorted(table)]
         return self._kernels.blake3([tensor.detach() for tensor in tensors]).cpu().numpy().tobytes()
 
-    def _replay(self, key: object, state: State, batch: Mapping[str, Tensor], draws: RandomStream) -> Result:
+    def _replay(self, key: object, state: State, batch: Mapping[str, Tensor], rng: RandomStream) -> Result:
         if not self._graphs:  # smaller shapes fit into the blocks of the largest, but not the other way round
-            self._capture(self._largest(), state)
+            self._capture(self._largest_shape_key(), state)
         if key not in self._graphs:
             self._capture(key, state)
         shape = self._shapes[key]
@@ -222,9 +231,9 @@ class BatchGraphs:
         copy_into([*shape.inputs.values(), *self._buffers.values()], sources)
         if graph.random_words:
             origin = transfers_for(self._device).host_empty((3,), torch.int64)
-            origin.numpy().view("u8")[:] = draws.origin
+            origin.numpy().view("u8")[:] = rng.origin
             self._origin.copy_(origin, non_blocking=True)
-            draws.seek(draws.position + graph.random_words)
+            rng.seek(rng.position + graph.random_words)
         graph.graph.replay()
         self.replays += 1
         outputs = dict(zip(graph.outputs, copies(list(graph.outputs.values())), strict=True))
@@ -232,21 +241,21 @@ class BatchGraphs:
         return outputs, self._gradients | buffers
 
     def _limit_queue(self, next_ms: float) -> None:
-        """A launch queue holds a thousand graphs, and a pause would have to wait for them all."""
+        """Bound the queued device time. The launch queue can hold a thousand graphs, which would delay a pause."""
         if self._queued_ms >= QUEUED_MS:
-            earlier = self._last_event
+            previous_event = self._last_event
             self._last_event = _recorded_event()
             self._queued_ms = 0.0
-            if earlier is not None and not earlier.query():
-                earlier.synchronize()
+            if previous_event is not None and not previous_event.query():
+                previous_event.synchronize()
         self._queued_ms += next_ms
 
     def _capture(self, key: object, state: State) -> None:
         if self.captures >= CAPTURES_PER_SHAPE * len(self._shapes) + self.replays // REPLAYS_PER_CAPTURE:
-            raise _NoGraph("evaluations come so often that capturing again after each costs more than it saves")
+            raise _EagerFallback("evaluations come so often that capturing again after each costs more than it saves")
         self.captures += 1
         shape = self._shapes[key]
-        draws = RandomStream.from_device(self._origin)
+        rng = RandomStream.from_device(self._origin)
         graph = torch.cuda.CUDAGraph()
         pool = next(iter(self._graphs.values())).graph.pool() if self._graphs else torch.cuda.graph_pool_handle()
         _empty_cache()
@@ -255,20 +264,20 @@ class BatchGraphs:
             with torch.cuda.stream(stream):
                 graph.capture_begin(pool, capture_error_mode="thread_local")  # other threads prefetch and download
                 try:
-                    outputs, found = self._model.attempt({**state, **self._buffers}, shape.inputs, draws, shape.share)
-                    copy_into(list(self._gradients.values()), [found.pop(name) for name in self._gradients])
+                    outputs, tensors = self._model.attempt({**state, **self._buffers}, shape.inputs, rng, shape.share)
+                    copy_into(list(self._gradients.values()), [tensors.pop(name) for name in self._gradients])
                 finally:
                     self._failed_pool = pool
                     graph.capture_end()
                     self._failed_pool = None
         except REFUSALS as error:
-            raise _NoGraph(f"a batch cannot be captured: {headline_of(error.__context__ or error)}") from None
+            raise _EagerFallback(f"a batch cannot be captured: {headline_of(error.__context__ or error)}") from None
         finally:
             torch.cuda.current_stream(self._device).wait_stream(stream)
         outputs = {name: output.detach() for name, output in outputs.items()}
-        self._graphs[key] = _Graph(graph, outputs, found, draws.position)
+        self._graphs[key] = _Graph(graph, outputs, tensors, rng.position)
         if torch.cuda.memory_reserved(self._device) > self._memory_bytes:
-            raise _NoGraph("the graphs need too much memory")
+            raise _EagerFallback("the graphs need too much memory")
 
 
 @cache
@@ -283,7 +292,10 @@ def _recorded_event() -> Any:
 
 
 def _empty_cache() -> None:
-    """With cuBLAS's workspaces: it keeps one for each stream, and one that a capture has made would keep its pool."""
+    """Free the allocator's cache and cuBLAS's per-stream workspaces.
+
+    A workspace that was allocated during a capture would keep that capture's pool alive.
+    """
     torch.cuda.synchronize()
     torch._C._cuda_clearCublasWorkspaces()
     torch.cuda.empty_cache()

@@ -1,4 +1,4 @@
-"""What a training tells of itself."""
+"""The events and the outcome that a `Trainer` reports."""
 
 from __future__ import annotations
 
@@ -7,17 +7,17 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class StepProgress:
-    """How it goes: of one batch, scale 10^6."""
+    """The training metrics of the latest step, in millionths."""
 
     step: int
     epoch: int
     metrics_micro: tuple[int, ...]
-    epoch_micro: tuple[int, ...] = ()  # their means over the steps of this epoch that this process has done
+    epoch_micro: tuple[int, ...] = ()  # means over this process's steps of the current epoch
 
 
 @dataclass(frozen=True, slots=True)
 class EpochDone:
-    """Held-out metrics after an epoch, or after `eval_steps` steps, scale 10^6; none without held-out data."""
+    """Validation metrics in millionths, after an epoch or `eval_steps` steps. Empty without a validation set."""
 
     epoch: int
     metrics_micro: tuple[int, ...]
@@ -25,7 +25,7 @@ class EpochDone:
 
 @dataclass(frozen=True, slots=True)
 class Leaves:
-    """Leaves from number `first` on, and the float32 losses of the steps that led to them."""
+    """New Merkle leaves from index `first` on, with the float32 losses of their steps."""
 
     first: int
     hashes: tuple[bytes, ...]
@@ -34,15 +34,15 @@ class Leaves:
 
 @dataclass(frozen=True, slots=True)
 class TrainingOutcome:
-    """What a training came to."""
+    """The result of one call of `Trainer.train`."""
 
-    units: int  # steps done, each ending in a leaf
-    step: int  # steps of the whole training that are done
-    root: bytes  # over the leaves from 0 to `units`
+    units: int  # steps completed in this run, each with one Merkle leaf
+    step: int  # steps completed in the whole job
+    root: bytes  # Merkle root of leaves 0 to `units`
     weights: bytes  # the model at the last leaf, as safetensors
-    metrics_micro: tuple[int, ...] | None  # held out, scale 10^6; None where no validation was due
-    reason: str = ""  # why it ended early
-    fault: bool = False  # the order's: nobody can do the next step, or it is dead
+    metrics_micro: tuple[int, ...] | None  # validation metrics in millionths; None if no evaluation was due
+    reason: str = ""  # why training ended early, if it did
+    fault: bool = False  # the order is at fault: its next step fails on any machine, or is dead
     reference_entries: int = 0  # see `protocol/dead_steps.py`
 
 

@@ -1,4 +1,4 @@
-"""The frozen tensors of an order: those that the buyer uploads, and those that lie in files from a model hub."""
+"""Validates and loads an order's frozen tensors, which the buyer uploads or which come from a model hub's files."""
 
 from __future__ import annotations
 
@@ -26,36 +26,36 @@ from ..program.operations import SIZES
 from ..program.stored_weights import StoredWeight, Weight
 from .layout import aligned_copy
 
-_QUANTIZED_AT_ONCE = 1 << 21  # numbers
+_QUANTIZE_CHUNK = 1 << 21  # elements
 
 
 @dataclass(frozen=True, slots=True)
 class FrozenTensor:
-    """One of them: what the graph expects, and how it is stored."""
+    """A frozen tensor's specification in the graph, and its stored data."""
 
     held: ModelTensor
     stored_dtype: str
     array: Array | None  # a read-only view into a blob; None where a buyer checks its order without the hub's files
     on_hub: bool
     nf4: bool
-    parts: Sequence[Array] = ()  # instead of `array`, where it is stored in several: flat, and in their order
+    parts: Sequence[Array] = ()  # flat parts in order, instead of `array`, if the tensor is stored in several
 
     @property
     def is_converted(self) -> bool:
-        """Whether it is converted for each use. A vector is not worth that, and is converted once."""
+        """Whether the tensor is upcast or dequantized on each use. Vectors are small, so they are upcast once."""
         narrower = SIZES[self.stored_dtype] < SIZES[self.held.dtype]
         return self.nf4 or (narrower and len(self.held.shape) > 1)
 
     @property
     def memory_bytes(self) -> int:
-        """On the device."""
+        """The tensor's size on the device."""
         count = math.prod(self.held.shape)
         if self.nf4:
             return -(-count // NF4_BLOCK) * (NF4_BLOCK // 2 + 4)
         return count * SIZES[self.stored_dtype if self.is_converted else self.held.dtype]
 
     def on(self, device: torch.device) -> Weight:
-        """On a CPU a hub's tensor stays in its memory-mapped file, unless it is quantized."""
+        """Load the tensor onto `device`. On a CPU, an unquantized hub tensor stays in its memory-mapped file."""
         array = self.array
         dtype = getattr(torch, self.held.dtype)
         if self.parts:
@@ -78,10 +78,10 @@ class FrozenTensor:
 
 
 def _pieces(array: Array) -> Iterator[Tensor]:
-    """Flat. The file's pages are let go behind them, so that the unquantized model is never in memory."""
+    """Yield flat chunks and release their pages, so that the whole unquantized model is never in memory."""
     flat = array.reshape(-1)
-    for first in range(0, len(flat), _QUANTIZED_AT_ONCE):
-        piece = flat[first : first + _QUANTIZED_AT_ONCE]
+    for first in range(0, len(flat), _QUANTIZE_CHUNK):
+        piece = flat[first : first + _QUANTIZE_CHUNK]
         yield shared_tensor(piece)
         release_pages(piece.ctypes.data, piece.nbytes)
 
@@ -92,83 +92,83 @@ class FrozenWeights:
 
     tensors: Sequence[FrozenTensor]
     absent: tuple[HubFile, ...]
-    fetched_bytes: int  # what a node downloads for them
+    fetched_bytes: int  # download size
     memory_bytes: int
 
     @property
     def converted(self) -> frozenset[str]:
-        """Names of those that are converted for each use."""
-        return frozenset(one.held.name for one in self.tensors if one.is_converted)
+        """The names of the tensors that are upcast or dequantized on each use."""
+        return frozenset(tensor.held.name for tensor in self.tensors if tensor.is_converted)
 
     def on(self, device: torch.device) -> dict[str, Weight]:
-        """The tensors by name. Raises LocalError."""
+        """Load all tensors onto `device`, by name. Raises LocalError if a hub file is missing."""
         if self.absent:
             raise LocalError(f"{self.absent[0]} is missing", field="order", fix="fetch all files that it references")
-        return {one.held.name: one.on(device) for one in self.tensors}
+        return {tensor.held.name: tensor.on(device) for tensor in self.tensors}
 
 
 def read_frozen(
     order: ProgramOrder, document: ProgramDocument, blobs: Mapping[str, bytes | memoryview]
 ) -> FrozenWeights:
-    """Raises LocalError unless every frozen tensor of the graph has exactly one source."""
-    left = {index: held for index, held in enumerate(document.tensors) if held.kind == "fixed"}
+    """Locate the graph's frozen tensors in `blobs`. Raises LocalError unless each has exactly one source."""
+    remaining = {index: spec for index, spec in enumerate(document.tensors) if spec.kind == "fixed"}
     tensors = list[FrozenTensor]()
     nf4 = _quantized_names(document)
     for index, parts in _hub_parts(order, blobs).items():
-        held = left.pop(index, None)
-        if held is None or held.dtype not in FLOAT_TYPES:
+        spec = remaining.pop(index, None)
+        if spec is None or spec.dtype not in FLOAT_TYPES:
             _refuse(parts[0][0], f"tensor {index} is not a frozen floating-point tensor")
-        tensors.append(_from_hub(held, parts, blobs, nf4=held.name in nf4))
-    uploaded = _read_uploaded(list(left.values()), b"" if order.fixed is None else blobs[order.fixed])
+        tensors.append(_from_hub(spec, parts, blobs, nf4=spec.name in nf4))
+    uploaded = _read_uploaded(list(remaining.values()), b"" if order.fixed is None else blobs[order.fixed])
     layout = layout_of(uploaded)
-    for held in left.values():
+    for spec in remaining.values():
         tensors.append(
-            FrozenTensor(held, layout[held.name][0], uploaded[held.name], on_hub=False, nf4=held.name in nf4)
+            FrozenTensor(spec, layout[spec.name][0], uploaded[spec.name], on_hub=False, nf4=spec.name in nf4)
         )
     absent = tuple(file for file in order.hub_files if file.cid not in blobs)
-    fetched = order.hub_bytes + sum(array.nbytes for array in uploaded.values())
-    # nodes bound what they download by the announced memory
-    memory = max(sum(one.memory_bytes for one in tensors), -(-order.hub_bytes // HUB_BYTES_PER_MEMORY_BYTE))
-    return FrozenWeights(tensors, absent, fetched, memory)
+    fetched_bytes = order.hub_bytes + sum(array.nbytes for array in uploaded.values())
+    # Nodes limit downloads in proportion to the announced memory, so it must cover the hub files.
+    memory = max(sum(tensor.memory_bytes for tensor in tensors), -(-order.hub_bytes // HUB_BYTES_PER_MEMORY_BYTE))
+    return FrozenWeights(tensors, absent, fetched_bytes, memory)
 
 
-_Parts = list[tuple[HubFile, HubTensor, int]]  # each with its number
+_Parts = list[tuple[HubFile, HubTensor, int]]  # file, tensor and part number
 
 
 def _hub_parts(order: ProgramOrder, blobs: Mapping[str, bytes | memoryview]) -> dict[int, _Parts]:
-    """By the index of each tensor, in their order."""
-    found: dict[int, _Parts] = {}
+    """Return the sorted parts of each hub tensor, keyed by the tensor's index in the document."""
+    parts_by_index: dict[int, _Parts] = {}
     for file in order.hub_files:
         if (blob := blobs.get(file.cid)) is not None and len(blob) != file.size:
             _refuse(file, f"has {len(blob)} bytes, not {file.size}")
         for stored, part in zip(file.tensors, file.parts or [0] * len(file.tensors), strict=True):
-            found.setdefault(stored.index, []).append((file, stored, part))
-    return {index: sorted(parts, key=lambda one: one[2]) for index, parts in found.items()}
+            parts_by_index.setdefault(stored.index, []).append((file, stored, part))
+    return {index: sorted(parts, key=lambda entry: entry[2]) for index, parts in parts_by_index.items()}
 
 
-def _from_hub(held: ModelTensor, parts: _Parts, blobs: Mapping[str, bytes | memoryview], *, nf4: bool) -> FrozenTensor:
-    (count, rest) = divmod(math.prod(held.shape), len(parts))
+def _from_hub(spec: ModelTensor, parts: _Parts, blobs: Mapping[str, bytes | memoryview], *, nf4: bool) -> FrozenTensor:
+    (count, rest) = divmod(math.prod(spec.shape), len(parts))
     dtype = parts[0][1].dtype
     arrays = []
     for number, (file, stored, part) in enumerate(parts):
         if part != number:
-            _refuse(file, f"{held.name[:60]!a} is named twice, or lacks a part")
+            _refuse(file, f"{spec.name[:60]!a} is named twice, or lacks a part")
         if rest or stored.dtype != dtype or (number and (nf4 or not count)):
-            _refuse(file, f"{held.name[:60]!a} cannot be made of these {len(parts)} parts")
+            _refuse(file, f"{spec.name[:60]!a} cannot be made of these {len(parts)} parts")
         if stored.offset + count * SIZES[dtype] > file.size:
-            _refuse(file, f"{held.name[:60]!a} lies beyond its end")
+            _refuse(file, f"{spec.name[:60]!a} lies beyond its end")
         if (blob := blobs.get(file.cid)) is not None:
             arrays.append(np.frombuffer(blob, TYPES[dtype], count, stored.offset))
     if len(parts) == len(arrays) == 1:
-        return FrozenTensor(held, dtype, arrays[0].reshape(held.shape), on_hub=True, nf4=nf4)
-    return FrozenTensor(held, dtype, None, on_hub=True, nf4=nf4, parts=arrays)
+        return FrozenTensor(spec, dtype, arrays[0].reshape(spec.shape), on_hub=True, nf4=nf4)
+    return FrozenTensor(spec, dtype, None, on_hub=True, nf4=nf4, parts=arrays)
 
 
 def _quantized_names(document: ProgramDocument) -> set[str]:
-    frozen = (held for held in document.tensors if held.kind == "fixed" and held.dtype in FLOAT_TYPES)
+    frozen = (spec for spec in document.tensors if spec.kind == "fixed" and spec.dtype in FLOAT_TYPES)
     names = set(document.nf4 or ())
-    if odd := names - {held.name for held in frozen if math.prod(held.shape)}:
-        message = f"{min(odd)[:60]!a} is not a frozen floating-point tensor"
+    if invalid_names := names - {spec.name for spec in frozen if math.prod(spec.shape)}:
+        message = f"{min(invalid_names)[:60]!a} is not a frozen floating-point tensor"
         raise LocalError(message, field="program.nf4", fix="capture the module again")
     return names
 
@@ -178,25 +178,26 @@ def _refuse(file: HubFile, message: str) -> NoReturn:
 
 
 def _read_uploaded(expected: list[ModelTensor], blob: bytes | memoryview) -> Mapping[str, Array]:
-    wanted: dict[str, tuple[str, tuple[int, ...]]] = {held.name: (held.dtype, held.shape) for held in expected}
+    expected_layout: dict[str, tuple[str, tuple[int, ...]]] = {spec.name: (spec.dtype, spec.shape) for spec in expected}
     try:
-        found = read_tensors(blob) if blob else {}
-        layout = layout_of(found)
+        arrays = read_tensors(blob) if blob else {}
+        layout = layout_of(arrays)
     except BadTensors as error:
         raise LocalError(str(error), field="fixed", fix="capture the module again") from None
     for name, (dtype, shape) in layout.items():
-        if dtype in FLOAT_TYPES and any(wanted.get(name) == (other, shape) for other in FLOAT_TYPES):  # its stored type
-            wanted[name] = dtype, shape
-    if layout != wanted:
-        odd = sorted(set(layout.items()) ^ set(wanted.items()))[0][0]
+        # A floating-point tensor may be stored in another floating-point dtype.
+        if dtype in FLOAT_TYPES and any(expected_layout.get(name) == (other, shape) for other in FLOAT_TYPES):
+            expected_layout[name] = dtype, shape
+    if layout != expected_layout:
+        mismatch = sorted(set(layout.items()) ^ set(expected_layout.items()))[0][0]
         raise LocalError(
-            f"does not match the captured graph: see {odd[:60]!a}", field="fixed", fix="capture the module again"
+            f"does not match the captured graph: see {mismatch[:60]!a}", field="fixed", fix="capture the module again"
         )
-    return found
+    return arrays
 
 
 def shared_tensor(array: Array) -> Tensor:
-    """A CPU tensor over the array's own memory, which may be read-only. Only a misaligned array is copied."""
+    """Return a CPU tensor that shares the array's possibly read-only memory. A misaligned array is copied."""
     if array.dtype == BFLOAT16:
         return shared_tensor(array.view(np.int16)).view(torch.bfloat16)
     with warnings.catch_warnings():

@@ -1,4 +1,4 @@
-"""An order's optimizer at each step: one pass over a state, and one launch for each parameter group.
+"""Applies an order's optimizer and learning rate schedule, with one fused launch per parameter group.
 
 The last bits depend on the CPU model. Jurors allow for that: they compare weights and moments with the formula, to
 within the rounding of each number (`executor/judging/update.py`).
@@ -31,7 +31,7 @@ ORDER_FIELDS = {
 
 @dataclass(frozen=True, slots=True)
 class OptimizerStep:
-    """All parameter groups at step number `step`."""
+    """The hyperparameters of all parameter groups at one step."""
 
     step: int
     groups: Sequence[GroupStep]
@@ -39,11 +39,11 @@ class OptimizerStep:
 
     @property
     def rate(self) -> float:
-        """The learning rate that progress reports: the first group's."""
+        """The first group's learning rate, which is shown in progress reports."""
         return self.groups[0].rate
 
     def of(self, name: str) -> GroupStep:
-        """The group of a trained tensor."""
+        """Return the parameter group of the trainable tensor `name`."""
         return self.groups[self.schedule.group_of[name]]
 
     def update(
@@ -53,9 +53,11 @@ class OptimizerStep:
         squares: list[Tensor],
         gradient: list[Tensor],
     ) -> None:
-        """Make the step in place. The lists are in the program's order."""
+        """Update weights and optimizer state in place. The lists follow the graph's parameter order."""
         for group, members in zip(self.groups, self.schedule.members, strict=True):
-            group.update(*(part and [part[at] for at in members] for part in (weights, moments, squares, gradient)))
+            group.update(
+                *(part and [part[index] for index in members] for part in (weights, moments, squares, gradient))
+            )
 
 
 class OptimizerSchedule:
@@ -68,43 +70,45 @@ class OptimizerSchedule:
             zip(names, [0] * len(names) if table is None else table.group.tolist(), strict=True)
         )
         self.members: list[list[int]] = [[] for _ in range(1 if table is None else table.groups)]
-        for place, group in enumerate(self.group_of.values()):
-            self.members[group].append(place)
+        for index, group in enumerate(self.group_of.values()):
+            self.members[group].append(index)
 
     def at(self, step: int) -> OptimizerStep:
-        """Its settings at `step`."""
+        """Return the optimizer with its hyperparameters at `step`."""
         order = self._order
-        rows = [_named_settings(order, step)] if self._table is None else self._table.row(step)
+        rows = [_settings_from_order(order, step)] if self._table is None else self._table.row(step)
         count = step + (order.optimizer_steps or 0)
         return OptimizerStep(step, [OPTIMIZERS[order.optimizer].at(count, row) for row in rows], self)
 
 
 def table_of(order: TrainOrder, tensors: int) -> OptimizerTable:
-    """The table that an order without one implies, for so many trained `tensors`."""
-    settings = {name: np.array([[value]]) for name, value in _named_settings(order, 0).items()}
+    """Build the table equivalent to an order's own optimizer fields, for `tensors` trainable tensors."""
+    settings = {name: np.array([[value]]) for name, value in _settings_from_order(order, 0).items()}
     if order.warmup or order.schedule != "constant":
-        settings["lr"] = np.array([_named_rate(order, step) for step in range(order.steps)])[:, None]
+        settings["lr"] = np.array([_scheduled_rate(order, step) for step in range(order.steps)])[:, None]
     return OptimizerTable(np.zeros(tensors, np.int64), settings)
 
 
-def _named_settings(order: TrainOrder, step: int) -> dict[str, float]:
-    kind = OPTIMIZERS[order.optimizer]
-    stated = {
-        name: getattr(order, field) / scale for name, (field, scale) in ORDER_FIELDS.items() if name in kind.ranges
+def _settings_from_order(order: TrainOrder, step: int) -> dict[str, float]:
+    optimizer_class = OPTIMIZERS[order.optimizer]
+    settings = {
+        name: getattr(order, field) / scale
+        for name, (field, scale) in ORDER_FIELDS.items()
+        if name in optimizer_class.ranges
     }
-    return {**stated, **kind.implied, "lr": _named_rate(order, step)}
+    return {**settings, **optimizer_class.implied, "lr": _scheduled_rate(order, step)}
 
 
-def _named_rate(order: TrainOrder, step: int) -> float:
+def _scheduled_rate(order: TrainOrder, step: int) -> float:
     rate = order.learning_rate_nano / NANO
     if step < order.warmup:
         return round(rate * (step + 1) / order.warmup, 12)
-    done = (step - order.warmup) / max(1, order.steps - order.warmup)
+    progress = (step - order.warmup) / max(1, order.steps - order.warmup)
     match order.schedule:
         case "constant":
             return rate
         case "linear":
-            return round(rate * (1 - done), 12)
+            return round(rate * (1 - progress), 12)
         case "cosine":
             # the last bits of a cosine differ between C libraries
-            return round(rate * (0.5 + 0.5 * math.cos(math.pi * done)), 12)
+            return round(rate * (0.5 + 0.5 * math.cos(math.pi * progress)), 12)

@@ -1,6 +1,6 @@
-"""An order checked as a whole: program, data and first state fit one another.
+"""Validates a training order against its graph and data, and estimates its work and memory.
 
-A requester runs this before anything is sent or paid, and every node runs it again on what it receives.
+The buyer runs these checks before sending or paying anything, and every node repeats them.
 """
 
 from __future__ import annotations
@@ -36,24 +36,27 @@ from .optimizer_table import OptimizerTable, read_table
 from .unequal_steps import priced_mflop
 
 NODE_MFLOP = 0.25
-"""What an operation of a step takes, there and back, beside its arithmetic: as long as so much of that would."""
-STEP_MFLOP = 4  # the same for a step as a whole: its batch, its loss, its leaf
-WEIGHT_FLOP = 40  # the same for the optimizer and the hash of a weight and its moments: they wait for memory
-LARGE_FLOP, LARGE_QUICKER = 16_000_000, 16
-"""What an operation has beyond so many is done so many times as fast: large products keep a whole processor busy. By
-the speed that a machine had measured, steps of eleven models, from tables to transformers, took between a third and
-twice of what was reckoned."""
-STATES_IN_MEMORY = 2  # a juror's: the two that a step lies between
-GRADIENTS_IN_MEMORY = 3  # a juror's: the worker's, its own, and that of a perturbed run
-RANK_GRADIENTS_IN_MEMORY = 1  # more with several ranks: the sum of those that are done
+"""The fixed overhead of one operation's forward and backward pass, as equivalent MFLOP."""
+STEP_MFLOP = 4  # fixed overhead per step, for its batch, loss and Merkle leaf
+WEIGHT_FLOP = 40  # overhead per weight for the optimizer and hashing, which are memory-bound
+LARGE_FLOP = 16_000_000
+LARGE_QUICKER = 16
+"""The speedup of an operation's FLOPs beyond `LARGE_FLOP`, since large matrix products use the CPU fully.
+
+Steps of eleven models, from tabular ones to transformers, took between a third of and twice the time estimated from the
+machine's measured speed.
+"""
+STATES_IN_MEMORY = 2  # a juror holds the states before and after a step
+GRADIENTS_IN_MEMORY = 3  # a juror holds the worker's gradient, its own, and that of a perturbed run
+RANK_GRADIENTS_IN_MEMORY = 1  # with several ranks, also the running sum over the finished ranks
 BATCHES_IN_MEMORY = 2  # the next one is uploaded during a step
-WORKSPACE_BYTES = 128 * MICRO  # of cuBLAS, and the allocator's blocks that are partly used
-FRAGMENTATION = 1.15  # what the allocator reserves for activations, in units of their size
+WORKSPACE_BYTES = 128 * MICRO  # cuBLAS workspaces and partly used allocator blocks
+FRAGMENTATION = 1.15  # ratio of reserved to used memory for activations
 
 
 @dataclass(frozen=True, slots=True)
 class CheckedOrder:
-    """What the steps may trust."""
+    """A training order with its parsed graph, weights and data, validated by `check_order`."""
 
     order: TrainOrder
     program: Program
@@ -65,7 +68,10 @@ class CheckedOrder:
 
     @property
     def shape_numbers(self) -> Array | None:
-        """Each batch's place in `Program.passes`, by epoch, if the data lists its batches. Jurors lack the values."""
+        """Each batch's index in `Program.passes`, by epoch, or None if the data has no batch plan.
+
+        Jurors do not fetch the whole plan, so they can use only the array's shape.
+        """
         if isinstance(self.train, TokenBlob):
             return self.train.shape_numbers
         plan = self.train.plan
@@ -73,7 +79,7 @@ class CheckedOrder:
 
     @property
     def batches_per_epoch(self) -> int:
-        """As the batch plan has them, or as many whole batches as the examples make."""
+        """The number of batches per epoch: those in the batch plan, or else all full batches."""
         shapes = self.shape_numbers
         return len(self.train) // self.program.training.rows if shapes is None else int(shapes.shape[1])
 
@@ -86,54 +92,63 @@ class CheckedOrder:
 
 
 def state_bytes(program: Program, optimizer: OptimizerName) -> int:
-    """Size of one state, moments included."""
+    """Return the size of a training state, including optimizer state."""
     return program.bytes_of("trained") * len(OPTIMIZERS[optimizer].slots) + program.bytes_of("written")
 
 
 def checkpoint_bytes(program: Program) -> int:
-    """Size of one saved checkpoint, at most."""
+    """Return an upper bound on the size of a checkpoint saved for the buyer."""
     return program.bytes_of("trained") + program.bytes_of("written") + HEAD_MAX_BYTES
 
 
 def memory_bytes(checked: CheckedOrder, at_least: int = 0) -> int:
-    """The least device memory with which a worker, its trial and a juror can do it, recomputing all that helps. Data
-    stays on the disk, and is not counted."""
+    """Return the minimum device memory for training, the trial and verification of this order.
+
+    This assumes that activations are recomputed wherever it helps. The dataset stays on disk and is not counted.
+    """
     program = checked.program
     budget = activation_budget(checked, at_least)
-    graphs = [(one.graph, True) for one in sorted(program.passes, key=lambda one: -one.activation_bytes)]
+    graphs = [
+        (checked_graph.graph, True)
+        for checked_graph in sorted(program.passes, key=lambda checked_graph: -checked_graph.activation_bytes)
+    ]
     if checked.order.precision == "bf16":  # jurors compute each step in float32 too
         graphs[:0] = [(variant_graph(program.document.tensors, graph, "float32"), False) for graph, _ in graphs]
     peak = 0 if checked.validation is None else peak_bytes(program.document, program.evaluation.graph, budget.stored)
     for graph, perturbed in graphs:
-        within = replace(budget, limit_bytes=max(peak, budget.limit_bytes), perturbed=perturbed)
-        peak = max(peak, within.plan(graph).peak_bytes)
+        graph_budget = replace(budget, limit_bytes=max(peak, budget.limit_bytes), perturbed=perturbed)
+        peak = max(peak, graph_budget.plan(graph).peak_bytes)
     return max(at_least, _resident_bytes(checked) + math.ceil(FRAGMENTATION * peak))
 
 
 def activation_budget(checked: CheckedOrder, available_bytes: int) -> ActivationBudget:
-    """What is left for activations on a device that has so much memory for the order."""
-    left = (available_bytes - _resident_bytes(checked)) / FRAGMENTATION
-    return ActivationBudget(checked.program.document, checked.frozen.converted, left)
+    """Return the share of `available_bytes` that remains for activations."""
+    remaining_bytes = (available_bytes - _resident_bytes(checked)) / FRAGMENTATION
+    return ActivationBudget(checked.program.document, checked.frozen.converted, remaining_bytes)
 
 
 def _resident_bytes(checked: CheckedOrder) -> int:
-    """All but the activations."""
+    """Return the device memory needed for everything except activations."""
     program = checked.program
     states = STATES_IN_MEMORY * state_bytes(program, checked.order.optimizer)
     gradients = GRADIENTS_IN_MEMORY + (RANK_GRADIENTS_IN_MEMORY if checked.order.ranks > 1 else 0)
-    batches = BATCHES_IN_MEMORY * max(sum(map(form_bytes, one.graph.inputs)) for one in program.passes)
+    batches = BATCHES_IN_MEMORY * max(
+        sum(map(form_bytes, checked_graph.graph.inputs)) for checked_graph in program.passes
+    )
     return checked.frozen.memory_bytes + states + gradients * program.bytes_of("trained") + batches + WORKSPACE_BYTES
 
 
 def steps_of(order: TrainOrder, batches_per_epoch: int) -> int:
-    """How many steps its epochs have."""
+    """Return the number of steps in all of the order's epochs."""
     return order.epochs * (batches_per_epoch // order.accumulation)
 
 
-def pass_mflop(one: CheckedGraph) -> float:
-    """10^6 floating-point operations of a pass from a batch to its outputs, weighed by the time that they take."""
-    small = sum(min(cost, LARGE_FLOP) for cost in one.costs)
-    return (small + (one.operations - small) / LARGE_QUICKER) / MICRO + NODE_MFLOP / 3 * len(one.graph.nodes)
+def pass_mflop(checked_graph: CheckedGraph) -> float:
+    """Return the cost of one forward pass in MFLOP, adjusted to be proportional to its run time."""
+    small_flop = sum(min(cost, LARGE_FLOP) for cost in checked_graph.costs)
+    return (small_flop + (checked_graph.operations - small_flop) / LARGE_QUICKER) / MICRO + NODE_MFLOP / 3 * len(
+        checked_graph.graph.nodes
+    )
 
 
 def step_mflop(checked: CheckedOrder) -> NDArray[np.float64]:
@@ -159,32 +174,29 @@ def priced_step_mflop(checked: CheckedOrder) -> float:
 
 
 def work_mflop(checked: CheckedOrder) -> int:
-    """10^6 floating-point operations that are left to do: only for estimates before a job.
-
-    However small a tensor is, an operation takes some time to begin.
-    """
+    """Estimate the order's remaining work in MFLOP, including fixed overheads. Used only before a job starts."""
     order = checked.order
     program = checked.program
     steps = order.steps - order.first_step
     batches = steps * priced_step_mflop(checked)
     further_groups = 0 if checked.optimizer_table is None else checked.optimizer_table.groups - 1
-    beside = steps * further_groups * NODE_MFLOP
-    beside += steps * (STEP_MFLOP + WEIGHT_FLOP * (program.bytes_of("trained") // 4) / MICRO)
-    return max(1, round(batches + beside + held_out_batches(checked) * pass_mflop(program.evaluation)))
+    overhead = steps * further_groups * NODE_MFLOP
+    overhead += steps * (STEP_MFLOP + WEIGHT_FLOP * (program.bytes_of("trained") // 4) / MICRO)
+    return max(1, round(batches + overhead + held_out_batches(checked) * pass_mflop(program.evaluation)))
 
 
 def evaluation_mflop(checked: CheckedOrder) -> int:
-    """The same of one pass over the validation set."""
+    """Estimate the work of one pass over the validation set, in MFLOP."""
     return int(checked.validation_batches * pass_mflop(checked.program.evaluation))
 
 
 def held_out_batches(checked: CheckedOrder) -> int:
-    """Those of all evaluations that are left to do."""
+    """Return the number of validation batches in all remaining evaluations."""
     return checked.order.evaluations * checked.validation_batches
 
 
 def judged_bytes(checked: CheckedOrder) -> int:
-    """What a juror fetches of the data at most: each example from another place."""
+    """Return an upper bound on a juror's download of data and frozen weights, assuming scattered examples."""
     batches = UNITS_COMPUTED * checked.order.accumulation
     if isinstance(checked.train, TokenBlob):
         data = checked.train.fetched_bytes(batches)
@@ -196,15 +208,17 @@ def judged_bytes(checked: CheckedOrder) -> int:
 
 
 def check_blobs(order: ProgramOrder, blobs: Mapping[str, bytes | memoryview]) -> None:
-    """Raises LocalError unless all are there that it names."""
+    """Raise LocalError if a blob that the order references is missing."""
     missing = [cid for cid in order.blobs if cid not in blobs]
     if missing:
         raise LocalError(f"the blob {missing[0]} is missing", field="order", fix="fetch all blobs that it references")
 
 
 def check_order(order: TrainOrder, blobs: Mapping[str, bytes | memoryview], bring: Bring | None = None) -> CheckedOrder:
-    """Check everything that can be known without computing. Raises LocalError with field and fix. `bring`: see
-    `Examples`, for training data that is not all here."""
+    """Validate an order as far as possible without running it.
+
+    `bring` fetches missing training data on demand; see `Examples`. Raises LocalError with field and fix.
+    """
     check_blobs(order, blobs)
     program = read_program(blobs[order.program])
     if (size := state_bytes(program, order.optimizer)) > STORED_MAX_BYTES:
@@ -217,27 +231,28 @@ def check_order(order: TrainOrder, blobs: Mapping[str, bytes | memoryview], brin
     document = program.document
     check_deliverable(order, document)
     train = _read_data(blobs[order.train], order, program, "train", bring)
-    held_out = None
+    validation = None
     if order.validation is not None:
-        held_out = _read_data(blobs[order.validation], order, program, "validation", None)
+        validation = _read_data(blobs[order.validation], order, program, "validation", None)
     table = None
     if isinstance(order.optimizer_table, str):
         tensors = len(document.names("trained"))
         table = read_table(blobs[order.optimizer_table], order.optimizer, tensors=tensors, steps=order.steps)
     checked = CheckedOrder(
-        order, program, read_frozen(order, document, blobs), train, held_out, blobs[order.first_state], table
+        order, program, read_frozen(order, document, blobs), train, validation, blobs[order.first_state], table
     )
     steps = steps_of(order, checked.batches_per_epoch)
     if not steps:
-        need = program.training.rows * order.accumulation
+        rows_per_step = program.training.rows * order.accumulation
         raise LocalError(
-            f"has {len(train)} examples, but one step needs {need}",
+            f"has {len(train)} examples, but one step needs {rows_per_step}",
             field="data",
             fix="use a smaller batch_size or accumulation",
         )
     if not steps - steps // order.epochs < order.steps <= steps:  # the last epoch may end early
         raise LocalError(f"is {order.steps}, but this dataset gives {steps}", field="steps", fix=f"set it to {steps}")
-    if bring is None and program.other_shapes and isinstance(train, Examples):  # a token stream pays for its spread
+    # A token stream's price already accounts for unequal batches.
+    if bring is None and program.other_shapes and isinstance(train, Examples):
         _check_spread(checked)
     return checked
 
@@ -259,7 +274,7 @@ def _check_spread(checked: CheckedOrder) -> None:
     assert checked.shape_numbers is not None, "read_examples demands a plan of several shapes"
     shapes = checked.shape_numbers.reshape(-1)
     passes = checked.program.passes
-    costs = np.array([pass_mflop(one) for one in passes])
+    costs = np.array([pass_mflop(checked_graph) for checked_graph in passes])
     counts = np.sum([np.bincount(shapes[piece], minlength=len(passes)) for piece in in_pieces(shapes)], axis=0)
     if (spread := costs[counts > 0].max() * len(shapes) / (costs * counts).sum()) > BATCH_COST_SPREAD_MAX:
         message = f"has a batch that costs {spread:.0f} times the mean, and {BATCH_COST_SPREAD_MAX} times are allowed"

@@ -1,4 +1,4 @@
-"""Copies many small tensors in one launch, and finds their bytes again without a second one."""
+"""Copies and concatenates many small tensors with few kernel launches."""
 
 from __future__ import annotations
 
@@ -12,35 +12,42 @@ from ..device.transfers import byte_view
 
 
 def copies(tensors: Sequence[Tensor]) -> list[Tensor]:
-    """Contiguous copies, in one launch per dtype."""
-    found = [torch.empty_like(tensor, memory_format=torch.contiguous_format) for tensor in tensors]
-    copy_into(found, tensors)
-    return found
+    """Return contiguous copies of `tensors`, using one launch per dtype."""
+    targets = [torch.empty_like(tensor, memory_format=torch.contiguous_format) for tensor in tensors]
+    copy_into(targets, tensors)
+    return targets
 
 
 def copy_into(targets: Sequence[Tensor], sources: Sequence[Tensor]) -> None:
-    """Each source into its target, which has the same dtype; in one launch per dtype."""
+    """Copy each source into its target of the same dtype, using one launch per dtype."""
     for dtype in dict.fromkeys(tensor.dtype for tensor in sources):
-        to, of = ([one for one in side if one.dtype == dtype] for side in (targets, sources))
-        torch._foreach_copy_(to, of)
+        matching_targets = [tensor for tensor in targets if tensor.dtype == dtype]
+        matching_sources = [tensor for tensor in sources if tensor.dtype == dtype]
+        torch._foreach_copy_(matching_targets, matching_sources)
 
 
 def packed_copies(tensors: Sequence[Tensor]) -> list[Tensor]:
-    """Copies that lie back to back, if each is then aligned to its dtype. Not on a CPU, whose kernels may round
-    differently at another alignment."""
+    """Return copies that are adjacent in one allocation, if that keeps each aligned to its dtype.
+
+    CPU tensors are copied separately, because CPU kernels may round differently at another alignment.
+    """
     sizes = [tensor.nbytes for tensor in tensors]
     starts = accumulate(sizes, initial=0)
-    if not tensors or tensors[0].is_cpu or any(at % one.itemsize for one, at in zip(tensors, starts, strict=False)):
+    if (
+        not tensors
+        or tensors[0].is_cpu
+        or any(offset % source.itemsize for source, offset in zip(tensors, starts, strict=False))
+    ):
         return copies(tensors)
     packed = _adjacent(tensors)
     packed = _concatenated(tensors) if packed is None else packed.clone()
-    # views would share one version counter, and autograd would take a write to one of them for a write to all
+    # `.data` gives each view its own version counter. Otherwise autograd would treat a write to one as a write to all.
     pieces = zip(torch.split(packed, sizes), tensors, strict=True)
-    return [piece.view(one.dtype).view(one.shape).data for piece, one in pieces]
+    return [piece.view(source.dtype).view(source.shape).data for piece, source in pieces]
 
 
 def joined_bytes(tensors: Sequence[Tensor]) -> Tensor:
-    """The bytes of at least one tensor, one after another. Those from `packed_copies` are not copied."""
+    """Concatenate the bytes of one or more tensors. Tensors from `packed_copies` need no copy."""
     packed = _adjacent(tensors)
     return _concatenated(tensors) if packed is None else packed
 

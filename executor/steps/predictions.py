@@ -1,6 +1,6 @@
-"""The batches of an order of predictions as pure functions: number → outputs. Nothing is remembered between two calls.
+"""Validates prediction orders, and computes each batch's outputs as a pure function of its number.
 
-A requester has its order checked here before anything is sent or paid, and every node does it again.
+The buyer runs the checks before sending or paying anything, and every node repeats them.
 """
 
 from __future__ import annotations
@@ -38,14 +38,14 @@ from .model import REFUSALS
 from .order import check_blobs, pass_mflop
 from .projection import project
 
-OUTPUTS = "outputs"  # what a program calls them, and the result's one tensor
-_HALF = ("bfloat16", "float16")
-_UNJUDGED = (*_HALF, "complex64")
+OUTPUTS = "outputs"  # the name of the graph's output, and of the only tensor in the result
+_HALF_DTYPES = ("bfloat16", "float16")
+_UNVERIFIABLE_DTYPES = (*_HALF_DTYPES, "complex64")
 
 
 @dataclass(frozen=True, slots=True)
 class CheckedPredictions:
-    """What a batch may trust."""
+    """A prediction order with its parsed graph, weights and data, validated by `check_predictions`."""
 
     order: PredictOrder
     document: ProgramDocument
@@ -55,99 +55,103 @@ class CheckedPredictions:
 
     @property
     def form(self) -> TensorSpec:
-        """Of all outputs together."""
-        one = self.used.results[OUTPUTS]
-        return TensorSpec(one.dtype, (len(self.data), *one.shape[1:]))
+        """The dtype and shape of the outputs for the whole dataset."""
+        batch_spec = self.used.results[OUTPUTS]
+        return TensorSpec(batch_spec.dtype, (len(self.data), *batch_spec.shape[1:]))
 
     @property
     def result_bytes(self) -> int:
-        """Of the result's file."""
+        """The size of the result file."""
         return len(head_of({OUTPUTS: (self.form.dtype, self.form.shape)})[0]) + form_bytes(self.form)
 
     @property
     def judged_bytes(self) -> int:
-        """What a juror fetches of the data at most."""
+        """An upper bound on a juror's download of data and frozen weights."""
         return self.frozen.fetched_bytes + self.data.fetched_bytes(UNITS_COMPUTED, self.used.rows)
 
     @property
     def memory_bytes(self) -> int:
-        """The peak: the result exists twice while it is written, and operations need scratch memory."""
+        """The peak memory use. The result exists twice while it is written, and operations need scratch space."""
         activations = peak_bytes(self.document, self.used.graph, self.frozen.converted)
         return self.frozen.memory_bytes + 2 * self.result_bytes + 2 * activations
 
     @property
     def work_mflop(self) -> int:
-        """10^6 floating-point operations that are left to do: only for estimates before a job."""
+        """The estimated remaining work in MFLOP. Used only before a job starts."""
         return max(1, round(self.order.units * pass_mflop(self.used)))
 
     def rows(self, batch: int) -> slice:
-        """The examples whose outputs a batch gives."""
+        """Return the range of examples that `batch` covers."""
         return slice(batch * self.used.rows, min((batch + 1) * self.used.rows, len(self.data)))
 
     def tree(self, outputs: Array) -> Tree:
-        """What the claim's root stands over: leaf 0 covers what was there before, each other one a batch."""
+        """Build the claim's Merkle tree. Leaf 0 covers earlier outputs, and each further leaf covers one batch."""
         first = self.order.first_batch
         end = -(-len(outputs) // self.used.rows)
         parts = [slice(0, first * self.used.rows), *map(self.rows, range(first, end))]
         return Tree([leaf_hash(single(bytes_of_array(outputs[part]))) for part in parts])
 
     def read(self, result: bytes | memoryview, batches: int) -> Array:
-        """The outputs of the first batches in a stranger's file. Raises RemoteError when they are none."""
-        wanted = {OUTPUTS: (self.form.dtype, (self.rows(batches - 1).stop, *self.form.shape[1:]))}
+        """Parse the outputs of the first `batches` batches from an untrusted file. Raises RemoteError if invalid."""
+        expected_layout = {OUTPUTS: (self.form.dtype, (self.rows(batches - 1).stop, *self.form.shape[1:]))}
         try:
-            found = read_tensors(result)
-            if layout_of(found) != wanted:
+            tensors = read_tensors(result)
+            if layout_of(tensors) != expected_layout:
                 raise RemoteError(f"the result does not hold the outputs of {batches} batches")
         except BadTensors as error:
             raise RemoteError(f"the result {error}") from None
-        return found[OUTPUTS]
+        return tensors[OUTPUTS]
 
 
 def check_predictions(
     order: PredictOrder, blobs: Mapping[str, bytes | memoryview], bring: Bring | None = None
 ) -> CheckedPredictions:
-    """Check everything that can be known without computing. Raises LocalError with field and fix. `bring`: see
-    `Examples`."""
+    """Validate an order as far as possible without running it.
+
+    `bring` fetches missing data on demand; see `Examples`. Raises LocalError with field and fix.
+    """
     check_blobs(order, blobs)
-    document, used = read_model(blobs[order.program])
-    _check_program(document, used)
-    _check_types(document, used, order.precision)
-    data = read_examples(blobs[order.data], document, used.graph, part="", bring=bring)
-    batches = -(-len(data) // used.rows)
-    if len(data) < used.rows:
+    document, evaluation = read_model(blobs[order.program])
+    _check_program(document, evaluation)
+    _check_types(document, evaluation, order.precision)
+    data = read_examples(blobs[order.data], document, evaluation.graph, part="", bring=bring)
+    batches = -(-len(data) // evaluation.rows)
+    if len(data) < evaluation.rows:
         raise LocalError(
-            f"has {len(data)} examples, but one batch needs {used.rows}", field="data", fix="use a smaller batch_size"
+            f"has {len(data)} examples, but one batch needs {evaluation.rows}",
+            field="data",
+            fix="use a smaller batch_size",
         )
     if order.batches != batches:
         raise LocalError(
             f"is {order.batches}, but this data gives {batches}", field="batches", fix=f"set it to {batches}"
         )
-    checked = CheckedPredictions(order, document, used, read_frozen(order, document, blobs), data)
+    checked = CheckedPredictions(order, document, evaluation, read_frozen(order, document, blobs), data)
     if checked.result_bytes > STORED_MAX_BYTES:
-        fitting = len(data) * STORED_MAX_BYTES // checked.result_bytes
-        fix = f"at most {STORED_MAX_BYTES >> 20} MiB: give {fitting} examples at a time, or smaller outputs"
+        max_examples = len(data) * STORED_MAX_BYTES // checked.result_bytes
+        fix = f"at most {STORED_MAX_BYTES >> 20} MiB: give {max_examples} examples at a time, or smaller outputs"
         raise LocalError(f"produces {checked.result_bytes >> 20} MiB for {len(data)} examples", field="model", fix=fix)
     return checked
 
 
-def _check_program(document: ProgramDocument, used: CheckedGraph) -> None:
-    """Whether batches can be judged one by one."""
-    if any(held.kind != "fixed" for held in document.tensors):
+def _check_program(document: ProgramDocument, evaluation: CheckedGraph) -> None:
+    """Raise LocalError unless each batch can be verified independently."""
+    if any(spec.kind != "fixed" for spec in document.tensors):
         raise LocalError("has tensors that change", field="program", fix="capture it again")
-    found = used.results.get(OUTPUTS)
-    if found is None or len(used.results) > 1 or found.shape[:1] != (used.rows,) or 0 in found.shape:
+    output = evaluation.results.get(OUTPUTS)
+    if output is None or len(evaluation.results) > 1 or output.shape[:1] != (evaluation.rows,) or 0 in output.shape:
         message = f"does not return one tensor {OUTPUTS!r} with a row for each example"
         raise LocalError(message, field="model", fix="return one tensor whose first dimension is the batch dimension")
 
 
-def _check_types(document: ProgramDocument, used: CheckedGraph, precision: Precision) -> None:
-    """Whether jurors of this precision can compare the outputs."""
+def _check_types(document: ProgramDocument, evaluation: CheckedGraph, precision: Precision) -> None:
+    """Raise LocalError unless jurors can compare the outputs at this precision."""
     check_precision(document, precision)
-    output = used.results[OUTPUTS].dtype
-    halves = {form.dtype for node in used.graph.nodes for form in result_forms(node)} & {*_HALF}
-    if output in _UNJUDGED or (halves and precision == "float32"):
+    output = evaluation.results[OUTPUTS].dtype
+    half_dtypes = {spec.dtype for node in evaluation.graph.nodes for spec in result_forms(node)} & {*_HALF_DTYPES}
+    if output in _UNVERIFIABLE_DTYPES or (half_dtypes and precision == "float32"):
         message = (
-            f"computes in {min(halves, default=output)}, in which results differ too much between machines to be "
+            f"computes in {min(half_dtypes, default=output)}, in which results differ too much between machines to be "
             "verified"
         )
         fix = 'call model.float(), or use precision="bf16"; and return real numbers'
@@ -158,57 +162,57 @@ def _check_types(document: ProgramDocument, used: CheckedGraph, precision: Preci
 
 
 class BatchPredictor:
-    """Every batch of an order, on one device."""
+    """Computes any batch of a prediction order on one device."""
 
     def __init__(self, checked: CheckedPredictions, device: torch.device) -> None:
         self.checked = checked
         self._device = device
         self._fixed = checked.frozen.on(device)
-        self._calls = GraphRunner(checked.document, checked.used.graph, device)
+        self._runner = GraphRunner(checked.document, checked.used.graph, device)
 
     @property
     def precision(self) -> Precision:
-        """The order's."""
+        """The precision that the order specifies."""
         return self.checked.order.precision
 
     def variant(self, name: Variant) -> BatchPredictor:
-        """The same batches, computed in another way; weights and data are shared."""
+        """Return a predictor that runs the named variant of the graph, sharing weights and data."""
         document = self.checked.document
-        other = copy(self)
-        other._calls = GraphRunner(
+        clone = copy(self)
+        clone._runner = GraphRunner(
             document, variant_graph(document.tensors, self.checked.used.graph, name), self._device
         )
-        return other
+        return clone
 
     def probes(self, batch: int, keys: Sequence[bytes]) -> tuple[bytes, ...]:
-        """The probe of a batch for each key, taken of a middle activation. Raises OrderAtFault."""
-        place = middle_activation(self.checked.document.tensors, self.checked.used.graph, OUTPUTS)
-        found = [project(None, keys)]
+        """Return one probe per key, taken from a middle activation of the batch. Raises OrderAtFault if it fails."""
+        node_index = middle_activation(self.checked.document.tensors, self.checked.used.graph, OUTPUTS)
+        projections = [project(None, keys)]
 
-        def see(activation: Tensor) -> Tensor:
-            found.append(project(activation, keys))
+        def record_probes(activation: Tensor) -> Tensor:
+            projections.append(project(activation, keys))
             return activation
 
-        if place is not None:
-            self.outputs(batch, Tap(place, see))
-        return found[-1]
+        if node_index is not None:
+            self.outputs(batch, Tap(node_index, record_probes))
+        return projections[-1]
 
     @torch.no_grad()
     def outputs(self, batch: int, tap: Tap | None = None) -> Tensor:
-        """What the model gives for the examples of `checked.rows(batch)`. Raises OrderAtFault."""
+        """Return the model's outputs for `checked.rows(batch)`. Raises OrderAtFault if the batch fails."""
         checked = self.checked
-        wanted = checked.rows(batch)
-        whole = checked.used.rows
-        first = min(wanted.start, len(checked.data) - whole)
-        chosen = np.arange(first, first + whole)
-        examples = upload(gather(checked.data, chosen, self._device), self._device)
+        rows = checked.rows(batch)
+        batch_size = checked.used.rows
+        first = min(rows.start, len(checked.data) - batch_size)
+        indices = np.arange(first, first + batch_size)
+        examples = upload(gather(checked.data, indices, self._device), self._device)
         try:
-            found = self._calls.run(self._fixed, examples, RandomStream("evaluation", 0, batch), tap=tap)[OUTPUTS]
+            output = self._runner.run(self._fixed, examples, RandomStream("evaluation", 0, batch), tap=tap)[OUTPUTS]
         except REFUSALS as error:
             raise at_fault(error, f"batch {batch}", self._device) from None
-        return found[wanted.start - first :]
+        return output[rows.start - first :]
 
 
-def empty_outputs(form: TensorSpec) -> Array:
-    """Room for them."""
-    return np.empty(form.shape, TYPES[form.dtype])
+def empty_outputs(spec: TensorSpec) -> Array:
+    """Allocate an uninitialized array for the outputs."""
+    return np.empty(spec.shape, TYPES[spec.dtype])

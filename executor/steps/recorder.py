@@ -1,8 +1,8 @@
-"""Records each training step without holding up the next one: its leaf, its metrics, whether it is finite or dead,
-and a checkpoint when one is due.
+"""Records each training step without delaying the next one.
 
-The optimizer updates the state in place. A recorder may read the state during the next step's forward and backward
-passes, and `release_state` orders the next update after that. Only states of steps that count are stored.
+A recorder computes the step's Merkle leaf, reads its metrics, checks that it is finite and not dead, and writes a
+checkpoint when one is due. Only states of successful steps are stored. Since the optimizer works in place, a recorder
+may read the state only during the next forward and backward passes; `release_state` orders the next update after that.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ STAGED_MAX_BYTES = 256 * 1024**2
 
 @dataclass(frozen=True, slots=True)
 class StepRecord:
-    """What is known once `step` steps are done. With a `fault` the last of them does not count."""
+    """The outcome of the `step`-th step. If `fault` is set, that step failed and is not claimed."""
 
     step: int
     digest: StepDigest
@@ -53,8 +53,11 @@ class StepRecord:
 
 
 class StepRecorder(ABC):
-    """Call `record` after each update and `release_state` before the next. Without a `reference` for dead steps, the
-    first step sets it."""
+    """The base class of recorders. Call `record` after each update, and `release_state` before the next.
+
+    `reference` is the number of active gradient entries against which dead steps are detected. If it is None, the first
+    step sets it.
+    """
 
     def __init__(
         self, computation: Computation, checkpoints: Checkpoints, thread: Executor, reference: int | None
@@ -64,7 +67,7 @@ class StepRecorder(ABC):
         self._checkpoints = checkpoints
         self._thread = thread
         self._transfers = transfers_for(computation.device)
-        self._faultless = True  # so far
+        self._faultless = True  # no step has failed so far
 
     @abstractmethod
     def record(self, step: int, state: State, attempt: StepGradient) -> None:
@@ -72,11 +75,11 @@ class StepRecorder(ABC):
 
     @abstractmethod
     def release_state(self) -> None:
-        """After this, the state that was last recorded may be written to."""
+        """Make it safe to modify the most recently recorded state."""
 
     @abstractmethod
     def take(self, *, wait: bool) -> list[StepRecord]:
-        """The records that are complete, in order; all of them with `wait`."""
+        """Remove and return the completed records, in order. With `wait`, wait for all pending ones."""
 
     @abstractmethod
     def finish(self) -> None:
@@ -86,19 +89,21 @@ class StepRecorder(ABC):
         return [self._computation.layout.flat(state, part) for part in STATE]
 
     def _extremes(self, state: State, step: int) -> list[Tensor]:
-        """A few scalars that are all finite if and only if the state is: a maximum propagates NaN."""
-        checked = self._computation.finite_if(state, step - 1)
-        return list(torch._foreach_norm(checked, math.inf)) if checked else []
+        """Return a few maxima, which are all finite exactly if the state is, because a maximum propagates NaN."""
+        tensors_to_check = self._computation.finite_if(state, step - 1)
+        return list(torch._foreach_norm(tensors_to_check, math.inf)) if tensors_to_check else []
 
-    def _conclude(
-        self, step: int, hashes: PartHashes, scalars: Sequence[Tensor], finite: bool, active: int
+    def _build_record(
+        self, step: int, hashes: PartHashes, scalars: Sequence[Tensor], finite: bool, active_entries: int
     ) -> StepRecord:
-        """`scalars` are those of `_scalars`."""
+        """Build a step's record and detect its faults. `scalars` are laid out as `_scalars` returns them."""
         count = len(self._computation.metrics)
         values = tuple(map(float, scalars[:count]))
         has_no_items = list(map(float, scalars[count:])) == [0]
-        reference = self._reference = active if self._reference is None else self._reference
-        fault = None if has_no_items else dead_step(step - 1, active, reference)
+        if self._reference is None:
+            self._reference = active_entries
+        reference = self._reference
+        fault = None if has_no_items else dead_step(step - 1, active_entries, reference)
         if not math.isfinite(values[0]):
             fault = not_finite("the loss of", step - 1)
         elif not finite:
@@ -128,7 +133,7 @@ class DeviceRecorder(StepRecorder):
         self._kernels = kernels
         self._readback = Readback[int](computation.device)
         self._records: list[StepRecord] = []
-        self._confirmed = -1  # the last step known to count
+        self._confirmed = -1  # the last step known to have succeeded
         self._reading: Download | None = None
         self._downloads: deque[tuple[int, Download]] = deque()
         self._writes: deque[Future[None]] = deque()
@@ -138,7 +143,7 @@ class DeviceRecorder(StepRecorder):
         parts = self._parts(state)
         gradients = gradients_of(attempt.tensors)
         if self._checkpoints.due(step):
-            self._make_room()
+            self._wait_for_staging_memory()
             self._reading = self._transfers.download_beside(parts)
             self._downloads.append((step, self._reading))
         self._counter = self._counter or DeviceEntryCounter(gradients)
@@ -165,9 +170,11 @@ class DeviceRecorder(StepRecorder):
 
     def _collect(self, *, wait: bool) -> None:
         count = self._scalar_count
-        for step, (digests, active, *scalars) in self._readback.take(wait=wait):
+        for step, (digests, active_entries, *scalars) in self._readback.take(wait=wait):
             finite = all(map(math.isfinite, scalars[count:]))
-            self._records.append(self._conclude(step, part_hashes(digests), scalars[:count], finite, int(active)))
+            self._records.append(
+                self._build_record(step, part_hashes(digests), scalars[:count], finite, int(active_entries))
+            )
             self._confirmed = step if self._faultless else self._confirmed
 
     def _start_writes(self, *, wait: bool) -> None:
@@ -179,8 +186,8 @@ class DeviceRecorder(StepRecorder):
         if not self._faultless:
             self._downloads = deque(staged for staged in self._downloads if staged[0] <= self._confirmed)
 
-    def _make_room(self) -> None:
-        """Wait only if checkpoints fall due faster than the device confirms them or the disk takes them."""
+    def _wait_for_staging_memory(self) -> None:
+        """Wait for staging memory, if checkpoints are due faster than the device or the disk can handle them."""
         if len(self._downloads) >= self._staged_max:
             self._collect(wait=True)
             self._start_writes(wait=True)
@@ -198,7 +205,7 @@ class HostRecorder(StepRecorder):
     ) -> None:
         super().__init__(computation, checkpoints, thread, reference)
         self._on_cpu = computation.device.type == "cpu"
-        cores = _cores()
+        cores = _core_count()
         self._overlap = not self._on_cpu or (cores > 1 and computation.layout.state_bytes >= OVERLAP_FROM_BYTES)
         # Ranks wait for the slowest one, so the hash takes equally from the cores of several.
         ranks = 1 if computation.other_ranks is None else min(computation.order.ranks, HASHING_RANKS_MAX)
@@ -211,14 +218,14 @@ class HostRecorder(StepRecorder):
     def record(self, step: int, state: State, attempt: StepGradient) -> None:
         self.finish()
         gradients = gradients_of(attempt.tensors)
-        checked = self._computation.finite_if(state, step - 1) if self._on_cpu else self._extremes(state, step)
+        tensors_to_check = self._computation.finite_if(state, step - 1) if self._on_cpu else self._extremes(state, step)
         scalars = [torch.as_tensor(value).view(1) for value in _scalars(attempt)]
         self._reading = self._transfers.download_beside(
-            [*self._parts(state), *scalars, *(one.view(-1) for one in checked)]
+            [*self._parts(state), *scalars, *(tensor.view(-1) for tensor in tensors_to_check)]
         )
         # the thread empties this list, so that the next step finds the gradients' memory free
         pending = [self._transfers.download_beside(gradients if self._on_cpu else [flatten(gradients)])]
-        sizes = [one.numel() for one in gradients]
+        sizes = [tensor.numel() for tensor in gradients]
         is_due = self._checkpoints.due(step)
         if self._overlap:
             self._hashing = self._thread.submit(self._hash, step, self._reading, len(scalars), pending, sizes)
@@ -258,16 +265,16 @@ class HostRecorder(StepRecorder):
     def _hash(
         self, step: int, download: Download, metrics: int, pending: list[Download], sizes: list[int]
     ) -> StepRecord:
-        gradient, active = self._measure_gradient(pending.pop(), sizes)
-        found = download.result()
-        parts = found[: len(STATE)]
-        rest = [piece for pieces in found[len(STATE) :] for piece in pieces]
+        gradient, active_entries = self._measure_gradient(pending.pop(), sizes)
+        host_tensors = download.result()
+        parts = host_tensors[: len(STATE)]
+        rest = [piece for pieces in host_tensors[len(STATE) :] for piece in pieces]
         hashes = PartHashes(*(hash_pieces(map(bytes_of, pieces), self._threads) for pieces in parts))
         finite = all(map(is_finite, rest[metrics:]))
-        return self._conclude(step, hashes._replace(gradient=gradient), rest[:metrics], finite, active)
+        return self._build_record(step, hashes._replace(gradient=gradient), rest[:metrics], finite, active_entries)
 
     def _measure_gradient(self, download: Download, sizes: list[int]) -> tuple[bytes, int]:
-        """Its hash, and its active entries as far as they decide whether the step is dead."""
+        """Return the gradient's hash and its active entries, counted only until the step is known not to be dead."""
         pieces = [piece for pieces in download.result() for piece in pieces]
         tensors = pieces if self._on_cpu else torch.cat(pieces).split_with_sizes(sizes)
         enough = math.inf if self._reference is None else WORKER_FLOOR * self._reference
@@ -279,17 +286,17 @@ class HostRecorder(StepRecorder):
 
 
 def _scalars(attempt: StepGradient) -> list[Tensor]:
-    """Its metrics, and its items if they are counted."""
+    """Return a step's metrics, followed by its item count if the graph has one."""
     return [*attempt.metrics] if attempt.items is None else [*attempt.metrics, attempt.items]
 
 
-def _cores() -> int:
+def _core_count() -> int:
     return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
 @contextmanager
 def open_recorder(computation: Computation, checkpoints: Checkpoints, reference: int | None) -> Iterator[StepRecorder]:
-    """The recorder for the computation's device. When the block ends, its checkpoints are stored."""
+    """Yield the right recorder for the computation's device, and wait for its checkpoints on exit."""
     kernels = kernels_for(computation.device)
     with ThreadPoolExecutor(1, "recorder") as thread:
         arguments = computation, checkpoints, thread, reference

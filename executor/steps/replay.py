@@ -1,4 +1,4 @@
-"""Opens any state of a finished job for jurors: from a checkpoint, or replayed from the nearest one before it.
+"""Reveals any state of a finished job for jurors: from a checkpoint, or replayed from the nearest one before it.
 
 A replayed state is stored, so the other jurors get it at no further cost. A gradient is computed again from the state
 before it, unless the trainer has kept it. Nothing stays in the device's memory.
@@ -28,14 +28,17 @@ from .layout import Layout, aligned_copy, bytes_of
 from .model import State
 from .step_journal import StepDigest
 
-_OPENINGS_KEPT, _OPENINGS_KEPT_BYTES = 64, 512 * 1024**2  # of slices, gradients and activation masks
+# Limits of the cache of revealed slices, gradients and activation masks.
+_CACHE_MAX_ENTRIES = 64
+_CACHE_MAX_BYTES = 512 * 1024**2
 _KEPT_GRADIENTS_BYTES = 64 * 1024**2
 
 
 def gradients_to_keep(computation: Computation) -> int:
-    """How many of an instalment's last gradients are worth keeping in memory instead of replaying them.
+    """Return how many of an instalment's last gradients to keep in memory instead of replaying them.
 
-    Every jury gets the last one, and the jury of a very short claim gets all. A GPU would have to wait for the copy.
+    Every jury requests the last one, and the jury of a very short claim requests all. A GPU keeps none, because it
+    would have to wait for the copy.
     """
     if computation.device.type != "cpu":
         return 0
@@ -43,31 +46,33 @@ def gradients_to_keep(computation: Computation) -> int:
 
 
 def gradient_bytes(attempt: StepGradient) -> memoryview:
-    """A step's gradient in the form that is hashed and shown to jurors."""
+    """Serialize a step's gradient as it is hashed and revealed to jurors."""
     return bytes_of(flatten(gradients_of(attempt.tensors)))
 
 
 def pieces_of(layout: Layout, state: State) -> Iterator[memoryview]:
-    """The bytes of a state as a checkpoint holds them. They leave the device a few MiB at a time."""
+    """Yield a state's bytes in checkpoint format, copying a few MiB from the device at a time."""
     for part in STATE:
         yield from layout.pieces(state, part)
 
 
 def rebuild(computation: Computation, checkpoints: Checkpoints, step: int) -> Generator[None, None, State]:
-    """The state after `step` steps, on the device, from the nearest stored one. Yields between steps."""
+    """Replay from the nearest checkpoint and return the state after `step` steps. Yields between steps."""
     layout = computation.layout
     start = checkpoints.nearest(step)
     if start is None:
-        at = computation.order.first_step
+        current_step = computation.order.first_step
         state = computation.new_first()
     else:
-        stored = _split(computation, checkpoints.read(start))
-        at = start
-        state = {name: one for part in STATE for name, one in layout.read(part, stored.pop(part)).items()}
-    with computation.graphed(step - at):
-        while at < step:
-            state = computation.update(state, computation.attempt(state, at).tensors, at, inplace=True)
-            at += 1
+        stored_parts = _split(computation, checkpoints.read(start))
+        current_step = start
+        state = {name: tensor for part in STATE for name, tensor in layout.read(part, stored_parts.pop(part)).items()}
+    with computation.graphed(step - current_step):
+        while current_step < step:
+            state = computation.update(
+                state, computation.attempt(state, current_step).tensors, current_step, inplace=True
+            )
+            current_step += 1
             yield
     return state
 
@@ -76,12 +81,13 @@ def _split(computation: Computation, data: memoryview) -> dict[Part, memoryview]
     parts = {}
     for part in STATE:
         size = computation.layout.part_bytes(part)
-        parts[part], data = data[:size], data[size:]
+        parts[part] = data[:size]
+        data = data[size:]
     return parts
 
 
 class Replay:
-    """The states behind `leaves`, of which `checkpoints` holds some. `digests` belong to the leaves after the first."""
+    """Reconstructs and proves the states that `leaves` commit to. `digests` correspond to `leaves[1:]`."""
 
     def __init__(
         self,
@@ -99,9 +105,9 @@ class Replay:
         self._first = computation.order.first_step
         self._tree = Tree(leaves)
         self._hashes: BoundedDict[int, PartHashes] = BoundedDict(4 * REBUILT_KEPT)
-        self._openings: BoundedDict[tuple[int, Part, bytes], Buffer] = BoundedDict(_OPENINGS_KEPT)
+        self._openings: BoundedDict[tuple[int, Part, bytes], Buffer] = BoundedDict(_CACHE_MAX_ENTRIES)
         self.replayed = 0
-        """Steps that were computed again."""
+        """The number of steps recomputed so far."""
 
     @property
     def root(self) -> bytes:
@@ -109,30 +115,31 @@ class Replay:
         return self._tree.root
 
     def show(self, step: int, parts: Collection[Part], slices: bytes = b"") -> Generator[None, None, ShownState]:
-        """Some parts of the state after `step` steps, whole or as an opening of `slices`. Yields between steps.
+        """Reveal parts of the state after `step` steps, whole or as `slices`, with a Merkle proof.
 
-        A large whole part is a view of the scratch file, and holds until the next call. Raises RemoteError for a state
-        or slices that do not exist, and ExecutionFailed when the state does not come out as it was claimed.
+        Yields between replayed steps. A large whole part is a view of the scratch file, valid until the next call.
+        Raises RemoteError if the state or slices do not exist, and ExecutionFailed if the replay does not reproduce the
+        claimed state.
         """
         if not 0 <= step - self._first < len(self._leaves):
             raise RemoteError(f"there is no checkpoint after step {step}")
-        shown: dict[Part, bytes | memoryview] = {}
+        openings: dict[Part, bytes | memoryview] = {}
         if Part.SIDES in parts:
-            shown[Part.SIDES] = yield from self._opening(step, Part.SIDES, b"")
+            openings[Part.SIDES] = yield from self._opening(step, Part.SIDES, b"")
         hashes = self._hashes.get(step) or (yield from self._check(step))
         if Part.GRADIENT in parts:
-            shown[Part.GRADIENT] = yield from self._opening(step, Part.GRADIENT, slices)
+            openings[Part.GRADIENT] = yield from self._opening(step, Part.GRADIENT, slices)
         for part in (part for part in parts if part in STATE):
             if slices:
-                shown[part] = yield from self._opening(step, part, slices)
+                openings[part] = yield from self._opening(step, part, slices)
             else:
-                view = (yield from self._stored(step))[part]
-                shown[part] = view if len(view) > PIECE_BYTES else bytes(view)
-        return ShownState(shown, hashes, self._tree.proof(step - self._first))
+                view = (yield from self._stored_parts(step))[part]
+                openings[part] = view if len(view) > PIECE_BYTES else bytes(view)
+        return ShownState(openings, hashes, self._tree.proof(step - self._first))
 
     def _check(self, step: int) -> Generator[None, None, PartHashes]:
-        stored = yield from self._stored(step)
-        hashes = PartHashes(*(part_hash(stored[part], blake3.AUTO) for part in STATE))
+        stored_parts = yield from self._stored_parts(step)
+        hashes = PartHashes(*(part_hash(stored_parts[part], blake3.AUTO) for part in STATE))
         if step > self._first:
             digest = self._digests[step - self._first - 1]
             hashes = hashes._replace(gradient=digest.gradient, loss=digest.loss)
@@ -149,19 +156,21 @@ class Replay:
             elif part is Part.SIDES and not self._computation.edged:
                 opening = SideRecorder().encoded()  # what a replay would record
             elif part is not Part.SIDES:
-                data = (yield from self._stored(step))[part] if part in STATE else (yield from self._gradient(step))
+                data = (
+                    (yield from self._stored_parts(step))[part] if part in STATE else (yield from self._gradient(step))
+                )
                 opening = (yield from open_slices(data, slices, self._slice_values(data))) if slices else data
             else:
                 opening = self._computation.sides((yield from self.state(step - 1)), step - 1)
             self._openings[step, part, slices] = opening
-            while len(self._openings) > 1 and sum(map(len, self._openings.values())) > _OPENINGS_KEPT_BYTES:
+            while len(self._openings) > 1 and sum(map(len, self._openings.values())) > _CACHE_MAX_BYTES:
                 self._openings.popitem(last=False)
         return opening
 
     def _gradient(self, step: int) -> Generator[None, None, memoryview]:
-        """The bytes of the gradient that led to the state after `step` steps."""
-        if (kept := self._openings.get((step, Part.GRADIENT, b""))) is not None:
-            return memoryview(kept)
+        """Return the bytes of the gradient that produced the state after `step` steps."""
+        if (cached_gradient := self._openings.get((step, Part.GRADIENT, b""))) is not None:
+            return memoryview(cached_gradient)
         if (data := self._kept_gradients.get(step)) is None:
             state = yield from self.state(step - 1)
             self.replayed += 1
@@ -171,7 +180,7 @@ class Replay:
         return data
 
     def _slice_values(self, data: memoryview) -> Words | None:
-        """Where the device has a hash kernel; numpy takes four seconds a gigabyte."""
+        """Hash the slices on the device, or return None if it has no kernel. NumPy takes four seconds per GB."""
         device = self._computation.device
         kernels = kernels_for(device)
         if kernels is None:
@@ -179,14 +188,14 @@ class Replay:
         values: Words = kernels.subtree_values(aligned_copy(np.frombuffer(data, np.uint8), device)).cpu().numpy()
         return values
 
-    def _stored(self, step: int) -> Generator[None, None, dict[Part, memoryview]]:
-        """The parts of a state in the scratch file, where it is put if it is not there."""
+    def _stored_parts(self, step: int) -> Generator[None, None, dict[Part, memoryview]]:
+        """Return a state's parts from the scratch file, rebuilding and storing the state if necessary."""
         if self._checkpoints.nearest(step) != step:
             state = yield from self.state(step)
             self._checkpoints.add_rebuilt(step, lambda: pieces_of(self._computation.layout, state))
         return _split(self._computation, self._checkpoints.read(step))
 
     def state(self, step: int) -> Generator[None, None, State]:
-        """The state after `step` steps, on the device."""
+        """Rebuild the state after `step` steps on the device."""
         self.replayed += step - (self._checkpoints.nearest(step) or self._first)
         return (yield from rebuild(self._computation, self._checkpoints, step))

@@ -1,8 +1,8 @@
-"""The steps of a training on disk, so that it can go on from a checkpoint after a restart.
+"""Records completed steps on disk, so that training can resume from a checkpoint after a restart.
 
-They lie at the start of the scratch file, one fixed record for each step. Nothing is synced: a record that a power cut
-has torn fails its checksum, and a checkpoint counts only if it hashes to one of the states before that. The shorter
-records of earlier releases fail it too, so their trainings start over.
+The journal is at the start of the scratch file, with one fixed-size record per step. It needs no fsync: a torn record
+fails its checksum, and a checkpoint is used only if its hash matches an earlier, intact record. The shorter records of
+earlier releases also fail the checksum, so those jobs start over.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ _RECORD_BYTES = _FIELDS.size + _CHECKSUM.size
 
 
 class StepDigest(NamedTuple):
-    """What the leaf of a step covers, and the job's reference for dead steps."""
+    """The contents of a step's Merkle leaf, and the job's reference count for detecting dead steps."""
 
-    state: bytes  # the hash of the state after it
-    gradient: bytes  # the hash of its gradient
+    state: bytes  # hash of the state after the step
+    gradient: bytes  # hash of the step's gradient
     loss: bytes  # float32
     reference_entries: int
 
@@ -36,7 +36,7 @@ class StepDigest(NamedTuple):
 
 
 class StepJournal:
-    """For an order of `units` steps. `size` is the room that it takes, in whole pages."""
+    """The journal of an order of `units` steps. `size` is its reserved space, rounded up to whole pages."""
 
     def __init__(self, descriptor: int, units: int) -> None:
         self._file = descriptor
@@ -44,24 +44,24 @@ class StepJournal:
         self.size = -(-journal_bytes(units) // mmap.ALLOCATIONGRANULARITY) * mmap.ALLOCATIONGRANULARITY
 
     def write(self, unit: int, steps: Sequence[StepDigest]) -> None:
-        """Record the units from this one on, counted from 1. A full disk only shortens what a restart finds."""
+        """Record `steps`, starting at the one-based index `unit`. A full disk only means that less is recovered."""
         records = (fields + _CHECKSUM.pack(crc32(fields)) for fields in (_FIELDS.pack(*step) for step in steps))
         with suppress(OSError):
             os.pwrite(self._file, b"".join(records), journal_bytes(unit - 1))
 
     def read(self) -> list[StepDigest]:
-        """The steps up to the first record that is missing or damaged."""
+        """Return the steps before the first missing or damaged record."""
         steps = []
         with suppress(OSError):
             data = os.pread(self._file, journal_bytes(self._units), 0)
-            for at in range(0, len(data) - _RECORD_BYTES + 1, _RECORD_BYTES):
-                fields = data[at : at + _FIELDS.size]
-                if _CHECKSUM.unpack_from(data, at + _FIELDS.size) != (crc32(fields),):
+            for offset in range(0, len(data) - _RECORD_BYTES + 1, _RECORD_BYTES):
+                fields = data[offset : offset + _FIELDS.size]
+                if _CHECKSUM.unpack_from(data, offset + _FIELDS.size) != (crc32(fields),):
                     break
                 steps.append(StepDigest(*_FIELDS.unpack(fields)))
         return steps
 
 
 def journal_bytes(units: int) -> int:
-    """What the records of so many units take."""
+    """Return the size of `units` records."""
     return units * _RECORD_BYTES

@@ -1,4 +1,4 @@
-"""What a step of a token stream is priced at, when one long example makes a few steps far more expensive.
+"""Prices the steps of a token stream, in which one long example makes a few steps far more expensive.
 
 All steps are paid alike, and jurors draw them uniformly, so the mean cost pays worker and jurors fairly. But the pool
 and a juror's time limit follow from that price too, and must suffice for the most expensive step.

@@ -1,4 +1,4 @@
-"""The metrics of a training state on the order's validation set."""
+"""Evaluates a training state on the order's validation set."""
 
 from __future__ import annotations
 
@@ -18,13 +18,15 @@ from .model import State
 
 
 def validation_batches(compute: Computation) -> int:
-    """The number of batches in one evaluation."""
+    """Return the number of batches in one evaluation."""
     return compute.checked.validation_batches
 
 
 def evaluate(compute: Computation, state: State) -> Generator[None, None, tuple[int, ...]]:
-    """Validation metrics, scale 10^6, the loss first; yields between batches. They are means over the batches,
-    weighted by their items. Empty without a validation set."""
+    """Return the validation metrics in millionths, starting with the loss, and yield between batches.
+
+    Each metric is a mean over the batches, weighted by their items. The result is empty without a validation set.
+    """
     batches = validation_batches(compute)
     if compute.other_ranks is not None and batches > 1:
         sums = yield from compute.other_ranks.validation_sums(state)
@@ -36,7 +38,7 @@ def evaluate(compute: Computation, state: State) -> Generator[None, None, tuple[
 
 
 def validation_sums(compute: Computation, state: State, numbers: range) -> Generator[None, None, list[float]]:
-    """Over some validation batches: the weighted sum of each metric, then the sums of the weights."""
+    """Return each metric's weighted sum over the batches `numbers`, followed by the sums of the weights."""
     count = len(compute.metrics)
     results = Readback[int](compute.device)
     totals = [0.0] * count
@@ -44,21 +46,21 @@ def validation_sums(compute: Computation, state: State, numbers: range) -> Gener
     for number in numbers:
         results.put(number, _launch_batch(compute, state, number))
         for _, metrics in results.take(wait=number == numbers[-1]):
-            for at in range(count):
-                weight = float(metrics[count + at]) if compute.item_outputs else 1.0
-                totals[at] += weight * float(metrics[at])
-                items[at] += weight
+            for index in range(count):
+                weight = float(metrics[count + index]) if compute.item_outputs else 1.0
+                totals[index] += weight * float(metrics[index])
+                items[index] += weight
         yield
     return totals + items
 
 
 def batch_metrics(compute: Computation, state: State, number: int) -> list[float]:
-    """The metrics of one validation batch. Raises OrderAtFault."""
+    """Return the metrics of one validation batch. Raises OrderAtFault if the batch fails."""
     return [float(value) for value in _launch_batch(compute, state, number)[: len(compute.metrics)]]
 
 
 def _launch_batch(compute: Computation, state: State, number: int) -> list[Tensor]:
-    """The metrics, and their numbers of items if the program counts them."""
+    """Launch a validation batch and return its metrics, followed by their item counts if the graph has them."""
     examples = compute.checked.validation
     size = compute.checked.program.evaluation.rows
     device = compute.device
@@ -72,5 +74,5 @@ def _launch_batch(compute: Computation, state: State, number: int) -> list[Tenso
 
 
 def to_micro(value: float) -> int:
-    """A metric with scale 10^6; what is not finite counts as the largest."""
+    """Convert a metric to millionths, clamped to ±`METRIC_MICRO_MAX`. NaN becomes the maximum."""
     return max(-METRIC_MICRO_MAX, round(min(value * MICRO, METRIC_MICRO_MAX))) if value == value else METRIC_MICRO_MAX

@@ -1,4 +1,4 @@
-"""What a juror is told and what it asks for, as plain data: it travels between a node and its worker process."""
+"""The verification data that a juror's node exchanges with its sandboxed worker process."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from ...protocol.units import Buffer
 
 @dataclass(frozen=True, slots=True)
 class ClaimUnderReview:
-    """What a claim says, and what to look at."""
+    """A claim, together with the units that the juror must check."""
 
     root: bytes
     units: int
@@ -21,13 +21,13 @@ class ClaimUnderReview:
     fault: bool  # the claim says that the order's next unit cannot be computed
     drawn: tuple[int, ...]  # units to check; the probe is taken in the first
     delivered: Buffer = b""  # the result itself
-    seed: bytes = b""  # of the draw: it names the slices that all jurors ask for
-    reference_entries: int = 0  # the claim's, see `protocol/dead_steps.py`
+    seed: bytes = b""  # seed of the jury selection, which determines the slices that all jurors request
+    reference_entries: int = 0  # as claimed; see `protocol/dead_steps.py`
     probe_key: bytes = b""
 
 
 def case_of(task: JudgingTask, delivered: Buffer = b"") -> ClaimUnderReview:
-    """The part of a task that the process needs."""
+    """Extract the fields of `task` that the sandboxed process needs."""
     claim = task.claim
     fault = claim.fault is not UNSET
     reference = claim.reference_entries or 0
@@ -42,11 +42,11 @@ class StateRequest:
 
     leaf: int
     parts: tuple[Part, ...]
-    slices: bytes = b""  # see `protocol/evidence/slices.py`; empty: the parts whole
+    slices: bytes = b""  # see `protocol/evidence/slices.py`; empty to request whole parts
 
 
 @dataclass(frozen=True, slots=True)
 class WantedChunks:
-    """Chunks of the training data that are not here yet."""
+    """A request for chunks of the training data that have not been fetched yet."""
 
     chunks: tuple[int, ...]

@@ -1,4 +1,8 @@
-"""A juror's session: what it asks for goes out as Ask, and what was shown comes back, or None."""
+"""Verifies a training claim for a juror.
+
+The session is a generator that yields a `StateRequest` for each state that it needs. The caller sends back the worker's
+reply, or None if there was none.
+"""
 
 from __future__ import annotations
 
@@ -24,50 +28,60 @@ from .work import load
 Judging = Generator[StateRequest | None, ShownState | None, Finding]
 
 
-def judge(order: Order, case: ClaimUnderReview, bring: Bring | None = None, device: torch.device = CPU) -> Judging:
-    """Look at a claim until there is something to say. `bring`: see `Examples`."""
+def judge(order: Order, claim: ClaimUnderReview, bring: Bring | None = None, device: torch.device = CPU) -> Judging:
+    """Verify a claim and return the finding. `bring` fetches training data on demand; see `Examples`."""
     compute = load(order, device, judging=True, bring=bring)
-    asked = compute.order
+    train_order = compute.order
     try:
-        claimed = ClaimedSteps(asked, case.root, case.units, case.result, case.fault, case.seed, case.reference_entries)
+        claimed_steps = ClaimedSteps(
+            train_order, claim.root, claim.units, claim.result, claim.fault, claim.seed, claim.reference_entries
+        )
     except RemoteError as error:
         return Finding(ClaimStatus.INVALID, str(error))
-    looking = judge_claim(compute, claimed, case.drawn, seed=secrets.randbits(60), probe_key=case.probe_key)
-    shown: ShownState | None = None
+    verification = judge_claim(
+        compute, claimed_steps, claim.drawn, seed=secrets.randbits(60), probe_key=claim.probe_key
+    )
+    reply: ShownState | None = None
     while True:
         try:
-            ask = looking.send(shown)
-        except StopIteration as ended:
-            return _finding(ended.value, compute)
-        shown = None
-        if ask is None:
+            step_request = verification.send(reply)
+        except StopIteration as stop:
+            return _finding(stop.value, compute)
+        reply = None
+        if step_request is None:
             yield None
         else:
-            # the hashes come with any part, and this is the smallest one
-            wanted = StateRequest(ask.step - asked.first_step, ask.parts or (Part.BUFFERS,), ask.slices)
-            shown = yield from _fetch(wanted, case, compute)
+            # Every reply includes the hashes, so request the smallest part if only they are needed.
+            request = StateRequest(
+                step_request.step - train_order.first_step, step_request.parts or (Part.BUFFERS,), step_request.slices
+            )
+            reply = yield from _fetch(request, claim, compute)
 
 
 def _fetch(
-    wanted: StateRequest, case: ClaimUnderReview, compute: Computation
+    request: StateRequest, claim: ClaimUnderReview, compute: Computation
 ) -> Generator[StateRequest, ShownState | None, ShownState | None]:
-    """Large parts of the last state are in the result, which is here already. If they are not, the worker is asked."""
-    here = [part for part in wanted.parts if part in delivered_parts(compute.order) and part is not Part.BUFFERS]
-    if wanted.leaf != case.units or wanted.slices or not here:
-        return (yield wanted)
-    others = tuple(part for part in wanted.parts if part not in here)
-    shown = yield replace(wanted, parts=others or (Part.BUFFERS,))
-    if shown is None:
+    """Request a state from the worker, reusing large parts of the delivered result if their hashes match."""
+    local_parts = [
+        part for part in request.parts if part in delivered_parts(compute.order) and part is not Part.BUFFERS
+    ]
+    if request.leaf != claim.units or request.slices or not local_parts:
+        return (yield request)
+    remote_parts = tuple(part for part in request.parts if part not in local_parts)
+    reply = yield replace(request, parts=remote_parts or (Part.BUFFERS,))
+    if reply is None:
         return None
     with suppress(BadTensors, KeyError):
-        delivered = read_tensors(case.delivered)
+        result_tensors = read_tensors(claim.delivered)
         parts: dict[Part, bytes] = {
-            part: b"".join(bytes_of_array(delivered[delivered_name(part, name)]) for name in compute.layout.names(part))
-            for part in here
+            part: b"".join(
+                bytes_of_array(result_tensors[delivered_name(part, name)]) for name in compute.layout.names(part)
+            )
+            for part in local_parts
         }
-        if all(part_hash(data) == shown.hashes.of(part) for part, data in parts.items()):
-            return replace(shown, parts={**shown.parts, **parts})
-    return (yield wanted)
+        if all(part_hash(data) == reply.hashes.of(part) for part, data in parts.items()):
+            return replace(reply, parts={**reply.parts, **parts})
+    return (yield request)
 
 
 def _finding(judgement: Judgement, compute: Computation) -> Finding:

@@ -1,6 +1,6 @@
-"""A worker's session: try the first unit, train, and show any state afterwards.
+"""A worker's training session, which runs the trial, trains, and then reveals states to jurors.
 
-Generators yield what happens, and None to show that they are alive.
+Its generators yield progress events, or None as a heartbeat.
 """
 
 from __future__ import annotations
@@ -31,40 +31,45 @@ from ..steps.replay import Replay
 from ..steps.trainer import Trainer
 from .trial import try_training
 
-VRAM_SHARE, RAM_SHARE = 0.85, 0.7
-"""Of the free memory, that a worker plans with. The rest is for other programs, and for a fragmented heap."""
+# The fraction of free memory that a worker plans to use. The rest allows for other programs and fragmentation.
+VRAM_SHARE = 0.85
+RAM_SHARE = 0.7
 
 
 def load(
     order: Order, device: torch.device, *, judging: bool = False, bring: Bring | None = None, available_bytes: int = 0
 ) -> Computation:
-    """The steps of an order. Raises LocalError when it is no training, or does not fit its data. `bring`: see
-    `Examples`. `available_bytes`: see `Computation`."""
-    asked = as_judged(decode_order(order.encoded)) if judging else decode_order(order.encoded)
-    if not isinstance(asked, TrainOrder):
+    """Validate a training order and build its `Computation`.
+
+    See `Examples` for `bring`, and `Computation` for `available_bytes`. Raises LocalError if the order is of another
+    kind or does not match its data.
+    """
+    train_order = as_judged(decode_order(order.encoded)) if judging else decode_order(order.encoded)
+    if not isinstance(train_order, TrainOrder):
         raise LocalError("is not a training order", field="order", fix="send it to nodes that serve its model")
-    checked = check_order(asked, {cid: bytes_of(blob) for cid, blob in order.blobs.items()}, bring)
+    checked = check_order(train_order, {cid: bytes_of(blob) for cid, blob in order.blobs.items()}, bring)
     return Computation(checked, device, available_bytes)
 
 
 def start_threads(count: int) -> None:
-    """Compute with so many from now on."""
+    """Make torch use `count` compute threads from now on."""
     if count > 1:
         torch.set_num_threads(count)
 
 
-def check_finished(units: Sequence[int], done: int) -> None:
-    """Raises LocalError unless all of these units are among the first `done`."""
-    if not done or not all(1 <= unit <= done for unit in units):
+def check_finished(units: Sequence[int], finished_count: int) -> None:
+    """Raise LocalError unless all `units` are among the first `finished_count`."""
+    if not finished_count or not all(1 <= unit <= finished_count for unit in units):
         raise LocalError(
-            f"{list(units)} are not among the {done} finished units", field="unit", fix="run the job first"
+            f"{list(units)} are not among the {finished_count} finished units", field="unit", fix="run the job first"
         )
 
 
 class TrainingWork:
-    """One order at work. Checkpoints take `scratch_bytes` at most, in the open file `scratch` or a new one.
+    """The worker's session for one training order.
 
-    It keeps as many activations as fit into the free VRAM, or on a CPU into `ram_bytes`, and recomputes the others.
+    Checkpoints take at most `scratch_bytes`, in the open file `scratch` or in a temporary one. Activations that do not
+    fit into free VRAM, or into `ram_bytes` on a CPU, are recomputed.
     """
 
     def __init__(
@@ -76,53 +81,55 @@ class TrainingWork:
         self._computation = load(order, device, available_bytes=int(available))
         self._device = device
         self._trainer: Trainer | None = None
-        self._claimed: ClaimedSteps | None = None
+        self._claim: ClaimedSteps | None = None
 
     @property
     def computation(self) -> Computation:
-        """The order's steps."""
         return self._computation
 
     def attempt(
         self, deadline: float = math.inf, perturbed_runs: int = PERTURBED_RUNS_MAX
     ) -> Generator[None, None, TrialResult]:
-        """The trial: see `trial.py`."""
+        """Run the order's trial. See `trial.py`."""
         return try_training(self._computation, self._device, deadline, perturbed_runs)
 
     def work(self, units: int = 0) -> Generator[BatchDone | None, None, WorkDone]:
-        """The first `units` (0: all), or until one fails, or until `stop`."""
+        """Train for `units` steps, or all if 0. Training ends early if a step fails or `stop` is called."""
         return self._train(units, repeating=False)
 
     def repeat(self, units: int) -> Generator[BatchDone | None, None, WorkDone]:
-        """The first units once more, so that they can be shown."""
+        """Recompute the first `units` steps, so that their states can be revealed again."""
         return self._train(units, repeating=True)
 
     def stop(self) -> None:
-        """End after the unit that it is at."""
+        """Stop training after the current step."""
         if self._trainer is not None:
             self._trainer.stop("stopped")
 
     def show(self, leaf: int, part: Part, slices: bytes = b"") -> Generator[None, None, ShownState]:
-        """Any part of any state that was worked through."""
+        """Reveal one part of the state at Merkle leaf `leaf`."""
         return (yield from self._replay.show(self._computation.order.first_step + leaf, (part,), slices))
 
     def recheck(self, units: Sequence[int]) -> Generator[None, None, str]:
-        """Why a juror with other kernels would refuse these units, or nothing. Replays use the usual ones."""
+        """Verify our own `units` as a juror with different kernels would.
+
+        Returns the reason for a rejection, or an empty string. Replays still use the usual kernels.
+        """
         replay = self._replay
-        claimed = self._claim_with(units)
-        judging = judge_units(self._computation.on_one_device(), claimed, units, seed=secrets.randbits(60))
-        looking = on_other_kernels(judging, self._device)
-        shown = None
+        claim = self._claim_with(units)
+        judging = judge_units(self._computation.on_one_device(), claim, units, seed=secrets.randbits(60))
+        verification = on_other_kernels(judging, self._device)
+        reply = None
         while True:
             try:
-                ask = looking.send(shown)
-            except StopIteration as ended:
-                return "" if ended.value.verdict is Verdict.RIGHT else str(ended.value.reason)
-            shown = None if ask is None else (yield from replay.show(ask.step, ask.parts, ask.slices))
+                request = verification.send(reply)
+            except StopIteration as stop:
+                return "" if stop.value.verdict is Verdict.RIGHT else str(stop.value.reason)
+            reply = None if request is None else (yield from replay.show(request.step, request.parts, request.slices))
             yield
 
     def probes(self, unit: int, keys: Sequence[bytes]) -> Generator[None, None, tuple[bytes, ...]]:
-        """The probe of a finished unit for each key."""
+        """Return one probe per key for a finished unit."""
         step = self._claim_with([unit]).step_of_leaf(unit - 1)
         return self._computation.probes((yield from self._replay.state(step)), step, keys)
 
@@ -133,28 +140,28 @@ class TrainingWork:
         return self._trainer.replay
 
     def _claim_with(self, units: Sequence[int]) -> ClaimedSteps:
-        check_finished(units, self._claimed.units if self._claimed else 0)
-        assert self._claimed is not None
-        return self._claimed
+        check_finished(units, self._claim.units if self._claim else 0)
+        assert self._claim is not None
+        return self._claim
 
     def _train(self, units: int, *, repeating: bool) -> Generator[BatchDone | None, None, WorkDone]:
         order = self._computation.order
         trainer = self._trainer = Trainer(self._computation, bytes_max=self._scratch_bytes, file=self._scratch)
         losses = bytearray()
         training = trainer.train(units or None, repeating=repeating)
-        began = time.monotonic()
-        last = BatchDone(order.first_step, self._computation.epoch_of(order.first_step), (), 0, 0)
+        start_s = time.monotonic()
+        progress = BatchDone(order.first_step, self._computation.epoch_of(order.first_step), (), 0, 0)
         means: tuple[int, ...] = ()
         names = self._computation.metrics
 
         def elapsed_ms() -> int:
-            return round(1_000 * (time.monotonic() - began))
+            return round(1_000 * (time.monotonic() - start_s))
 
         while True:
             try:
                 event = next(training)
-            except StopIteration as ended:
-                outcome: events.TrainingOutcome = ended.value
+            except StopIteration as stop:
+                outcome: events.TrainingOutcome = stop.value
                 break
             match event:
                 case None:
@@ -162,23 +169,27 @@ class TrainingWork:
                 case events.Leaves():
                     losses += event.losses
                 case events.StepProgress(step, epoch, metrics, means):
-                    each_us = round(1e6 * (time.monotonic() - began) / max(1, step - order.first_step))
+                    step_us = round(1e6 * (time.monotonic() - start_s) / max(1, step - order.first_step))
                     rate = self._computation.optimizer(step - 1).rate
-                    last = BatchDone(step, epoch, metrics, each_us, round(1e9 * rate), elapsed_ms=elapsed_ms())
-                    yield replace(last, checkpoint=trainer.saved_checkpoint(), metric_names=names)
+                    progress = BatchDone(step, epoch, metrics, step_us, round(1e9 * rate), elapsed_ms=elapsed_ms())
+                    yield replace(progress, checkpoint=trainer.saved_checkpoint(), metric_names=names)
                 case events.EpochDone(_, metrics):
-                    yield replace(last, validation_micro=metrics, epoch_micro=means, elapsed_ms=elapsed_ms())
-        last = replace(last, checkpoint=trainer.saved_checkpoint())
+                    yield replace(progress, validation_micro=metrics, epoch_micro=means, elapsed_ms=elapsed_ms())
+        progress = replace(progress, checkpoint=trainer.saved_checkpoint())
         epoch_micro = () if outcome.metrics_micro is None else means
-        yield replace(last, validation_micro=outcome.metrics_micro, epoch_micro=epoch_micro, elapsed_ms=elapsed_ms())
+        yield replace(
+            progress, validation_micro=outcome.metrics_micro, epoch_micro=epoch_micro, elapsed_ms=elapsed_ms()
+        )
         if outcome.units:
-            draw = secrets.token_bytes(32)
-            self._claimed = ClaimedSteps(order, outcome.root, outcome.units, "", False, draw, outcome.reference_entries)
-        shown = _thinned(bytes(losses), LOSSES_MAX if outcome.units == order.steps else INSTALMENT_LOSSES_MAX)
+            seed = secrets.token_bytes(32)
+            self._claim = ClaimedSteps(order, outcome.root, outcome.units, "", False, seed, outcome.reference_entries)
+        sampled_losses = _downsample(
+            bytes(losses), LOSSES_MAX if outcome.units == order.steps else INSTALMENT_LOSSES_MAX
+        )
         return WorkDone(
             outcome.units,
             outcome.root,
-            shown,
+            sampled_losses,
             outcome.weights,
             outcome.fault,
             outcome.reason,
@@ -187,9 +198,9 @@ class TrainingWork:
         )
 
 
-def _thinned(losses: bytes, most: int) -> bytes:
-    """At most `most` of them, evenly spread, the first and the last one always."""
-    if (count := len(losses) // 4) <= most:
+def _downsample(losses: bytes, max_count: int) -> bytes:
+    """Return at most `max_count` evenly spaced float32 losses, including the first and the last."""
+    if (count := len(losses) // 4) <= max_count:
         return losses
-    places = (number * (count - 1) // (most - 1) for number in range(most))
-    return b"".join(losses[4 * at : 4 * at + 4] for at in places)
+    indices = (number * (count - 1) // (max_count - 1) for number in range(max_count))
+    return b"".join(losses[4 * index : 4 * index + 4] for index in indices)

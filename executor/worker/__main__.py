@@ -1,8 +1,8 @@
-"""The process that a node starts to compute for strangers, never by hand: it loads torch and measures its class.
+"""The entry point of the sandboxed process that runs untrusted jobs. Only a node starts it.
 
-Where it can wall off its children from one another it then forks a worker for each session (`parent.py`). Elsewhere,
-and on a GPU, it is the worker itself, once. Either way a worker has one task and one session,
-then it is killed.
+The process loads torch and reports its hardware fingerprint. If it can isolate its children from each other, it becomes
+a fork server with one worker per session (see `parent.py`). Otherwise, and always on a GPU, it is the worker itself.
+Either way, a worker serves a single session and is then killed.
 """
 
 from __future__ import annotations
@@ -97,7 +97,7 @@ Command = (
 
 
 def main(arguments: list[str]) -> None:
-    """Entry point: DEVICE, MEMORY_BYTES, INSTRUCTIONS, THREADS and options as arguments."""
+    """Run the worker. The arguments are DEVICE, MEMORY_BYTES, INSTRUCTIONS and THREADS, followed by options."""
     arithmetic, memory_bytes, gpu, options = read_arguments(arguments)
     limit_worker(options, arithmetic.threads, gpu=gpu)
     end_with_input(True)
@@ -113,32 +113,33 @@ def main(arguments: list[str]) -> None:
 
 
 def read_arguments(arguments: list[str]) -> tuple[CpuSettings, int, bool, list[str]]:
-    """Arithmetic, bytes of memory, whether it computes on a GPU, and options."""
+    """Parse the command line into CPU settings, memory limit, whether to use a GPU, and options."""
     arithmetic = CpuSettings(cast(Instructions, arguments[2]), int(arguments[3]))
     return arithmetic, int(arguments[1]), arguments[0] != "cpu", arguments[4:]
 
 
 def limit_worker(options: Collection[str], threads: int, *, gpu: bool) -> None:
-    """Sets the resource limits that apply before torch is loaded."""
+    """Set the resource limits that apply before torch is loaded."""
     if disabling_option("rlimits") in options:
         disable_limits()
     limit_self(memory_bytes=None, seconds=threads * WORKER_TIME_MAX_S, gpu=gpu)
 
 
-def end_with_input(wanted: bool) -> None:
-    """While torch is loaded nobody reads standard input, and nothing comes there but the end of the node.
+def end_with_input(enabled: bool) -> None:
+    """Enable or disable exiting on any activity on standard input.
 
-    That raises SIGIO, which ends a process. A thread could watch as well, but would not survive a fork.
+    While torch is loading, the only possible activity is the node closing the pipe. That raises SIGIO, which terminates
+    the process. A watcher thread would not survive a fork.
     """
     flags = fcntl.fcntl(0, fcntl.F_GETFL)
     fcntl.fcntl(0, fcntl.F_SETOWN, os.getpid())
-    fcntl.fcntl(0, fcntl.F_SETFL, flags | os.O_ASYNC if wanted else flags & ~os.O_ASYNC)
-    if wanted and select.select([0], [], [], 0)[0]:
+    fcntl.fcntl(0, fcntl.F_SETFL, flags | os.O_ASYNC if enabled else flags & ~os.O_ASYNC)
+    if enabled and select.select([0], [], [], 0)[0]:
         os._exit(0)
 
 
 class WorkerService(Service):
-    """One order, or one torch model with one task."""
+    """Serves the node's commands for one order, or for one inference task on a torch model."""
 
     def __init__(self, arithmetic: CpuSettings, memory_bytes: int, *, gpu: bool, ranks: int = 1) -> None:
         super().__init__()
@@ -151,17 +152,17 @@ class WorkerService(Service):
 
     @staticmethod
     def load_torch(arithmetic: CpuSettings) -> None:
-        """Import it, without starting a thread or CUDA."""
+        """Import torch without starting a thread or initializing CUDA."""
         configure_environment(arithmetic=arithmetic)
-        # torch takes this pickler along where it is installed, and that wants a folder for temporary files
+        # torch imports dill if it is installed, and dill needs a writable temporary folder.
         sys.modules["dill"] = None  # type: ignore[assignment]
-        gc.disable()  # a tenth of the time would go into looking for garbage among its modules
+        gc.disable()  # garbage collection would take a tenth of the import time
         import_module(".programs", __package__)
         gc.freeze()
         gc.enable()
 
     def start(self, options: Collection[str]) -> None:
-        """Load torch and measure the class. Returns in the process that is to do the work."""
+        """Load torch and describe the hardware. In a fork server, this returns only in the forked workers."""
         self._uses_landlock = bool(landlock.version()) and disabling_option("landlock") not in options
         self._uses_seccomp = disabling_option("seccomp") not in options
         self.load_torch(self._arithmetic)
@@ -172,31 +173,30 @@ class WorkerService(Service):
             from ..training import work
             from . import programs
 
-            # one by one, since mypy checks a module's names only through a single assignment
             self._training = work
             self._programs = programs
             self._generation = generation
             self._startup = startup
             determinism.pin_torch()
             self._device = self._open_gpu(options) if self._gpu else description.CPU
-            described = description.describe(self._device) | {"threads": str(self._arithmetic.threads)}
+            hardware = description.describe(self._device) | {"threads": str(self._arithmetic.threads)}
         except CyxError as error:
             self._give_up(error)
         end_with_input(False)
         limit_memory(self._memory_bytes + self._pool_threads * THREAD_STACK_BYTES, gpu=self._gpu)
-        self._ready = Ready(described, str(self._device), "no", "yes" if self._uses_landlock else "no", forks=False)
+        self._ready = Ready(hardware, str(self._device), "no", "yes" if self._uses_landlock else "no", forks=False)
         if self._gpu:
             fallback = registry.fallback_reason(self._device) or ""  # compiles the kernels, and runs their self-test
             self._ready = replace(
                 self._ready, gpu=startup.gpu_memory(self._device), kernel_fallback=shortened(fallback, 300)
             )
             return
-        forks, filters = parent.try_sandbox() if self._ranks == 1 else (False, False)
+        forks, has_seccomp = parent.try_sandbox() if self._ranks == 1 else (False, False)
         if forks:
-            self._ready = replace(self._ready, seccomp="yes" if filters else "no", forks=True)
+            self._ready = replace(self._ready, seccomp="yes" if has_seccomp else "no", forks=True)
             self._send(self._ready)
             parent.serve_requests()
-        self._give_up_files()
+        self._restrict_file_access()
 
     @property
     def _pool_threads(self) -> int:
@@ -204,33 +204,37 @@ class WorkerService(Service):
         return THREADS_PER_CORE * (self._arithmetic.threads - 1)
 
     def _open_gpu(self, options: Collection[str]) -> torch.device:
-        # first, because Landlock does not reach threads that exist already, and the driver starts some
-        self._give_up_files(GPU_FILES, GPU_SCRATCH if PRIVATE_TMP in options else ())
+        # Landlock must come first: it does not restrict existing threads, and the driver starts some.
+        self._restrict_file_access(GPU_FILES, GPU_SCRATCH if PRIVATE_TMP in options else ())
         if OTHER_KERNELS in options:
             self._startup.use_other_kernels()
         return self._startup.open_gpu()
 
-    def _give_up_files(self, gpu_files: Sequence[str] = (), scratch: Sequence[str] = ()) -> None:
+    def _restrict_file_access(self, gpu_files: Sequence[str] = (), scratch: Sequence[str] = ()) -> None:
         ranks = self._ranks > 1
         if self._uses_landlock and not landlock.keep_to_libraries(gpu_files=gpu_files, scratch=scratch, ranks=ranks):
             self._give_up(ExecutionFailed("the worker cannot drop its access to the user's files (Landlock)"))
 
     def lock_in(self) -> None:
-        """The last walls, which torch could not have been loaded behind. Then the node may send a task."""
+        """Apply the sandbox layers that would have kept torch from loading, then tell the node that we are ready."""
         limit_threads(self._ranks, self._pool_threads)
         self._training.start_threads(self._arithmetic.threads)
-        confined = "yes" if self._uses_seccomp and seccomp.confine(gpu=self._gpu, ranks=self._ranks > 1) else "no"
-        if self._ready.forks and confined != self._ready.seccomp:
+        seccomp_status = "yes" if self._uses_seccomp and seccomp.confine(gpu=self._gpu, ranks=self._ranks > 1) else "no"
+        if self._ready.forks and seccomp_status != self._ready.seccomp:
             self._give_up(ExecutionFailed("the worker can no longer filter its system calls (seccomp)"))
         if self._gpu:
-            self._startup.exercise(self._device)  # a driver that minds the filter fails now, and not in a job
-        self._send(replace(self._ready, seccomp=confined, forks=False))
+            self._startup.exercise(self._device)  # if seccomp breaks the driver, fail now rather than in a job
+        self._send(replace(self._ready, seccomp=seccomp_status, forks=False))
 
     def _send(self, message: object) -> None:
         if isinstance(message, TrialResult | BatchDone):
             # RAM is measured once: later the pages of a dataset that were read count as resident, too
-            first = self._lease or MemoryLease(self._ranks * 1024 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss)
-            lease = replace(first, vram_bytes=self._startup.peak_vram_bytes(self._device))  # CUDA graphs may add some
+            base_lease = self._lease or MemoryLease(
+                self._ranks * 1024 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+            )
+            lease = replace(
+                base_lease, vram_bytes=self._startup.peak_vram_bytes(self._device)
+            )  # CUDA graphs may add some
             if lease != self._lease:
                 self._lease = lease
                 super()._send(lease)
@@ -246,91 +250,93 @@ class WorkerService(Service):
                 self._scratch = command.scratch_bytes, self._files.pop() if command.scratch_bytes else None
                 blobs = zip(sizes.items(), self._files, strict=True)
                 self._order = Order(encoded, {cid: map_file(file, size) for (cid, size), file in blobs})
-                self._in_part = in_part
+                self._data_is_partial = in_part
                 return Alive()
             case TryUnit(deadline, perturbed_runs):
-                return self._drive(self._working().attempt(deadline, perturbed_runs))
+                return self._drive(self._work_session().attempt(deadline, perturbed_runs))
             case DoUnits(units, repeat):
-                work = self._working()
-                done = self._drive(work.repeat(units) if repeat else work.work(units))
-                return replace(done, result=self._ahead(RESULT, done.result))
-            case Recheck(drawn):
-                return Rechecked(self._recheck(drawn))
+                work = self._work_session()
+                outcome = self._drive(work.repeat(units) if repeat else work.work(units))
+                return replace(outcome, result=self._send_if_large(RESULT, outcome.result))
+            case Recheck(selected_units):
+                return Rechecked(self._recheck(selected_units))
             case TakeProbes(unit, keys):
-                return Probed(self._drive(self._working().probes(unit, keys)))
+                return Probed(self._drive(self._work_session().probes(unit, keys)))
             case ShowPart(leaf, part, slices):
-                shown = self._drive(self._working().show(leaf, Part(part), slices))
-                return replace(shown, parts={Part(part): self._ahead(part, shown.parts[Part(part)])})
+                state = self._drive(self._work_session().show(leaf, Part(part), slices))
+                return replace(state, parts={Part(part): self._send_if_large(part, state.parts[Part(part)])})
             case JudgeClaim(case):
                 self._send(WantedResult())
-                case = replace(case, delivered=self._gather()[0].get(RESULT, b""))
+                case = replace(case, delivered=self._receive_chunks()[0].get(RESULT, b""))
                 return self._judge(
-                    self._programs.judge(self._order, case, self._bring if self._in_part else None, self._device)
+                    self._programs.judge(
+                        self._order, case, self._fetch_chunks if self._data_is_partial else None, self._device
+                    )
                 )
             case StopTraining() | ShownParts() | Brought() | ResultChunk():
-                return Alive()  # it came when there was nothing to stop any more
+                return Alive()  # a late message for a command that has already finished
             case LoadModel():
                 return self._load_model(command)
             case Generate():
-                return GenerationDone(self._drive(self._generation.generate(self._writer)))
-            case CheckGeneration(claimed):
-                return self._drive(self._generation.check(self._writer, claimed))
+                return GenerationDone(self._drive(self._generation.generate(self._generator)))
+            case CheckGeneration(response):
+                return self._drive(self._generation.check(self._generator, response))
             case _:
                 assert_never(command)
 
-    def _working(self) -> ProgramWork:
-        """The order, loaded when it is first needed."""
+    def _work_session(self) -> ProgramWork:
+        """Return the order's work session, opening it on first use."""
         if self._work is None:
             self._work = self._programs.open_work(self._order, self._device, *self._scratch, self._memory_bytes)
         return self._work
 
     def _recheck(self, units: Sequence[int]) -> str:
-        """Other kernels may need more memory than this session has. That says nothing about the work."""
+        """Recheck `units` with other kernels. Running out of memory there is ignored, as it does not show a fault."""
         try:
             with failures_named():
-                return self._drive(self._working().recheck(units))
+                return self._drive(self._work_session().recheck(units))
         except DeviceFailed as error:
             if str(error).startswith(OUT_OF_MEMORY):
                 return ""
             raise
 
-    def _judge(self, looking: Judging) -> Finding:
-        """Ask the node for what the juror wants."""
-        shown: ShownState | None = None
+    def _judge(self, verification: Judging) -> Finding:
+        """Run a verification, forwarding its state requests to the node."""
+        state: ShownState | None = None
         while True:
             try:
-                wanted = looking.send(shown)
+                request = verification.send(state)
             except StopIteration as stop:
                 return cast("Finding", stop.value)
-            shown = None
-            if wanted is None:
+            state = None
+            if request is None:
                 self._live()
                 continue
-            self._send(wanted)
-            shown = self._shown()
+            self._send(request)
+            state = self._receive_state()
 
-    def _shown(self) -> ShownState | None:
-        pieces, answer = self._gather()
+    def _receive_state(self) -> ShownState | None:
+        pieces, answer = self._receive_chunks()
         if not isinstance(answer, ShownParts) or answer.state is None:
             return None
         return replace(answer.state, parts={part: pieces.get(part.value, b"") for part in answer.state.parts})
 
-    def _gather(self) -> tuple[dict[str, Buffer], object]:
-        """The pieces that come next, joined by their names, and the command after them."""
-        joined: dict[str, bytearray] = {}
+    def _receive_chunks(self) -> tuple[dict[str, Buffer], object]:
+        """Receive consecutive chunks, and return their data by name together with the command that follows."""
+        buffers: dict[str, bytearray] = {}
         while isinstance(command := self._next_command(), ResultChunk):
-            joined.setdefault(command.name, bytearray()).extend(command.data)
-        return {name: memoryview(data) for name, data in joined.items()}, command
+            buffers.setdefault(command.name, bytearray()).extend(command.data)
+        return {name: memoryview(data) for name, data in buffers.items()}, command
 
-    def _ahead(self, name: str, data: Buffer) -> Buffer:
-        """Send what is large in pieces. Returns what is left for the message."""
+    def _send_if_large(self, name: str, data: Buffer) -> Buffer:
+        """Send large data in chunks and return empty bytes. Return small data unchanged, to be sent inline."""
         if len(data) <= PIECE_BYTES:
             return data
         for piece in pieces_of(name, data):
             self._send(piece)
         return b""
 
-    def _bring(self, chunks: Collection[int]) -> None:
+    def _fetch_chunks(self, chunks: Collection[int]) -> None:
         """Have the node fetch more of the training data, in the middle of a step."""
         self._send(WantedChunks(tuple(chunks)))
         self._next_command()
@@ -338,7 +344,7 @@ class WorkerService(Service):
     def _load_model(self, command: LoadModel) -> Alive:
         allow_mapped(0)
         model = ModelFiles(command.manifest, command.program, command.weights)
-        self._writer: TorchGenerator = self._generation.TorchGenerator(model, command.task, self._device)
+        self._generator: TorchGenerator = self._generation.TorchGenerator(model, command.task, self._device)
         return Alive()
 
     def _look_up(self) -> None:

@@ -16,13 +16,17 @@ from pathlib import Path
 from ..device.memory import Memory, host_memory
 from .pipes import WorkerPipe
 
-STARVED_BELOW_BYTES, RECOVERED_FROM_BYTES = 250 * 10**6, 500 * 10**6
-"""Of RAM that other programs leave: no juror's process fits below the first. The gap keeps a node from flapping."""
+STARVED_BELOW_BYTES = 250 * 10**6  # A juror's process does not fit if other programs leave less RAM than this.
+RECOVERED_FROM_BYTES = 500 * 10**6  # The gap between the two thresholds keeps a node from flapping.
 
 
 @dataclass(slots=True)
 class HostBudget:
-    """`memory_bytes` is for jobs; judging may use as much again. `scratch_bytes` bounds all checkpoints together."""
+    """Divides a machine's RAM and scratch disk among its slots.
+
+    `memory_bytes` is for jobs, and verification may use the same amount again. `scratch_bytes` limits the total size of
+    all checkpoints.
+    """
 
     memory_bytes: int
     slot_count: int = 1
@@ -38,24 +42,27 @@ class HostBudget:
         self.memory_bytes = min(self.memory_bytes, self.read_ram().total_bytes)
 
     def unleased_bytes(self, free_bytes: int) -> int:
-        """Of all slots together, given the machine's free RAM."""
+        """Return the RAM that all slots together can still lease, given the machine's free RAM."""
         return max(0, min(self.memory_bytes - self._leased_bytes(), free_bytes))
 
     def share_bytes(self, free_bytes: int) -> int:
-        """Of one slot, with what its own sessions have leased. It shrinks when other programs take memory."""
+        """Return one slot's share of RAM, including its leases. It shrinks when other programs take memory."""
         return min(self.memory_bytes, free_bytes + self._leased_bytes()) // self.slot_count
 
     def is_starved(self, free_bytes: int) -> bool:
-        """Whether other programs leave no RAM to judge with. The answer stays as it is while a process of this node
-        takes an unknown amount: a juror, or a session that has not reported its lease."""
+        """Return whether other programs leave too little RAM for verification.
+
+        The previous answer is kept while one of our processes uses an unknown amount: a juror, or a session that has
+        not reported its lease.
+        """
         if not self._jurors and all(pipe.lease.ram_bytes for pipe in self.sessions if pipe.alive):
-            needed = RECOVERED_FROM_BYTES if self._starved else STARVED_BELOW_BYTES
-            self._starved = free_bytes + self._leased_bytes() < needed
+            threshold = RECOVERED_FROM_BYTES if self._starved else STARVED_BELOW_BYTES
+            self._starved = free_bytes + self._leased_bytes() < threshold
         return self._starved
 
     @contextmanager
     def judging(self) -> Iterator[None]:
-        """A juror's process runs while this is open."""
+        """Count a juror's process as running within this block."""
         self._jurors += 1
         try:
             yield
@@ -68,19 +75,23 @@ class HostBudget:
 
     @contextmanager
     def scratch_quota(self, slot: str, file: Path | None) -> Iterator[int]:
-        """The size up to which a session's checkpoint file may grow; `file` is None for one without a name.
+        """Reserve and yield the size limit of a session's checkpoint file. `file` is None for an anonymous file.
 
         Jobs share three quarters of the free disk; the rest is for their results and for others. Only the latest
         session of a slot still trains, so earlier ones count with the size that their files have.
         """
-        latest = dict(self._growth.values())
-        promised = sum(growth() for name, growth in latest.items() if name != slot)
-        free = shutil.disk_usage(self.scratch or tempfile.gettempdir()).free * 3 // 4
-        room = min(free // self.slot_count, free - promised)
+        growth_by_slot = dict(self._growth.values())
+        reserved_bytes = sum(growth() for name, growth in growth_by_slot.items() if name != slot)
+        free_bytes = shutil.disk_usage(self.scratch or tempfile.gettempdir()).free * 3 // 4
+        available_bytes = min(free_bytes // self.slot_count, free_bytes - reserved_bytes)
         if self.scratch_bytes is not None:
-            used = sum(map(_size, self.scratch.glob("*"))) if self.scratch is not None else 0
-            room = min(room, self.scratch_bytes // self.slot_count - _size(file), self.scratch_bytes - used - promised)
-        quota = _size(file) + max(0, room)
+            used_bytes = sum(map(_size, self.scratch.glob("*"))) if self.scratch is not None else 0
+            available_bytes = min(
+                available_bytes,
+                self.scratch_bytes // self.slot_count - _size(file),
+                self.scratch_bytes - used_bytes - reserved_bytes,
+            )
+        quota = _size(file) + max(0, available_bytes)
         key = object()
         self._growth[key] = slot, lambda: max(0, quota - _size(file))
         try:

@@ -1,7 +1,7 @@
-"""The memory of a node's device slot: what the machine has, what sessions have leased, and what is left.
+"""Tracks a device slot's total, leased and free memory.
 
-Half of the RAM is for jobs and half for judging, so neither starves the other. VRAM is not divided, since a job may
-need all of it: a juror takes the GPU when enough is free, and the CPU otherwise.
+Half of the RAM is for jobs and half for verification, so that neither starves the other. VRAM is not divided, because a
+job may need all of it. A juror uses the GPU if enough is free, and the CPU otherwise.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ from .family import ProcessFamily
 from .pipes import WorkerPipe
 from .wire import MemoryLease, Ready
 
-READING_VALID_S = 1.0  # announces may come faster than the driver answers
+READING_VALID_S = 1.0  # cache time of a reading, since announces may arrive faster than the driver answers
 JUDGING_VRAM_SHARE = 0.9  # the driver and CUDA's contexts take the rest
-REGISTERED_STEP_MB = 250  # the kernel's figure for total memory moves a little from one boot to the next
+REGISTERED_STEP_MB = 250  # memory is rounded to this, as the reported total varies slightly between boots
 BF16_MIN_CAPABILITY = 8.0  # older GPUs have no bf16 arithmetic
 
 
 def default_memory_bytes() -> int:
-    """The RAM for jobs, and as much again for judging, unless the operator names a figure."""
+    """Return the default RAM limit for jobs, which is half of the machine's."""
     return _rounded(host_memory().total_bytes // 2)
 
 
@@ -42,12 +42,15 @@ def _rounded(count: int) -> int:
 class _Session:
     pipe: WorkerPipe
     family: ProcessFamily
-    slot_count: int  # among which its RAM and CPU time are divided
+    slot_count: int  # the number of slots that share the session's RAM and CPU time
 
 
 class SlotCapacity:
-    """Leases a slot's memory to sessions. A lease is the session's peak in its first steps, which it needs again to
-    replay states for jurors, and it lasts as long as the session's process."""
+    """Leases a slot's memory to sessions.
+
+    A lease equals the session's peak use in its first steps. It lasts as long as the session's process, which needs
+    that memory again to replay states for jurors.
+    """
 
     def __init__(
         self,
@@ -69,27 +72,29 @@ class SlotCapacity:
         self._threads = int(ready.description.get("threads", 1))
         counts = range(1, SLOT_THREADS_MAX + 1)
         self.threads_of = {class_digest(ready.description | {"threads": str(count)}): count for count in counts}
-        """The fingerprints of this hardware with any number of threads."""
+        """Maps each fingerprint that this hardware can reproduce to its thread count."""
         self._also_computes = frozenset(self.threads_of)
         self._sessions = list[_Session]()
         self._reading: tuple[float, int, int | None] | None = None
         self._suspended = False
         has_bf16 = float(ready.description.get("gpu_capability", BF16_MIN_CAPABILITY)) >= BF16_MIN_CAPABILITY
-        self.precisions: tuple[str, ...] = tuple(one for one in PRECISIONS if one != "bf16" or has_bf16)
+        self.precisions: tuple[str, ...] = tuple(
+            precision for precision in PRECISIONS if precision != "bf16" or has_bf16
+        )
         self.gpu_id = ""
         self.mflop_per_s = dict[str, int]()
 
     def slot(self) -> DeviceSlot:
-        """As it is right now."""
+        """Return a snapshot of the slot's current state."""
         gpu = self._ready.gpu
         memory_bytes = self._budget.memory_bytes
         judging_bytes = memory_bytes if gpu is None else _rounded(int(JUDGING_VRAM_SHARE * gpu.total_bytes))
-        leased = self._leased()
+        lease = self._total_lease()
         return DeviceSlot(
             kind="cpu" if gpu is None else "cuda",
             devices=(self._ready.device,),
             ram_mb=self.job_ram_bytes() // MICRO,
-            judging_mb=0 if self._budget.is_starved(self._free()[0]) else judging_bytes // MICRO,
+            judging_mb=0 if self._budget.is_starved(self._free_memory()[0]) else judging_bytes // MICRO,
             vram_mb=self._vram_bytes() // MICRO,
             fingerprint=self._fingerprint,
             mflop_per_s=dict(self.mflop_per_s),
@@ -100,27 +105,27 @@ class SlotCapacity:
             gpu_id=self.gpu_id,
             cores=self._cores,
             threads=self._threads,
-            reserved_ram_mb=leased.ram_bytes // MICRO,
-            reserved_vram_mb=leased.vram_bytes // MICRO,
+            reserved_ram_mb=lease.ram_bytes // MICRO,
+            reserved_vram_mb=lease.vram_bytes // MICRO,
             also_computes=self._also_computes,
         )
 
     def job_ram_bytes(self) -> int:
-        """What a new job may take."""
-        left = self._budget.share_bytes(self._free()[0]) - self._leased().ram_bytes
-        return max(0, min(left, self.replay_ram_bytes()))
+        """Return the RAM available to a new job."""
+        remaining_bytes = self._budget.share_bytes(self._free_memory()[0]) - self._total_lease().ram_bytes
+        return max(0, min(remaining_bytes, self.replay_ram_bytes()))
 
     def replay_ram_bytes(self) -> int:
-        """What the session of a running contract may take. It may have begun when there were fewer, larger slots."""
-        return self._budget.unleased_bytes(self._free()[0])
+        """Return the RAM available to a running contract, which may have started with fewer, larger slots."""
+        return self._budget.unleased_bytes(self._free_memory()[0])
 
     def judging_ram_bytes(self) -> int:
-        """What a juror may take, whatever jobs have leased."""
-        return min(self._budget.memory_bytes, self._free()[0])
+        """Return the RAM available to a juror, regardless of the jobs' leases."""
+        return min(self._budget.memory_bytes, self._free_memory()[0])
 
     @contextmanager
     def leased_to(self, pipe: WorkerPipe, slot_count: int = 1) -> Iterator[None]:
-        """Count a session's memory. It runs on `slot_count` slots, this one among them."""
+        """Account for a session's memory within this block. It runs on `slot_count` slots, including this one."""
         session = _Session(pipe, ProcessFamily(pipe.pid), slot_count)
         self._sessions.append(session)
         self._budget.sessions.append(pipe)
@@ -135,31 +140,33 @@ class SlotCapacity:
             self._reading = None
 
     def suspend(self, suspended: bool) -> None:
-        """Freeze the processes of all sessions, or let them continue. One that serves a claim keeps running, since a
-        claim that jurors cannot check loses its deposit."""
+        """Suspend or resume the processes of all sessions.
+
+        A session that is serving a claim keeps running, because a claim that jurors cannot check loses its deposit.
+        """
         self._suspended = suspended
         for session in self._sessions:
             session.family.suspend(suspended and not session.pipe.serves_claim)
 
     def interrupt(self) -> None:
-        """Have all sessions drop the step that they are in."""
+        """Make all sessions discard the step in progress."""
         for session in self._sessions:
             session.family.interrupt()
 
-    def _leased(self) -> MemoryLease:
-        alive = [session for session in self._sessions if session.pipe.alive]
-        ram_bytes = sum(session.pipe.lease.ram_bytes // session.slot_count for session in alive)
-        return MemoryLease(ram_bytes, sum(session.pipe.lease.vram_bytes for session in alive))
+    def _total_lease(self) -> MemoryLease:
+        live_sessions = [session for session in self._sessions if session.pipe.alive]
+        ram_bytes = sum(session.pipe.lease.ram_bytes // session.slot_count for session in live_sessions)
+        return MemoryLease(ram_bytes, sum(session.pipe.lease.vram_bytes for session in live_sessions))
 
     def _vram_bytes(self) -> int:
         if (gpu := self._ready.gpu) is None:
             return 0
-        leased = self._leased().vram_bytes
-        free = self._free()[1]
-        # NVML does not know every GPU's memory; then what CUDA saw at the start counts
-        return max(0, gpu.free_bytes - leased if free is None else min(free, gpu.total_bytes - leased))
+        lease = self._total_lease().vram_bytes
+        free = self._free_memory()[1]
+        # NVML cannot report every GPU's memory. The fallback is what CUDA reported at startup.
+        return max(0, gpu.free_bytes - lease if free is None else min(free, gpu.total_bytes - lease))
 
-    def _free(self) -> tuple[int, int | None]:
+    def _free_memory(self) -> tuple[int, int | None]:
         if self._reading is None or time.monotonic() - self._reading[0] >= READING_VALID_S:
             gpu = self._ready.gpu
             self._utilization = self._cpu_utilization() if gpu is None else self._read_utilization(gpu.uuid)
@@ -168,4 +175,6 @@ class SlotCapacity:
         return self._reading[1:]
 
     def _cpu_utilization(self) -> float:
-        return min(1.0, sum(one.family.busy_cores() / one.slot_count for one in self._sessions) / self._threads)
+        return min(
+            1.0, sum(session.family.busy_cores() / session.slot_count for session in self._sessions) / self._threads
+        )

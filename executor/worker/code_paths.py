@@ -1,7 +1,7 @@
-"""Where a juror computes, and how it confirms a rejection on a second code path.
+"""Chooses the devices and kernels that a juror uses, and confirms each rejection on a second code path.
 
-At the edges of some operations machines differ by far more than rounding, a buyer can send numbers that lie there, and
-a GPU can miscompute without an error. So no single code path rejects a claim: the milder of two findings holds.
+Machines differ by far more than rounding in the edge cases of some operations, which a buyer can trigger, and a GPU can
+miscompute silently. So one code path alone never rejects a claim: the milder of two findings counts.
 """
 
 from __future__ import annotations
@@ -19,30 +19,32 @@ _MILDEST_FIRST = (ClaimStatus.VALID, ClaimStatus.INCONCLUSIVE, ClaimStatus.INVAL
 log = structlog.get_logger()
 
 
-def code_paths(usual: WorkerSettings, *, fits_gpu: bool, fits_cpu: bool, large: bool) -> list[WorkerSettings]:
-    """The workers to judge with, best first. `large`: a step would take a CPU too long, so it is the last resort."""
-    cpu = replace(usual, device="cpu")
+def code_paths(
+    default_settings: WorkerSettings, *, fits_gpu: bool, fits_cpu: bool, large: bool
+) -> list[WorkerSettings]:
+    """Return the worker settings to verify with, best first. For a `large` job, the slow CPU is the last resort."""
+    cpu = replace(default_settings, device="cpu")
     cpus = [cpu, replace(cpu, arithmetic=cpu.arithmetic.other)]
-    if usual.device == "cpu":
+    if default_settings.device == "cpu":
         return cpus
-    other_kernels = replace(usual, other_kernels=True)
+    other_kernels = replace(default_settings, other_kernels=True)
     if large or not fits_cpu:
-        return [usual, other_kernels, *(cpus if fits_cpu else ())]
-    return [usual, *cpus, other_kernels] if fits_gpu else [*cpus, usual, other_kernels]
+        return [default_settings, other_kernels, *(cpus if fits_cpu else ())]
+    return [default_settings, *cpus, other_kernels] if fits_gpu else [*cpus, default_settings, other_kernels]
 
 
 async def confirmed_finding(
-    paths: Sequence[WorkerSettings], look: Callable[[WorkerSettings], Awaitable[Finding]]
+    paths: Sequence[WorkerSettings], verify: Callable[[WorkerSettings], Awaitable[Finding]]
 ) -> Finding:
-    """The finding of the first path that works; a rejection only if the next one that works shares it.
+    """Return the first working path's finding, confirming a rejection on the next working path.
 
-    Raises DeviceFailed when the paths run out: a juror whose hardware fails has no verdict.
+    Raises DeviceFailed if the paths run out, because a juror with failing hardware must not give a verdict.
     """
     rejection: Finding | None = None
     failure = "there is no second code path"
     for path in paths:
         try:
-            finding = await look(path)
+            finding = await verify(path)
         except ExecutionFailed as error:
             failure = str(error)
             log.warning("verification failed on one code path", device=path.device, cause=failure)
@@ -53,7 +55,7 @@ async def confirmed_finding(
             log.warning("second_look_failed", cause=str(error))
             return rejection
         if rejection is not None:
-            # a worker that shows nothing any more is not cleared by that
+            # A worker cannot escape a rejection by no longer answering.
             return rejection if finding.status is ClaimStatus.UNAVAILABLE else min(finding, rejection, key=_severity)
         if finding.status in (ClaimStatus.VALID, ClaimStatus.UNAVAILABLE):
             return finding

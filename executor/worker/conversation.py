@@ -1,4 +1,4 @@
-"""Commands to one worker and what comes back, for sessions of every kind: load once, then ask, in bounded time."""
+"""The request and reply protocol between a node and one worker process, with timeouts."""
 
 from __future__ import annotations
 
@@ -20,69 +20,73 @@ class WorkerExchange:
 
     def __init__(self, pipe: WorkerPipe, load: object, *, silence_max_s: float, time_max_s: float) -> None:
         self._pipe = pipe
-        self._load = load
+        self._load_command = load
         self._silence_max_s = silence_max_s
         self._time_max_s = time_max_s
         self._loaded = False
-        self._turn = trio.Lock()
-        self._owed: type | None = None
-        """The answer that comes next. Whoever asked for it may have gone."""
+        self._lock = trio.Lock()
+        self._pending_reply: type | None = None
+        """The type of the outstanding reply. If its caller was cancelled, the next request must drain it first."""
 
     async def load(self) -> None:
-        """What else the first command does."""
+        """Send the load command unless it was already sent. The first `ask` does this automatically."""
         if not self._loaded:
-            await self._pipe.send(self._load)
+            await self._pipe.send(self._load_command)
             await self._pipe.receive(silence_max_s=self._silence_max_s)
             self._loaded = True
 
     async def tell(self, message: object) -> None:
-        """Send something in the middle of a command."""
+        """Send a message while a command is running, without waiting for a reply."""
         await self._pipe.send(message)
 
     async def ask(
         self,
         command: object,
-        answer: type[T],
+        reply_type: type[T],
         events: tuple[type, ...] = (),
         emit: Callable[[Any], Awaitable[None]] | None = None,
     ) -> T:
-        """The answer to a command; reports of the types `events` on the way go to `emit` if there is one.
-        Who asks meanwhile waits.
+        """Send a command and return its reply. Concurrent calls are serialized.
 
-        Raises what the worker reports as its failure, and ExecutionFailed when it is gone, silent or too slow.
+        Intermediate messages of the types in `events` are passed to `emit`, if given. Raises the error that the worker
+        reports, or ExecutionFailed if it exits or times out.
         """
-        async with self._turn:
+        async with self._lock:
             self._pipe.idle_since_s = math.inf
             try:
-                return await self._ask(command, answer, events, emit)
+                return await self._ask(command, reply_type, events, emit)
             finally:
                 self._pipe.idle_since_s = trio.current_time()
 
     async def _ask(
-        self, command: object, answer: type[T], events: tuple[type, ...], emit: Callable[[Any], Awaitable[None]] | None
+        self,
+        command: object,
+        reply_type: type[T],
+        events: tuple[type, ...],
+        emit: Callable[[Any], Awaitable[None]] | None,
     ) -> T:
         with trio.move_on_after(self._time_max_s):
             await self.load()
-            if self._owed is not None:
-                await self._hear(self._owed, (ResultChunk,), None)
-            self._owed = answer
+            if self._pending_reply is not None:
+                await self._receive_reply(self._pending_reply, (ResultChunk,), None)
+            self._pending_reply = reply_type
             await self._pipe.send(command)
-            return await self._hear(answer, events, emit)
+            return await self._receive_reply(reply_type, events, emit)
         raise ExecutionFailed(f"timeout: the worker process took longer than {self._time_max_s:g} s")
 
-    async def _hear(
-        self, answer: type[T], events: tuple[type, ...], emit: Callable[[Any], Awaitable[None]] | None
+    async def _receive_reply(
+        self, reply_type: type[T], events: tuple[type, ...], emit: Callable[[Any], Awaitable[None]] | None
     ) -> T:
         while True:
             try:
                 report = await self._pipe.receive(silence_max_s=self._silence_max_s)
             except CyxError as error:
-                self._owed = None
+                self._pending_reply = None
                 if isinstance(error, ExecutionFailed):
                     await self._pipe.end()  # its successor needs the memory
                 raise
-            if isinstance(report, answer):
-                self._owed = None
+            if isinstance(report, reply_type):
+                self._pending_reply = None
                 return report
             if isinstance(report, events):
                 if emit is not None:

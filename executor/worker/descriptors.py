@@ -1,4 +1,4 @@
-"""Creates Linux's descriptors for memory and for processes, through the C library.
+"""Calls Linux's `memfd_create` and `pidfd_open` through the C library.
 
 The Pythons of conda and uv are built for old systems, so their `os` and `fcntl` may lack these calls and constants.
 """
@@ -20,18 +20,18 @@ _SYS_PIDFD_OPEN = 434  # on x86-64 and ARM alike
 
 
 def memfd_create(name: str, *, allow_sealing: bool = False) -> int:
-    """Returns a file that exists only in memory, and that started programs do not inherit."""
+    """Create an anonymous in-memory file that is closed on exec, and return its descriptor."""
     flags = _MFD_CLOEXEC | (_MFD_ALLOW_SEALING if allow_sealing else 0)
     return _checked(libc.memfd_create(name.encode(), flags))
 
 
 def seal_size(descriptor: int) -> None:
-    """Keeps a file of `memfd_create` from growing and from shrinking."""
+    """Prevent a file from `memfd_create` from growing or shrinking."""
     fcntl(descriptor, _F_ADD_SEALS, _F_SEAL_GROW | _F_SEAL_SHRINK)
 
 
 def pidfd_open(pid: int) -> int:
-    """Returns a descriptor that becomes readable when the process ends."""
+    """Return a descriptor that becomes readable when the process ends."""
     return _checked(libc.syscall(_SYS_PIDFD_OPEN, pid, 0))
 
 

@@ -1,4 +1,4 @@
-"""The processes of one session as the node sees them from outside: it pins, suspends and measures them."""
+"""Pins, suspends and measures the process tree of one session."""
 
 from __future__ import annotations
 
@@ -16,48 +16,52 @@ from ..program import interruption
 
 
 class ProcessFamily:
-    """The process with this pid, which has started all its children by now, and these. Empty without a pid."""
+    """A process and its descendants, which must all have started already. Empty if `pid` is None."""
 
     def __init__(self, pid: int | None) -> None:
-        self._frozen = ExitStack()
+        self._resume_sockets = ExitStack()
         self._members = list[psutil.Process]()
         if pid is not None:
             with suppress(psutil.NoSuchProcess):
                 root = psutil.Process(pid)
                 self._members = [root, *root.children(recursive=True)]
-        self._read_s, self._spent_s = time.monotonic(), self._cpu_seconds()
+        self._sampled_at_s = time.monotonic()
+        self._cpu_time_s = self._cpu_seconds()
 
     def pin(self, cores: Collection[int]) -> None:
-        """Keep all threads to these logical CPUs. Later threads inherit that."""
+        """Pin all threads to these logical CPUs. Threads that start later inherit the affinity."""
         for process in self._members if cores else ():
             with suppress(psutil.Error, OSError):
                 for thread in process.threads():
                     os.sched_setaffinity(thread.id, cores)
 
     def suspend(self, suspended: bool) -> None:
-        """Freeze those that compute, in the middle of an operation too, or let them continue. A keeper or bubblewrap
-        keeps running, since it has to end the others when the node says so."""
+        """Suspend or resume the computing processes, even in the middle of an operation.
+
+        The supervisor or bubblewrap process keeps running, because it must be able to kill the others on request.
+        """
         if not suspended:
-            return self._frozen.close()
+            return self._resume_sockets.close()
         for process in self._members[1:] or self._members:
             with suppress(psutil.Error, OSError):
                 for end in socket.socketpair():
-                    self._frozen.enter_context(end)
+                    self._resume_sockets.enter_context(end)
                     _continue_when_closed(end, process.pid)
                 process.suspend()
 
     def interrupt(self) -> None:
-        """Have them drop the step that they are in: see `interruption.py`."""
+        """Signal the processes to discard the step in progress. See `program/interruption.py`."""
         for process in self._members:
             with suppress(psutil.Error):
                 process.send_signal(interruption.SIGNAL)
 
     def busy_cores(self) -> float:
-        """CPU seconds per second since the last call."""
-        since_s = self._read_s
-        spent_s = self._spent_s
-        self._read_s, self._spent_s = time.monotonic(), self._cpu_seconds()
-        return max(0.0, self._spent_s - spent_s) / max(1e-3, self._read_s - since_s)
+        """Return the average number of busy cores since the last call."""
+        since_s = self._sampled_at_s
+        spent_s = self._cpu_time_s
+        self._sampled_at_s = time.monotonic()
+        self._cpu_time_s = self._cpu_seconds()
+        return max(0.0, self._cpu_time_s - spent_s) / max(1e-3, self._sampled_at_s - since_s)
 
     def _cpu_seconds(self) -> float:
         spent_s = 0.0
@@ -68,8 +72,10 @@ class ProcessFamily:
 
 
 def _continue_when_closed(end: socket.socket, pid: int) -> None:
-    """Have the kernel send SIGCONT when the other end is closed, which also happens when the node is killed. A process
-    that stayed frozen would never notice that, and keep its memory for good."""
+    """Make the kernel send SIGCONT to `pid` when the socket's other end closes, as it does if the node is killed.
+
+    A process that stayed suspended would never notice the node's death, and would hold its memory forever.
+    """
     fcntl.fcntl(end, fcntl.F_SETOWN, pid)
     fcntl.fcntl(end, fcntl.F_SETSIG, signal.SIGCONT)
     fcntl.fcntl(end, fcntl.F_SETFL, os.O_ASYNC)

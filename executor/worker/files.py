@@ -1,4 +1,4 @@
-"""Blobs as descriptors, for a worker to map: a node hands them over without having read them."""
+"""Opens blobs as file descriptors, which a node passes to a worker process without reading them."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from .descriptors import memfd_create
 
 @contextmanager
 def opened(blobs: Iterable[Blob]) -> Iterator[list[int]]:
-    """Descriptors, open while the context is. Raises ExecutionFailed when a file is gone."""
+    """Yield a descriptor for each blob, and close them on exit. Raises ExecutionFailed if a file is missing."""
     with ExitStack() as stack:
         files = []
         for blob in blobs:
@@ -29,6 +29,6 @@ def _open(blob: Blob) -> int:
         except OSError as error:
             raise ExecutionFailed(f"a blob cannot be opened: {error}") from None
     file = memfd_create("blob")
-    with open(file, "wb", closefd=False) as whole:
-        whole.write(blob)
+    with open(file, "wb", closefd=False) as writer:
+        writer.write(blob)
     return file

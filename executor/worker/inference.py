@@ -1,7 +1,7 @@
-"""A language model in a process of its own: the session that runners and llama.cpp give.
+"""An inference session with a torch or llama.cpp model in a separate process.
 
-The process reads what strangers write, so it may have become theirs: the types bound each number that it says, and the
-session how much it says in all.
+That process reads untrusted input and may be compromised. The message types therefore bound each value that it sends,
+and the session bounds its total output.
 """
 
 from __future__ import annotations
@@ -16,30 +16,30 @@ from .wire import CheckGeneration, Generate, GenerationDone
 
 
 class ProcessInferenceSession:
-    """One model and one task in one process."""
+    """Runs one inference task on one model in a worker process."""
 
-    def __init__(self, talk: WorkerExchange, task: InferTask) -> None:
-        self._talk = talk
+    def __init__(self, exchange: WorkerExchange, task: InferTask) -> None:
+        self._exchange = exchange
         self._task = task
 
     async def generate(self, emit: Callable[[TokensGenerated], Awaitable[None]]) -> tuple[Generated, ...]:
-        """Answer every prompt; while `emit` waits, the worker soon waits too."""
+        """Generate a response to every prompt, streaming tokens to `emit`. A slow `emit` applies backpressure."""
         count = len(self._task.prompts)
-        left = count * (1 if self._task.dimensions else self._task.num_predict)
+        remaining_tokens = count * (1 if self._task.dimensions else self._task.num_predict)
 
-        async def hear(piece: TokensGenerated) -> None:
-            nonlocal left
-            left -= max(1, len(piece.tokens))
+        async def on_tokens(piece: TokensGenerated) -> None:
+            nonlocal remaining_tokens
+            remaining_tokens -= max(1, len(piece.tokens))
             too_long = len(piece.text) > TOKEN_MAX_BYTES * (1 + len(piece.tokens))
-            if left < 0 or too_long or piece.last != (piece.stop_reason is not None):
+            if remaining_tokens < 0 or too_long or piece.last != (piece.stop_reason is not None):
                 raise ExecutionFailed("the worker process sent invalid model output")
             await emit(piece)
 
-        answers = (await self._talk.ask(Generate(), GenerationDone, (TokensGenerated,), hear)).answers
-        if len(answers) != count:
-            raise ExecutionFailed(f"the worker process returned {len(answers)} responses for {count} prompts")
-        return answers
+        responses = (await self._exchange.ask(Generate(), GenerationDone, (TokensGenerated,), on_tokens)).answers
+        if len(responses) != count:
+            raise ExecutionFailed(f"the worker process returned {len(responses)} responses for {count} prompts")
+        return responses
 
     async def check(self, generated: Generated) -> InferenceCheck:
-        """Judge a claim by one prefill over prompt and claimed tokens."""
-        return await self._talk.ask(CheckGeneration(generated), InferenceCheck)
+        """Verify a claimed response with one prefill over the prompt and the claimed tokens."""
+        return await self._exchange.ask(CheckGeneration(generated), InferenceCheck)

@@ -17,13 +17,16 @@ SUFFIX = ".checkpoints"
 
 @dataclass(frozen=True, slots=True)
 class KeptCheckpoints:
-    """`fingerprint` is the slot's. It is part of each name, since other hardware would not replay the same states."""
+    """The checkpoint files in `folder`.
+
+    File names include the slot's `fingerprint`, because other hardware would not replay the same states.
+    """
 
     folder: Path
     fingerprint: bytes
 
     def open(self, job: bytes) -> IO[bytes]:
-        """The job's file, with what earlier sessions have written. Raises ExecutionFailed."""
+        """Open or create a job's file, keeping its contents. Raises ExecutionFailed if that fails."""
         try:
             self.folder.mkdir(parents=True, exist_ok=True)
             return open(os.open(self.path(job), os.O_RDWR | os.O_CREAT, 0o600), "r+b", buffering=0)
@@ -31,23 +34,26 @@ class KeptCheckpoints:
             raise ExecutionFailed(f"cannot create a scratch file: {error}") from None
 
     def close(self, job: bytes) -> None:
-        """Its session has ended. The file may keep as much of the disk as it leaves free: further jobs need room, and a
-        checkpoint that is cut off can be computed again."""
+        """Truncate a job's file after its session, so that it takes no more disk space than it leaves free.
+
+        Other jobs need the space, and lost checkpoints can be recomputed.
+        """
         path = self.path(job)
         with suppress(OSError):
-            size, free = path.stat().st_size, shutil.disk_usage(self.folder).free
+            size = path.stat().st_size
+            free = shutil.disk_usage(self.folder).free
             if not size:
                 path.unlink()
             elif size > free:
                 os.truncate(path, (size + free) // 2)
 
     def discard(self, is_obsolete: Callable[[bytes], bool]) -> None:
-        """Delete the files of some jobs, whatever hardware wrote them."""
+        """Delete the files of obsolete jobs, regardless of their fingerprint."""
         for path in self.folder.glob(f"*{SUFFIX}"):
             with suppress(OSError, ValueError):
                 if is_obsolete(bytes.fromhex(path.name.partition("-")[0])):
                     path.unlink()
 
     def path(self, job: bytes) -> Path:
-        """Of a job's file."""
+        """Return the path of a job's file."""
         return self.folder / f"{job.hex()}-{self.fingerprint.hex()[:16]}{SUFFIX}"

@@ -1,6 +1,7 @@
-"""States and results between a node and its worker process. What is large travels as Piece frames before its message.
+"""Transfers large states and results between a node and its worker process.
 
-The node collects them in a file and maps it, so it holds neither in its own memory.
+Large data is sent as `ResultChunk` frames ahead of its message. The node collects the chunks in a memory-mapped file
+instead of in RAM.
 """
 
 from __future__ import annotations
@@ -20,13 +21,13 @@ RESULT = "result"  # the name of a result's pieces; those of a state are named a
 
 
 def pieces_of(name: str, data: Buffer) -> Iterator[ResultChunk]:
-    """The frames for `data`."""
+    """Split `data` into chunk frames."""
     for start in range(0, len(data), PIECE_BYTES):
         yield ResultChunk(name, memoryview(data)[start : start + PIECE_BYTES])
 
 
 def scratch_file(folder: Path | None) -> IO[bytes]:
-    """A file without a name, which goes with its last descriptor. Raises ExecutionFailed."""
+    """Create an anonymous file that is deleted with its last descriptor. Raises ExecutionFailed if that fails."""
     try:
         if folder is not None:
             folder.mkdir(parents=True, exist_ok=True)
@@ -36,11 +37,11 @@ def scratch_file(folder: Path | None) -> IO[bytes]:
 
 
 class Collector:
-    """The pieces of one answer of a worker, which may be hostile: `bytes_max` bounds them."""
+    """Collects the chunks of one reply from an untrusted worker process, up to `bytes_max` bytes."""
 
     def __init__(self, folder: Path | None, bytes_max: int) -> None:
         self._folder = folder
-        self._left = bytes_max
+        self._remaining_bytes = bytes_max
         self._file: IO[bytes] | None = None
 
     def __enter__(self) -> Collector:
@@ -51,9 +52,9 @@ class Collector:
             self._file.close()
 
     def add(self, piece: ResultChunk) -> None:
-        """Raises ExecutionFailed when they are too many, or the disk is full."""
-        self._left -= len(piece.data)
-        if self._left < 0:
+        """Append a chunk. Raises ExecutionFailed if the size limit is exceeded or the disk is full."""
+        self._remaining_bytes -= len(piece.data)
+        if self._remaining_bytes < 0:
             raise ExecutionFailed("the worker process exceeded the size limit of a checkpoint or result")
         if self._file is None and piece.data:
             self._file = scratch_file(self._folder)
@@ -65,7 +66,7 @@ class Collector:
             raise ExecutionFailed(f"a checkpoint cannot be written to disk: {error}") from None
 
     def collected(self) -> memoryview | None:
-        """All pieces; None when there were none. The file stays for as long as the view does."""
+        """Return a view of the collected data, or None if there is none. The view keeps the file alive."""
         if self._file is None:
             return None
         return memoryview(mmap.mmap(self._file.fileno(), 0, access=mmap.ACCESS_READ))

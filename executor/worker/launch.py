@@ -26,10 +26,10 @@ log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class WorkerSettings:
-    """How workers are started and when they count as hung."""
+    """The device, sandbox, limits and timeouts of a worker process."""
 
     sandbox: Sandbox
-    memory_bytes: int  # of RAM, beyond what torch itself takes
+    memory_bytes: int  # RAM limit, in addition to what torch itself takes
     device: DeviceChoice = "auto"
     arithmetic: CpuSettings = USUAL
     silence_max_s: float = WORKER_SILENCE_MAX_S
@@ -59,20 +59,20 @@ class FirstWorker:
 
 async def start_worker(settings: WorkerSettings) -> tuple[WorkerPipe, Ready]:
     """Start a process and wait until torch is loaded in it. Raises LocalError or ExecutionFailed."""
-    chosen = settings.arithmetic
-    arguments = [settings.device, str(settings.memory_bytes), chosen.instructions, str(chosen.threads)]
+    cpu = settings.arithmetic
+    arguments = [settings.device, str(settings.memory_bytes), cpu.instructions, str(cpu.threads)]
     arguments += [OTHER_KERNELS] if settings.other_kernels else []
     arguments += settings.sandbox_options
     on_gpu = settings.device != "cpu"
-    visible = {"CUDA_VISIBLE_DEVICES": settings.gpu} if on_gpu and settings.gpu else {}
-    command = worker_command(settings.sandbox, arguments, chosen.environment | visible, gpu=on_gpu)
+    gpu_environment = {"CUDA_VISIBLE_DEVICES": settings.gpu} if on_gpu and settings.gpu else {}
+    command = worker_command(settings.sandbox, arguments, cpu.environment | gpu_environment, gpu=on_gpu)
     pipe = WorkerPipe.start(*command)
     return pipe, await first_frame(pipe, within_s=WORKER_START_MAX_S)
 
 
 @asynccontextmanager
 async def single_worker(settings: WorkerSettings) -> AsyncIterator[WorkerPipe]:
-    """A worker outside the pool, for one session with other settings."""
+    """Yield a worker outside the pool, for one session that needs different settings."""
     settings.arithmetic.check()
     parent, ready = await start_worker(settings)
     async with parent:
@@ -84,7 +84,10 @@ async def single_worker(settings: WorkerSettings) -> AsyncIterator[WorkerPipe]:
 
 
 async def start_first_worker(settings: WorkerSettings) -> FirstWorker:
-    """With `auto`, a GPU that cannot be used is reported and the CPU takes over; with `cuda` it is a LocalError."""
+    """Start a worker on the preferred device.
+
+    If the GPU is unusable, `auto` warns and falls back to the CPU, while `cuda` raises LocalError.
+    """
     problem: LocalError | None = None
     if settings.device != "cpu":
         try:
@@ -95,8 +98,8 @@ async def start_first_worker(settings: WorkerSettings) -> FirstWorker:
                 raise
             problem = error
             log.warning("the GPU cannot be used, so jobs run on the CPU", cause=error.message, fix=error.fix)
-    on_cpu = replace(settings, device="cpu")
-    return FirstWorker(*await start_worker(on_cpu), on_cpu, problem)
+    cpu_settings = replace(settings, device="cpu")
+    return FirstWorker(*await start_worker(cpu_settings), cpu_settings, problem)
 
 
 async def _start_on_gpu(settings: WorkerSettings) -> FirstWorker | None:
@@ -104,26 +107,26 @@ async def _start_on_gpu(settings: WorkerSettings) -> FirstWorker | None:
         if settings.device == "auto":
             return None
         raise no_gpu()
-    on_gpu = replace(settings, device="cuda")
+    gpu_settings = replace(settings, device="cuda")
     try:
-        pipe, ready = await start_worker(on_gpu)
+        pipe, ready = await start_worker(gpu_settings)
     except ExecutionFailed as error:
         fix = "check that `nvidia-smi` works; `cyxnode doctor --gpu` shows whether the sandbox is the cause"
         raise LocalError(f"no worker starts on the GPU: {error}", field="device", fix=fix) from None
-    if on_gpu.gpu and ready.gpu is not None and not on_gpu.gpu.startswith("MIG-"):
+    if gpu_settings.gpu and ready.gpu is not None and not gpu_settings.gpu.startswith("MIG-"):
         minors = gpu_minors()
-        if ready.gpu.uuid in minors and ready.gpu.uuid != on_gpu.gpu:
-            on_gpu = replace(on_gpu, gpu=ready.gpu.uuid)
+        if ready.gpu.uuid in minors and ready.gpu.uuid != gpu_settings.gpu:
+            gpu_settings = replace(gpu_settings, gpu=ready.gpu.uuid)
             if len(minors) > 1:  # it was started by index, so its sandbox has the device files of all GPUs
                 await pipe.close()
-    return FirstWorker(pipe, ready, on_gpu)
+    return FirstWorker(pipe, ready, gpu_settings)
 
 
 def gpus_to_try() -> list[str]:
-    """See `visible_gpus`; none where the machine has none. Raises LocalError when their driver cannot be used."""
+    """Return the visible GPUs, if any. Raises LocalError if their driver is unusable."""
     return visible_gpus() if find_gpu() else []
 
 
 def no_gpu() -> LocalError:
-    """The error for an operator who demands a GPU where there is none."""
+    """Build the error for an operator who requires a GPU on a machine without one."""
     return LocalError("no CUDA device is visible", field="device", fix="check `nvidia-smi -L`, or use cpu")

@@ -1,4 +1,4 @@
-"""Linux namespaces and capabilities for processes that compute for strangers. Failures are OSError."""
+"""Linux namespaces and capabilities for processes that run untrusted jobs. Failed calls raise OSError."""
 
 from __future__ import annotations
 
@@ -8,14 +8,19 @@ import signal
 from collections.abc import Callable
 from pathlib import Path
 
-NEW_MOUNTS, NEW_UTS, NEW_IPC, NEW_USER, NEW_PIDS, NEW_NETWORK = (1 << bit for bit in (17, 26, 27, 28, 29, 30))
+NEW_MOUNTS = 1 << 17
+NEW_UTS = 1 << 26
+NEW_IPC = 1 << 27
+NEW_USER = 1 << 28
+NEW_PIDS = 1 << 29
+NEW_NETWORK = 1 << 30
 _PR_SET_PDEATHSIG = 1
 _CAPABILITY_VERSION = 0x20080522
 libc = ctypes.CDLL(None, use_errno=True)
 
 
 def unshare(namespaces: int) -> None:
-    """Enter new namespaces, NEW_USER among them, as the same user. The process must have one thread."""
+    """Enter new namespaces, which must include NEW_USER, keeping the user ID. The process must be single-threaded."""
     user = os.getuid()
     group = os.getgid()
     checked(libc.unshare(namespaces), "unshare")
@@ -24,28 +29,30 @@ def unshare(namespaces: int) -> None:
 
 
 def enter_network_namespace(set_up: Callable[[], None]) -> None:
-    """Move into an empty network, which only `set_up` may configure."""
+    """Enter an empty network namespace, call `set_up`, and then drop the right to configure it."""
     unshare(NEW_USER | NEW_NETWORK | NEW_IPC)
     set_up()
     drop_capabilities()
 
 
 def drop_capabilities() -> None:
-    """Give up what a new user namespace grants over itself."""
+    """Drop the capabilities that creating a user namespace has granted."""
     header = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION, 0)
     checked(libc.capset(header, (ctypes.c_uint32 * 6)()), "capset")
 
 
 def die_with_parent(parent: int | None = None) -> None:
-    """Have the kernel kill this process when the thread that forked it ends. With the `parent`'s pid, exit if that
-    has happened already."""
+    """Make the kernel kill this process when the thread that forked it ends.
+
+    If the `parent` pid is given and that process is already gone, exit immediately.
+    """
     checked(libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0), "prctl")
     if parent is not None and os.getppid() != parent:
         os._exit(0)
 
 
-def checked(result: int, what: str) -> None:
-    """Raises OSError unless a call of `libc` has returned 0."""
+def checked(result: int, call_name: str) -> None:
+    """Raise OSError from `errno` unless a libc call returned 0."""
     if result != 0:
-        number = ctypes.get_errno()
-        raise OSError(number, f"{what}: {os.strerror(number)}")
+        error_code = ctypes.get_errno()
+        raise OSError(error_code, f"{call_name}: {os.strerror(error_code)}")

@@ -1,6 +1,6 @@
-"""The node's end of one worker process: exchange frames, bound its silence, and be sure that it is gone.
+"""The node's connection to one worker process: exchanges frames, enforces timeouts, and kills the process.
 
-Should the node be killed, the worker sees its standard input end and exits.
+If the node is killed, the worker sees end of file on its standard input and exits.
 """
 
 from __future__ import annotations
@@ -33,68 +33,71 @@ from .wire import (
     from_failure,
 )
 
-_FATAL = (signal.SIGKILL, signal.SIGABRT, signal.SIGSEGV, signal.SIGBUS)
+_CRASH_SIGNALS = (signal.SIGKILL, signal.SIGABRT, signal.SIGSEGV, signal.SIGBUS)
 
 
 class WorkerPipe:
-    """A running worker, or the warm parent of workers. One task uses it at a time."""
+    """A connection to a worker or a fork server. Only one task may use it at a time."""
 
-    def __init__(self, begin: Callable[[int, int, int], WorkerProcess]) -> None:
-        """`begin` makes the process, whose commands, reports and errors go through these three descriptors."""
-        # a socket, because requests to a parent carry descriptors
-        ours, commands = socket.socketpair()
-        # and one way only: a worker must not be able to hand descriptors to the node
-        ours.shutdown(socket.SHUT_RD)
+    def __init__(self, spawn: Callable[[int, int, int], WorkerProcess]) -> None:
+        """Create the process by calling `spawn` with its descriptors for commands, reports and errors."""
+        # Commands use a socket, because requests carry file descriptors.
+        node_socket, commands = socket.socketpair()
+        # It is one-way, so that a worker cannot pass descriptors to the node.
+        node_socket.shutdown(socket.SHUT_RD)
         reader, reports = os.pipe()
         self._errors = memfd_create("worker-stderr", allow_sealing=True)
         try:
-            # a worker may write large files, and this one is memory that counts for nobody
+            # Fix the size of this file, whose memory would not count against any of the worker's limits.
             os.ftruncate(self._errors, WORKER_FILE_BYTES_MAX)
             seal_size(self._errors)
             with suppress(OSError):
-                # a state then takes one wake-up instead of many; unprivileged users may have no more room for pipes
+                # A larger pipe needs fewer wake-ups per state. This fails if the user's pipe quota is used up.
                 fcntl(reader, F_SETPIPE_SZ, WORKER_READ_BYTES)
-            self._process = begin(commands.fileno(), reports, self._errors)
+            self._process = spawn(commands.fileno(), reports, self._errors)
         except BaseException:
-            ours.close()
+            node_socket.close()
             os.close(reader)
             os.close(self._errors)
             raise
         finally:
             commands.close()
             os.close(reports)
-        self._input = trio.SocketStream(trio.socket.from_stdlib_socket(ours))
+        self._input = trio.SocketStream(trio.socket.from_stdlib_socket(node_socket))
         self._output = trio.lowlevel.FdStream(reader)
         self._buffer = bytearray()
         self._closed = False
         self.lease = MemoryLease()
         self.serves_claim = False  # its work is done, and jurors may be waiting for it
         self.idle_since_s = math.inf
-        """When its last command was done, in trio's time; infinite before the first one, and while there is one."""
+        """The trio time at which the last command finished. Infinite before the first command and during one."""
 
     @classmethod
     def start(cls, command: Sequence[str], environment: dict[str, str]) -> Self:
-        """A process of the node's own."""
+        """Start `command` as a child of the node."""
         return cls(lambda *files: StartedProcess(command, environment, files))
 
     def fork(self) -> WorkerPipe:
-        """A worker of this parent, which may have died meanwhile: wait for the worker's first frame."""
+        """Request a worker from this fork server. Only the worker's first frame confirms that it has started."""
         return WorkerPipe(self._request)
 
     def _request(self, *files: int) -> ForkedProcess:
-        ours, line = socket.socketpair()
-        ours.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
-        with line:
+        node_socket, supervisor_socket = socket.socketpair()
+        node_socket.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
+        with supervisor_socket:
             try:
-                self.give([*files, line.fileno()])
+                self.give([*files, supervisor_socket.fileno()])
             except ExecutionFailed:
-                ours.close()
+                node_socket.close()
                 raise
-        return ForkedProcess(ours)
+        return ForkedProcess(node_socket)
 
     def give(self, files: Sequence[int]) -> None:
-        """Hand over descriptors: a worker takes those of its task, perhaps none, before its first command; a parent
-        takes those of a new worker. Raises ExecutionFailed when it is gone."""
+        """Pass file descriptors to the process.
+
+        A worker expects this call once before its first command, even with no files. A fork server expects the
+        descriptors for a new worker. Raises ExecutionFailed if the process has exited.
+        """
         try:
             with socket.socket(fileno=os.dup(self._input.socket.fileno())) as control:
                 socket.send_fds(control, [b"f"], files)
@@ -114,7 +117,7 @@ class WorkerPipe:
 
     @property
     def pid(self) -> int | None:
-        """See `WorkerProcess`."""
+        """The pid at the root of the worker's process tree, or None if it is not running."""
         return self._process.pid if self.alive else None
 
     async def send(self, message: object) -> None:
@@ -125,19 +128,20 @@ class WorkerPipe:
             raise ExecutionFailed(await self._cause_of_death()) from None
 
     async def receive(self, *, silence_max_s: float) -> object:
-        """The next report. Raises what the worker reports as its failure, or ExecutionFailed when it is gone."""
+        """Return the next message. Raises the worker's reported error, or ExecutionFailed on exit or timeout."""
         with trio.move_on_after(silence_max_s):
-            # thousands may have come at once, and whatever else the node does must not wait for them all
+            # Thousands of frames may be buffered, so let the node's other tasks run in between.
             await trio.lowlevel.checkpoint()
-            message = decode_frame(await self._frame(), REPORTS)
+            message = decode_frame(await self._read_frame(), REPORTS)
             if isinstance(message, MemoryLease):
-                self.lease, message = message, Alive()
+                self.lease = message
+                message = Alive()
             if isinstance(message, WorkerFailure):
                 raise from_failure(message)
             return message
         raise ExecutionFailed(f"timeout: the worker process sent nothing for {silence_max_s:g} s")
 
-    async def _frame(self) -> bytearray:
+    async def _read_frame(self) -> bytearray:
         await self._fill(HEADER.size)
         length = frame_length(bytes(self._buffer[: HEADER.size]))
         await self._fill(HEADER.size + length)
@@ -159,16 +163,16 @@ class WorkerPipe:
         code = await self._reap()
         if code is None:
             return "the worker process closed its pipe"
-        number = -code if code < 0 else code - 128
-        if number in set(signal.Signals):
+        signal_number = -code if code < 0 else code - 128
+        if signal_number in set(signal.Signals):
             # native libraries abort or crash where an allocation fails under the worker's limit
-            hint = " (out of memory?)" if number in _FATAL else ""
-            return f"the worker process was killed by {signal.Signals(number).name}{hint}"
-        tail = os.pread(self._errors, WORKER_STDERR_TAIL_BYTES, max(0, self._size() - WORKER_STDERR_TAIL_BYTES))
-        last = tail.rstrip(b"\0").decode(errors="replace").strip().rpartition("\n")[2]
-        return f"the worker process exited with {code}: {shortened(last, 200) or 'no message'}"
+            hint = " (out of memory?)" if signal_number in _CRASH_SIGNALS else ""
+            return f"the worker process was killed by {signal.Signals(signal_number).name}{hint}"
+        tail = os.pread(self._errors, WORKER_STDERR_TAIL_BYTES, max(0, self._stderr_size() - WORKER_STDERR_TAIL_BYTES))
+        last_line = tail.rstrip(b"\0").decode(errors="replace").strip().rpartition("\n")[2]
+        return f"the worker process exited with {code}: {shortened(last_line, 200) or 'no message'}"
 
-    def _size(self) -> int:
+    def _stderr_size(self) -> int:
         return os.lseek(self._errors, 0, os.SEEK_CUR)
 
     async def _reap(self) -> int | None:
@@ -177,7 +181,7 @@ class WorkerPipe:
         return None
 
     def kill(self) -> None:
-        """End the process; whoever still talks to it learns that."""
+        """Kill the process. Pending and later calls raise ExecutionFailed."""
         self._process.kill()
 
     async def end(self) -> None:

@@ -1,8 +1,8 @@
-"""Places for sessions: so many processes, and no more, have a share of this machine's memory.
+"""Limits the number of worker processes, evicting idle sessions when others are waiting.
 
-A session stays until its contract has ended, which takes twelve hours where a buyer does not sign, and four such buyers
-kept a node from all work and from judging. So one that nobody has asked for anything lately makes room for who would
-have to wait. Its owner finds it dead, and computes again what somebody still wants to see.
+A session lasts until its contract ends, which takes twelve hours if the buyer never signs. Without eviction, four such
+buyers could block all of a node's work and verification. The owner of an evicted session finds it dead, and recomputes
+any state that is still requested.
 """
 
 from __future__ import annotations
@@ -20,42 +20,42 @@ log = structlog.get_logger()
 
 
 class ProcessLimiter:
-    """`most` in all."""
+    """Allows at most `limit` worker processes at a time."""
 
-    def __init__(self, most: int) -> None:
-        self._free = trio.Semaphore(most)
-        self._held = list[WorkerPipe]()
+    def __init__(self, limit: int) -> None:
+        self._semaphore = trio.Semaphore(limit)
+        self._pipes = list[WorkerPipe]()
 
     @asynccontextmanager
     async def hold(self, worker: AbstractAsyncContextManager[WorkerPipe]) -> AsyncIterator[WorkerPipe]:
-        """Enter `worker` once there is a place."""
-        await self._find()
+        """Wait for capacity, then enter `worker` and yield its pipe."""
+        await self._acquire()
         pipe: WorkerPipe | None = None
         try:
             async with worker as pipe:
-                self._held.append(pipe)
+                self._pipes.append(pipe)
                 yield pipe
         finally:
             if pipe is None:
-                self._free.release()
-            elif pipe in self._held:
-                self._leave(pipe)
+                self._semaphore.release()
+            elif pipe in self._pipes:
+                self._release(pipe)
 
-    async def _find(self) -> None:
+    async def _acquire(self) -> None:
         while True:
-            if not self._free.value:
-                self._make_room()
+            if not self._semaphore.value:
+                self._evict_idle()
             with trio.move_on_after(SESSION_IDLE_S / 10):
-                return await self._free.acquire()
+                return await self._semaphore.acquire()
 
-    def _make_room(self) -> None:
-        """End the session that has been idle for longest, if that is long enough."""
-        longest = min(self._held, key=lambda pipe: pipe.idle_since_s, default=None)
-        if longest is not None and longest.idle_since_s + SESSION_IDLE_S <= trio.current_time():
-            log.info("idle session ended", idle_s=round(trio.current_time() - longest.idle_since_s))
-            longest.kill()
-            self._leave(longest)
+    def _evict_idle(self) -> None:
+        """Kill the longest-idle session, if it has been idle for at least `SESSION_IDLE_S`."""
+        idlest_pipe = min(self._pipes, key=lambda pipe: pipe.idle_since_s, default=None)
+        if idlest_pipe is not None and idlest_pipe.idle_since_s + SESSION_IDLE_S <= trio.current_time():
+            log.info("idle session ended", idle_s=round(trio.current_time() - idlest_pipe.idle_since_s))
+            idlest_pipe.kill()
+            self._release(idlest_pipe)
 
-    def _leave(self, pipe: WorkerPipe) -> None:
-        self._held.remove(pipe)
-        self._free.release()
+    def _release(self, pipe: WorkerPipe) -> None:
+        self._pipes.remove(pipe)
+        self._semaphore.release()

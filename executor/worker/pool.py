@@ -1,9 +1,9 @@
-"""The process that is warm, with torch loaded: when it starts, whom it serves, when it goes.
+"""Keeps a warm process, with torch already loaded, from which sessions get their workers.
 
-Starting it costs about 2 s of CPU, and it holds some 150 MB, so it goes when nobody has needed it for WARM_IDLE_MAX_S.
-As a rule it is a parent, and forks a worker for each session: one that stands behind its walls already waits for the
-next, since a winner is awaited while it tries an order. Where it says that it cannot, it is the worker itself, for one
-session, and a node that wants one at hand starts the next.
+Starting that process takes about 2 s of CPU time and it holds about 150 MB, so it is stopped after WARM_IDLE_MAX_S
+without use. Usually it is a fork server. One sandboxed worker is forked ahead of time, because the buyer waits while an
+auction's winner runs its trial. Where forking is not possible, the warm process itself serves one session and is then
+replaced.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ log = structlog.get_logger()
 
 
 class Pool:
-    """Gives workers, one for each session."""
+    """Provides a fresh worker process for each session."""
 
     def __init__(
         self,
@@ -35,31 +35,31 @@ class Pool:
         *,
         holders: int,
     ) -> None:
-        """`first` is warm already, and every later one must be of its class."""
+        """Adopt the warm process `first`. All later processes must have the same hardware fingerprint."""
         self._nursery = nursery
         self._start = start
         self._holders = holders
-        self._class = class_digest(ready.description)
+        self._fingerprint = class_digest(ready.description)
         self._warm: WorkerPipe | None = None
         self._next: WorkerPipe | None = None
-        """Forked already."""
+        """A worker that was forked ahead of time."""
         self._forks = False
-        self._starting = trio.Lock()
-        self._preparing = trio.Lock()
+        self._start_lock = trio.Lock()
+        self._prepare_lock = trio.Lock()
         self._retired: list[WorkerPipe] = []
         self._sessions = 0
         self.failure = ""
-        """Why no process could be started at the last try. While somebody holds the pool, it is tried again."""
-        self._keep(first, ready)
+        """The error of the last start, if it failed. Starts are retried while the pool is held."""
+        self._adopt(first, ready)
 
     def prepare(self) -> None:
-        """Have a worker at hand soon, and for a while. Never waits."""
-        self._used_s = trio.current_time()
-        if not self._preparing.locked():
+        """Prepare a worker in the background, and reset the idle timer."""
+        self._last_used_s = trio.current_time()
+        if not self._prepare_lock.locked():
             self._nursery.start_soon(self._prepare)
 
     async def hold(self) -> None:
-        """Have a warm process until `release`, however idle. Raises ExecutionFailed when none can be started."""
+        """Keep a warm process until `release`, even when idle. Raises ExecutionFailed if none can be started."""
         self._holders += 1
         try:
             await self._warm_up()
@@ -68,27 +68,27 @@ class Pool:
             raise
 
     def release(self) -> None:
-        """The opposite of `hold`."""
+        """Undo one call of `hold`."""
         self._holders -= 1
-        self._used_s = trio.current_time()
+        self._last_used_s = trio.current_time()
 
     @asynccontextmanager
     async def worker(self) -> AsyncIterator[WorkerPipe]:
-        """A worker that nobody has used before, and nobody will afterwards: a hostile task may have left something."""
+        """Yield a single-use worker. Workers are never reused, because a malicious job may have compromised one."""
         self._sessions += 1
         try:
             async with await self._take() as pipe:
                 yield pipe
         finally:
             self._sessions -= 1
-            self._used_s = trio.current_time()
+            self._last_used_s = trio.current_time()
             while self._retired and not self._sessions:
                 await self._retired.pop().close()
             if self._holders and trio.current_effective_deadline() > float("-inf"):
                 self.prepare()
 
     async def close(self) -> None:
-        """End what is warm, once no task of the nursery uses it any more; sessions end their own."""
+        """Stop the pool's processes, after the nursery's tasks have ended. Sessions close their own workers."""
         for pipe in (self._next, self._warm, *self._retired):
             if pipe is not None:
                 await pipe.close()
@@ -112,12 +112,12 @@ class Pool:
             log.warning("worker_parent_replaced", cause=str(error))
             if self._warm is warm:
                 self._warm = None
-                # its end is the end of all its workers
+                # Closing the server would kill its running workers, so that waits until they finish.
                 self._retired.append(warm)
             return await fork(await self._warm_up())
 
     async def _prepare(self) -> None:
-        async with self._preparing:
+        async with self._prepare_lock:
             try:
                 warm = await self._warm_up()
                 if self._forks and self._next is None:
@@ -130,52 +130,55 @@ class Pool:
                     await self._warm_up()
 
     async def _warm_up(self) -> WorkerPipe:
-        """The warm process. One task starts it, others wait."""
-        async with self._starting:
+        """Return the warm process, starting it if necessary. Concurrent callers share one start."""
+        async with self._start_lock:
             if self._warm is not None and self._warm.alive:
                 return self._warm
             if self._warm is not None:
                 await self._warm.close()
             try:
                 pipe, ready = await self._start()
-                if class_digest(ready.description) != self._class:
+                if class_digest(ready.description) != self._fingerprint:
                     await pipe.close()
                     raise ExecutionFailed("the hardware fingerprint of this machine has changed: restart the node")
             except CyxError as error:
                 self.failure = str(error)
                 raise
             self.failure = ""
-            self._keep(pipe, ready)
+            self._adopt(pipe, ready)
             return pipe
 
-    def _keep(self, pipe: WorkerPipe, ready: Ready) -> None:
+    def _adopt(self, pipe: WorkerPipe, ready: Ready) -> None:
         self._warm = pipe
-        self._forks, self._used_s = ready.forks, trio.current_time()
-        self._nursery.start_soon(self._let_cool, pipe)
+        self._forks = ready.forks
+        self._last_used_s = trio.current_time()
+        self._nursery.start_soon(self._close_when_idle, pipe)
 
-    async def _let_cool(self, pipe: WorkerPipe) -> None:
-        """End a warm process that nobody has needed for WARM_IDLE_MAX_S."""
+    async def _close_when_idle(self, pipe: WorkerPipe) -> None:
+        """Stop the warm process once it has been unused for WARM_IDLE_MAX_S."""
         while self._warm is pipe:
             if self._holders or self._sessions:
-                self._used_s = trio.current_time()
-            if trio.current_time() >= self._used_s + WARM_IDLE_MAX_S:
-                self._warm, worker, self._next = None, self._next, None
+                self._last_used_s = trio.current_time()
+            if trio.current_time() >= self._last_used_s + WARM_IDLE_MAX_S:
+                worker = self._next
+                self._warm = None
+                self._next = None
                 if worker is not None:
                     await worker.close()
                 await pipe.close()
             else:
-                await trio.sleep_until(self._used_s + WARM_IDLE_MAX_S)
+                await trio.sleep_until(self._last_used_s + WARM_IDLE_MAX_S)
 
 
 async def fork(parent: WorkerPipe) -> WorkerPipe:
-    """A new worker of a warm parent. Raises ExecutionFailed when it gives none."""
+    """Fork a worker from a fork server and wait until it is ready. Raises ExecutionFailed if that fails."""
     worker = parent.fork()
     await first_frame(worker, within_s=WORKER_FORK_MAX_S)
     return worker
 
 
 async def first_frame(pipe: WorkerPipe, *, within_s: float) -> Ready:
-    """What a process says of itself when it has begun. Closes the pipe when it says anything else, or nothing."""
+    """Wait for a new process's `Ready` message. Closes the pipe on a timeout or on any other message."""
     try:
         ready = await pipe.receive(silence_max_s=within_s)
         if not isinstance(ready, Ready):

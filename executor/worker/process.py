@@ -1,7 +1,8 @@
-"""The two kinds of processes at the other end of a WorkerPipe: how the node ends them, and learns how they ended.
+"""Handles for killing and waiting on the two kinds of worker process.
 
-A started one is the node's own child and leads a session of its own, so that Ctrl-C in a terminal reaches the node
-alone, which then kills the whole family. A forked one is the child of a warm parent; its keeper answers for it.
+A started process is the node's own child. It leads its own session, so that Ctrl-C reaches only the node, which then
+kills the whole process tree. A forked process descends from the fork server, and is controlled through its supervisor
+(see `parent.py`).
 """
 
 from __future__ import annotations
@@ -25,27 +26,27 @@ _CREDENTIALS = struct.Struct("iII")  # struct ucred: pid, uid, gid
 
 
 class WorkerProcess(Protocol):
-    """What a WorkerPipe wants of a process."""
+    """The process operations that a `WorkerPipe` needs."""
 
     @property
     def alive(self) -> bool: ...
 
     @property
     def pid(self) -> int | None:
-        """Of the process from which all that compute descend; None before it has begun."""
+        """The pid at the root of the worker's process tree, or None before it has started."""
 
     def kill(self) -> None:
-        """For good, whatever it is doing. Idempotent."""
+        """Kill the process unconditionally. This is idempotent."""
 
     async def ended(self) -> int:
-        """Wait for the end. The exit code, negative for a signal."""
+        """Wait for the process to exit and return its exit code, which is negative for a signal."""
 
     def close(self) -> None:
-        """Free what the node holds of it."""
+        """Release the node's resources for this process."""
 
 
 class StartedProcess:
-    """A command that the node runs; bubblewrap, where it is used."""
+    """A direct child of the node: bubblewrap if that is in use, or else the worker itself."""
 
     def __init__(self, command: Sequence[str], environment: dict[str, str], files: tuple[int, int, int]) -> None:
         commands, reports, errors = files
@@ -65,7 +66,7 @@ class StartedProcess:
         return self._process.pid
 
     def kill(self) -> None:
-        """Kill bubblewrap and its family: early in its start the group holds all, later the child is on its own."""
+        """Kill the process group and all descendants, since bubblewrap's child leaves the group during startup."""
         if not self.alive:
             return
         try:
@@ -85,22 +86,22 @@ class StartedProcess:
         return code
 
     def close(self) -> None:
-        """Nothing is left of a child that has been waited for."""
+        """Do nothing, since a reaped child holds no resources."""
 
 
 class ForkedProcess:
-    """A child of a warm parent, through the line to its keeper."""
+    """A worker of the fork server, controlled through a socket to its supervisor."""
 
-    def __init__(self, line: socket.socket) -> None:
-        """`line` has SO_PASSCRED set."""
-        self._socket = line
-        self._line = trio.socket.from_stdlib_socket(line)
-        self._code: int | None = None
+    def __init__(self, supervisor_socket: socket.socket) -> None:
+        """Take ownership of `supervisor_socket`, which must have SO_PASSCRED set."""
+        self._socket = supervisor_socket
+        self._trio_socket = trio.socket.from_stdlib_socket(supervisor_socket)
+        self._exit_code: int | None = None
         self._pid: int | None = None
 
     @property
     def pid(self) -> int | None:
-        """The keeper's. It comes with the keeper's first byte, translated into our namespace."""
+        """The supervisor's pid in our namespace, which the kernel attaches to the supervisor's first byte."""
         if self._pid is None:
             with suppress(OSError):
                 for _, _, credentials in self._socket.recvmsg(1, socket.CMSG_SPACE(_CREDENTIALS.size))[1]:
@@ -109,24 +110,24 @@ class ForkedProcess:
 
     @property
     def alive(self) -> bool:
-        # the keeper says nothing more, and keeps its end open, until the worker is gone
-        return self._code is None and self.pid is not None and not select.select([self._line], [], [], 0)[0]
+        # The supervisor neither writes nor closes its socket until the worker has exited.
+        return self._exit_code is None and self.pid is not None and not select.select([self._trio_socket], [], [], 0)[0]
 
     def kill(self) -> None:
-        """Hang up: the keeper kills."""
+        """Shut down the socket, which makes the supervisor kill the worker."""
         with suppress(OSError):
-            self._line.shutdown(socket.SHUT_WR)
+            self._trio_socket.shutdown(socket.SHUT_WR)
 
     async def ended(self) -> int:
-        if self._code is None:
+        if self._exit_code is None:
             try:
-                while (code := await self._line.recv(16)) == b"k":
+                while (code := await self._trio_socket.recv(16)) == b"k":
                     pass
             except OSError:
                 code = b""
-            # a keeper that says nothing has failed itself, and said why on the worker's standard error
-            self._code = int(code.removeprefix(b"k") or 1)
-        return self._code
+            # No exit code means that the supervisor itself failed. Its error is on the worker's stderr.
+            self._exit_code = int(code.removeprefix(b"k") or 1)
+        return self._exit_code
 
     def close(self) -> None:
-        self._line.close()
+        self._trio_socket.close()

@@ -1,4 +1,4 @@
-"""Which sessions an order of a program has: those of trainings, or of predictions."""
+"""Dispatches an order to the training or the prediction implementation."""
 
 from __future__ import annotations
 
@@ -21,16 +21,16 @@ ProgramWork = TrainingWork | PredictionWork
 def open_work(
     order: Order, device: torch.device, scratch_bytes: int = 0, scratch: int | None = None, ram_bytes: int = 0
 ) -> ProgramWork:
-    """A worker's, with a file for checkpoints. Raises LocalError when the order is invalid."""
-    if _predicts(order):
+    """Open a work session that keeps its checkpoints in `scratch`. Raises LocalError if the order is invalid."""
+    if _is_prediction(order):
         return PredictionWork(order, device, scratch_bytes, scratch)
     return TrainingWork(order, device, scratch_bytes, scratch, ram_bytes)
 
 
 def judge(order: Order, case: ClaimUnderReview, bring: Bring | None = None, device: torch.device = CPU) -> Judging:
-    """A juror's. `bring`: see `Examples`."""
-    return (judge_predictions if _predicts(order) else judge_training)(order, case, bring, device)
+    """Start verifying a claim. `bring` fetches data on demand; see `Examples`."""
+    return (judge_predictions if _is_prediction(order) else judge_training)(order, case, bring, device)
 
 
-def _predicts(order: Order) -> bool:
+def _is_prediction(order: Order) -> bool:
     return isinstance(decode_order(order.encoded), PredictOrder)

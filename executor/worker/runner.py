@@ -1,6 +1,6 @@
-"""The real Runner: each session has a worker process of its own in a sandbox, and the worker is killed afterwards.
+"""Runs each session of a device slot in its own sandboxed worker process, which is killed afterwards.
 
-The node's own process never imports torch, and nothing of one stranger's job can reach the next.
+The node's own process never imports torch, and one untrusted job cannot affect the next.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ from .wire import LoadModel, LoadOrder
 
 
 class ProcessRunner:
-    """Makes the sessions of one slot. Get one from `open_runner`, or all of a machine from `open_local_slots`."""
+    """Opens the sessions of one slot. Use `open_runner` for one slot, or `open_local_slots` for a whole machine."""
 
     def __init__(self, pool: Pool, first: FirstWorker, budget: HostBudget, name: str) -> None:
         self._first = first
@@ -57,7 +57,7 @@ class ProcessRunner:
         ready = first.ready
         self._pool = pool
         self._settings = settings
-        self._class = class_digest(ready.description)
+        self._fingerprint = class_digest(ready.description)
         self._description = {
             **ready.description,
             "device": ready.device,
@@ -72,82 +72,89 @@ class ProcessRunner:
             self._description["sandbox_disabled"] = ", ".join(settings.disabled_layers)
         if ready.kernel_fallback:
             self._description["kernel_fallback"] = ready.kernel_fallback
-        self._places = ProcessLimiter(WORKERS_MAX)
-        self._judging_places = ProcessLimiter(WORKERS_MAX)
+        self._work_limiter = ProcessLimiter(WORKERS_MAX)
+        self._judging_limiter = ProcessLimiter(WORKERS_MAX)
         self.capacity = SlotCapacity(ready, budget, name, settings.cores)
         self.capacity.gpu_id = settings.gpu
         self.disqualified = ""
         """Why the slot must take no jobs although its workers start."""
 
     def on_cores(self, name: str, cores: tuple[int, ...]) -> ProcessRunner:
-        """A CPU slot that shares this one's warm parent, and pins its sessions to `cores`."""
+        """Return a CPU slot that shares this slot's fork server and pins its sessions to `cores`."""
         first = replace(self._first, settings=replace(self._settings, cores=cores))
         return ProcessRunner(self._pool, first, self._budget, name)
 
     def report_gpu_problem(self, problem: LocalError) -> None:
-        """Have `description` say why this slot is a CPU although the machine has a GPU."""
+        """Record in `description` why this slot uses the CPU although the machine has a GPU."""
         self._first = replace(self._first, gpu_problem=problem)
         self._description |= {"gpu_problem": problem.message, "gpu_fix": problem.fix}
 
     @property
     def slot(self) -> DeviceSlot:
-        """With the memory that is free right now. A GPU is out of service while no worker starts on it: an error in a
-        session is not enough, since an order can provoke one."""
+        """The slot's current state.
+
+        A GPU counts as failed while no worker can start on it. An error within a session is not enough, because an
+        order can provoke one.
+        """
         slot = self.capacity.slot()
         failure = self.disqualified or (self._pool.failure if slot.kind == "cuda" else "")
         return replace(slot, failure=failure, runs_ranks=can_run_ranks(self._settings, self._first.ready))
 
     @property
     def execution_class(self) -> bytes:
-        """Digest of what decides about bits, as the worker measured it."""
-        return self._class
+        """The hardware fingerprint: a digest of everything that affects bitwise results."""
+        return self._fingerprint
 
     @property
     def description(self) -> dict[str, str]:
-        """What the class covers; and `device`, `sandbox` (bubblewrap, landlock or none), `seccomp`, `memory_mb`, and
-        `workers`: `forked` from a warm parent or, where these could not be walled off from one another, `started` one
-        by one. `gpu_problem` with `gpu_fix`, `kernel_fallback` and `sandbox_disabled` are there where they apply.
+        """The fields of the hardware fingerprint, and details of the slot.
+
+        The details are `device`, `sandbox` (bubblewrap, landlock or none), `seccomp`, `memory_mb` and `workers`, which
+        is `forked`, or `started` where forked workers cannot be isolated. `gpu_problem`, `gpu_fix`, `kernel_fallback`
+        and `sandbox_disabled` are present where they apply.
         """
         return dict(self._description)
 
     def prepare(self) -> None:
-        """Have a worker at hand soon. Never waits."""
+        """Prepare a worker in the background."""
         self._pool.prepare()
 
     async def hold(self) -> None:
-        """Have a worker at hand from now on, however long none is used, until as many `release`; returns once there is.
-        Raises ExecutionFailed when none can be started, and then holds nothing."""
+        """Wait for a warm worker, and keep one ready until the matching `release`.
+
+        Raises ExecutionFailed if none can be started, in which case no `release` is needed.
+        """
         await self._pool.hold()
 
     def release(self) -> None:
-        """One of those who `hold` needs no warm worker any more."""
+        """Undo one call of `hold`."""
         self._pool.release()
 
     def discard_checkpoints(self, is_obsolete: Callable[[bytes], bool]) -> None:
-        """See the port."""
+        """Delete the stored checkpoints of the jobs for which `is_obsolete` returns True."""
         if self._settings.scratch is not None:
-            KeptCheckpoints(self._settings.scratch, self._class).discard(is_obsolete)
+            KeptCheckpoints(self._settings.scratch, self._fingerprint).discard(is_obsolete)
 
     def suspend(self, suspended: bool) -> None:
         """Freeze the work sessions where they are, or let them continue."""
         self.capacity.suspend(suspended)
 
     def interrupt(self) -> None:
-        """Have the work sessions drop the step that they are in, and end their work before it."""
+        """End the work sessions, discarding the step in progress."""
         self.capacity.interrupt()
 
     def work(self, order: Order, others: Sequence[ProcessRunner] = ()) -> AbstractAsyncContextManager[ProcessWork]:
-        """A training or predictions in a warm worker if there is one; at most WORKERS_MAX at a time."""
+        """Open a training or prediction session, in a warm worker if possible. At most WORKERS_MAX run at a time."""
         return self._work(order, (self, *others))
 
     async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
-        """See the port, and `code_paths.py`. Raises DeviceFailed when this node's hardware gives no verdict."""
+        """Verify a claim as described in `code_paths.py`. Raises DeviceFailed if our hardware cannot give a verdict."""
 
-        async def look(path: WorkerSettings) -> Finding:
+        async def verify(path: WorkerSettings) -> Finding:
             worker = self._pool.worker() if path == self._settings else single_worker(path)
-            async with self._judging_places.hold(worker) as pipe:
-                load = replace(_hand_over(order, pipe), memory_bytes=self.capacity.judging_ram_bytes())
-                juror = ProcessJudge(self._talk(pipe, load), _in_part(order))
+            async with self._judging_limiter.hold(worker) as pipe:
+                load = replace(_pass_files(order, pipe), memory_bytes=self.capacity.judging_ram_bytes())
+                juror = ProcessJudge(self._open_exchange(pipe, load), _chunk_fetcher(order))
                 return await juror.judge(task, result, show)
 
         needed_mb = task.memory_mb
@@ -155,42 +162,44 @@ class ProcessRunner:
         fits_cpu = needed_mb * MICRO <= self.capacity.judging_ram_bytes()
         paths = code_paths(self._settings, fits_gpu=fits_gpu, fits_cpu=fits_cpu, large=is_large(task.pool))
         with self._budget.judging():
-            return await confirmed_finding(paths, look)
+            return await confirmed_finding(paths, verify)
 
     def inference_session(
         self, model: ModelFiles, task: InferTask
     ) -> AbstractAsyncContextManager[ProcessInferenceSession]:
-        """The same for a language model, kind torch."""
+        """Open a session that runs `task` on a torch language model in a worker process."""
         return self._inference_session(model, task)
 
     @asynccontextmanager
     async def _work(self, order: Order, group: Sequence[ProcessRunner]) -> AsyncIterator[ProcessWork]:
         folder = self._settings.scratch
-        wanted = order.placement.fingerprint
-        fingerprint = wanted if wanted in self.capacity.threads_of else self._class
-        kept = KeptCheckpoints(folder, fingerprint) if folder is not None and order.job else None
+        contract_fingerprint = order.placement.fingerprint
+        fingerprint = contract_fingerprint if contract_fingerprint in self.capacity.threads_of else self._fingerprint
+        checkpoints = KeptCheckpoints(folder, fingerprint) if folder is not None and order.job else None
         async with AsyncExitStack() as stack:
-            if kept is not None:
-                stack.callback(kept.close, order.job)
-            pipe = await stack.enter_async_context(self._places.hold(self._worker_for(group, fingerprint)))
+            if checkpoints is not None:
+                stack.callback(checkpoints.close, order.job)
+            pipe = await stack.enter_async_context(self._work_limiter.hold(self._worker_for(group, fingerprint)))
             ProcessFamily(pipe.pid).pin([core for runner in group for core in runner._settings.cores])
-            with scratch_file(folder) if kept is None else kept.open(order.job) as scratch:
-                load = _hand_over(order, pipe, scratch.fileno())  # from then on the worker alone has it open
-            quota = stack.enter_context(self._budget.scratch_quota(self._name, kept.path(order.job) if kept else None))
+            with scratch_file(folder) if checkpoints is None else checkpoints.open(order.job) as scratch:
+                load = _pass_files(order, pipe, scratch.fileno())  # from then on the worker alone has it open
+            quota = stack.enter_context(
+                self._budget.scratch_quota(self._name, checkpoints.path(order.job) if checkpoints else None)
+            )
             ram_bytes = sum(runner.capacity.job_ram_bytes() for runner in group)
-            ram_bytes = self.capacity.replay_ram_bytes() if wanted else ram_bytes
+            ram_bytes = self.capacity.replay_ram_bytes() if contract_fingerprint else ram_bytes
             load = replace(load, memory_bytes=ram_bytes, scratch_bytes=quota or 1)
             for runner in group:
                 stack.enter_context(runner.capacity.leased_to(pipe, len(group)))
-            most_bytes = max(self._settings.memory_bytes, self.slot.vram_mb * MICRO)
-            worked = partial(setattr, pipe, "serves_claim", True)
-            yield ProcessWork(self._talk(pipe, load), partial(Collector, folder, most_bytes), worked)
+            max_bytes = max(self._settings.memory_bytes, self.slot.vram_mb * MICRO)
+            on_work_done = partial(setattr, pipe, "serves_claim", True)
+            yield ProcessWork(self._open_exchange(pipe, load), partial(Collector, folder, max_bytes), on_work_done)
 
     def _worker_for(
         self, group: Sequence[ProcessRunner], fingerprint: bytes
     ) -> AbstractAsyncContextManager[WorkerPipe]:
-        """A warm worker, or a new one: for several slots, or with the threads that a contract was begun with."""
-        if fingerprint == self._class and len(group) == 1:
+        """Use a warm worker, or start one if the job needs several slots or its contract's original thread count."""
+        if fingerprint == self._fingerprint and len(group) == 1:
             return self._pool.worker()
         arithmetic = replace(self._settings.arithmetic, threads=self.capacity.threads_of[fingerprint])
         if len(group) > 1:
@@ -204,29 +213,31 @@ class ProcessRunner:
         async with self._worker() as pipe:
             pipe.give(())
             load = LoadModel(model.manifest, model.program, model.weights, task)
-            yield ProcessInferenceSession(self._talk(pipe, load), task)
+            yield ProcessInferenceSession(self._open_exchange(pipe, load), task)
 
-    def _talk(self, pipe: WorkerPipe, load: object) -> WorkerExchange:
+    def _open_exchange(self, pipe: WorkerPipe, load: object) -> WorkerExchange:
         settings = self._settings
-        # a worker checks all of its data before it says anything
+        # A worker validates all its data before its first heartbeat.
         checking_s = sum(load.sizes.values()) / (LOAD_MB_PER_S * 1e6) if isinstance(load, LoadOrder) else 0.0
         return WorkerExchange(
             pipe, load, silence_max_s=settings.silence_max_s + checking_s, time_max_s=settings.time_max_s
         )
 
     def _worker(self) -> AbstractAsyncContextManager[WorkerPipe]:
-        return self._places.hold(self._pool.worker())
+        return self._work_limiter.hold(self._pool.worker())
 
 
-def _hand_over(order: Order, pipe: WorkerPipe, *more: int) -> LoadOrder:
-    """Give a worker the files of an order, and make the command that says what they are."""
+def _pass_files(order: Order, pipe: WorkerPipe, *extra_files: int) -> LoadOrder:
+    """Pass an order's files to a worker, and return the command that describes them."""
     with opened(order.blobs.values()) as files:
-        pipe.give([*files, *more])
-    return LoadOrder(order.encoded, {cid: len(blob) for cid, blob in order.blobs.items()}, _in_part(order) is not None)
+        pipe.give([*files, *extra_files])
+    return LoadOrder(
+        order.encoded, {cid: len(blob) for cid, blob in order.blobs.items()}, _chunk_fetcher(order) is not None
+    )
 
 
-def _in_part(order: Order) -> Bring | None:
-    """What brings the rest of a blob that is not all here."""
+def _chunk_fetcher(order: Order) -> Bring | None:
+    """Return the callback that fetches the rest of a partly downloaded blob, or None if all are complete."""
     return next((blob.bring for blob in order.blobs.values() if isinstance(blob, BlobFile) and blob.bring), None)
 
 
@@ -243,16 +254,16 @@ async def open_runner(
     scratch: Path | None = None,
     disabled_layers: tuple[SandboxLayer, ...] = (),
 ) -> AsyncIterator[ProcessRunner]:
-    """Probe the sandbox, start a first process, and learn the execution class from it.
+    """Probe the sandbox, start a first worker to learn the hardware fingerprint, and yield a runner.
 
-    `warm` is 1 to have a worker at hand all the time, 0 to let it go when it is idle. `memory_bytes` is the RAM for
-    jobs, half of the machine's by default. `scratch` is the folder for checkpoints. Raises LocalError when the device
-    or the sandbox that is demanded cannot be used, ExecutionFailed when no worker can be started.
+    Set `warm` to 1 to always keep a worker ready, or to 0 to stop it when idle. `memory_bytes` is the RAM for jobs, by
+    default half of the machine's. `scratch` is the folder for checkpoints. Raises LocalError if the required device or
+    sandbox is unusable, and ExecutionFailed if no worker can be started.
     """
-    chosen = await trio.to_thread.run_sync(choose_sandbox, sandbox)
+    sandbox_kind = await trio.to_thread.run_sync(choose_sandbox, sandbox)
     budget = HostBudget(memory_bytes or default_memory_bytes(), scratch=scratch)
     settings = WorkerSettings(
-        chosen,
+        sandbox_kind,
         budget.memory_bytes,
         device,
         arithmetic,
@@ -269,7 +280,7 @@ async def open_runner(
 async def open_slot_runner(
     settings: WorkerSettings, budget: HostBudget, name: str = "", *, warm: int = 0
 ) -> AsyncIterator[ProcessRunner]:
-    """One slot among those that share `budget`. Raises as `open_runner` does."""
+    """Yield the runner for one of the slots that share `budget`. Raises the same errors as `open_runner`."""
     settings.arithmetic.check()
     first = await start_first_worker(settings)
     name = name or ("cpu0" if first.ready.gpu is None else "gpu0")
@@ -282,7 +293,7 @@ async def open_slot_runner(
             finally:
                 nursery.cancel_scope.cancel()
     except BaseExceptionGroup as group:
-        # background tasks handle their errors: what is alone in the group was raised in the caller's block
+        # Background tasks handle their own errors, so a single exception must come from the caller's block.
         if len(group.exceptions) == 1:
             raise group.exceptions[0] from None
         raise

@@ -1,9 +1,9 @@
-"""How a worker process is walled in: the bubblewrap command, its probe, and the limits a worker puts on itself.
+"""Builds and probes a worker's bubblewrap sandbox, and sets the worker's resource limits.
 
-Inside there is a read-only system, the Python installation, and of this package only `executor` and `protocol`; no
-home, no /etc, no network, no other processes, a private /tmp, and the user nobody. Without bubblewrap a worker still
-has its resource limits, its seccomp filter, and Landlock, which keeps it from files; where the kernel lacks that, too,
-the node says 'none' in its description.
+The sandbox contains a read-only system, the Python installation, the parts of this package in `WORKER_PACKAGE_PARTS`
+and a private /tmp. The worker runs as the user `nobody`, without a home, /etc, a network or other processes. Without
+bubblewrap it still has resource limits, seccomp and Landlock. If the kernel lacks Landlock too, the node reports its
+sandbox as 'none'.
 """
 
 from __future__ import annotations
@@ -41,32 +41,33 @@ Sandbox = Literal["bubblewrap", "none"]
 SandboxChoice = Literal["auto", "bubblewrap", "none"]
 
 _PACKAGE = Path(__file__).resolve().parents[1]
-_INSIDE = "/app"
+_MOUNT_POINT = "/app"
 _SCRATCH = ("--size", str(WORKER_SCRATCH_MAX_BYTES), "--tmpfs")
 _GPU_VARIABLES = ("CUDA_VISIBLE_DEVICES", "CUDA_DEVICE_ORDER", "LD_LIBRARY_PATH")  # which GPU, and where its driver is
-_NO_KERNEL_CACHES = {"CUDA_CACHE_DISABLE": "1", "USE_PYTORCH_KERNEL_CACHE": "0"}  # they would lie in the home folder
+# these caches would be in the home folder
+_NO_KERNEL_CACHES = {"CUDA_CACHE_DISABLE": "1", "USE_PYTORCH_KERNEL_CACHE": "0"}
 _GPU_OPEN_FILES_MAX = 4 * WORKER_FILES_MAX  # the driver opens its device files once for each channel
 _NVIDIA_FILES = ("ctl", "-uvm", "-uvm-tools", "-caps", *map(str, range(16)))
 GPU_FILES = ("/dev/dxg", "/dev/kfd", "/dev/dri", *(f"/dev/nvidia{name}" for name in _NVIDIA_FILES))
 """Device files of WSL2, ROCm and NVIDIA."""
-GPU_SCRATCH = ("/tmp", "/dev/shm")  # a GPU worker's own, behind bubblewrap
-_disabled_limits: set[int] = set()  # of this process, like the limits themselves
+GPU_SCRATCH = ("/tmp", "/dev/shm")  # private to each GPU worker under bubblewrap
+_disabled_limits: set[int] = set()  # process-wide, like the limits themselves
 
 
-def choose_sandbox(wanted: SandboxChoice) -> Sandbox:
-    """Bubblewrap where it really works, probed by running it. LocalError when it is demanded and does not."""
-    if wanted == "none":
+def choose_sandbox(choice: SandboxChoice) -> Sandbox:
+    """Choose bubblewrap if a test run succeeds. Raises LocalError if it is required but does not work."""
+    if choice == "none":
         return "none"
     problem = _probe()
     if problem is None:
         return "bubblewrap"
-    if wanted == "bubblewrap":
+    if choice == "bubblewrap":
         raise LocalError(problem, field="sandbox", fix=f"{bubblewrap_fix()}; or use --sandbox none")
     return "none"
 
 
 def _probe() -> str | None:
-    """Why bubblewrap cannot be used here, or None."""
+    """Return the reason why bubblewrap is unusable, or None if it works."""
     if shutil.which("bwrap") is None:
         return "bwrap is not installed"
     command = bubblewrap([_python(), "-c", ""], {}, gpu=False)
@@ -89,68 +90,81 @@ def worker_command(
     file: str = "",
     all_gpus: bool = False,
 ) -> tuple[list[str], dict[str, str]]:
-    """Command line and environment that start `python -m MODULE`. `file`: what it may read beside libraries. With
-    `all_gpus` it also gets the device files of GPUs that it does not compute on."""
+    """Return the command line and environment that start `python -m MODULE` in the sandbox.
+
+    `file` is an extra file that the worker may read. With `all_gpus`, it also gets the device files of GPUs that it
+    does not use.
+    """
     python = [_python(), "-s", "-P", "-B", "-m", module, *arguments]
     if gpu:
         inherited = {name: os.environ[name] for name in _GPU_VARIABLES if name in os.environ}
         environment = {**inherited, **environment, **_NO_KERNEL_CACHES}
     if sandbox == "bubblewrap":
-        inside = {**environment, "PYTHONPATH": _INSIDE, "HOME": "/tmp", "TMPDIR": "/tmp", "PATH": "/usr/bin:/bin"}
-        # what bubblewrap itself is started with can be read inside, where /proc shows it
-        wrapped = bubblewrap(python, inside, gpu=gpu, file=file, all_gpus=all_gpus)
-        return wrapped, {"PATH": os.environ.get("PATH", os.defpath)}
-    kept = {name: os.environ[name] for name in ("PATH", "LD_LIBRARY_PATH", "PYTHONPATH") if name in os.environ}
-    return python, {**kept, **environment}
+        sandbox_environment = {
+            **environment,
+            "PYTHONPATH": _MOUNT_POINT,
+            "HOME": "/tmp",
+            "TMPDIR": "/tmp",
+            "PATH": "/usr/bin:/bin",
+        }
+        # Keep bubblewrap's own environment minimal, because the worker can read it through /proc.
+        argv = bubblewrap(python, sandbox_environment, gpu=gpu, file=file, all_gpus=all_gpus)
+        return argv, {"PATH": os.environ.get("PATH", os.defpath)}
+    host_environment = {
+        name: os.environ[name] for name in ("PATH", "LD_LIBRARY_PATH", "PYTHONPATH") if name in os.environ
+    }
+    return python, {**host_environment, **environment}
 
 
 def bubblewrap(
     command: Sequence[str], environment: Mapping[str, str], *, gpu: bool, file: str = "", all_gpus: bool = False
 ) -> list[str]:
-    """Wrap `command`. The command must end by itself when its standard input does, as a worker does.
+    """Wrap `command` in bubblewrap. The command must exit by itself when its standard input closes.
 
-    --die-with-parent is left out: a bubblewrap that is killed in its first milliseconds leaves a child behind that
-    waits for it forever, so nothing may kill it when the node dies; it goes when the worker goes.
+    --die-with-parent is not used, because killing bubblewrap in its first milliseconds leaves a child that waits for it
+    forever. Bubblewrap exits when the worker does.
     """
-    wrapped = ["bwrap", "--unshare-all", "--new-session", "--clearenv", "--cap-drop", "ALL"]
-    wrapped += ["--uid", "65534", "--gid", "65534", "--hostname", "worker"]
-    wrapped += ["--ro-bind", "/usr", "/usr", "--proc", "/proc", "--dev", "/dev", *_SCRATCH, "/tmp"]
-    wrapped += ["--ro-bind", file, file] if file else []
+    argv = ["bwrap", "--unshare-all", "--new-session", "--clearenv", "--cap-drop", "ALL"]
+    argv += ["--uid", "65534", "--gid", "65534", "--hostname", "worker"]
+    argv += ["--ro-bind", "/usr", "/usr", "--proc", "/proc", "--dev", "/dev", *_SCRATCH, "/tmp"]
+    argv += ["--ro-bind", file, file] if file else []
     for name in ("lib", "lib32", "lib64", "bin", "sbin"):
         root = Path("/", name)
         if root.is_symlink():
-            wrapped += ["--symlink", os.readlink(root), str(root)]
+            argv += ["--symlink", os.readlink(root), str(root)]
         elif root.is_dir():
-            wrapped += ["--ro-bind", str(root), str(root)]
+            argv += ["--ro-bind", str(root), str(root)]
     for optional in ("/etc/ld.so.cache", "/sys/devices/system/cpu"):
-        wrapped += ["--ro-bind-try", optional, optional]
+        argv += ["--ro-bind-try", optional, optional]
     for prefix in _prefixes():
         if not Path(prefix).is_relative_to("/usr"):
-            wrapped += ["--ro-bind", prefix, prefix]
-    wrapped += _interpreter_link()
+            argv += ["--ro-bind", prefix, prefix]
+    argv += _interpreter_link()
     if gpu:
         for node in gpu_files(environment.get("CUDA_VISIBLE_DEVICES", ""), all_gpus=all_gpus):
-            wrapped += ["--dev-bind-try", node, node]
-        # Debian links libcuda through it
-        wrapped += ["--ro-bind-try", "/etc/alternatives", "/etc/alternatives"]
-        # what lies there is memory that counts for no process
+            argv += ["--dev-bind-try", node, node]
+        # Debian links libcuda through /etc/alternatives.
+        argv += ["--ro-bind-try", "/etc/alternatives", "/etc/alternatives"]
+        # Limit /dev/shm, whose memory does not count against any process.
         shared_bytes = WORKER_SCRATCH_MAX_BYTES * len(environment.get("CUDA_VISIBLE_DEVICES", "").split(","))
-        wrapped += ["--ro-bind-try", "/sys", "/sys", "--size", str(shared_bytes), "--tmpfs", "/dev/shm"]
+        argv += ["--ro-bind-try", "/sys", "/sys", "--size", str(shared_bytes), "--tmpfs", "/dev/shm"]
     else:
-        # workers of one parent share it, and must find nothing there of one another
-        wrapped += ["--remount-ro", "/tmp"]
-    wrapped += ["--remount-ro", "/dev"]
-    wrapped += _package_binds()
+        # Workers of one fork server share /tmp, and must not be able to leave data for each other.
+        argv += ["--remount-ro", "/tmp"]
+    argv += ["--remount-ro", "/dev"]
+    argv += _package_binds()
     for name, value in environment.items():
-        wrapped += ["--setenv", name, value]
-    return [*wrapped, "--remount-ro", "/", "--chdir", "/tmp", "--", *command]
+        argv += ["--setenv", name, value]
+    return [*argv, "--remount-ro", "/", "--chdir", "/tmp", "--", *command]
 
 
 def gpu_files(visible: str, *, all_gpus: bool = False) -> list[str]:
-    """The device files for a value of CUDA_VISIBLE_DEVICES: where it lists UUIDs, none of any other GPU, unless
-    `all_gpus`."""
-    known = gpu_minors()
-    minors = [known.get(uuid) for uuid in (known if all_gpus else visible.split(","))]
+    """Return the device files for a value of CUDA_VISIBLE_DEVICES.
+
+    If the value lists UUIDs, other GPUs are excluded unless `all_gpus` is set.
+    """
+    minor_by_uuid = gpu_minors()
+    minors = [minor_by_uuid.get(uuid) for uuid in (minor_by_uuid if all_gpus else visible.split(","))]
     if None in minors:
         return list(GPU_FILES)
     shared = [path for path in GPU_FILES if not path[-1].isdigit() and path != "/dev/dri"]
@@ -158,17 +172,17 @@ def gpu_files(visible: str, *, all_gpus: bool = False) -> list[str]:
 
 
 def _python() -> str:
-    """Started as ../venv/bin/python, its path would lead through a hidden folder."""
+    """Return the interpreter's normalized path, since ../venv/bin/python may lead through a hidden folder."""
     return os.path.normpath(sys.executable)
 
 
 def _prefixes() -> list[str]:
-    """Returns the folders of Python and of its virtual environment. Python 3.14 leaves `..` in their paths."""
+    """Return the folders of Python and of its virtual environment. Python 3.14 leaves `..` in their paths."""
     return list(dict.fromkeys(os.path.normpath(prefix) for prefix in (sys.base_prefix, sys.prefix)))
 
 
 def _interpreter_link() -> list[str]:
-    """A virtual environment may reach Python through a link that the sandbox hides, such as ~/.local/bin/python3."""
+    """Return arguments that recreate a symlink to Python which the sandbox hides, such as ~/.local/bin/python3."""
     path = Path(_python())
     visible = ("/usr", "/bin", *_prefixes())
     while path.is_symlink():
@@ -182,16 +196,16 @@ def _interpreter_link() -> list[str]:
 
 
 def _package_binds() -> list[str]:
-    """Only what a worker imports, and at one place, whether the package is installed or linked from a checkout."""
+    """Return arguments that mount the worker's modules at a fixed path, from an installation or a checkout."""
     root = _PACKAGE.parent
-    binds = ["--ro-bind", str(root / "__init__.py"), f"{_INSIDE}/cyxnode/__init__.py"]
+    binds = ["--ro-bind", str(root / "__init__.py"), f"{_MOUNT_POINT}/cyxnode/__init__.py"]
     for part in WORKER_PACKAGE_PARTS:
-        binds += ["--ro-bind", str(root / part), f"{_INSIDE}/cyxnode/{part}"]
+        binds += ["--ro-bind", str(root / part), f"{_MOUNT_POINT}/cyxnode/{part}"]
     return binds
 
 
 def disable_limits() -> None:
-    """Leaves the memory, files and threads of the calling process unlimited, whatever it asks for later."""
+    """Make later calls skip this process's limits on data size, files and threads."""
     _disabled_limits.update(
         (resource.RLIMIT_DATA, resource.RLIMIT_FSIZE, resource.RLIMIT_NOFILE, resource.RLIMIT_NPROC)
     )
@@ -200,8 +214,11 @@ def disable_limits() -> None:
 def limit_self(
     *, memory_bytes: int | None, seconds: float = WORKER_TIME_MAX_S, niceness: int = WORKER_NICENESS, gpu: bool = False
 ) -> None:
-    """Resource limits of the calling process, for good. `memory_bytes` bounds address space, for good once
-    `allow_mapped` was called; None if `limit_memory` follows."""
+    """Permanently limit this process's resources.
+
+    `memory_bytes` limits the address space, which only `allow_mapped` may still raise. Pass None if `limit_memory` will
+    be called later.
+    """
     os.nice(niceness)
     _limit(resource.RLIMIT_CORE, 0)
     hard = resource.getrlimit(resource.RLIMIT_FSIZE)[1]
@@ -210,19 +227,21 @@ def limit_self(
     _limit(resource.RLIMIT_NOFILE, _GPU_OPEN_FILES_MAX if gpu else WORKER_FILES_MAX)
     _limit(resource.RLIMIT_CPU, int(seconds))
     with suppress(OSError):
-        Path("/proc/self/oom_score_adj").write_text("1000")  # a machine that runs out of memory ends us, not the node
+        Path("/proc/self/oom_score_adj").write_text("1000")  # the OOM killer should pick us, not the node
     if memory_bytes is not None:
         _limit_address_space(memory_bytes)
 
 
 def _limit_address_space(memory_bytes: int) -> None:
     _, hard = resource.getrlimit(resource.RLIMIT_AS)
-    beside = memory_bytes + ORDER_BLOBS_MAX * STORED_MAX_BYTES
-    _set_limit(resource.RLIMIT_AS, (memory_bytes, beside) if hard < 0 else (min(hard, memory_bytes), min(hard, beside)))
+    hard_limit = memory_bytes + ORDER_BLOBS_MAX * STORED_MAX_BYTES
+    _set_limit(
+        resource.RLIMIT_AS, (memory_bytes, hard_limit) if hard < 0 else (min(hard, memory_bytes), min(hard, hard_limit))
+    )
 
 
 def limit_memory(memory_bytes: int, *, gpu: bool) -> None:
-    """Let the calling process take so much beyond what it has now: torch's CUDA build alone maps several gigabytes.
+    """Limit this process to `memory_bytes` above its current use, since torch's CUDA build alone maps gigabytes.
 
     CUDA reserves far more address space than it uses, so with a GPU the limit is on private writable memory instead.
     """
@@ -235,7 +254,7 @@ def limit_memory(memory_bytes: int, *, gpu: bool) -> None:
 
 
 def lower_memory_limit(by_bytes: int, *, gpu: bool) -> None:
-    """Give up some of what `limit_memory` allowed. Comes before `allow_mapped`."""
+    """Lower the limit from `limit_memory`. Call this before `allow_mapped`."""
     if gpu:
         _limit(resource.RLIMIT_DATA, resource.getrlimit(resource.RLIMIT_DATA)[0] - by_bytes)
     else:
@@ -243,8 +262,11 @@ def lower_memory_limit(by_bytes: int, *, gpu: bool) -> None:
 
 
 def allow_mapped(count: int, *, scratch_bytes: int = 0) -> None:
-    """Let so many bytes of files be mapped beside the memory that a process may have: the system takes them back when
-    it is short; and let a file grow to `scratch_bytes`. For good, and so before anything of a stranger is read."""
+    """Allow `count` extra bytes of mapped files, and files of up to `scratch_bytes`.
+
+    Mapped pages need no budget, because the kernel can reclaim them. This makes both limits final, so call it before
+    reading untrusted input.
+    """
     _limit(resource.RLIMIT_FSIZE, max(scratch_bytes, resource.getrlimit(resource.RLIMIT_FSIZE)[0]))
     memory_bytes, _ = resource.getrlimit(resource.RLIMIT_AS)
     if memory_bytes >= 0:
@@ -256,9 +278,9 @@ def limit_threads(ranks: int = 1, pool_threads: int = 0) -> None:
 
     Elsewhere the count includes all of the user's processes, and the limit could forbid our own threads.
     """
-    most = ranks * (WORKER_THREADS_MAX + pool_threads)
+    max_threads = ranks * (WORKER_THREADS_MAX + pool_threads)
     soft, hard = resource.getrlimit(resource.RLIMIT_NPROC)
-    _set_limit(resource.RLIMIT_NPROC, (min(most, hard) if hard >= 0 else most, hard))
+    _set_limit(resource.RLIMIT_NPROC, (min(max_threads, hard) if hard >= 0 else max_threads, hard))
     try:
         thread = threading.Thread(target=int)
         thread.start()
@@ -266,7 +288,7 @@ def limit_threads(ranks: int = 1, pool_threads: int = 0) -> None:
     except RuntimeError:
         _set_limit(resource.RLIMIT_NPROC, (soft, hard))
     else:
-        _limit(resource.RLIMIT_NPROC, most)
+        _limit(resource.RLIMIT_NPROC, max_threads)
 
 
 def _limit(kind: int, value: int) -> None:

@@ -18,5 +18,5 @@ LAYER_RISKS: Mapping[SandboxLayer, str] = {
 
 
 def disabling_option(layer: SandboxLayer) -> str:
-    """Returns the option on a worker's command line that disables a layer."""
+    """Return the option on a worker's command line that disables a layer."""
     return f"no-{layer}"

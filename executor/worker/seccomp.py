@@ -1,10 +1,9 @@
-"""A seccomp filter that a worker puts on itself once torch is loaded: system calls that computing never needs fail.
+"""A seccomp filter that blocks unneeded system calls. A worker installs it once torch is loaded.
 
-It works with and without bubblewrap. The filter denies by list, because torch and its libraries use too many calls for
-an allow list to stay correct across versions: no new programs, no new processes (threads may start), no sockets, no
-tracing, no mounts, namespaces, keys, kernel modules, BPF or io_uring; no memory that outlives its mapping and so counts
-for nobody (System V, message queues); no rights of files. Only x86-64 has a table; elsewhere `confine` says that it did
-nothing.
+It works with and without bubblewrap. It is a deny list, because torch and its libraries use too many calls for an allow
+list to stay correct across versions. It blocks exec, new processes (but not threads), sockets, tracing, mounts,
+namespaces, keyrings, kernel modules, BPF, io_uring and changes of file permissions. It also blocks System V IPC and
+message queues, whose memory would escape the resource limits. Only x86-64 is supported.
 
 The CUDA driver opens its Unix sockets when it starts, so a GPU worker takes the same filter once its context exists.
 So do ranks on gloo, which has all its connections by then. NCCL connects while it runs, so ranks on GPUs keep sockets;
@@ -23,7 +22,7 @@ _X32_BIT = 0x40000000
 _CLONE_THREAD = 0x00010000
 _CLONE = 56
 _CLONE3 = 435
-_MEMFD_CREATE = 319  # memory that counts for no process, but the CUDA driver needs it
+_MEMFD_CREATE = 319  # escapes the memory limits, but the CUDA driver needs it
 _DENIED = {
     "shmget": 29,
     "shmat": 30,
@@ -33,7 +32,7 @@ _DENIED = {
     "accept": 43,
     "bind": 49,
     "listen": 50,
-    # one for datagrams could send them to any socket that has a path
+    # A datagram socket pair could send to any socket that has a path.
     "socketpair": 53,
     "fork": 57,
     "vfork": 58,
@@ -110,9 +109,9 @@ def _instruction(code: int, value: int, if_true: int = 0, if_false: int = 0) -> 
 
 
 def program(*, gpu: bool = False, ranks: bool = False) -> bytes:
-    """The filter as classic BPF, eight bytes an instruction."""
+    """Assemble the filter as classic BPF, with eight bytes per instruction."""
     calls = [number for name, number in _DENIED.items() if not (gpu and ranks and name in _SOCKETS)]
-    denied = sorted([*calls, *(() if gpu else (_MEMFD_CREATE,))])
+    denied_calls = sorted([*calls, *(() if gpu else (_MEMFD_CREATE,))])
     body = [
         _instruction(_LOAD, _ARCH_OFFSET),
         _instruction(_JUMP_EQUAL, _ARCH_X86_64, 1, 0),
@@ -120,13 +119,13 @@ def program(*, gpu: bool = False, ranks: bool = False) -> bytes:
         _instruction(_LOAD, _NUMBER_OFFSET),
         _instruction(_JUMP_AT_LEAST, _X32_BIT, 0, 1),
         _instruction(_RETURN, _ERROR | errno.ENOSYS),
-        # glibc falls back to clone, whose flags can be read
+        # A filter cannot inspect clone3's flags. On ENOSYS, glibc falls back to clone, whose flags it can.
         _instruction(_JUMP_EQUAL, _CLONE3, 0, 1),
         _instruction(_RETURN, _ERROR | errno.ENOSYS),
     ]
-    for number in denied:
+    for number in denied_calls:
         body += [_instruction(_JUMP_EQUAL, number, 0, 1), _instruction(_RETURN, _ERROR | errno.EPERM)]
-    if ranks:  # none may outlive rank 0
+    if ranks:  # A rank must not clear its parent-death signal and outlive rank 0.
         body += [
             _instruction(_JUMP_EQUAL, _PRCTL, 0, 4),
             _instruction(_LOAD, _FIRST_ARGUMENT_OFFSET),
@@ -149,17 +148,19 @@ class _Program(ctypes.Structure):
 
 
 def gain_no_privileges() -> bool:
-    """By no program that this process ever runs: the condition for it to be filtered. False where that fails."""
+    """Set `no_new_privs`, which seccomp and Landlock require. Return whether that succeeded."""
     return int(ctypes.CDLL(None).prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)) == 0
 
 
 def confine(*, gpu: bool = False, ranks: bool = False) -> bool:
-    """Filter all threads of this process, for good. False where the kernel or the machine does not support it."""
+    """Permanently filter all threads of this process. Return False if the kernel or architecture lacks support."""
     if platform.system() != "Linux" or platform.machine() != "x86_64":
         return False
     code = program(gpu=gpu, ranks=ranks)
     buffer = ctypes.create_string_buffer(code, len(code))
-    wanted = _Program(len(code) // 8, ctypes.cast(buffer, ctypes.c_void_p))
+    filter_program = _Program(len(code) // 8, ctypes.cast(buffer, ctypes.c_void_p))
     if not gain_no_privileges():
         return False
-    return int(ctypes.CDLL(None).syscall(_SECCOMP_CALL, _SET_MODE_FILTER, _ALL_THREADS, ctypes.byref(wanted))) == 0
+    return (
+        int(ctypes.CDLL(None).syscall(_SECCOMP_CALL, _SET_MODE_FILTER, _ALL_THREADS, ctypes.byref(filter_program))) == 0
+    )

@@ -1,7 +1,7 @@
-"""What every process does that computes for a node: it answers commands in order, and ends with the node.
+"""The command loop that all worker processes share.
 
-Standard input brings the files of a task, then frames, see `wire.py`; a second thread reads it all the time, so that
-the process ends at once when the node closes the pipe or dies, even in the middle of a computation.
+Standard input carries a task's file descriptors, followed by frames (see `wire.py`). A separate thread reads it
+continuously, so that the process exits as soon as the node closes the pipe or dies, even during a computation.
 """
 
 from __future__ import annotations
@@ -28,28 +28,27 @@ T = TypeVar("T")
 
 
 class Service(ABC):
-    """After a failure the node ends the process."""
+    """Answers a node's commands in order. The node kills the process after any failure."""
 
     def __init__(self) -> None:
         self._commands: queue.Queue[bytes] = queue.Queue(maxsize=2)
         self._files: list[int] = []
-        """Blobs of the task, until its order says which."""
+        """The descriptors of the task's blobs, which the load command identifies."""
         self._sent_at = 0.0
 
     @staticmethod
     def keep_output() -> None:
-        """Stray prints must not end up between the frames."""
+        """Move the frame stream to its own descriptor, so that stray prints cannot corrupt it."""
         os.dup2(1, REPORTS)
         os.dup2(2, 1)
 
     def listen(self) -> None:
-        """Begin to read standard input, and to hear the node's signal."""
+        """Start reading standard input and handling the node's interrupt signal."""
         INTERRUPTION.listen()
         threading.Thread(target=self._read_commands, daemon=True).start()
 
     def _read_commands(self) -> None:
-        """Take the task's files, and queue payloads until the node goes away; then end the process, whatever it
-        does."""
+        """Receive the task's files, queue commands until the node disconnects, and then exit the process."""
         try:
             control = socket.socket(fileno=os.dup(0))
             self._files += socket.recv_fds(control, 1, ORDER_BLOBS_MAX)[1]
@@ -65,7 +64,7 @@ class Service(ABC):
             os._exit(0)
 
     def serve(self) -> NoReturn:
-        """Do what is asked until the node is gone."""
+        """Run commands until the node disconnects."""
         while True:
             self._do(self._next_command())
 
@@ -73,7 +72,7 @@ class Service(ABC):
         return decode_frame(self._commands.get(), COMMANDS)
 
     def _do(self, command: Any) -> None:
-        """Do one command; every error becomes a Failure frame."""
+        """Run one command and send its reply, or a `WorkerFailure` for any error."""
         try:
             with failures_named():
                 answer = self._answer(command)
@@ -95,7 +94,7 @@ class Service(ABC):
     def _answer(self, command: Any) -> object: ...
 
     def _drive(self, steps: Generator[object, None, T]) -> T:
-        """Send what a generator yields; instead of None, a sign of life once in a while."""
+        """Run a generator, sending its events and treating None as a heartbeat. Return its result."""
         while True:
             try:
                 event = next(steps)
@@ -109,10 +108,10 @@ class Service(ABC):
 
     @abstractmethod
     def _look_up(self) -> None:
-        """Between two steps: whether something came that cannot wait."""
+        """Handle any urgent command, such as a stop request. This is called between steps."""
 
     def _live(self) -> None:
-        """A sign of life, once in a while."""
+        """Send a heartbeat, unless a message was sent recently."""
         if time.monotonic() - self._sent_at > WORKER_ALIVE_INTERVAL_MS / 1000:
             self._send(Alive())
 

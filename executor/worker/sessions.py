@@ -1,4 +1,4 @@
-"""Trainings and predictions in a single-use worker process: the sessions of the port Compute."""
+"""The node's side of work and verification sessions that run in a single-use worker process."""
 
 from __future__ import annotations
 
@@ -37,121 +37,123 @@ from .wire import (
 )
 
 Bring = Callable[[Collection[int]], Awaitable[None]]
-_SMALL = partial(Collector, None, STATE_MAX_BYTES)
+_DEFAULT_COLLECTOR = partial(Collector, None, STATE_MAX_BYTES)
 
 
 class ProcessWork:
-    """One order in one process. Commands run one after another; the first failure ends the session."""
+    """A `WorkSession` in a worker process. Commands run sequentially, and the first failure ends the session."""
 
     def __init__(
         self,
-        talk: WorkerExchange,
-        collector: Callable[[], Collector] = _SMALL,
-        worked: Callable[[], None] = lambda: None,
+        exchange: WorkerExchange,
+        collector: Callable[[], Collector] = _DEFAULT_COLLECTOR,
+        on_work_done: Callable[[], None] = lambda: None,
     ) -> None:
-        """`worked` is called when all that is left to do serves a claim."""
-        self._talk = talk
+        """Wrap a worker. `on_work_done` is called once the session's only remaining job is to serve its claim."""
+        self._exchange = exchange
         self._collector = collector
-        self._stopped = False
-        self._worked = worked
+        self._stop_requested = False
+        self._on_work_done = on_work_done
 
     async def attempt(self, perturbed_runs: int = PERTURBED_RUNS_MAX) -> TrialResult:
-        """Compute the first unit, and forget it. The worker plans by the deadline of the caller's cancel scope."""
-        left_s = trio.current_effective_deadline() - trio.current_time()
-        return await self._talk.ask(TryUnit(time.monotonic() + left_s, perturbed_runs), TrialResult)
+        """Run the order's trial, within the deadline of the caller's cancel scope."""
+        remaining_s = trio.current_effective_deadline() - trio.current_time()
+        return await self._exchange.ask(TryUnit(time.monotonic() + remaining_s, perturbed_runs), TrialResult)
 
     async def work(self, emit: Callable[[BatchDone], Awaitable[None]], units: int = 0) -> WorkDone:
-        """Hand each event to `emit`; while it waits, the worker soon waits too."""
+        """Compute `units` units, or all if 0, passing progress to `emit`. A slow `emit` applies backpressure."""
 
-        async def hear(event: BatchDone | Alive) -> None:
-            if self._stopped:
-                self._stopped = False
-                await self._talk.tell(StopTraining())
+        async def on_event(event: BatchDone | Alive) -> None:
+            if self._stop_requested:
+                self._stop_requested = False
+                await self._exchange.tell(StopTraining())
             if not isinstance(event, Alive):
                 await emit(event)
 
-        done = await self._do(DoUnits(units), hear)
-        self._worked()
-        return done
+        outcome = await self._run_units(DoUnits(units), on_event)
+        self._on_work_done()
+        return outcome
 
     async def repeat(self, units: int) -> WorkDone:
-        """Compute the first units once more."""
-        self._worked()
-        return await self._do(DoUnits(units, repeat=True), None)
+        """Recompute the first `units` units, so that they can be revealed again."""
+        self._on_work_done()
+        return await self._run_units(DoUnits(units, repeat=True), None)
 
-    async def _do(self, command: DoUnits, hear: Callable[[BatchDone | Alive], Awaitable[None]] | None) -> WorkDone:
+    async def _run_units(
+        self, command: DoUnits, on_event: Callable[[BatchDone | Alive], Awaitable[None]] | None
+    ) -> WorkDone:
         async def collect(event: BatchDone | Alive | ResultChunk) -> None:
             if isinstance(event, ResultChunk):
                 collector.add(event)
-            elif hear is not None:
-                await hear(event)
+            elif on_event is not None:
+                await on_event(event)
 
         with self._collector() as collector:
-            done = await self._talk.ask(command, WorkDone, (BatchDone, Alive, ResultChunk), collect)
-            return replace(done, result=collector.collected() or done.result)
+            outcome = await self._exchange.ask(command, WorkDone, (BatchDone, Alive, ResultChunk), collect)
+            return replace(outcome, result=collector.collected() or outcome.result)
 
     async def recheck(self, units: Sequence[int]) -> str:
-        """See the port."""
-        return (await self._talk.ask(Recheck(tuple(units)), Rechecked)).reason
+        """Verify our own `units` with different kernels. Return the reason for a rejection, or an empty string."""
+        return (await self._exchange.ask(Recheck(tuple(units)), Rechecked)).reason
 
     async def probes(self, unit: int, keys: Sequence[bytes]) -> tuple[bytes, ...]:
-        """See the port."""
-        probes = (await self._talk.ask(TakeProbes(unit, tuple(keys)), Probed)).probes
+        """Return one probe per key for a finished unit."""
+        probes = (await self._exchange.ask(TakeProbes(unit, tuple(keys)), Probed)).probes
         if len(probes) != len(keys):
             raise ExecutionFailed(f"the worker process sent {len(probes)} probes for {len(keys)} keys")
         return probes
 
     def stop(self) -> None:
-        """End `work` after the next thing that it reports: within a fraction of a second, or one unit."""
-        self._stopped = True
+        """Stop `work` after its next report, which takes a fraction of a second or one unit."""
+        self._stop_requested = True
 
     async def show(self, leaf: int, part: Part, slices: bytes = b"") -> ShownState:
-        """Any part of any state that was worked through."""
+        """Reveal one part of the state at Merkle leaf `leaf`, whole or as `slices`."""
 
         async def collect(piece: ResultChunk) -> None:
             collector.add(piece)
 
         with self._collector() as collector:
-            shown = await self._talk.ask(ShowPart(leaf, part.value, slices), ShownState, (ResultChunk,), collect)
-            large = collector.collected()
-        return shown if large is None else replace(shown, parts={part: large})
+            state = await self._exchange.ask(ShowPart(leaf, part.value, slices), ShownState, (ResultChunk,), collect)
+            data = collector.collected()
+        return state if data is None else replace(state, parts={part: data})
 
     async def copy(self, leaf: int, part: Part) -> ShownState:
-        """See the port."""
+        """Return one whole part of the state at `leaf`. See `WorkSession.copy`."""
         return await self.show(leaf, part)
 
 
 class ProcessJudge:
-    """A juror at one claim, in a process of its own."""
+    """Verifies one claim in a worker process."""
 
-    def __init__(self, talk: WorkerExchange, bring: Bring | None) -> None:
-        self._talk = talk
-        self._bring = bring
+    def __init__(self, exchange: WorkerExchange, bring: Bring | None) -> None:
+        self._exchange = exchange
+        self._fetch_chunks = bring
 
     async def judge(self, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
-        """See the port."""
+        """Verify a claim, serving the process's requests for states, training data and the result."""
         if await trio.to_thread.run_sync(cid_of, result) != task.claim.result:
             return Finding(ClaimStatus.UNAVAILABLE, "the result does not match the claim")
 
-        async def answer(wanted: StateRequest | WantedChunks | WantedResult) -> None:
-            if isinstance(wanted, StateRequest):
-                shown = await show(wanted.leaf, wanted.parts, wanted.slices)
-                for part, data in shown.parts.items() if shown is not None else ():
+        async def serve_request(request: StateRequest | WantedChunks | WantedResult) -> None:
+            if isinstance(request, StateRequest):
+                state = await show(request.leaf, request.parts, request.slices)
+                for part, data in state.parts.items() if state is not None else ():
                     await self._send(part.value, data)
-                return await self._talk.tell(
-                    ShownParts(shown and replace(shown, parts=dict.fromkeys(shown.parts, b"")))
+                return await self._exchange.tell(
+                    ShownParts(state and replace(state, parts=dict.fromkeys(state.parts, b"")))
                 )
-            if isinstance(wanted, WantedResult):
+            if isinstance(request, WantedResult):
                 await self._send(RESULT, result)
-            elif self._bring is None:
+            elif self._fetch_chunks is None:
                 raise ExecutionFailed("the worker process requested data that it already has")
             else:
-                await self._bring(wanted.chunks)
-            await self._talk.tell(Brought())
+                await self._fetch_chunks(request.chunks)
+            await self._exchange.tell(Brought())
 
         command = JudgeClaim(case_of(task))
-        return await self._talk.ask(command, Finding, (StateRequest, WantedChunks, WantedResult), answer)
+        return await self._exchange.ask(command, Finding, (StateRequest, WantedChunks, WantedResult), serve_request)
 
     async def _send(self, name: str, data: Buffer) -> None:
         for piece in pieces_of(name, data):
-            await self._talk.tell(piece)
+            await self._exchange.tell(piece)

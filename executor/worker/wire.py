@@ -1,8 +1,9 @@
-"""Frames between a node and its worker process: a big-endian u32 length, then MessagePack of {kind, body}.
+"""The messages between a node and its worker process. A frame is a big-endian u32 length followed by a MessagePack map
+of `kind` and `body`.
 
-Both sides bound a frame before they read it. The node does not trust its worker, which computes for strangers: each
-body is decoded into exactly the type that belongs to its kind, and anything else is ExecutionFailed. Only what carries
-results may be large, since a list takes many times the memory of its bytes, and nothing else goes on while it is read.
+Both sides check a frame's length before reading it. The worker runs untrusted jobs, so the node decodes each body into
+exactly the type for its kind, and raises ExecutionFailed otherwise. Only messages that carry results may be large,
+because a decoded list takes many times its encoded size, and decoding blocks the event loop.
 """
 
 from __future__ import annotations
@@ -28,7 +29,9 @@ from ..text.model import ModelManifest
 from ..training.case import ClaimUnderReview, StateRequest, WantedChunks
 
 HEADER = struct.Struct(">I")
-OTHER_KERNELS, PRIVATE_TMP = "other-kernels", "private-tmp"  # options on a worker's command line
+# Options on a worker's command line.
+OTHER_KERNELS = "other-kernels"
+PRIVATE_TMP = "private-tmp"
 
 
 class Frame(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -40,20 +43,20 @@ class Frame(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 @dataclass(frozen=True, slots=True)
 class Ready:
-    """First frame of a worker, and of a parent of workers: the class it computes in, its device, what confines it."""
+    """The first message of a worker or fork server, which describes its hardware and sandbox."""
 
     description: dict[str, str]
     device: str
     seccomp: str
     landlock: str
-    forks: bool  # it takes no commands, but forks a worker for each request
+    forks: bool  # True for a fork server, which takes no commands
     gpu: GpuMemory | None = None
-    kernel_fallback: str = ""  # why it hashes and draws random numbers on the host although it has a GPU
+    kernel_fallback: str = ""  # why hashing and random numbers run on the host despite a GPU
 
 
 @dataclass(frozen=True, slots=True)
 class MemoryLease:
-    """Worker to node, after its first steps and whenever its VRAM has grown: the most memory that it has needed."""
+    """Reports a worker's peak memory, after its first steps and whenever its VRAM use grows."""
 
     ram_bytes: Annotated[int, msgspec.Meta(ge=0)] = 0
     vram_bytes: Annotated[int, msgspec.Meta(ge=0)] = 0
@@ -61,48 +64,48 @@ class MemoryLease:
 
 @dataclass(frozen=True, slots=True)
 class LoadOrder:
-    """Node to worker, once: an encoded order, and the sizes of its blobs, whose files it was given in turn."""
+    """Gives a worker its order. `sizes` lists the blobs in the order in which their descriptors were passed."""
 
     encoded: bytes
     sizes: dict[str, int]
-    in_part: bool = False  # whether chunks of the training data have to be asked for
-    memory_bytes: int | None = None  # of RAM for this session, if that is less than the worker was started with
-    scratch_bytes: int = 0  # for checkpoints, in the file that follows those of the blobs; 0: there is none
+    in_part: bool = False  # the training data is incomplete, so chunks must be requested
+    memory_bytes: int | None = None  # the session's RAM limit, if lower than the one at startup
+    scratch_bytes: int = 0  # size limit of the checkpoint file, which is the last descriptor; 0 if none
 
 
 @dataclass(frozen=True, slots=True)
 class TryUnit:
-    """Node to worker: compute the first unit, and forget it."""
+    """Asks a worker to run the order's trial."""
 
-    deadline: float = math.inf  # at which the node gives up the award, by `time.monotonic`
+    deadline: float = math.inf  # the `time.monotonic` value at which the node gives up the award
     perturbed_runs: int = PERTURBED_RUNS_MAX
 
 
 @dataclass(frozen=True, slots=True)
 class DoUnits:
-    """Node to worker: compute the first `units` (0: all), and stream events."""
+    """Asks a worker to compute the first `units` units, or all if 0, and to stream progress events."""
 
     units: int
-    repeat: bool = False  # they were claimed before, so no step may be dropped
+    repeat: bool = False  # the units were already claimed, so no step may be interrupted
 
 
 @dataclass(frozen=True, slots=True)
 class Recheck:
-    """Node to worker: judge these units of its own work, with other kernels."""
+    """Asks a worker to verify some of its own units with different kernels."""
 
     units: tuple[int, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Rechecked:
-    """Answer to Recheck: why jurors may refuse the units, or nothing."""
+    """The reply to `Recheck`. `reason` says why jurors may reject the units, and is empty if they passed."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
 class TakeProbes:
-    """Node to worker: the probe of a unit for each key."""
+    """Asks a worker for one probe of `unit` per key."""
 
     unit: int
     keys: tuple[bytes, ...]
@@ -110,19 +113,19 @@ class TakeProbes:
 
 @dataclass(frozen=True, slots=True)
 class Probed:
-    """Answer to TakeProbes."""
+    """The reply to `TakeProbes`."""
 
     probes: tuple[bytes, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class StopTraining:
-    """Node to a worker that trains: end after this unit. It has no answer of its own."""
+    """Asks a worker to stop after the current unit. This command has no reply of its own."""
 
 
 @dataclass(frozen=True, slots=True)
 class ShowPart:
-    """Node to worker: one part of a state, see `tree.Part`."""
+    """Asks a worker to reveal one part of a state. `part` is a value of `tree.Part`."""
 
     leaf: int
     part: str
@@ -131,7 +134,7 @@ class ShowPart:
 
 @dataclass(frozen=True, slots=True)
 class ResultChunk:
-    """In both directions: of a result or of a state's part, which is empty in the message that follows them."""
+    """A chunk of a result or state part, sent in either direction ahead of a message that omits this data."""
 
     name: str
     data: Buffer
@@ -139,32 +142,35 @@ class ResultChunk:
 
 @dataclass(frozen=True, slots=True)
 class JudgeClaim:
-    """Node to worker, instead of working: judge a claim. The worker sends Wanted and is answered with ShownParts;
-    WantedChunks or WantedResult, and Brought."""
+    """Asks a worker process to verify a claim.
+
+    The process may send `StateRequest`, which the node answers with `ShownParts`, and `WantedChunks` or `WantedResult`,
+    which the node answers with `Brought`.
+    """
 
     case: ClaimUnderReview
 
 
 @dataclass(frozen=True, slots=True)
 class ShownParts:
-    """Node to a worker that judges: what it wanted, or nothing."""
+    """The reply to `StateRequest`. `state` is None if the claimant did not provide it."""
 
     state: ShownState | None
 
 
 @dataclass(frozen=True, slots=True)
 class WantedResult:
-    """Worker to node: send the claim's result."""
+    """Asks the node to send the result of the claim under review."""
 
 
 @dataclass(frozen=True, slots=True)
 class Brought:
-    """Node to a worker that judges: the chunks that it wanted are in the file, or the result has been sent."""
+    """Confirms that the requested chunks are now in the data file, or that the result has been sent."""
 
 
 @dataclass(frozen=True, slots=True)
 class LoadModel:
-    """Node to worker, once, instead of LoadOrder: a language model and what it is asked."""
+    """Gives a worker a language model and an inference task. It is sent instead of `LoadOrder`."""
 
     manifest: ModelManifest
     program: bytes
@@ -174,31 +180,31 @@ class LoadModel:
 
 @dataclass(frozen=True, slots=True)
 class Generate:
-    """Node to worker: answer every prompt, and stream tokens."""
+    """Asks a worker to respond to every prompt and to stream the tokens."""
 
 
 @dataclass(frozen=True, slots=True)
 class CheckGeneration:
-    """Node to worker: judge a claimed answer."""
+    """Asks a worker to verify a claimed response."""
 
     claimed: Generated
 
 
 @dataclass(frozen=True, slots=True)
 class GenerationDone:
-    """Answer to Generate."""
+    """The reply to `Generate`."""
 
     answers: tuple[Generated, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Alive:
-    """Nothing to report, still computing."""
+    """A heartbeat, or the acknowledgement of a command that has no result."""
 
 
 @dataclass(frozen=True, slots=True)
 class WorkerFailure:
-    """The command failed. `kind` says whose fault it is: local, remote, device or execution."""
+    """Reports a failed command. `kind` selects the exception type: local, remote, device or execution."""
 
     kind: str
     message: str
@@ -224,13 +230,13 @@ _LARGE = {
     **{kind.__name__: PIECE_BYTES + WORKER_REPORT_MAX_BYTES for kind in (WorkDone, ShownState, ResultChunk)},
     GenerationDone.__name__: 2 * ANSWERS_MAX_BYTES,
 }
-"""Reports that may be larger than others."""
+"""The size limits of the messages that may exceed WORKER_REPORT_MAX_BYTES."""
 _ENCODER = msgspec.msgpack.Encoder()
 _FRAMES = msgspec.msgpack.Decoder(Frame)
 
 
 def encode_frame(message: object) -> bytes:
-    """Length and payload. Raises ExecutionFailed when the message is too large."""
+    """Encode a message with its length prefix. Raises ExecutionFailed if it is too large."""
     payload = _ENCODER.encode({"kind": type(message).__name__, "body": message})
     if len(payload) > WORKER_FRAME_MAX_BYTES:
         raise ExecutionFailed(f"{type(message).__name__} takes {len(payload)} bytes")
@@ -238,7 +244,7 @@ def encode_frame(message: object) -> bytes:
 
 
 def frame_length(header: bytes) -> int:
-    """Bytes that follow a header. Raises ExecutionFailed when they are too many."""
+    """Return the payload length in `header`. Raises ExecutionFailed if it exceeds the limit."""
     length: int = HEADER.unpack(header)[0]
     if length > WORKER_FRAME_MAX_BYTES:
         raise ExecutionFailed(f"a frame of {length} bytes")
@@ -246,7 +252,7 @@ def frame_length(header: bytes) -> int:
 
 
 def decode_frame(payload: bytes | bytearray, kinds: dict[str, Any]) -> object:
-    """The message in `payload`, one of `kinds`. Raises ExecutionFailed on anything else."""
+    """Decode a payload as one of the message types in `kinds`. Raises ExecutionFailed on anything else."""
     try:
         frame = _FRAMES.decode(payload)
         if kinds is REPORTS and len(payload) > _LARGE.get(frame.kind, WORKER_REPORT_MAX_BYTES):
@@ -257,7 +263,7 @@ def decode_frame(payload: bytes | bytearray, kinds: dict[str, Any]) -> object:
 
 
 def to_failure(error: CyxError) -> WorkerFailure:
-    """How an error travels to the node."""
+    """Convert an exception to the message that carries it to the node."""
     if isinstance(error, LocalError):
         return WorkerFailure("local", error.message, error.field, error.fix)
     if isinstance(error, DeviceFailed):
@@ -266,7 +272,7 @@ def to_failure(error: CyxError) -> WorkerFailure:
 
 
 def from_failure(failure: WorkerFailure) -> CyxError:
-    """The error as the node raises it."""
+    """Convert a failure message back to an exception."""
     if failure.kind == "local":
         return LocalError(failure.message, field=failure.field, fix=failure.fix)
     if failure.kind == "device":

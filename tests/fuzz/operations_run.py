@@ -53,7 +53,7 @@ def call(program: bytes, seed: int) -> str:
     }
     try:
         calls = GraphRunner(document, document.evaluation, CPU)
-        calls._confirmed = True  # as if all claims were right
+        calls._declarations_checked = True  # as if all claims were right
         outputs = calls.run(tensors, {"x": torch.ones(1)}, RandomStream("step", seed, 1))
         found = outputs["loss"]
         results = [one for one in (found if isinstance(found, (list, tuple)) else [found]) if torch.is_tensor(one)]

@@ -105,7 +105,7 @@ async def test_a_dead_or_hung_rank_is_a_device_failure_and_leaves_no_process(ran
 
         async def strike(_):
             if sent == signal.SIGSTOP:
-                work._talk._silence_max_s = 1.0
+                work._exchange._silence_max_s = 1.0
             if ranks[rank].is_running():
                 ranks[rank].send_signal(sent)
 

@@ -1,1 +1,1 @@
-"""One training on several devices: a process for each rank, all in one sandbox, joined by torch.distributed."""
+"""Data-parallel training with one process per rank, all in one sandbox and connected by torch.distributed."""

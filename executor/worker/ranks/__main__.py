@@ -1,10 +1,10 @@
-"""The worker for an order with several ranks: the number of ranks, then the arguments of an ordinary worker.
+"""The entry point of the worker for an order with several ranks.
 
-It loads torch, and forks a process for each further rank before CUDA starts. All ranks join their process group and
-lock themselves in before the first byte of a stranger arrives. The node talks to rank 0 alone, as to any worker.
+It loads torch and forks a process for each further rank before CUDA starts. All ranks join the process group and
+complete their sandbox before any untrusted input arrives. The node talks only to rank 0, as it would to any worker.
 
-The ranks end together. The kernel kills the others when rank 0 ends, and rank 0 ends when any other does. A rank that
-hangs makes rank 0 silent, and the node then ends it.
+The ranks exit together: the kernel kills the others when rank 0 exits, and rank 0 exits when any other does. If a rank
+hangs, rank 0 stops sending heartbeats and the node kills it.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 
 def main(arguments: list[str]) -> None:
-    """Entry point."""
+    """Run all ranks. The arguments are the number of ranks, followed by those of an ordinary worker."""
     size = int(arguments[0])
     arithmetic, memory_bytes, gpu, options = read_arguments(arguments[1:])
     limit_worker(options, arithmetic.threads, gpu=gpu)
@@ -53,8 +53,8 @@ def main(arguments: list[str]) -> None:
     rank, links = _fork_ranks(size)
     if gpu:
         _put_own_gpu_first(rank, size)
-    own = arithmetic, memory_bytes, gpu, rank, size
-    process = FollowerProcess(*own) if rank else LeaderProcess(*own, links)
+    rank_arguments = arithmetic, memory_bytes, gpu, rank, size
+    process = FollowerProcess(*rank_arguments) if rank else LeaderProcess(*rank_arguments, links)
     try:
         process.start(options)
         process.join_group()
@@ -66,27 +66,27 @@ def main(arguments: list[str]) -> None:
 
 
 def _fork_ranks(size: int) -> tuple[int, list[RankLink]]:
-    """Returns in every rank: its number and, in rank 0, the links to the others."""
+    """Fork the other ranks. In each process, return its rank and its links, which only rank 0 has."""
     leader = os.getpid()
     links = list[RankLink]()
     for rank in range(1, size):
-        ours, theirs = socket.socketpair()
+        leader_socket, follower_socket = socket.socketpair()
         if (child := os.fork()) == 0:
             die_with_parent(leader)
-            ours.close()
+            leader_socket.close()
             for link in links:
                 link.close()
             for descriptor in (0, REPORTS):  # rank 0 takes the place of the node
-                os.dup2(theirs.fileno(), descriptor)
-            theirs.close()
+                os.dup2(follower_socket.fileno(), descriptor)
+            follower_socket.close()
             return rank, []
-        theirs.close()
-        links.append(RankLink(rank, child, ours))
+        follower_socket.close()
+        links.append(RankLink(rank, child, leader_socket))
     return 0, links
 
 
 def _put_own_gpu_first(rank: int, size: int) -> None:
-    """Then `cuda:0` is the rank's GPU in every thread, and NCCL still sees the others for direct copies."""
+    """Rotate the visible GPUs so that `cuda:0` is this rank's, while NCCL still sees the others for direct copies."""
     gpus = os.environ.get("CUDA_VISIBLE_DEVICES", ",".join(map(str, range(size)))).split(",")
     if len(gpus) < size:
         _exit_with(f"{size} ranks need {size} GPUs, and {len(gpus)} are visible")
@@ -94,20 +94,23 @@ def _put_own_gpu_first(rank: int, size: int) -> None:
 
 
 def _exit_with(cause: str) -> NoReturn:
-    """The node reports the last line of standard error."""
+    """Exit with `cause` as the last line of standard error, which the node reports."""
     os.write(2, f"{cause}\n".encode())
     os._exit(1)
 
 
 class RankProcess(WorkerService):
-    """What all ranks have in common."""
+    """The base class of all ranks' services."""
 
     def __init__(self, arithmetic: CpuSettings, memory_bytes: int, gpu: bool, rank: int, size: int) -> None:
         super().__init__(arithmetic, memory_bytes, gpu=gpu, ranks=size)
         self._rank = rank
 
     def join_group(self) -> None:
-        """Waits for all ranks. After Landlock, which must reach the group's threads, and before seccomp."""
+        """Join the process group and wait for all ranks.
+
+        Call this after Landlock, which must cover the group's threads, and before seccomp.
+        """
         from . import collectives, roles
 
         self._roles = roles
@@ -119,7 +122,7 @@ class RankProcess(WorkerService):
 
 
 class LeaderProcess(RankProcess):
-    """Rank 0."""
+    """Rank 0, which serves the node's commands and directs the other ranks."""
 
     def __init__(
         self, arithmetic: CpuSettings, memory_bytes: int, gpu: bool, rank: int, size: int, links: Sequence[RankLink]
@@ -138,40 +141,41 @@ class LeaderProcess(RankProcess):
             self._give_up(error)
 
     def _end_with_any_rank(self) -> NoReturn:
-        """The main thread may be waiting for that rank in native code, for ever."""
+        """Exit when any other rank does, because the main thread may be blocked on it forever in native code."""
         child, status = os.wait()
         if (code := os.waitstatus_to_exitcode(status)) < 0:
             rank = next(link.rank for link in self._links if link.pid == child)
             _exit_with(f"rank {rank} was ended by {signal.Signals(-code).name}")
-        os._exit(1)  # it has said why
+        os._exit(1)  # the rank has already written its error
 
     def _answer(self, command: Any) -> object:
         if isinstance(command, LoadOrder):
-            if (wanted := decode_order(command.encoded).ranks) != self._ranks:
-                raise LocalError(f"is {wanted}, and the worker has {self._ranks}", field="gpus", fix="lease as many")
-            if command.memory_bytes is not None:  # that of all slots together
+            if (order_ranks := decode_order(command.encoded).ranks) != self._ranks:
+                raise LocalError(
+                    f"is {order_ranks}, and the worker has {self._ranks}", field="gpus", fix="lease as many"
+                )
+            if command.memory_bytes is not None:  # the total for all slots
                 command = replace(command, memory_bytes=command.memory_bytes // self._ranks)
             for link in self._links:
                 link.give(self._files[: len(command.sizes)])
                 link.send(replace(command, scratch_bytes=0))
         return super()._answer(command)
 
-    def _working(self) -> ProgramWork:
+    def _work_session(self) -> ProgramWork:
         if self._work is None:
-            work = super()._working()
+            work = super()._work_session()
             assert isinstance(work, self._training.TrainingWork), "only trainings have ranks"
             for link in self._links:
-                link.receive(Alive)  # it has loaded the order
+                link.receive(Alive)  # confirms that the rank has loaded the order
             work.computation.other_ranks = self._roles.LeadingRank(work.computation, self._group, self._links)
-        return super()._working()
+        return super()._work_session()
 
 
 class FollowerProcess(RankProcess):
-    """Any other rank."""
+    """A rank other than 0, which takes its commands from rank 0."""
 
     def serve(self) -> NoReturn:
-        """Load the order, then do what rank 0 says. A failure within a collective cannot be told to it, and so ends
-        the process."""
+        """Load the order, then run rank 0's commands. A failure inside a collective cannot be reported, so it exits."""
         with ExitStack() as self._contexts:
             self._do(self._next_command())
             try:
@@ -203,15 +207,15 @@ class FollowerProcess(RankProcess):
             self._send(reply)
             self._group.add_up(total)
         else:
-            self._send(ValidationDone(command.number, self._validated()))
+            self._send(ValidationDone(command.number, self._validate()))
 
-    def _validated(self) -> list[float] | None:
+    def _validate(self) -> list[float] | None:
         batches = self._role.validate()
         try:
             while self._commands.empty() and not INTERRUPTION.requested:
                 next(batches)
-        except StopIteration as ended:
-            sums: list[float] = ended.value
+        except StopIteration as stop:
+            sums: list[float] = stop.value
             return sums
         except OrderAtFault:
             return None

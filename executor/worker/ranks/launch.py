@@ -1,4 +1,4 @@
-"""The node's side: starts the worker for an order with several ranks. No torch."""
+"""Starts the worker for an order with several ranks. This runs in the node, so it must not import torch."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ MODULE = "cyxnode.executor.worker.ranks"
 
 
 class RanksPipe(WorkerPipe):
-    """A rank that dies or hangs is a failure of this machine, whichever way the node learns of it."""
+    """A `WorkerPipe` that raises DeviceFailed, since a rank that dies or hangs is a failure of this machine."""
 
     async def send(self, message: object) -> None:
         try:
@@ -37,13 +37,13 @@ class RanksPipe(WorkerPipe):
 
 
 def can_run_ranks(settings: WorkerSettings, ready: Ready) -> bool:
-    """Whether ranks get a network namespace here. Those on GPUs also need bubblewrap's private /dev/shm."""
+    """Return whether ranks can get a network namespace. GPU ranks also need bubblewrap's private /dev/shm."""
     return settings.sandbox == "bubblewrap" or ready.forks
 
 
 @asynccontextmanager
 async def rank_worker(slots: Sequence[WorkerSettings]) -> AsyncIterator[WorkerPipe]:
-    """A new worker with one rank for each of these equal slots. Raises DeviceFailed when it does not start."""
+    """Yield a new worker with one rank on each of these identical slots. Raises DeviceFailed if it cannot start."""
     try:
         pipe = await _start(slots, all_gpus=False)
     except DeviceFailed as error:
@@ -58,12 +58,12 @@ async def rank_worker(slots: Sequence[WorkerSettings]) -> AsyncIterator[WorkerPi
 
 async def _start(slots: Sequence[WorkerSettings], *, all_gpus: bool) -> WorkerPipe:
     settings = slots[0]
-    chosen = slots[0].arithmetic
-    arguments = [str(len(slots)), settings.device, str(settings.memory_bytes), chosen.instructions, str(chosen.threads)]
+    cpu = slots[0].arithmetic
+    arguments = [str(len(slots)), settings.device, str(settings.memory_bytes), cpu.instructions, str(cpu.threads)]
     arguments += settings.sandbox_options
     on_gpu = settings.device != "cpu"
-    visible = {"CUDA_VISIBLE_DEVICES": ",".join(slot.gpu for slot in slots)} if on_gpu else {}
-    environment = chosen.environment | visible
+    gpu_environment = {"CUDA_VISIBLE_DEVICES": ",".join(slot.gpu for slot in slots)} if on_gpu else {}
+    environment = cpu.environment | gpu_environment
     command = worker_command(settings.sandbox, arguments, environment, gpu=on_gpu, module=MODULE, all_gpus=all_gpus)
     pipe = RanksPipe.start(*command)
     await first_frame(pipe, within_s=WORKER_START_MAX_S)

@@ -1,6 +1,7 @@
-"""What rank 0 and another rank tell each other over their socket pair. Tensors go through `collectives.py`. No torch.
+"""The control messages between rank 0 and the other ranks.
 
-An idle rank waits on this socket and not in a collective, where it would keep its GPU busy.
+Tensors go through `collectives.py` instead, and this module does not import torch. An idle rank waits on its control
+socket, because waiting in a collective would keep its GPU busy.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ GPU_REFUSED = "NVML cannot open every GPU of this machine, as NCCL requires"
 
 @dataclass(frozen=True, slots=True)
 class RunStep:
-    """Receive the weights, compute your batches of this step, and add them to the sum."""
+    """Tells a rank to receive the weights, compute its batches of `step`, and add them to the sum."""
 
     step: int
     interruptible: bool  # see `program/interruption.py`
@@ -27,7 +28,7 @@ class RunStep:
 
 @dataclass(frozen=True, slots=True)
 class StepLaunched:
-    """The rank has launched its batches; its device may still be at work. Otherwise it adds zeros."""
+    """Reports that a rank has launched its batches. After a fault or an interruption, the rank contributes zeros."""
 
     fault: str = ""
     interrupted: bool = False
@@ -35,14 +36,14 @@ class StepLaunched:
 
 @dataclass(frozen=True, slots=True)
 class RunValidation:
-    """Receive the weights, and evaluate your share of the validation set. The next command cancels it."""
+    """Tells a rank to receive the weights and evaluate its share of the validation set, until the next command."""
 
     number: int
 
 
 @dataclass(frozen=True, slots=True)
 class ValidationDone:
-    """The rank's `validation_sums`; none if they failed or were cancelled."""
+    """A rank's `validation_sums`, or None if the evaluation failed or was cancelled."""
 
     number: int
     sums: list[float] | None
@@ -66,14 +67,14 @@ class RankLink:
         socket.send_fds(self._control, [b"f"], files)
 
     def send(self, command: object) -> None:
-        """Never waits for the rank."""
+        """Send a command without waiting for a reply."""
         try:
             self._control.sendall(encode_frame(command))
         except OSError:
             raise DeviceFailed(f"rank {self.rank} is gone") from None
 
     def receive(self, kind: type[T]) -> T:
-        """The next reply of this kind. Others belong to commands whose reply nobody waited for."""
+        """Return the next reply of type `kind`, skipping replies to abandoned commands."""
         while True:
             reply = decode_frame(self._read(frame_length(self._read(HEADER.size))), _REPLIES)
             if isinstance(reply, WorkerFailure):
@@ -91,6 +92,6 @@ class RankLink:
         return data
 
     def close(self) -> None:
-        """For a forked rank, which must not keep the links to its siblings."""
+        """Close the link. A forked rank does this for the links to its siblings, which it has inherited."""
         self._replies.close()
         self._control.close()

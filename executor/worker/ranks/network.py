@@ -1,5 +1,8 @@
-"""The ranks' private network. gloo and NCCL listen on TCP ports without authentication, so they only ever run in a
-network namespace that has nothing but its own loopback device."""
+"""Gives the ranks a private network.
+
+The gloo and NCCL backends listen on unauthenticated TCP ports, so they run only in a network namespace with nothing but
+a loopback device.
+"""
 
 from __future__ import annotations
 
@@ -17,8 +20,8 @@ ENVIRONMENT = {
     "GLOO_SOCKET_IFNAME": "lo",
     "NCCL_SOCKET_IFNAME": "lo",
     "NCCL_IB_DISABLE": "1",
-    "NCCL_RAS_ENABLE": "0",  # one more listening port
-    "TORCH_NCCL_ENABLE_MONITORING": "0",  # it would take a paused process for a hung one
+    "NCCL_RAS_ENABLE": "0",  # RAS would open another listening port
+    "TORCH_NCCL_ENABLE_MONITORING": "0",  # the monitor would mistake a paused process for a hung one
     "TORCH_NCCL_DUMP_ON_TIMEOUT": "0",
     "TORCH_CPP_LOG_LEVEL": "ERROR",  # the last line of standard error is reported as the cause of a failure
 }
@@ -27,7 +30,10 @@ _UP = 1
 
 
 def isolate_network(*, in_bubblewrap: bool) -> None:
-    """Bubblewrap has made such a namespace already. Call this before any thread starts. Raises ExecutionFailed."""
+    """Enter a private network namespace, unless bubblewrap has already made one.
+
+    Call this before starting any thread. Raises ExecutionFailed if the namespace cannot be created.
+    """
     os.environ.update(ENVIRONMENT)
     if not in_bubblewrap:
         try:

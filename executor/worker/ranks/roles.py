@@ -1,7 +1,7 @@
-"""A step and a validation run as rank 0 and as the other ranks see them.
+"""The work of rank 0 and of the other ranks in a training step and in an evaluation.
 
-Rank 0 alone has the optimizer state, hashes it and writes checkpoints. The others get the weights anew with each
-command and remember nothing, so training, the trial and replays for jurors all use them in the same way.
+Only rank 0 holds the optimizer state, hashes it and writes checkpoints. The other ranks are stateless and receive the
+weights with each command, so training, the trial and replays all use them in the same way.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from .messages import RankLink, RunStep, RunValidation, StepLaunched, Validation
 
 
 class LeadingRank:
-    """Rank 0: the `OtherRanks` of its computation."""
+    """Implements `OtherRanks` for rank 0's computation."""
 
     def __init__(self, computation: Computation, group: RankGroup, links: Sequence[RankLink]) -> None:
         self._computation = computation
@@ -31,11 +31,14 @@ class LeadingRank:
         self._in_exchange = False
 
     def step_sum(self, state: State, step: int) -> tuple[Tensor, State]:
-        """Raises OrderAtFault if any rank cannot compute a batch, and Interrupted if any has dropped the step. The
-        ranks can go on after either."""
+        """Run a step on all ranks, and return their total and rank 0's buffers.
+
+        Raises OrderAtFault if a batch fails on any rank, and Interrupted if any rank was interrupted. The ranks remain
+        usable after either.
+        """
         self._begin(RunStep(step, INTERRUPTION.is_allowed), state)
-        total, buffers, own = _rank_sum(self._computation, state, step, 0)
-        replies = [own, *(link.receive(StepLaunched) for link in self._links)]
+        total, buffers, own_reply = _rank_sum(self._computation, state, step, 0)
+        replies = [own_reply, *(link.receive(StepLaunched) for link in self._links)]
         self._group.add_up(total)
         self._in_exchange = False
         if any(reply.interrupted for reply in replies):
@@ -45,17 +48,17 @@ class LeadingRank:
         return total, buffers
 
     def validation_sums(self, state: State) -> Generator[None, None, list[float]]:
-        """The caller may drop the generator before its end."""
+        """Evaluate on all ranks and return the combined sums. The caller may abandon the generator early."""
         self._validations += 1
         self._begin(RunValidation(self._validations), state)
         self._in_exchange = False
         sums = yield from _validation_share(self._computation, state, self._group)
         for link in self._links:
-            while (done := link.receive(ValidationDone)).number != self._validations:
+            while (reply := link.receive(ValidationDone)).number != self._validations:
                 yield
-            if done.sums is None:
+            if reply.sums is None:
                 raise OrderAtFault(f"the evaluation cannot be computed on rank {link.rank}")
-            sums = [own + other for own, other in zip(sums, done.sums, strict=True)]
+            sums = [total + addend for total, addend in zip(sums, reply.sums, strict=True)]
         return sums
 
     def _begin(self, command: RunStep | RunValidation, state: State) -> None:
@@ -69,7 +72,7 @@ class LeadingRank:
 
 
 class FollowingRank:
-    """Any other rank. It holds the weights, its activations and its gradients."""
+    """A rank other than 0, which holds only the weights and its own activations and gradients."""
 
     def __init__(self, computation: Computation, group: RankGroup) -> None:
         self._computation = computation
@@ -79,23 +82,23 @@ class FollowingRank:
         self._state = model_views(computation.layout, first, *self._tensors)
 
     def receive_model(self) -> None:
-        """The first part of every command."""
+        """Receive the weights and buffers that rank 0 broadcasts with every command."""
         for tensor in self._tensors:
             self._group.broadcast(tensor)
 
     def launch_step(self, command: RunStep) -> tuple[Tensor, StepLaunched]:
-        """What it adds to the step, and its reply."""
+        """Launch this rank's batches, and return its contribution to the sum and its reply."""
         with INTERRUPTION.allowed(command.interruptible):
             total, _, reply = _rank_sum(self._computation, self._state, command.step, self._group.rank)
         return total, reply
 
     def validate(self) -> Generator[None, None, list[float]]:
-        """Its share of the validation set. Raises OrderAtFault."""
+        """Evaluate this rank's share of the validation set. Raises OrderAtFault if a batch fails."""
         return _validation_share(self._computation, self._state, self._group)
 
 
 def _rank_sum(computation: Computation, state: State, step: int, rank: int) -> tuple[Tensor, State, StepLaunched]:
-    """A rank that does not finish its batches still takes part in the sum, or the others would wait for it."""
+    """Compute a rank's contribution. A rank that fails contributes zeros, or the others would wait forever."""
     try:
         return *computation.rank_sum(state, step, rank), StepLaunched()
     except OrderAtFault as fault:

@@ -45,7 +45,7 @@ def run(name, call, device, differentiated):
     wanted = [one.requires_grad_() for one in floats[:differentiated]]
     tensors = {key: one.clone() for key, one in leaves.items()}  # so that they may be written to
     calls = GraphRunner(document, document.evaluation, device)
-    calls._confirmed = True  # the document claims no shapes
+    calls._declarations_checked = True  # the document claims no shapes
     result = calls.run(tensors, {"x": torch.ones(1, device=device)}, RandomStream("step", 1))["loss"]
     found = [one for one in tree_leaves(result) if torch.is_tensor(one)]
     assert all(one.device == device for one in found), "a result left the device"

@@ -133,7 +133,9 @@ def test_activation_masks_are_noted_once_and_taken_alike():
     step(convolutions, groups, noted[1])
     assert noted[0].encoded() == noted[1].encoded()
     flipped = Sides(noted[0].encoded())
-    flipped._noted = [(places, (2 - np.frombuffer(sides, "<u4")).tobytes()) for places, sides in flipped._noted[:-1]]
+    flipped._records = [
+        (places, (2 - np.frombuffer(sides, "<u4")).tobytes()) for places, sides in flipped._records[:-1]
+    ]
     taken = step(convolutions, (), flipped.settled())[0]
     assert step(convolutions, groups, flipped.settled())[0] == taken != step(convolutions, ())[0]
 

@@ -194,7 +194,7 @@ def delay_the_recorder(monkeypatch):
 
     monkeypatch.setattr(recorder.ThreadPoolExecutor, "submit", lambda _, *job: jobs.append(job) or Late())
     monkeypatch.setattr(recorder, "OVERLAP_FROM_BYTES", 0)
-    monkeypatch.setattr(recorder, "_cores", lambda: 2)
+    monkeypatch.setattr(recorder, "_core_count", lambda: 2)
     monkeypatch.setattr(recorder.Checkpoints, "due", lambda *_: True)
     return jobs
 

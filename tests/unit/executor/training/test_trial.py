@@ -54,7 +54,7 @@ def test_a_trial_ends_before_the_buyer_stops_waiting(monkeypatch, step_s):
     """`ranking.attempt_ms` gives a worker that is as fast as it bid 10 s and 20 steps, but at most 310 s."""
     deadline, unit = 10 + min(20 * step_s, 300), Unit(monkeypatch, [step_s] * 3)
     perturbed = result_of(trial.time_unit(unit, CPU, deadline)).perturbed_runs(deadline)
-    assert unit.now_s + (2 + trial.PERTURBED_COST * perturbed) * step_s <= deadline - trial.BINDING_S
+    assert unit.now_s + (2 + trial.PERTURBED_COST * perturbed) * step_s <= deadline - trial.CONTRACT_START_S
     assert 2 <= perturbed <= shaking.REPETITIONS and (step_s > 0.1 or perturbed == shaking.REPETITIONS)
 
 
