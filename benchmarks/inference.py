@@ -35,7 +35,7 @@ import torch
 import trio
 
 from cyxnode.executor.data.tensors import read_tensors, write_tensors
-from cyxnode.executor.data.tokens import END, decode_tokens
+from cyxnode.executor.data.tokens import END
 from cyxnode.executor.device.determinism import ENVIRONMENT, pin_torch
 from cyxnode.executor.steps.layout import array_of
 from cyxnode.executor.text import generation
@@ -44,7 +44,7 @@ from cyxnode.executor.text.model import ModelFiles
 from cyxnode.executor.worker.runner import open_runner
 from cyxnode.frontend.capture.use import capture_model
 from cyxnode.protocol.inference import Generated, InferTask, TokensGenerated
-from inference_models import TEXT, Talker, files, random_model, trained_model
+from inference_models import TEXT, Talker, decode_tokens, files, random_model, trained_model
 
 T = TypeVar("T")
 CPU = torch.device("cpu")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import cache
 from hashlib import sha256
 from pathlib import Path
@@ -12,7 +13,7 @@ import torch
 from torch import Tensor, nn
 
 from cyxnode.executor.data.tensors import write_tensors
-from cyxnode.executor.data.tokens import VOCABULARY
+from cyxnode.executor.data.tokens import END, VOCABULARY
 from cyxnode.executor.steps.layout import array_of
 from cyxnode.executor.text.decoder import LOGITS, check_text_program
 from cyxnode.executor.text.model import Inference, ModelFiles, ModelManifest
@@ -118,3 +119,8 @@ async def answers(backend: Inference, model: ModelFiles, task: InferTask) -> tup
 async def judged(backend: Inference, model: ModelFiles, task: InferTask, claim: Generated) -> InferenceCheck:
     async with backend.inference_session(model, task) as session:
         return await session.check(claim)
+
+
+def decode_tokens(tokens: Iterable[int]) -> str:
+    """Decode byte tokens to text, skipping end tokens."""
+    return bytes(token for token in tokens if token != END).decode(errors="replace")

@@ -7,7 +7,6 @@ a text.
 from __future__ import annotations
 
 import codecs
-from collections.abc import Iterable
 
 from ...protocol.inference import InferTask
 
@@ -19,11 +18,6 @@ _MESSAGE_SEPARATOR = "\n\n"
 def encode_prompt(task: InferTask, index: int) -> tuple[int, ...]:
     """Tokenize prompt `index`: its messages separated by blank lines, followed by any response prefix."""
     return tuple((_MESSAGE_SEPARATOR.join(turn.text for turn in task.dialogue(index)) + task.begun).encode())
-
-
-def decode_tokens(tokens: Iterable[int]) -> str:
-    """Decode tokens to text, skipping end tokens."""
-    return bytes(token for token in tokens if token != END).decode(errors="replace")
 
 
 def spell(token: int) -> bytes:

@@ -15,7 +15,7 @@ from torch import Tensor
 from trio.testing import MockClock
 
 from cyxnode.executor.data.tensors import read_tensors, write_tensors
-from cyxnode.executor.data.tokens import END, decode_tokens, spell
+from cyxnode.executor.data.tokens import END, spell
 from cyxnode.executor.limits import TOKENS_DELAY_MAX_MS
 from cyxnode.executor.steps.layout import array_of
 from cyxnode.executor.text.decoder import LOGITS, Decoder, check_model
@@ -25,7 +25,7 @@ from cyxnode.frontend.capture.use import capture_model
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.inference import Generated, TokensGenerated
 from cyxnode.protocol.limits.compute import MODELS_OFFERED_MAX
-from inference_models import Heard, Talker, answers, ask, files, judged, random_model
+from inference_models import Heard, Talker, answers, ask, decode_tokens, files, judged, random_model
 from inprocess_inference import InProcessInference
 from simulated_models import SimulatedInference, SimulatedModels
 
