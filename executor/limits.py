@@ -56,11 +56,11 @@ WORKER_NICENESS = 5
 WORKER_PACKAGE_PARTS = ("executor", "protocol", "common", "install.py", "constraints.txt")  # visible in the sandbox
 WORKER_START_MAX_S = 120.0
 WORKER_FORK_MAX_S = 30.0  # a fork server that takes longer to fork a worker is considered hung
-WORKER_SILENCE_MAX_S = 300.0
+WORKER_HEARTBEAT_TIMEOUT_S = 300.0
 """The heartbeat timeout. A worker sends a heartbeat every second, unless one step or batch takes longer."""
 WORKER_TIME_MAX_S = 24 * 3600.0
 WORKER_EXIT_MAX_S = 5.0
-WORKER_ALIVE_INTERVAL_MS = 1_000
+WORKER_HEARTBEAT_INTERVAL_MS = 1_000
 WORKERS_MAX = 4
 SESSION_IDLE_S = 60.0  # a session that has been idle this long may be evicted for another
 WARM_IDLE_MAX_S = 120.0
@@ -104,7 +104,7 @@ FORM_BLANKS_MAX = 24  # consecutive whitespace characters, which a model could o
 FORM_DIGITS_MAX = 16
 # Captured graphs, which are untrusted input
 PROGRAM_MAX_BYTES = 64 * 1024**2
-HELD_MAX = TENSORS_MAX  # tensors of a model
+MODEL_TENSORS_MAX = TENSORS_MAX  # tensors of a model
 NODES_MAX = 50_000  # operations of one graph
 SHAPES_MAX = 256  # batch shapes in one job, each with its own graph
 SHAPES_NODES_MAX = 4 * NODES_MAX  # operations of all those graphs together
@@ -114,7 +114,7 @@ OUTPUTS_MAX = 64
 NAME_MAX_CHARS = TENSOR_NAME_MAX_CHARS
 LIST_MAX = 4_096  # items of an argument, and results of an operation
 RANK_MAX = 8
-SIDE_MAX = 1 << 31
+DIMENSION_MAX = 1 << 31
 NF4_BLOCK = 64  # elements that share a scale
 NF4_PIECE = 1 << 24  # elements that are dequantized at a time
 # Sanity bounds against hostile numbers. What a job may really need is limited by the device slot that bids for it.

@@ -14,7 +14,7 @@ import numpy as np
 
 from ...protocol.errors import LocalError
 from ..limits import COLUMNS_MAX, DATASET_MAX_BYTES, EXAMPLES_MAX, LOADED_MAX_BYTES, TENSOR_NAME_MAX_CHARS
-from .scratch import in_pieces, spooled_tensors, taken
+from .scratch import in_pieces, spooled_tensors, take_rows
 from .shuffle import permutation
 from .tensors import TYPES, Array, BadTensors, as_numeric, read_tensors, type_name, write_tensors
 
@@ -97,7 +97,9 @@ class Columns(Mapping[str, Array]):
 
     def take(self, rows: Array | slice) -> Columns:
         """Select examples in the given order, keeping their positions in the source."""
-        arrays = {name: array[rows] for name, array in self.items()} if isinstance(rows, slice) else taken(self, rows)
+        arrays = (
+            {name: array[rows] for name, array in self.items()} if isinstance(rows, slice) else take_rows(self, rows)
+        )
         numbers = np.arange(*rows.indices(self.rows)) if isinstance(rows, slice) else np.asarray(rows)
         places = numbers + 1 if self.places is None else self.places[rows]
         return replace(self, arrays=arrays, places=places, held_out=0)

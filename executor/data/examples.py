@@ -27,19 +27,19 @@ from .columns import PLAN
 from .scratch import in_pieces
 from .tensors import Array, BadTensors, read_tensors, type_name
 
-Bring = Callable[[Collection[int]], None]
+FetchChunks = Callable[[Collection[int]], None]
 """A callback that fetches the given chunks of a partly downloaded blob, and blocks until they are readable."""
 
 
 @dataclass(frozen=True, slots=True)
 class Examples:
-    """Read-only views of a dataset's columns. With a `Bring` callback, rows are fetched and validated on demand."""
+    """Read-only views of a dataset's columns. Rows of a partly downloaded blob are fetched and checked on demand."""
 
     columns: Mapping[str, Array]
     error_field: str  # the field name for errors
     _ranges: Mapping[str, tuple[Range, ...]]
     _starts: Mapping[str, int]  # where each column begins in its blob
-    _bring: Bring | None
+    _fetch_chunks: FetchChunks | None
     _fetched_chunks: set[int] = field(default_factory=set)
     plan: Examples | None = None
     """The batch plan as one column, with a row for each batch of all its epochs."""
@@ -50,10 +50,10 @@ class Examples:
 
     def need(self, rows: NDArray[np.int64]) -> None:
         """Fetch and validate `rows` if the blob is incomplete. Raises LocalError for invalid values."""
-        if self._bring is None:
+        if self._fetch_chunks is None:
             return
         if missing := sorted(set(self._chunks(rows)) - self._fetched_chunks):
-            self._bring(missing)
+            self._fetch_chunks(missing)
             self._fetched_chunks.update(missing)
         for name, column in self.columns.items():
             self._check(name, column[rows], rows)
@@ -113,12 +113,12 @@ def read_examples(
     graph: Graph,
     *,
     part: Literal["train", "validation", ""],
-    bring: Bring | None = None,
+    fetch_chunks: FetchChunks | None = None,
 ) -> Examples:
     """Parse a dataset blob and check it against `graph`.
 
-    With `bring`, values are checked when they are fetched. `part` names the split, and is empty for prediction data.
-    Raises LocalError with a field that starts with 'data.<part>'.
+    With `fetch_chunks`, values are checked when they are fetched. `part` names the split, and is empty for prediction
+    data. Raises LocalError with a field that starts with 'data.<part>'.
     """
     field = f"data.{part}".rstrip(".")
     if len(blob) > DATASET_MAX_BYTES:
@@ -141,9 +141,9 @@ def read_examples(
         field,
         input_ranges(document, graph),
         starts,
-        bring,
+        fetch_chunks,
     )
-    if bring is None:
+    if fetch_chunks is None:
         examples.check()
     return examples if plan is None else _with_plan(examples, plan, graphs)
 
@@ -158,7 +158,7 @@ def _with_plan(examples: Examples, plan: Array, graphs: tuple[Graph, ...]) -> Ex
         Range(len(examples), None, "examples", (slice(1, None),)),
     )
     batches = replace(examples, columns={PLAN: plan.reshape(-1, width)}, _ranges={PLAN: ranges})
-    if examples._bring is None:
+    if examples._fetch_chunks is None:
         batches.check()
     return replace(examples, plan=batches, plan_epochs=len(plan))
 
@@ -171,7 +171,11 @@ def _check_columns(columns: Mapping[str, Array], graph: Graph, field: str, *, pa
         _refuse(field, f"holds {column_names or 'nothing'}, not {', '.join(input_names)}", "import the dataset again")
     lengths = {len(column) if column.ndim else 0 for column in columns.values()}
     if len(lengths) > 1 or not 1 <= min(lengths) <= EXAMPLES_MAX:
-        _refuse(field, f"has columns of {sorted(lengths)} rows", f"as many in each, from 1 to {EXAMPLES_MAX}")
+        _refuse(
+            field,
+            f"has columns of {sorted(lengths)} rows",
+            f"give all columns the same number of rows, from 1 to {EXAMPLES_MAX}",
+        )
     for spec in graph.inputs:
         _check_column(columns[spec.name], spec, f"{field}.{spec.name}", padded=padded)
 

@@ -80,7 +80,7 @@ def allocated(rows: int, examples: Sequence[tuple[np.dtype[Any], tuple[int, ...]
     ]
 
 
-def taken(arrays: Mapping[str, Array], rows: Array) -> dict[str, Array]:
+def take_rows(arrays: Mapping[str, Array], rows: Array) -> dict[str, Array]:
     """Copy the given rows of each array, in that order."""
     targets = allocated(len(rows), [(array.dtype, array.shape[1:]) for array in arrays.values()])
     for array, target in zip(arrays.values(), targets, strict=True):

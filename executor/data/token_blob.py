@@ -19,7 +19,7 @@ from ..limits import BATCH_SEQUENCES_MAX, BATCH_TOKENS_MAX, DATASET_MAX_BYTES, S
 from ..program.document import Graph, ProgramDocument
 from ..program.ranges import input_ranges
 from .columns import IGNORED
-from .examples import Bring
+from .examples import FetchChunks
 from .scratch import in_pieces, scratch
 from .tensors import TYPES, Array, BadTensors, Layout, head_of, read_tensors, type_name
 from .token_stream import INPUT_NAMES, TokenBatches, TokenShape, build_batch, concatenated_ranges, ids_and_labels
@@ -55,10 +55,10 @@ class TokenBlob:
         document: ProgramDocument,
         graphs: Sequence[Graph],
         field: str,
-        bring: Bring | None = None,
+        fetch_chunks: FetchChunks | None = None,
     ) -> None:
         self._field = field
-        self._bring = bring
+        self._fetch_chunks = fetch_chunks
         self._fetched_chunks: set[int] = set()
         self._address = np.frombuffer(blob, np.uint8).ctypes.data
         tensors = self._read_tensors(blob)
@@ -71,7 +71,7 @@ class TokenBlob:
         self._names = [graph_input.name for graph_input in graphs[0].inputs]
         self._shapes = np.array([self._shape_of(graph) for graph in graphs], np.int64)
         self._ranges = input_ranges(document, graphs[0])
-        if bring is None:
+        if fetch_chunks is None:
             self._check_all()
 
     def __len__(self) -> int:
@@ -139,14 +139,14 @@ class TokenBlob:
         return shape[0], shape[1]
 
     def _fetch(self, views: Sequence[Array]) -> None:
-        if self._bring is None:
+        if self._fetch_chunks is None:
             return
         chunks: set[int] = set()
         for view in views:
             start = view.ctypes.data - self._address
             chunks.update(range(start // CHUNK_BYTES, (start + view.nbytes - 1) // CHUNK_BYTES + 1))
         if missing := sorted(chunks - self._fetched_chunks):
-            self._bring(missing)
+            self._fetch_chunks(missing)
             self._fetched_chunks.update(missing)
 
     def _check_all(self) -> None:

@@ -49,7 +49,7 @@ def device_failure(error: BaseException) -> DeviceFailed | None:
     return None
 
 
-def at_fault(error: Exception, subject: str, device: torch.device) -> OrderAtFault | DeviceFailed:
+def classify_error(error: Exception, subject: str, device: torch.device) -> OrderAtFault | DeviceFailed:
     """Classify an error that torch raised on `device`. `subject` describes the computation, such as "step 3"."""
     if (failure := device_failure(error)) is not None:
         return failure

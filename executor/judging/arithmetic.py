@@ -22,13 +22,13 @@ ROUNDING_ALLOWED = 2
 _CHUNK = 1 << 15  # elements compared at a time, so that they fit into the CPU cache
 
 
-def length(tensors: State) -> float:
+def l2_norm(tensors: State) -> float:
     """Return the L2 norm of all floating-point tensors together."""
     floats = (value for value in tensors.values() if value.is_floating_point())
     return math.hypot(*(float(torch.linalg.vector_norm(value, dtype=torch.float64)) for value in floats))
 
 
-def of_kinds(tensors: State, kinds: str) -> dict[str, Tensor]:
+def select_parts(tensors: State, kinds: str) -> dict[str, Tensor]:
     """Select the tensors whose one-letter prefix is in `kinds`."""
     return {name: value for name, value in tensors.items() if name[0] in kinds}
 
@@ -55,7 +55,7 @@ def chunks(rows: Sequence[list[Tensor]]) -> Iterator[Tensor]:
         yield torch.stack([values[first : first + _CHUNK] for values in flat]).double()
 
 
-def means_rounding(gradient: State, names: list[str]) -> Tensor:
+def running_mean_allowance(gradient: State, names: list[str]) -> Tensor:
     """Return the rounding allowance for each element of the named buffers. It is zero except for running means."""
     allowances = []
     for name in names:
@@ -66,7 +66,7 @@ def means_rounding(gradient: State, names: list[str]) -> Tensor:
     return torch.cat(allowances)
 
 
-def piece_lengths(rows: list[Tensor], sizes: list[int]) -> list[tuple[float, ...]]:
+def piece_norms(rows: list[Tensor], sizes: list[int]) -> list[tuple[float, ...]]:
     """Split each row into pieces of `sizes`, and return each piece's L2 norm in every row."""
     pieces = [piece for row in rows for piece in torch.split_with_sizes(row, sizes)]
     norms: list[float] = torch.stack(torch._foreach_norm(pieces)).tolist()

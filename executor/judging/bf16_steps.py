@@ -14,7 +14,7 @@ from torch import Tensor
 from torch.utils._python_dispatch import _disable_current_modes
 
 from ...protocol.errors import OrderAtFault
-from .arithmetic import length, means_rounding, ulp
+from .arithmetic import l2_norm, running_mean_allowance, ulp
 from .bf16_tolerance import Distances, Measurement, is_verifiable, judge_distances
 from .finding import StepFinding
 from .port import State, TrainingPort
@@ -49,7 +49,7 @@ def _float32_gradient(compute: TrainingPort, state: State, step: int) -> State |
         exact = compute.variant("float32").gradient(state, step)
     except OrderAtFault:
         return None
-    return exact if math.isfinite(length(exact)) else None
+    return exact if math.isfinite(l2_norm(exact)) else None
 
 
 def _measure(compute: TrainingPort, step: int, state: State, gradient: State, exact: State) -> Measurement:
@@ -99,6 +99,6 @@ def _buffer_distances(before: State, after: State, exact: State) -> list[float]:
         if not exact[name].is_floating_point():
             return errors
         largest = torch.maximum(before[name].abs(), exact[name].abs()).float().reshape(-1)
-        return (errors - 2 * ulp(largest) - means_rounding(exact, [name])).clamp_(min=0)
+        return (errors - 2 * ulp(largest) - running_mean_allowance(exact, [name])).clamp_(min=0)
 
     return _norms(map(unexplained_error, _names(exact, "b.")))

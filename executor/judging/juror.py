@@ -29,8 +29,8 @@ from ...protocol.evidence.slices import check_slices
 from ...protocol.limits.verification import SLICED_FROM_BYTES
 from ...protocol.tree import HASHED, STATE, Part, PartHashes, ShownState
 from ..device.gradients import count_active, gradients_of
-from .arithmetic import of_kinds
-from .perturbation import failures
+from .arithmetic import select_parts
+from .perturbation import count_failures
 from .port import OrderPort, State, TrainingPort
 from .rule import StepFinding, attempt_gradient, judge_gradient
 from .sampling import Sample, SampledTraining, draw_slices, spans_of
@@ -149,7 +149,7 @@ class _Juror:
         self._spans = spans_of(first)
         self._device = next(iter(first.values())).device
         self._sliced = sum(value.nbytes for value in first.values()) > SLICED_FROM_BYTES
-        self._moments = tuple(part for part in STATE[1:3] if of_kinds(first, part.value))
+        self._moments = tuple(part for part in STATE[1:3] if select_parts(first, part.value))
         self._first_gradient: State | None = None
         """Cached by `_check_reference` if it is small, in case the first step is also selected."""
         self._findings: dict[int, StepFinding] = {}
@@ -189,7 +189,7 @@ class _Juror:
         """Return parts of the state at `leaf`, whole or sampled. The initial state comes from the order."""
         if leaf:
             return (yield from self._fetch(leaf, parts, sample))[1]
-        first = of_kinds(self._compute.new_first(), "".join(part.value for part in parts))
+        first = select_parts(self._compute.new_first(), "".join(part.value for part in parts))
         return first if sample is None else sample.of(first)
 
     def _record_doubt(self, verdict: Verdict, reason: str, unit: int) -> None:
@@ -220,7 +220,7 @@ class _Juror:
         if not self._min_active_entries or claim.units in selection:
             return
         # The delivered weights are here already, so they tell without a download whether the last step may be dead.
-        final_state = of_kinds(final_state, "wb")
+        final_state = select_parts(final_state, "wb")
         gradient = attempt_gradient(compute, final_state, claim.step_of_leaf(claim.units - 1))
         is_suspect = gradient is None or self._is_dead(gradient, self._min_active_entries)
         del final_state, gradient
@@ -293,8 +293,8 @@ class _Juror:
         if update.false:
             return update
         # Drop the tensors that are no longer needed, to free memory for activations.
-        before = of_kinds(before, "wb")
-        after = of_kinds(after, "gb")
+        before = select_parts(before, "wb")
+        after = select_parts(after, "gb")
         self._take_probe(unit, before)
         cached_gradient = self._first_gradient if unit == 1 else None
         juror_gradient = cached_gradient or attempt_gradient(self._compute, before, step)
@@ -348,6 +348,6 @@ class _Juror:
             attempt()
         except OrderAtFault:
             return
-        if not (yield from failures(attempt, self._next_seed())):
+        if not (yield from count_failures(attempt, self._next_seed())):
             reason = f"step {failed_step} does not fail, and the order is not at fault"
             raise _VerdictReached(Judgement(Verdict.FALSE, reason, self._claim.units))

@@ -254,7 +254,7 @@ def rounding(
     return noise
 
 
-def failures(attempt: Callable[[], object], seed: int) -> Generator[None, None, int]:
+def count_failures(attempt: Callable[[], object], seed: int) -> Generator[None, None, int]:
     """Return how many of `REPETITIONS` coarsely perturbed runs raise OrderAtFault."""
     failure_count = 0
     perturbation = Dithered(seed, coarse=True)
@@ -269,7 +269,10 @@ def failures(attempt: Callable[[], object], seed: int) -> Generator[None, None, 
 
 
 def run_perturbed(attempt: Callable[[], object], seed: int) -> Generator[None, None, bool]:
-    """Call `attempt` a few times with perturbed operands, for `TrainingPort.sway`. Return whether all calls succeed."""
+    """Call `attempt` a few times with perturbed operands, and return whether all calls succeed.
+
+    Jurors use this with `TrainingPort.measure_sensitivity`.
+    """
     perturbation = PerturbedOperands(Noise(seed))
     for _ in range(SENSITIVITY_RUNS):
         yield

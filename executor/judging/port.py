@@ -74,7 +74,7 @@ class TrainingPort(Protocol):
         """Return a copy that runs the named variant of a bf16 graph. See `program.variants`."""
 
     @property
-    def edged(self) -> bool:
+    def has_edges(self) -> bool:
         """Whether the graph has non-differentiable points where rounding can flip a branch. See `program.edges`."""
 
     def sides(self, state: State, step: int, *, cautious: bool = False) -> bytes:
@@ -83,7 +83,7 @@ class TrainingPort(Protocol):
     def taking(self, sides: bytes) -> TrainingPort:
         """Return a copy that follows another machine's masks for one step. Raises RemoteError if they are malformed."""
 
-    def sway(self, state: State, step: int) -> None:
+    def measure_sensitivity(self, state: State, step: int) -> None:
         """Measure, while the caller perturbs operands, which values the masks from `taking` may override."""
 
     def gradient(self, state: State, step: int) -> State:

@@ -24,15 +24,15 @@ from .arithmetic import (
     ROUNDING_ALLOWED,
     batches,
     chunks,
-    length,
-    means_rounding,
-    of_kinds,
-    piece_lengths,
+    l2_norm,
+    piece_norms,
+    running_mean_allowance,
+    select_parts,
     ulp,
 )
 from .bf16_steps import can_be_judged_in_bf16, judge_bf16_gradient
 from .finding import StepFinding as StepFinding
-from .perturbation import REPETITIONS, failures, rounding, run_perturbed
+from .perturbation import REPETITIONS, count_failures, rounding, run_perturbed
 from .port import State, TrainingPort
 from .update import check_update
 
@@ -81,7 +81,7 @@ def judge_gradient(
     it. `fetch_masks` returns `compute` with the worker's activation masks; see `TrainingPort.taking`.
     """
     if gradient is None:
-        failure_count = yield from failures(lambda: compute.gradient(before, step), seed)
+        failure_count = yield from count_failures(lambda: compute.gradient(before, step), seed)
         return StepFinding(math.inf, "this step fails when it is recomputed", unclear=failure_count < REPETITIONS)
     if compute.precision == "bf16":
         return (yield from judge_bf16_gradient(compute, step, before, after, gradient, seed))
@@ -89,11 +89,11 @@ def judge_gradient(
     if plain_finding.excess <= 1:
         return plain_finding
     masked_gradient = gradient
-    if compute.edged:
+    if compute.has_edges:
         masked_compute = yield from fetch_masks()
         # A crafted state can make every activation look close to a kink, and a worker that could then choose all masks
         # could skip the work. So masks apply only where perturbation really moves a value that far.
-        if (yield from run_perturbed(lambda: masked_compute.sway(before, step), seed)):
+        if (yield from run_perturbed(lambda: masked_compute.measure_sensitivity(before, step), seed)):
             masked_gradient = attempt_gradient(masked_compute, before, step) or gradient
         masked_finding = _compare(before, after, masked_gradient, None)
         if masked_finding.excess <= 1:
@@ -139,7 +139,7 @@ def _bounded_rounding(
 ) -> Generator[None, None, State | None]:
     """Apply `bounded_rounding` to a step's gradient and buffers, with the activation masks held fixed."""
     try:
-        masked_compute = compute.taking(compute.sides(state, step, cautious=True)) if compute.edged else compute
+        masked_compute = compute.taking(compute.sides(state, step, cautious=True)) if compute.has_edges else compute
     except OrderAtFault:
         return None
     baseline = {name: value for name, value in gradient.items() if value.is_floating_point()}
@@ -157,7 +157,7 @@ def bounded_rounding(
     names = [name for name in baseline if not name.startswith("b.")]  # a forged buffer saves no work
     if noise is None:
         return None
-    noise_norm, norm = (length({name: table[name] for name in names}) for table in (noise, baseline))
+    noise_norm, norm = (l2_norm({name: table[name] for name in names}) for table in (noise, baseline))
     return noise if noise_norm <= NOISE_MAX * norm else None
 
 
@@ -167,7 +167,7 @@ def attempt_gradient(compute: TrainingPort, state: State, step: int) -> State | 
         gradient = compute.gradient(state, step)
     except OrderAtFault:
         return None
-    return gradient if math.isfinite(length(gradient)) else None
+    return gradient if math.isfinite(l2_norm(gradient)) else None
 
 
 def _compare(before: State, after: State, gradient: State, noise: State | None) -> StepFinding:
@@ -183,7 +183,7 @@ def _distances(
     worker_values: State, juror_values: State, noise: State | None
 ) -> Iterator[tuple[str, tuple[float, ...]]]:
     """Yield each tensor's name, with the gradient distance that rounding does not explain and the juror's norm."""
-    sizes = {name: value.numel() for name, value in of_kinds(juror_values, "g").items()}
+    sizes = {name: value.numel() for name, value in select_parts(juror_values, "g").items()}
     for names in batches(sizes):
         sums: list[tuple[float, ...]] = [(0.0, 0.0)] * len(names)
         for rows in chunks(
@@ -191,7 +191,7 @@ def _distances(
         ):
             allowance = UNDERFLOW if noise is None else UNDERFLOW + ROUNDING_ALLOWED * rows[2]
             unexplained_error = ((rows[0] - rows[1]).abs_() - allowance).clamp_(min=0)
-            norms = piece_lengths(
+            norms = piece_norms(
                 [unexplained_error, rows[1]], [min(sizes[name], len(unexplained_error)) for name in names]
             )
             sums = [tuple(map(math.hypot, *pair)) for pair in zip(sums, norms, strict=True)]
@@ -208,13 +208,13 @@ def _compare_buffers(before: State, after: State, gradient: State, noise: State 
         return
     rows = torch.stack([torch.cat([table[name].reshape(-1) for name in names]) for table in (before, after, gradient)])
     old, worker_values, juror_values = rows.double().unbind()
-    allowance = 2 * ulp(rows[:2].abs().amax(0)) + means_rounding(gradient, names)
+    allowance = 2 * ulp(rows[:2].abs().amax(0)) + running_mean_allowance(gradient, names)
     if noise is not None:
         allowance += ROUNDING_ALLOWED * torch.cat([noise[name].reshape(-1) for name in names]).nan_to_num(0, 0, 0)
     unexplained_error = ((worker_values - juror_values).abs_() - allowance).clamp_(min=0)
     sizes = [gradient[name].numel() for name in names]
     for name, (distance, change) in zip(
-        names, piece_lengths([unexplained_error, juror_values - old], sizes), strict=True
+        names, piece_norms([unexplained_error, juror_values - old], sizes), strict=True
     ):
         yield _ratio(distance, change) / BUFFERS_MAX, f"the buffer {name[2:]} differs"
 

@@ -105,8 +105,8 @@ class SampledTraining:
     def sides(self, state: State, step: int, *, cautious: bool = False) -> bytes:
         return self._compute.sides(self._full_state, step, cautious=cautious)
 
-    def sway(self, state: State, step: int) -> None:
-        self._compute.sway(self._full_state, step)
+    def measure_sensitivity(self, state: State, step: int) -> None:
+        self._compute.measure_sensitivity(self._full_state, step)
 
     def taking(self, sides: bytes) -> SampledTraining:
         return SampledTraining(self._compute.taking(sides), self._full_state, self._sample)
@@ -115,6 +115,6 @@ class SampledTraining:
         return SampledTraining(self._compute.variant(name), self._full_state, self._sample)
 
     def __getattr__(self, name: str) -> Any:
-        if name not in ("edged", "optimizer", "precision"):  # other methods take or return a full state
+        if name not in ("has_edges", "optimizer", "precision"):  # other methods take or return a full state
             raise AttributeError(f"{name} cannot be computed on a sample")
         return getattr(self._compute, name)

@@ -61,7 +61,7 @@ class PhiloxStream:
     def integers(self, low: int, high: int, shape: Sequence[int], kernels: DeviceKernels | None) -> Tensor:
         """Return uniform int64 values in [low, high). The modulo bias is at most 2^-32 of the span."""
         if not -(2**63) <= low < high <= 2**63 or high - low == 2**64:
-            raise ValueError(f"no random integers from {low} to {high}")
+            raise ValueError(f"cannot draw random integers from {low} to {high}")
         if kernels is not None:
             return self._generate(kernels, Distribution.INTEGERS, shape, low=low, span=high - low)
         words = self._draw_unsigned(math.prod(shape), "<u8") % np.uint64(high - low)

@@ -14,7 +14,7 @@ from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import RemoteError
 from ...protocol.order import PredictOrder, decode_order
 from ...protocol.ports.compute import ClaimStatus, Finding, Order
-from ..data.examples import Bring
+from ..data.examples import FetchChunks
 from ..data.tensors import Array, write_tensors
 from ..device.description import CPU
 from ..steps.predictions import OUTPUTS, BatchPredictor
@@ -24,9 +24,11 @@ from .juror import BatchJuror
 from .work import load
 
 
-def judge(order: Order, claim: ClaimUnderReview, bring: Bring | None = None, device: torch.device = CPU) -> Judging:
-    """Verify a claim and return the finding. `bring` fetches data on demand; see `Examples`."""
-    predictor = load(order, device, judging=True, bring=bring)
+def judge(
+    order: Order, claim: ClaimUnderReview, fetch_chunks: FetchChunks | None = None, device: torch.device = CPU
+) -> Judging:
+    """Verify a claim and return the finding. `fetch_chunks` fetches data on demand; see `Examples`."""
+    predictor = load(order, device, judging=True, fetch_chunks=fetch_chunks)
     predict_order = decode_order(order.encoded)
     assert isinstance(predict_order, PredictOrder)
     try:

@@ -13,7 +13,7 @@ from ...protocol.ports.compute import ClaimStatus, Finding
 from ..data.tensors import Array
 from ..judging.finding import StepFinding
 from ..judging.outputs import judge_batch
-from ..judging.perturbation import REPETITIONS, failures
+from ..judging.perturbation import REPETITIONS, count_failures
 from ..steps.layout import aligned_copy
 from ..steps.predictions import BatchPredictor
 
@@ -53,7 +53,7 @@ class BatchJuror:
         try:
             juror_outputs = attempt()
         except OrderAtFault:
-            failure_count = yield from failures(attempt, self._seed)
+            failure_count = yield from count_failures(attempt, self._seed)
             return StepFinding(math.inf, "this batch fails when it is recomputed", unclear=failure_count < REPETITIONS)
         worker_outputs = aligned_copy(self._outputs[rows], juror_outputs.device)
         return (
@@ -68,4 +68,4 @@ class BatchJuror:
             self._attempt(unit)()
         except OrderAtFault:
             return True
-        return bool((yield from failures(self._attempt(unit), self._seed)))
+        return bool((yield from count_failures(self._attempt(unit), self._seed)))

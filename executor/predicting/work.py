@@ -17,7 +17,7 @@ from ...protocol.limits.verification import PERTURBED_RUNS_MAX
 from ...protocol.order import PredictOrder, as_judged, decode_order
 from ...protocol.ports.compute import BatchDone, Order, TrialResult, WorkDone
 from ...protocol.tree import Part, ShownState, Tree, part_hash, single
-from ..data.examples import Bring
+from ..data.examples import FetchChunks
 from ..data.mapped import bytes_of
 from ..data.tensors import Array, bytes_of_array, write_tensors
 from ..device.description import CPU
@@ -35,17 +35,19 @@ from .juror import BatchJuror
 from .saved_outputs import SavedOutputs
 
 
-def load(order: Order, device: torch.device, *, judging: bool = False, bring: Bring | None = None) -> BatchPredictor:
+def load(
+    order: Order, device: torch.device, *, judging: bool = False, fetch_chunks: FetchChunks | None = None
+) -> BatchPredictor:
     """Validate a prediction order and build its predictor.
 
-    See `Examples` for `bring`. Raises LocalError if the order is of another kind or does not match its data.
+    See `Examples` for `fetch_chunks`. Raises LocalError if the order is of another kind or does not match its data.
     """
     predict_order = decode_order(order.encoded)
     predict_order = as_judged(predict_order) if judging else predict_order
     if not isinstance(predict_order, PredictOrder):
         raise LocalError("is not a prediction order", field="order", fix="use the executor for this kind of order")
     blobs = {cid: bytes_of(blob) for cid, blob in order.blobs.items()}
-    return BatchPredictor(check_predictions(predict_order, blobs, bring), device)
+    return BatchPredictor(check_predictions(predict_order, blobs, fetch_chunks), device)
 
 
 class PredictionWork:

@@ -13,8 +13,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from ..limits import NF4_PIECE
-from .check import form_bytes
-from .dataflow import CASTS, Dataflow, deferred_casts, family_of, is_product, mutable_values, operands, result_forms
+from .check import tensor_bytes
+from .dataflow import CASTS, Dataflow, deferred_casts, family_of, is_product, mutable_values, operands, result_specs
 from .document import Graph, GraphNode, ProgramDocument, TensorSpec
 from .edges import EDGES, POOL, TOP_K
 from .fused import (
@@ -121,7 +121,7 @@ class _ActivationWalk:
         for slot, tensor in enumerate(document.tensors):
             if tensor.name in stored:
                 piece = min(NF4_PIECE, math.prod(tensor.shape)) if tensor.name in quantized else 0
-                self._conversion_bytes[slot] = form_bytes(tensor) + _DEQUANTIZING_BYTES * piece
+                self._conversion_bytes[slot] = tensor_bytes(tensor) + _DEQUANTIZING_BYTES * piece
         trained = {slot for slot, tensor in enumerate(document.tensors) if tensor.kind == "trained"}
         self._differentiable = trained if training else set()
         self._owners = list(range(flow.first))
@@ -154,7 +154,7 @@ class _ActivationWalk:
         slot = self._flow.first + index
         input_slots = operands(node)
         name = _name(node)
-        output_bytes = sum(map(form_bytes, result_forms(node)))
+        output_bytes = sum(map(tensor_bytes, result_specs(node)))
         if slot in self._casts:
             self._conversion_bytes[slot] = output_bytes + self._conversion_bytes.get(input_slots[0], 0)
             output_bytes = 0
@@ -172,7 +172,7 @@ class _ActivationWalk:
         self._last_use |= dict.fromkeys((self._owners[operand] for operand in (slot, *input_slots)), index)
         self.scratch.append(0 if slot in self._casts else self._scratch(node, input_slots, output_bytes))
         self.temporaries.append(0)
-        floats = any(map(_is_float, result_forms(node)))
+        floats = any(map(_is_float, result_specs(node)))
         if node.grad is not False and name != "detach" and floats and not self._differentiable.isdisjoint(input_slots):
             self._add_backward(index, node, input_slots, output_bytes)
 
@@ -198,7 +198,7 @@ class _ActivationWalk:
         as_stored = set(converted_by_operator(node)) - self._dequantized
         scratch = sum(self._conversion_bytes.get(operand, 0) for operand in input_slots if operand not in as_stored)
         operand_specs = [self._spec(operand) for operand in input_slots if operand not in as_stored]
-        input_bytes = sum(form_bytes(spec) for spec in operand_specs if _is_float(spec))
+        input_bytes = sum(tensor_bytes(spec) for spec in operand_specs if _is_float(spec))
         if self._perturbed and family != "write":
             scratch += (input_bytes + output_bytes) * (2 if family == "convolution" else 1)
         if self._perturbed and (node.operation in EDGES or node.operation in (POOL, TOP_K)):
@@ -210,7 +210,7 @@ class _ActivationWalk:
         elif family in ("convolution", "recurrent"):  # cuDNN's workspace, for operands in another layout
             scratch += input_bytes + output_bytes
         elif family in ("loss", "norm", "random", "einsum", "image", "index"):  # made of several kernels
-            scratch += max([output_bytes, *map(form_bytes, specs[:1])])
+            scratch += max([output_bytes, *map(tensor_bytes, specs[:1])])
         elif family == "attention":
             scratch += _attention_bytes(node, specs, self._perturbed)[1]
         return scratch
@@ -219,7 +219,7 @@ class _ActivationWalk:
         slot = self._flow.first + index
         name = _name(node)
         self._differentiable.add(slot)
-        extra_bytes = _EXTRA_SAVED.get(name, 0) * 4 * sum(math.prod(spec.shape) for spec in result_forms(node))
+        extra_bytes = _EXTRA_SAVED.get(name, 0) * 4 * sum(math.prod(spec.shape) for spec in result_specs(node))
         if node.operation.endswith(".input") and family_of(node) == "recurrent":
             extra_bytes *= min(max(1, node.args[4]), _LAYERS_COUNTED)
         if name == "rms_norm" and self._differentiable.isdisjoint(input_slots[1:]):
@@ -234,14 +234,14 @@ class _ActivationWalk:
                 and family_of(node) in ("matmul", "einsum")
                 and len(self._spec(operand).shape) > 2
             ):
-                extra_bytes += form_bytes(self._spec(operand))  # the product works on a contiguous copy
+                extra_bytes += tensor_bytes(self._spec(operand))  # the product works on a contiguous copy
         if node.operation in FUSED:
             extra_bytes += FUSED[node.operation](node, self._flow.forms).saved_bytes(self._differentiable.__contains__)
         elif family_of(node) == "attention":
             extra_bytes += _attention_bytes(node, list(map(self._spec, input_slots)), self._perturbed)[0]
         if extra_bytes:
             self._unnamed.append(_Value(extra_bytes, index, index, index, False))
-        inputs = [form_bytes(self._spec(operand)) for operand in input_slots if operand in self._differentiable]
+        inputs = [tensor_bytes(self._spec(operand)) for operand in input_slots if operand in self._differentiable]
         self.temporaries[-1] = _TEMPORARIES.get(name, 1) * max([output_bytes, *inputs])
 
     def _saved_by(self, node: GraphNode, slot: int, input_slots: list[int]) -> list[int]:
@@ -279,7 +279,7 @@ def _attention_bytes(node: GraphNode, specs: list[TensorSpec], perturbed: bool) 
             return 0, operands + unfused_attention_bytes(scores, perturbed, drops=True)
         return _ATTENTION_MATRICES * 4 * scores, 2 * 4 * scores
     mask = SIZES[query.dtype] * math.prod(specs[3].shape) if len(specs) > 3 else 0
-    repeated_bytes = 2 * form_bytes(query) if node.named.get("enable_gqa") else 0
+    repeated_bytes = 2 * tensor_bytes(query) if node.named.get("enable_gqa") else 0
     return mask + repeated_bytes, 4 * 4 * math.prod(query.shape) + unfused_attention_bytes(scores, perturbed)
 
 

@@ -99,7 +99,7 @@ class _Slot(int):
 class _Call:
     function: Callable[..., Any]
     args: list[Any]
-    named: dict[str, Any]
+    kwargs: dict[str, Any]
     grad: bool | None
     is_random: bool
     converts: bool = False  # whether `StoredWeight` arguments may need to be materialized
@@ -140,7 +140,7 @@ class GraphRunner:
         for slot, (node, call) in enumerate(zip(graph.nodes, self._calls, strict=True), self._first):
             if slot in casts:
                 call.function = deferred_cast
-                call.named = {"dtype": call.named["dtype"]}
+                call.kwargs = {"dtype": call.kwargs["dtype"]}
             elif node.operation in _TAKING_STORED:
                 call.function = _TAKING_STORED[node.operation]
             else:
@@ -158,7 +158,7 @@ class GraphRunner:
     def _find_last_uses(self) -> None:
         last_use: dict[int, int] = {}
         for index, call in enumerate(self._calls):
-            last_use.update(dict.fromkeys(_slots([call.args, *call.named.values()]), index))
+            last_use.update(dict.fromkeys(_slots([call.args, *call.kwargs.values()]), index))
             last_use.setdefault(self._first + index, index)
         output_slots = set(self._graph.outputs.values())
         for slot, index in last_use.items():
@@ -166,7 +166,7 @@ class GraphRunner:
                 self._calls[index].dead_slots.append(slot)
 
     @property
-    def edged(self) -> bool:
+    def has_edges(self) -> bool:
         """Whether rounding can change which branch an operator such as ReLU takes; see `edges`. Integers are exact."""
         inexact = (node for node in self._graph.nodes if node.result is None or "int" not in node.result.dtype)
         return any(node.operation in EDGES or node.operation in (POOL, TOP_K) for node in inexact)
@@ -208,7 +208,7 @@ class GraphRunner:
             values = {slot: batch.host_columns[name] for slot, name in enumerate(self._inputs, len(self._names))}
             for index in indices:
                 call = self._calls[index]
-                values[self._first + index] = call.function(*call.resolve_args(values), **call.named)
+                values[self._first + index] = call.function(*call.resolve_args(values), **call.kwargs)
             capacities[loss] = capacity_for(values[self._calls[loss].args[2]], self._batch_shapes)
         return capacities
 
@@ -232,7 +232,7 @@ class GraphRunner:
                 args = call.resolve_args(values)
                 function = call.function if edges is None else _apply_edges(edges, call, node.operation, args)
                 kwargs = (
-                    {key: materialized(_fill(item, values)) for key, item in call.named.items()} if call.named else {}
+                    {key: materialized(_fill(item, values)) for key, item in call.kwargs.items()} if call.kwargs else {}
                 )
                 if index in state.loss_capacities:
                     kwargs["capacity"] = state.loss_capacities[index]
@@ -243,8 +243,8 @@ class GraphRunner:
                 del args, kwargs  # converted weights must not outlive their use
                 if not self._declarations_checked:
                     _check_result(node, values[self._first + index], index)
-                if tap is not None and tap.place == index:
-                    values[self._first + index] = tap.see(materialized(values[self._first + index]))
+                if tap is not None and tap.index == index:
+                    values[self._first + index] = tap.hook(materialized(values[self._first + index]))
                 for slot in call.dead_slots:
                     del values[slot]
         finally:
@@ -278,11 +278,11 @@ def _apply_edges(edges: Edges, call: _Call, operation: str, args: list[Any]) -> 
     """Pass a non-smooth operation's operand through `edges`, updating `args`, and return the function to call."""
     if operation == TOP_K and isinstance(args[0], Tensor) and args[0].is_floating_point():
         return partial(top_k, edges)
-    edged = operation in EDGES or operation == POOL
-    if not edged or not isinstance(args[0], Tensor) or not args[0].requires_grad or args[0].is_complex():
+    has_edges = operation in EDGES or operation == POOL
+    if not has_edges or not isinstance(args[0], Tensor) or not args[0].requires_grad or args[0].is_complex():
         return call.function
     for edge in EDGES[operation](args) if operation in EDGES else ():
-        args[0] = edges.meet(args[0], edge, write=operation.endswith("_.default"))
+        args[0] = edges.visit(args[0], edge, write=operation.endswith("_.default"))
     return edges.pool if operation == POOL else call.function
 
 
@@ -325,7 +325,7 @@ def _slots(value: Any) -> list[int]:
 
 
 def _check_result(node: GraphNode, result: Any, index: int) -> None:
-    specs = forms_of(result)
+    specs = specs_of(result)
     if specs != (node.result, node.results):
         declared_spec = node.result if node.results is None else node.results
         actual_spec = specs[0] if specs[1] is None else specs[1]
@@ -333,10 +333,10 @@ def _check_result(node: GraphNode, result: Any, index: int) -> None:
         raise LocalError(shortened(message, 300), field="program.nodes", fix="capture it again")
 
 
-def forms_of(result: Any) -> tuple[TensorSpec | None, tuple[TensorSpec | None, ...] | None]:
+def specs_of(result: Any) -> tuple[TensorSpec | None, tuple[TensorSpec | None, ...] | None]:
     """Describe an operator's return value as the `result` and `results` fields of a `GraphNode`."""
     if isinstance(result, (list, tuple)):
-        return None, tuple(forms_of(item)[0] for item in result)
+        return None, tuple(specs_of(item)[0] for item in result)
     if not isinstance(result, Tensor | StoredWeight):
         return None, None
     return TensorSpec(str(result.dtype).removeprefix("torch."), tuple(result.shape)), None  # type: ignore[arg-type]

@@ -80,7 +80,7 @@ class Program:
 
     def bytes_of(self, *kinds: str) -> int:
         """Return the total size of the model tensors of the given kinds."""
-        return sum(form_bytes(tensor) for tensor in self.document.tensors if tensor.kind in kinds)
+        return sum(tensor_bytes(tensor) for tensor in self.document.tensors if tensor.kind in kinds)
 
 
 def read_program(blob: bytes | memoryview) -> Program:
@@ -151,7 +151,7 @@ def _refuse(field: str, message: str, fix: str = "capture it again") -> NoReturn
     raise LocalError(message, field=f"program.{field}", fix=fix)
 
 
-def form_bytes(spec: TensorSpec | ModelTensor | Input) -> int:
+def tensor_bytes(spec: TensorSpec | ModelTensor | Input) -> int:
     """Return a tensor's size in bytes."""
     return math.prod(spec.shape) * SIZES[spec.dtype]
 
@@ -216,7 +216,7 @@ class _CheckWalk:
         self.specs.append(node.result if node.results is None else node.results)
         output_specs = self._check_size(len(self.specs) - 1, location)
         if operation.family not in ("view", "write"):
-            self.activation_bytes += sum(form_bytes(spec) for spec in output_specs)
+            self.activation_bytes += sum(tensor_bytes(spec) for spec in output_specs)
         output_sizes = [math.prod(spec.shape) for spec in output_specs]
         self.operations += sum(output_sizes) + sum(sizes)
         if node.operation in FUSED:

@@ -39,7 +39,7 @@ def operands(node: GraphNode) -> list[int]:
     return references([node.args, *node.named.values()])
 
 
-def result_forms(node: GraphNode) -> list[TensorSpec]:
+def result_specs(node: GraphNode) -> list[TensorSpec]:
     """Return the specs of the tensors that the node produces."""
     return [spec for spec in (node.result, *(node.results or ())) if spec is not None]
 

@@ -18,20 +18,20 @@ from msgspec import UNSET, Meta, UnsetType
 from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
 from ..limits import (
-    HELD_MAX,
+    DIMENSION_MAX,
     INPUTS_MAX,
     LIST_MAX,
+    MODEL_TENSORS_MAX,
     NAME_MAX_CHARS,
     NODES_MAX,
     OUTPUTS_MAX,
     PROGRAM_MAX_BYTES,
     RANK_MAX,
     SHAPES_MAX,
-    SIDE_MAX,
 )
 
 Name = Annotated[str, Meta(min_length=1, max_length=NAME_MAX_CHARS)]
-Side = Annotated[int, Meta(ge=0, le=SIDE_MAX)]
+Side = Annotated[int, Meta(ge=0, le=DIMENSION_MAX)]
 Shape = Annotated[tuple[Side, ...], Meta(max_length=RANK_MAX)]
 Type = Literal[
     "float32", "float64", "bfloat16", "float16", "complex64", "int64", "int32", "int16", "int8", "uint8", "bool"
@@ -97,16 +97,16 @@ class ProgramDocument(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     version: Literal[1]
     torch: Annotated[str, Meta(pattern=r"^\d{1,3}\.\d{1,3}\Z")]
     """The PyTorch version used for the capture. Operators may behave differently in another version."""
-    tensors: Annotated[tuple[ModelTensor, ...], Meta(max_length=HELD_MAX)]
+    tensors: Annotated[tuple[ModelTensor, ...], Meta(max_length=MODEL_TENSORS_MAX)]
     evaluation: Graph
     training: Graph | None = None
-    still: Annotated[tuple[ZeroGradientSpan, ...], Meta(max_length=HELD_MAX)] = ()
+    still: Annotated[tuple[ZeroGradientSpan, ...], Meta(max_length=MODEL_TENSORS_MAX)] = ()
     """The ranges of weights whose gradients are forced to zero."""
-    aliases: Annotated[dict[Name, Name], Meta(max_length=HELD_MAX)] = {}
+    aliases: Annotated[dict[Name, Name], Meta(max_length=MODEL_TENSORS_MAX)] = {}
     """Maps the additional names of tied tensors to their primary names."""
     other_shapes: Annotated[tuple[Graph, ...], Meta(min_length=1, max_length=SHAPES_MAX - 1)] | UnsetType = UNSET
     """The training graph for each further batch shape. Absent if all batches have one shape."""
-    nf4: Annotated[tuple[Name, ...], Meta(min_length=1, max_length=HELD_MAX)] | UnsetType = UNSET
+    nf4: Annotated[tuple[Name, ...], Meta(min_length=1, max_length=MODEL_TENSORS_MAX)] | UnsetType = UNSET
     """Frozen tensors that each node quantizes to NF4 when it loads them. The graphs use the dequantized numbers."""
 
     @property

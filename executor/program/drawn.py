@@ -57,7 +57,7 @@ def _alpha_dropout(rng: RandomStream, x: Tensor, p: float, train: bool) -> Tenso
 
 
 def _rand(rng: RandomStream, size: Sequence[int], *, dtype: Any = None, device: Any = None) -> Tensor:
-    return rng.share(size, device or CPU).to(dtype or torch.float32)
+    return rng.uniform(size, device or CPU).to(dtype or torch.float32)
 
 
 def _randn(rng: RandomStream, size: Sequence[int], *, dtype: Any = None, device: Any = None) -> Tensor:
@@ -65,7 +65,7 @@ def _randn(rng: RandomStream, size: Sequence[int], *, dtype: Any = None, device:
 
 
 def _rand_like(rng: RandomStream, x: Tensor, **options: Any) -> Tensor:
-    return rng.share(x.shape, x.device).to(options.get("dtype") or x.dtype)
+    return rng.uniform(x.shape, x.device).to(options.get("dtype") or x.dtype)
 
 
 def _randn_like(rng: RandomStream, x: Tensor, **options: Any) -> Tensor:
@@ -87,11 +87,11 @@ def _randperm(rng: RandomStream, n: int, *, dtype: Any = None, device: Any = Non
 
 
 def _bernoulli(rng: RandomStream, p: Tensor) -> Tensor:
-    return (rng.share(p.shape, p.device) < p).to(p.dtype)
+    return (rng.uniform(p.shape, p.device) < p).to(p.dtype)
 
 
 def _bernoulli_(rng: RandomStream, x: Tensor, p: Tensor | float = 0.5) -> Tensor:
-    return x.copy_(rng.share(x.shape, x.device) < p)
+    return x.copy_(rng.uniform(x.shape, x.device) < p)
 
 
 def _normal(rng: RandomStream, mean: Tensor | float, std: Tensor | float = 1.0) -> Tensor:
@@ -105,19 +105,19 @@ def _normal_(rng: RandomStream, x: Tensor, mean: float = 0.0, std: float = 1.0) 
 
 
 def _uniform_(rng: RandomStream, x: Tensor, low: float = 0.0, high: float = 1.0) -> Tensor:
-    return x.copy_(low + (high - low) * rng.share(x.shape, x.device))
+    return x.copy_(low + (high - low) * rng.uniform(x.shape, x.device))
 
 
 def _multinomial(rng: RandomStream, weights: Tensor, count: int, replacement: bool = False) -> Tensor:
     """Sample by an exponential race: divide each weight by an exponential variate and take the largest."""
     shape = (*weights.shape[:-1], count, weights.shape[-1]) if replacement else weights.shape
     rates = weights.unsqueeze(-2) if replacement else weights
-    scores = rates / -torch.log1p(-rng.share(shape, weights.device)).to(weights.dtype).clamp(max=-1e-9)
+    scores = rates / -torch.log1p(-rng.uniform(shape, weights.device)).to(weights.dtype).clamp(max=-1e-9)
     return scores.argmax(-1) if replacement else scores.topk(count).indices
 
 
 def _exponential_(rng: RandomStream, x: Tensor, rate: float = 1.0) -> Tensor:
-    return x.copy_(-torch.log1p(-rng.share(x.shape, x.device)) / rate)
+    return x.copy_(-torch.log1p(-rng.uniform(x.shape, x.device)) / rate)
 
 
 def _in_place(function: Callable[..., Tensor]) -> Callable[..., Tensor]:
@@ -135,7 +135,7 @@ def _rrelu(
 ) -> Tensor:
     if not training:
         return functional.leaky_relu(x, (lower + upper) / 2)
-    slopes = lower + (upper - lower) * rng.share(x.shape, x.device).to(x.dtype)
+    slopes = lower + (upper - lower) * rng.uniform(x.shape, x.device).to(x.dtype)
     return torch.where(x < 0, x * slopes, x)
 
 

@@ -61,7 +61,7 @@ class RandomStream:
         """Move the stream to `position`."""
         self._stream.skip(position - self._stream.position)
 
-    def share(self, shape: Sequence[int], device: torch.device = CPU) -> Tensor:
+    def uniform(self, shape: Sequence[int], device: torch.device = CPU) -> Tensor:
         """Return uniform float32 values in [0, 1)."""
         return self._stream.uniform(shape, kernels_for(device)).to(device)
 

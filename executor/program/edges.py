@@ -34,7 +34,7 @@ PERTURBATION_MARGIN = 512  # rounding is assumed to move a value at most this ma
 MIN_OFFSET = 2.0**-18  # relative distance by which a value exactly on an edge is moved off it
 ON_EDGE_FRACTION_MAX = 1e-3
 """If a larger fraction of values lies exactly on an edge, the cause is a mask or an earlier ReLU, not rounding."""
-NOTE_BYTES = 256
+RECORD_OVERHEAD_BYTES = 256
 """The size charged per record on top of its contents, since empty records from a peer also take memory."""
 POOL = "max_pool2d.default"
 """Max pooling, which has an edge wherever a window's two largest values are nearly equal."""
@@ -44,7 +44,7 @@ _MASKED = 1e8
 EdgeFinder = Callable[[Sequence[Any]], tuple[float, ...]]
 _Record = tuple[bytes, bytes]
 """One operation's record: flat indices, and for each the side or, for pooling, the selected input's index."""
-_Records = Annotated[list[_Record], msgspec.Meta(max_length=SIDES_MAX_BYTES // NOTE_BYTES)]
+_Records = Annotated[list[_Record], msgspec.Meta(max_length=SIDES_MAX_BYTES // RECORD_OVERHEAD_BYTES)]
 
 
 def _fixed_edges(*edges: float) -> EdgeFinder:
@@ -86,7 +86,7 @@ EDGES: Mapping[str, EdgeFinder] = {
 class Edges(Protocol):
     """A hook that observes or adjusts the operand of each operation that has edges."""
 
-    def meet(self, operand: Tensor, edge: float, *, write: bool) -> Tensor:
+    def visit(self, operand: Tensor, edge: float, *, write: bool) -> Tensor:
         """Return the tensor to use in place of `operand`. With `write`, any adjustment is made in place."""
 
     def pool(self, operand: Tensor, *window: Any) -> Tensor:
@@ -104,7 +104,7 @@ def top_k(edges: Edges, operand: Tensor, k: int, dim: int = -1, *order: bool) ->
         # Clamp masked scores, whose magnitude would make all other values look near the edge.
         bound = 2 * distances.abs().where(distances.abs() < _MASKED, 0).amax()
         distances = distances.clamp(-bound, bound)
-        adjusted_distances = edges.meet(distances, 0, write=False)
+        adjusted_distances = edges.visit(distances, 0, write=False)
         selection = (scores if adjusted_distances is distances else adjusted_distances).topk(k, dim, *order).indices
         return operand.gather(
             dim, selection
@@ -126,7 +126,7 @@ class SideRecorder:
         self._cautious = cautious
         self._remaining_bytes = SIDES_MAX_BYTES // (2 if cautious else 1)
 
-    def meet(self, operand: Tensor, edge: float, *, write: bool) -> Tensor:
+    def visit(self, operand: Tensor, edge: float, *, write: bool) -> Tensor:
         distances = operand.detach().reshape(-1) - edge
         near = distances.abs() <= (NEAR / 16 if self._cautious else NEAR) * _rms(operand)
         on_edge = distances == 0
@@ -160,7 +160,7 @@ class SideRecorder:
         return SideRecorder(cautious=self._cautious)
 
     def _record(self, indices: Tensor, sides: Tensor) -> None:
-        self._remaining_bytes -= 8 * len(indices) + NOTE_BYTES
+        self._remaining_bytes -= 8 * len(indices) + RECORD_OVERHEAD_BYTES
         if self._remaining_bytes >= 0:
             self._records.append(tuple(array.cpu().numpy().astype("<u4").tobytes() for array in (indices, sides)))
 
@@ -185,13 +185,13 @@ class Sides:
             raise RemoteError("the activation masks do not have as many values as positions")
         self._runs: list[EdgeDistances] = []
 
-    def swayed(self) -> EdgeDistances:
+    def measuring_hook(self) -> EdgeDistances:
         """Return a hook for a perturbed run, which measures how far the recorded values move."""
         run = EdgeDistances(self._records)
         self._runs.append(run)
         return run
 
-    def settled(self) -> ImposedSides:
+    def applying_hook(self) -> ImposedSides:
         """Return a hook that applies the masks during one run of the step."""
         return ImposedSides(self._records, [run.distances for run in self._runs])
 
@@ -230,7 +230,7 @@ class EdgeDistances(_RecordReader):
         super().__init__(records)
         self.distances: list[Tensor] = []
 
-    def meet(self, operand: Tensor, edge: float, *, write: bool) -> Tensor:
+    def visit(self, operand: Tensor, edge: float, *, write: bool) -> Tensor:
         indices, _ = self._next(operand.numel(), operand.device)
         self.distances.append(operand.detach().reshape(-1)[indices] - edge)
         return operand
@@ -248,7 +248,7 @@ class ImposedSides(_RecordReader):
         super().__init__(records)
         self._runs = list(zip(*runs, strict=True))
 
-    def meet(self, operand: Tensor, edge: float, *, write: bool) -> Tensor:
+    def visit(self, operand: Tensor, edge: float, *, write: bool) -> Tensor:
         indices, sides = self._next(operand.numel(), operand.device)
         distances = operand.detach().reshape(-1)[indices] - edge
         mismatch = (_side(distances) != sides) & self._near(distances, operand)

@@ -1,4 +1,4 @@
-"""`embedding_bag` with the same results on every device.
+"""Wraps `embedding_bag` so that it gives the same results on every device.
 
 Beside the bags, the operator returns three tensors for its own backward pass. Their shapes and values depend on the
 device, the dtype and the grad mode, so a graph gets zeros of the declared shapes in their place. Only the rows of the

@@ -9,7 +9,7 @@ import torch
 from torch import Tensor
 from torch.utils._pytree import tree_map, tree_map_only
 
-from .dataflow import Dataflow, family_of, operands, result_forms
+from .dataflow import Dataflow, family_of, operands, result_specs
 from .document import Graph, GraphNode, ProgramDocument
 
 ALIGNMENT_BYTES = 16
@@ -18,7 +18,7 @@ _FLOAT_ONLY_FAMILIES = ("convolution", "einsum", "image", "matmul")
 
 def may_lack_kernel(node: GraphNode) -> bool:
     """Return whether `node` multiplies or pools integers. cuBLAS, cuDNN and most image kernels take only floats."""
-    integers = all("float" not in spec.dtype and "complex" not in spec.dtype for spec in result_forms(node))
+    integers = all("float" not in spec.dtype and "complex" not in spec.dtype for spec in result_specs(node))
     return integers and family_of(node) in _FLOAT_ONLY_FAMILIES
 
 

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 
 from torch import Tensor
 
-from .dataflow import Dataflow, family_of, is_write, operands, result_forms
+from .dataflow import Dataflow, family_of, is_write, operands, result_specs
 from .document import Graph, ProgramDocument
 from .fused import IGNORED, LINEAR_CROSS_ENTROPY
 
@@ -55,7 +55,7 @@ def capacity_for(target: Tensor, batch_shapes: int) -> int:
 def _may_overwrite_labels(graph: Graph) -> bool:
     """Return whether the graph modifies any int64 tensor. Alias analysis would miss views such as `einsum`'s."""
     writes = (node for node in graph.nodes if is_write(node) or family_of(node) == "write")
-    return any(form.dtype == "int64" for node in writes for form in result_forms(node))
+    return any(form.dtype == "int64" for node in writes for form in result_specs(node))
 
 
 def _sources(target: int, document: ProgramDocument, graph: Graph, flow: Dataflow) -> list[int] | None:

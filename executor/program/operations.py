@@ -17,7 +17,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Literal, cast
 
-from ..limits import LIST_MAX, SIDE_MAX
+from ..limits import DIMENSION_MAX, LIST_MAX
 
 Family = Literal[
     "attention", "convolution", "create", "cubic", "einsum", "image", "index", "loss", "map", "matmul", "norm",
@@ -102,9 +102,9 @@ def _fits_tagged(kind: str, tag: object, payload: Any, slot_count: int) -> bool:
             return False
 
 
-def is_integer(value: object, low: int = -SIDE_MAX) -> bool:
+def is_integer(value: object, low: int = -DIMENSION_MAX) -> bool:
     """Return whether `value` is an int, not a bool, within the range of tensor sizes and indices."""
-    return type(value) is int and low <= value <= SIDE_MAX
+    return type(value) is int and low <= value <= DIMENSION_MAX
 
 
 def references(value: Any) -> list[int]:

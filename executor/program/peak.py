@@ -20,7 +20,7 @@ Groups = tuple[tuple[range, ...], ...]
 
 @dataclass(frozen=True, slots=True)
 class RecomputePlan:
-    """Which nodes run again in the backward pass. Those after the last group keep their activations.
+    """The nodes to recompute in the backward pass. Nodes after the last group keep their activations.
 
     Only the inputs of each group are kept. A group of one segment runs once more. A group of several runs twice more,
     first to find the inputs of its segments.

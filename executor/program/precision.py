@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from ...protocol.errors import LocalError
 from ...protocol.units import Precision
 from .check import Program, read_program
-from .dataflow import is_product, result_forms
+from .dataflow import is_product, result_specs
 from .document import ProgramDocument, TensorSpec, encode_document
 from .fused import FUSED
 from .variants import HALF_TYPES, variant_graph
@@ -21,7 +21,7 @@ from .variants import HALF_TYPES, variant_graph
 def product_types(document: ProgramDocument) -> set[str]:
     """Return the dtypes in which the document's graphs multiply matrices."""
     nodes = [node for graph in document.graphs for node in graph.nodes]
-    types: set[str] = {spec.dtype for node in nodes if is_product(node) for spec in result_forms(node)}
+    types: set[str] = {spec.dtype for node in nodes if is_product(node) for spec in result_specs(node)}
     for graph in document.graphs:
         # The fused loss always returns float32, so its result does not reveal the dtype of its products.
         if fused := [node for node in graph.nodes if node.operation in FUSED]:

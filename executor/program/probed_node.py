@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Sequence
 
-from .dataflow import is_product, is_view, is_write, operands, result_forms
+from .dataflow import is_product, is_view, is_write, operands, result_specs
 from .document import Graph, GraphNode, ModelTensor
 
 _FLOATS = "float64", "float32", "bfloat16", "float16"
@@ -28,7 +28,7 @@ def middle_trained_layer(tensors: Sequence[ModelTensor], graph: Graph) -> int | 
         passes_gradient = node.grad is not False and not node.operation.startswith("detach")
         if (
             passes_gradient
-            and any(spec.dtype in _FLOATS for spec in result_forms(node))
+            and any(spec.dtype in _FLOATS for spec in result_specs(node))
             and differentiable & {*operands(node)}
         ):
             differentiable.add(slot)

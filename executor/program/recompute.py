@@ -24,10 +24,10 @@ from .stored_weights import Packed, pack
 
 @dataclass(frozen=True, slots=True)
 class Tap:
-    """A hook that passes the result of node `place` through `see`. It is not called again during recomputation."""
+    """A hook that passes the result of node `index` through `hook`. It is not called again during recomputation."""
 
-    place: int
-    see: Callable[[Tensor], Tensor]
+    index: int
+    hook: Callable[[Tensor], Tensor]
 
 
 @dataclass(slots=True)

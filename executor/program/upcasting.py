@@ -14,7 +14,7 @@ import torch
 from torch import Tensor
 from torch.autograd.graph import saved_tensors_hooks
 
-from .dataflow import family_of, is_product, result_forms
+from .dataflow import family_of, is_product, result_specs
 from .document import GraphNode
 from .stored_weights import StoredWeight, mark_converted, pack, source_of, unpack
 
@@ -33,7 +33,7 @@ def needs_upcast(node: GraphNode, device: torch.device) -> bool:
     """Return whether `node` is a slow bf16 product on `device`. Fused attention is fast enough everywhere."""
     if not is_product(node) or family_of(node) == "attention":
         return False
-    return any(form.dtype == "bfloat16" for form in result_forms(node)) and not has_fast_bf16(device)
+    return any(form.dtype == "bfloat16" for form in result_specs(node)) and not has_fast_bf16(device)
 
 
 def upcast(function: Function) -> Function:

@@ -25,7 +25,7 @@ from ...protocol.slots import SLOT_MEMORY_MIN_MB
 from ...protocol.tree import Part
 from ...protocol.units import Precision
 from ..data.tensors import write_tensors
-from ..device.failures import at_fault
+from ..device.failures import classify_error
 from ..kernels.registry import kernels_for
 from ..optimizers.registry import OPTIMIZERS
 from ..program.check import LOSS_ITEMS, METRIC_ITEMS, Program
@@ -37,7 +37,7 @@ from .batches import Batch, TrainingBatches
 from .cuda_graphs import STEPS_MIN, BatchGraphs, Result
 from .delivery import delivered_name, delivered_parts
 from .layout import Layout, array_of, is_finite
-from .model import REFUSALS, Model, State
+from .model import TORCH_ERRORS, Model, State
 from .optimizer import OptimizerSchedule, OptimizerStep
 from .order import CheckedOrder, activation_budget, memory_bytes
 from .packing import copies
@@ -188,9 +188,9 @@ class Computation:
         return self._schedule.at(step)
 
     @property
-    def edged(self) -> bool:
+    def has_edges(self) -> bool:
         """Whether the graph has non-differentiable points where rounding can flip a branch. See `program.edges`."""
-        return self._model.edged
+        return self._model.has_edges
 
     def sides(self, state: State, step: int, *, cautious: bool = False) -> bytes:
         """Run `step` from `state` and return its encoded activation masks.
@@ -210,21 +210,21 @@ class Computation:
         clone._sides = Sides(sides)
         return clone
 
-    def sway(self, state: State, step: int) -> None:
+    def measure_sensitivity(self, state: State, step: int) -> None:
         """Run the forward pass of `step` to measure how far rounding can move each masked activation.
 
         The caller must be perturbing the operands. Afterwards the masks from `taking` apply only to values that this
         perturbation brings close to a non-differentiable point. Raises OrderAtFault if the step fails.
         """
         assert self._sides is not None, "the worker's activation masks must be set first"
-        edges = self._sides.swayed()
+        edges = self._sides.measuring_hook()
         for rank in reversed(range(self.order.ranks)):
             buffers: State = {}
             for batch, rng in self._batches_of(step, rank):
                 try:
-                    buffers = self._model.meet({**state, **buffers}, batch, rng, edges)
-                except REFUSALS as error:
-                    raise at_fault(error, f"step {step}", self.device) from None
+                    buffers = self._model.observe_forward({**state, **buffers}, batch, rng, edges)
+                except TORCH_ERRORS as error:
+                    raise classify_error(error, f"step {step}", self.device) from None
 
     def attempt(self, state: State, step: int, edges: Edges | None = None) -> StepGradient:
         """Launch the forward and backward passes of `step`, and return its metrics and clipped gradient.
@@ -233,7 +233,7 @@ class Computation:
         """
         count = self.order.accumulation
         if edges is None and self._sides is not None:
-            edges = self._sides.settled()
+            edges = self._sides.applying_hook()
         if self.order.ranks > 1:
             return self._attempt_by_ranks(state, step, edges)
         names = [f"g.{name}" for name in self._model.names]
@@ -250,8 +250,8 @@ class Computation:
             share = None if weight_by_items else row_share
             try:
                 outputs, tensors = self._attempt_batch(state, batch, rng, share, edges)
-            except REFUSALS as error:
-                raise at_fault(error, f"step {step}", self.device) from None
+            except TORCH_ERRORS as error:
+                raise classify_error(error, f"step {step}", self.device) from None
             metrics += [outputs[name].detach().reshape(()) for name in self.metrics]
             items += [outputs[name].detach() for name in self.item_outputs if weight_by_items]
             if part:
@@ -319,8 +319,8 @@ class Computation:
             share = None if self.item_outputs else len(next(iter(batch.values()))) / nominal_rows
             try:
                 outputs, tensors = self._attempt_batch({**state, **buffers}, batch, rng, share, edges)
-            except REFUSALS as error:
-                raise at_fault(error, f"step {step}", self.device) from None
+            except TORCH_ERRORS as error:
+                raise classify_error(error, f"step {step}", self.device) from None
             values = torch.stack([outputs[name].detach().reshape(()) for name in self.metrics]).float()
             if share is None:
                 weights = torch.stack([outputs[name].detach() for name in self.item_outputs])
@@ -344,8 +344,8 @@ class Computation:
         """Return one probe per key for the first batch of `step`. Raises OrderAtFault if the batch fails."""
         try:
             return project(self._model.activation_gradient(state, *next(self._batches_of(step, 0))), keys)
-        except REFUSALS as error:
-            raise at_fault(error, f"step {step}", self.device) from None
+        except TORCH_ERRORS as error:
+            raise classify_error(error, f"step {step}", self.device) from None
 
     def has_no_items(self, state: State, step: int) -> bool:
         """Return whether the loss of `step` averages zero items, as in a batch without labels. Raises OrderAtFault."""
@@ -376,7 +376,7 @@ class Computation:
         """Apply the optimizer and return the state after `step`.
 
         Raises OrderAtFault if the new state is not finite. With `inplace`, `state` is modified and the caller must
-        check the tensors from `finite_if` itself.
+        check the tensors from `tensors_to_check` itself.
         """
         parts = Part.WEIGHTS, Part.MOMENTS, Part.SQUARES
         if inplace:
@@ -387,11 +387,11 @@ class Computation:
         gradients = [gradient[f"g.{name}"].contiguous() for name in self._model.names]
         self.optimizer(step).update(weights, moments, squares, gradients)
         after = {name: gradient[name] for name in self.layout.names(Part.BUFFERS)} | tables[0] | tables[1] | tables[2]
-        if not inplace and not all(map(is_finite, self.finite_if(after, step))):
+        if not inplace and not all(map(is_finite, self.tensors_to_check(after, step))):
             raise not_finite("the training state after", step)
         return after
 
-    def finite_if(self, after: State, step: int) -> list[Tensor]:
+    def tensors_to_check(self, after: State, step: int) -> list[Tensor]:
         """Return a few flat tensors whose finiteness implies that the whole state after `step` is finite."""
         # Non-finite first moments propagate to the weights, so they need no check of their own.
         # Without a table there is one group. With a table, epsilon may be too small to bound the weights.
@@ -410,8 +410,8 @@ class Computation:
             self._graphs.release()
         try:
             return self._model.evaluate(state, batch, RandomStream("evaluation", self.order.seed, number))
-        except REFUSALS as error:
-            raise at_fault(error, "the evaluation", self.device) from None
+        except TORCH_ERRORS as error:
+            raise classify_error(error, "the evaluation", self.device) from None
 
 
 def not_finite(subject: str, step: int) -> OrderAtFault:

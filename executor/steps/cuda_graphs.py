@@ -24,7 +24,7 @@ from ..kernels.device import DeviceKernels
 from ..program.draws import RandomStream
 from ..program.interruption import INTERRUPTION, Interrupted
 from ..program.labelled_tokens import UploadedBatch
-from .model import REFUSALS, Model, State
+from .model import TORCH_ERRORS, Model, State
 from .packing import copies, copy_into, packed_copies
 
 Result = tuple[dict[str, Tensor], dict[str, Tensor]]
@@ -270,7 +270,7 @@ class BatchGraphs:
                     self._failed_pool = pool
                     graph.capture_end()
                     self._failed_pool = None
-        except REFUSALS as error:
+        except TORCH_ERRORS as error:
             raise _EagerFallback(f"a batch cannot be captured: {headline_of(error.__context__ or error)}") from None
         finally:
             torch.cuda.current_stream(self._device).wait_stream(stream)

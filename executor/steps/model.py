@@ -26,7 +26,7 @@ from .packing import copies, packed_copies
 State = Mapping[str, Tensor]
 """Named tensors: weights `w.*`, first moments `m.*`, second moments `v.*`, buffers `b.*`, gradients `g.*`."""
 Shapes = tuple[tuple[int, ...], ...]  # one shape per column of a batch
-REFUSALS = (
+TORCH_ERRORS = (
     RuntimeError,
     IndexError,
     ValueError,
@@ -59,7 +59,7 @@ class Model:
         )
         self.names = document.names("trained")
         self.buffers = document.names("written")
-        self.edged = any(runner.edged for runner in self._training.values())
+        self.has_edges = any(runner.has_edges for runner in self._training.values())
         shapes = {spec.name: spec.shape for spec in document.tensors}
         all_zero_names = {span.name for span in document.still if span.end - span.first == math.prod(shapes[span.name])}
         self._zeros = {name: torch.zeros(shapes[name], device=device) for name in all_zero_names}
@@ -106,7 +106,7 @@ class Model:
             torch._foreach_zero_([gradients[span.name].view(-1)[span.first : span.end] for span in self._zero_ranges])
         return outputs, {f"g.{name}": value for name, value in gradients.items()} | buffers
 
-    def meet(self, state: State, batch: Mapping[str, Tensor], rng: RandomStream, edges: Edges) -> State:
+    def observe_forward(self, state: State, batch: Mapping[str, Tensor], rng: RandomStream, edges: Edges) -> State:
         """Run only the forward pass, so that `edges` observes the batch. Return the updated buffers."""
         return self._forward(state, batch, rng, edges)[2]
 

@@ -20,13 +20,13 @@ from ...protocol.limits.trade import UNITS_COMPUTED
 from ...protocol.order import OptimizerName, ProgramOrder, TrainOrder
 from ...protocol.saved_weights import HEAD_MAX_BYTES
 from ..data.columns import PLAN
-from ..data.examples import Bring, Examples, read_examples
+from ..data.examples import Examples, FetchChunks, read_examples
 from ..data.scratch import in_pieces
 from ..data.tensors import Array
 from ..data.token_blob import TokenBlob
 from ..limits import BATCH_COST_SPREAD_MAX
 from ..optimizers.registry import OPTIMIZERS
-from ..program.check import CheckedGraph, Program, form_bytes, read_program
+from ..program.check import CheckedGraph, Program, read_program, tensor_bytes
 from ..program.peak import ActivationBudget, peak_bytes
 from ..program.precision import program_in
 from ..program.variants import variant_graph
@@ -133,7 +133,7 @@ def _resident_bytes(checked: CheckedOrder) -> int:
     states = STATES_IN_MEMORY * state_bytes(program, checked.order.optimizer)
     gradients = GRADIENTS_IN_MEMORY + (RANK_GRADIENTS_IN_MEMORY if checked.order.ranks > 1 else 0)
     batches = BATCHES_IN_MEMORY * max(
-        sum(map(form_bytes, checked_graph.graph.inputs)) for checked_graph in program.passes
+        sum(map(tensor_bytes, checked_graph.graph.inputs)) for checked_graph in program.passes
     )
     return checked.frozen.memory_bytes + states + gradients * program.bytes_of("trained") + batches + WORKSPACE_BYTES
 
@@ -182,7 +182,7 @@ def work_mflop(checked: CheckedOrder) -> int:
     further_groups = 0 if checked.optimizer_table is None else checked.optimizer_table.groups - 1
     overhead = steps * further_groups * NODE_MFLOP
     overhead += steps * (STEP_MFLOP + WEIGHT_FLOP * (program.bytes_of("trained") // 4) / MICRO)
-    return max(1, round(batches + overhead + held_out_batches(checked) * pass_mflop(program.evaluation)))
+    return max(1, round(batches + overhead + remaining_validation_batches(checked) * pass_mflop(program.evaluation)))
 
 
 def evaluation_mflop(checked: CheckedOrder) -> int:
@@ -190,7 +190,7 @@ def evaluation_mflop(checked: CheckedOrder) -> int:
     return int(checked.validation_batches * pass_mflop(checked.program.evaluation))
 
 
-def held_out_batches(checked: CheckedOrder) -> int:
+def remaining_validation_batches(checked: CheckedOrder) -> int:
     """Return the number of validation batches in all remaining evaluations."""
     return checked.order.evaluations * checked.validation_batches
 
@@ -214,10 +214,12 @@ def check_blobs(order: ProgramOrder, blobs: Mapping[str, bytes | memoryview]) ->
         raise LocalError(f"the blob {missing[0]} is missing", field="order", fix="fetch all blobs that it references")
 
 
-def check_order(order: TrainOrder, blobs: Mapping[str, bytes | memoryview], bring: Bring | None = None) -> CheckedOrder:
+def check_order(
+    order: TrainOrder, blobs: Mapping[str, bytes | memoryview], fetch_chunks: FetchChunks | None = None
+) -> CheckedOrder:
     """Validate an order as far as possible without running it.
 
-    `bring` fetches missing training data on demand; see `Examples`. Raises LocalError with field and fix.
+    `fetch_chunks` fetches missing training data on demand; see `Examples`. Raises LocalError with field and fix.
     """
     check_blobs(order, blobs)
     program = read_program(blobs[order.program])
@@ -230,7 +232,7 @@ def check_order(order: TrainOrder, blobs: Mapping[str, bytes | memoryview], brin
     program = program_in(program, order.precision)
     document = program.document
     check_deliverable(order, document)
-    train = _read_data(blobs[order.train], order, program, "train", bring)
+    train = _read_data(blobs[order.train], order, program, "train", fetch_chunks)
     validation = None
     if order.validation is not None:
         validation = _read_data(blobs[order.validation], order, program, "validation", None)
@@ -252,7 +254,7 @@ def check_order(order: TrainOrder, blobs: Mapping[str, bytes | memoryview], brin
     if not steps - steps // order.epochs < order.steps <= steps:  # the last epoch may end early
         raise LocalError(f"is {order.steps}, but this dataset gives {steps}", field="steps", fix=f"set it to {steps}")
     # A token stream's price already accounts for unequal batches.
-    if bring is None and program.other_shapes and isinstance(train, Examples):
+    if fetch_chunks is None and program.other_shapes and isinstance(train, Examples):
         _check_spread(checked)
     return checked
 
@@ -262,12 +264,12 @@ def _read_data(
     order: TrainOrder,
     program: Program,
     part: Literal["train", "validation"],
-    bring: Bring | None,
+    fetch_chunks: FetchChunks | None,
 ) -> Examples | TokenBlob:
     graphs = [checked.graph for checked in program.passes] if part == "train" else [program.evaluation.graph]
     if order.data_format == "token_stream":
-        return TokenBlob(blob, program.document, graphs, f"data.{part}", bring)
-    return read_examples(blob, program.document, graphs[0], part=part, bring=bring)
+        return TokenBlob(blob, program.document, graphs, f"data.{part}", fetch_chunks)
+    return read_examples(blob, program.document, graphs[0], part=part, fetch_chunks=fetch_chunks)
 
 
 def _check_spread(checked: CheckedOrder) -> None:

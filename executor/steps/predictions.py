@@ -19,12 +19,12 @@ from ...protocol.limits.trade import UNITS_COMPUTED
 from ...protocol.order import PredictOrder
 from ...protocol.tree import Tree, leaf_hash, single
 from ...protocol.units import Precision
-from ..data.examples import Bring, Examples, read_examples
+from ..data.examples import Examples, FetchChunks, read_examples
 from ..data.tensors import TYPES, Array, BadTensors, bytes_of_array, head_of, layout_of, read_tensors
-from ..device.failures import at_fault
+from ..device.failures import classify_error
 from ..program.calls import GraphRunner
-from ..program.check import CheckedGraph, form_bytes, read_model
-from ..program.dataflow import result_forms
+from ..program.check import CheckedGraph, read_model, tensor_bytes
+from ..program.dataflow import result_specs
 from ..program.document import ProgramDocument, TensorSpec
 from ..program.draws import RandomStream
 from ..program.peak import peak_bytes
@@ -34,7 +34,7 @@ from ..program.recompute import Tap
 from ..program.variants import Variant, variant_graph
 from .batches import gather, upload
 from .frozen import FrozenWeights, read_frozen
-from .model import REFUSALS
+from .model import TORCH_ERRORS
 from .order import check_blobs, pass_mflop
 from .projection import project
 
@@ -62,7 +62,7 @@ class CheckedPredictions:
     @property
     def result_bytes(self) -> int:
         """The size of the result file."""
-        return len(head_of({OUTPUTS: (self.form.dtype, self.form.shape)})[0]) + form_bytes(self.form)
+        return len(head_of({OUTPUTS: (self.form.dtype, self.form.shape)})[0]) + tensor_bytes(self.form)
 
     @property
     def judged_bytes(self) -> int:
@@ -104,17 +104,17 @@ class CheckedPredictions:
 
 
 def check_predictions(
-    order: PredictOrder, blobs: Mapping[str, bytes | memoryview], bring: Bring | None = None
+    order: PredictOrder, blobs: Mapping[str, bytes | memoryview], fetch_chunks: FetchChunks | None = None
 ) -> CheckedPredictions:
     """Validate an order as far as possible without running it.
 
-    `bring` fetches missing data on demand; see `Examples`. Raises LocalError with field and fix.
+    `fetch_chunks` fetches missing data on demand; see `Examples`. Raises LocalError with field and fix.
     """
     check_blobs(order, blobs)
     document, evaluation = read_model(blobs[order.program])
     _check_program(document, evaluation)
     _check_types(document, evaluation, order.precision)
-    data = read_examples(blobs[order.data], document, evaluation.graph, part="", bring=bring)
+    data = read_examples(blobs[order.data], document, evaluation.graph, part="", fetch_chunks=fetch_chunks)
     batches = -(-len(data) // evaluation.rows)
     if len(data) < evaluation.rows:
         raise LocalError(
@@ -148,7 +148,7 @@ def _check_types(document: ProgramDocument, evaluation: CheckedGraph, precision:
     """Raise LocalError unless jurors can compare the outputs at this precision."""
     check_precision(document, precision)
     output = evaluation.results[OUTPUTS].dtype
-    half_dtypes = {spec.dtype for node in evaluation.graph.nodes for spec in result_forms(node)} & {*_HALF_DTYPES}
+    half_dtypes = {spec.dtype for node in evaluation.graph.nodes for spec in result_specs(node)} & {*_HALF_DTYPES}
     if output in _UNVERIFIABLE_DTYPES or (half_dtypes and precision == "float32"):
         message = (
             f"computes in {min(half_dtypes, default=output)}, in which results differ too much between machines to be "
@@ -208,8 +208,8 @@ class BatchPredictor:
         examples = upload(gather(checked.data, indices, self._device), self._device)
         try:
             output = self._runner.run(self._fixed, examples, RandomStream("evaluation", 0, batch), tap=tap)[OUTPUTS]
-        except REFUSALS as error:
-            raise at_fault(error, f"batch {batch}", self._device) from None
+        except TORCH_ERRORS as error:
+            raise classify_error(error, f"batch {batch}", self._device) from None
         return output[rows.start - first :]
 
 

@@ -90,7 +90,7 @@ class StepRecorder(ABC):
 
     def _extremes(self, state: State, step: int) -> list[Tensor]:
         """Return a few maxima, which are all finite exactly if the state is, because a maximum propagates NaN."""
-        tensors_to_check = self._computation.finite_if(state, step - 1)
+        tensors_to_check = self._computation.tensors_to_check(state, step - 1)
         return list(torch._foreach_norm(tensors_to_check, math.inf)) if tensors_to_check else []
 
     def _build_record(
@@ -218,7 +218,9 @@ class HostRecorder(StepRecorder):
     def record(self, step: int, state: State, attempt: StepGradient) -> None:
         self.finish()
         gradients = gradients_of(attempt.tensors)
-        tensors_to_check = self._computation.finite_if(state, step - 1) if self._on_cpu else self._extremes(state, step)
+        tensors_to_check = (
+            self._computation.tensors_to_check(state, step - 1) if self._on_cpu else self._extremes(state, step)
+        )
         scalars = [torch.as_tensor(value).view(1) for value in _scalars(attempt)]
         self._reading = self._transfers.download_beside(
             [*self._parts(state), *scalars, *(tensor.view(-1) for tensor in tensors_to_check)]

@@ -153,7 +153,7 @@ class Replay:
         if opening is None:
             if part not in STATE and step == self._first:
                 opening = b""
-            elif part is Part.SIDES and not self._computation.edged:
+            elif part is Part.SIDES and not self._computation.has_edges:
                 opening = SideRecorder().encoded()  # what a replay would record
             elif part is not Part.SIDES:
                 data = (

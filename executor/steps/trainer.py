@@ -36,7 +36,7 @@ from .replay import Replay, gradient_bytes, gradients_to_keep, pieces_of, rebuil
 from .step_journal import StepDigest, StepJournal, journal_bytes
 from .validation import evaluate, to_micro
 
-LAST_LOOK_S = 20.0  # validation time after a stop, when the deadline may be a minute away
+FINAL_EVALUATION_TIMEOUT_S = 20.0  # validation time after a stop, when the deadline may be a minute away
 
 
 class Trainer:
@@ -60,7 +60,7 @@ class Trainer:
     def stop(self, reason: str) -> None:
         """End the training after the steps that are already launched."""
         self._stop_reason = reason or "stopped"
-        self._evaluation_deadline_s = min(self._evaluation_deadline_s, time.monotonic() + LAST_LOOK_S)
+        self._evaluation_deadline_s = min(self._evaluation_deadline_s, time.monotonic() + FINAL_EVALUATION_TIMEOUT_S)
 
     def saved_checkpoint(self) -> SavedCheckpoint | None:
         """Return the location of the latest checkpoint whose steps are also in the journal."""

@@ -16,7 +16,7 @@ import torch
 from ...protocol.errors import RemoteError
 from ...protocol.ports.compute import ClaimStatus, Finding, Order
 from ...protocol.tree import STATE, Part, ShownState, part_hash
-from ..data.examples import Bring
+from ..data.examples import FetchChunks
 from ..data.tensors import BadTensors, bytes_of_array, read_tensors
 from ..device.description import CPU
 from ..judging.juror import ClaimedSteps, Judgement, Verdict, judge_claim
@@ -28,9 +28,11 @@ from .work import load
 Judging = Generator[StateRequest | None, ShownState | None, Finding]
 
 
-def judge(order: Order, claim: ClaimUnderReview, bring: Bring | None = None, device: torch.device = CPU) -> Judging:
-    """Verify a claim and return the finding. `bring` fetches training data on demand; see `Examples`."""
-    compute = load(order, device, judging=True, bring=bring)
+def judge(
+    order: Order, claim: ClaimUnderReview, fetch_chunks: FetchChunks | None = None, device: torch.device = CPU
+) -> Judging:
+    """Verify a claim and return the finding. `fetch_chunks` fetches training data on demand; see `Examples`."""
+    compute = load(order, device, judging=True, fetch_chunks=fetch_chunks)
     train_order = compute.order
     try:
         claimed_steps = ClaimedSteps(

@@ -33,10 +33,10 @@ from ..steps.layout import bytes_of, hash_pieces
 from ..steps.model import State
 from ..steps.order import (
     checkpoint_bytes,
-    held_out_batches,
     judged_bytes,
     memory_bytes,
     priced_step_mflop,
+    remaining_validation_batches,
     step_mflop,
     work_mflop,
 )
@@ -174,7 +174,7 @@ def try_training(
             batch_s = yield from _time_other_unit(
                 lambda: repr(batch_metrics(compute, compute.first, 0)), device, deadline, first_time
             )
-            unit_s += batch_s * held_out_batches(checked) / min(devices, batches) / order.units
+            unit_s += batch_s * remaining_validation_batches(checked) / min(devices, batches) / order.units
     except OrderAtFault as fault:
         return replace(result, objection=str(fault))
     except DeviceFailed:

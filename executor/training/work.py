@@ -19,7 +19,7 @@ from ...protocol.limits.verification import PERTURBED_RUNS_MAX
 from ...protocol.order import TrainOrder, as_judged, decode_order
 from ...protocol.ports.compute import BatchDone, Order, TrialResult, WorkDone
 from ...protocol.tree import Part, ShownState
-from ..data.examples import Bring
+from ..data.examples import FetchChunks
 from ..data.mapped import bytes_of
 from ..device.other_kernels import on_other_kernels
 from ..device.startup import gpu_memory
@@ -37,17 +37,22 @@ RAM_SHARE = 0.7
 
 
 def load(
-    order: Order, device: torch.device, *, judging: bool = False, bring: Bring | None = None, available_bytes: int = 0
+    order: Order,
+    device: torch.device,
+    *,
+    judging: bool = False,
+    fetch_chunks: FetchChunks | None = None,
+    available_bytes: int = 0,
 ) -> Computation:
     """Validate a training order and build its `Computation`.
 
-    See `Examples` for `bring`, and `Computation` for `available_bytes`. Raises LocalError if the order is of another
-    kind or does not match its data.
+    See `Examples` for `fetch_chunks`, and `Computation` for `available_bytes`. Raises LocalError if the order is of
+    another kind or does not match its data.
     """
     train_order = as_judged(decode_order(order.encoded)) if judging else decode_order(order.encoded)
     if not isinstance(train_order, TrainOrder):
         raise LocalError("is not a training order", field="order", fix="send it to nodes that serve its model")
-    checked = check_order(train_order, {cid: bytes_of(blob) for cid, blob in order.blobs.items()}, bring)
+    checked = check_order(train_order, {cid: bytes_of(blob) for cid, blob in order.blobs.items()}, fetch_chunks)
     return Computation(checked, device, available_bytes)
 
 

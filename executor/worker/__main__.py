@@ -100,13 +100,13 @@ def main(arguments: list[str]) -> None:
     """Run the worker. The arguments are DEVICE, MEMORY_BYTES, INSTRUCTIONS and THREADS, followed by options."""
     arithmetic, memory_bytes, gpu, options = read_arguments(arguments)
     limit_worker(options, arithmetic.threads, gpu=gpu)
-    end_with_input(True)
+    exit_on_stdin_close(True)
     worker = WorkerService(arithmetic, memory_bytes, gpu=gpu)
     worker.keep_output()
     try:
         worker.start(options)
         worker.listen()
-        worker.lock_in()
+        worker.finish_sandbox()
         worker.serve()
     except BrokenPipeError:
         os._exit(0)
@@ -125,7 +125,7 @@ def limit_worker(options: Collection[str], threads: int, *, gpu: bool) -> None:
     limit_self(memory_bytes=None, seconds=threads * WORKER_TIME_MAX_S, gpu=gpu)
 
 
-def end_with_input(enabled: bool) -> None:
+def exit_on_stdin_close(enabled: bool) -> None:
     """Enable or disable exiting on any activity on standard input.
 
     While torch is loading, the only possible activity is the node closing the pipe. That raises SIGIO, which terminates
@@ -182,7 +182,7 @@ class WorkerService(Service):
             hardware = description.describe(self._device) | {"threads": str(self._arithmetic.threads)}
         except CyxError as error:
             self._give_up(error)
-        end_with_input(False)
+        exit_on_stdin_close(False)
         limit_memory(self._memory_bytes + self._pool_threads * THREAD_STACK_BYTES, gpu=self._gpu)
         self._ready = Ready(hardware, str(self._device), "no", "yes" if self._uses_landlock else "no", forks=False)
         if self._gpu:
@@ -215,7 +215,7 @@ class WorkerService(Service):
         if self._uses_landlock and not landlock.keep_to_libraries(gpu_files=gpu_files, scratch=scratch, ranks=ranks):
             self._give_up(ExecutionFailed("the worker cannot drop its access to the user's files (Landlock)"))
 
-    def lock_in(self) -> None:
+    def finish_sandbox(self) -> None:
         """Apply the sandbox layers that would have kept torch from loading, then tell the node that we are ready."""
         limit_threads(self._ranks, self._pool_threads)
         self._training.start_threads(self._arithmetic.threads)

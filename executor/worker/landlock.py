@@ -15,7 +15,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from ..limits import WORKER_PACKAGE_PARTS
-from .seccomp import gain_no_privileges
+from .seccomp import set_no_new_privs
 
 # System call numbers, which are equal on all architectures.
 _CREATE = 444
@@ -72,7 +72,7 @@ def keep_to_libraries(
     TCP and abstract sockets stay allowed; they are confined to the ranks' network namespace.
     """
     abi_version = version()
-    if not abi_version or not gain_no_privileges():
+    if not abi_version or not set_no_new_privs():
         return False
     file_rights = (1 << _FILE_RIGHTS[min(abi_version, len(_FILE_RIGHTS) - 1)]) - 1
     network = 0 if ranks else _TCP

@@ -14,7 +14,7 @@ from ...protocol.errors import ExecutionFailed, LocalError
 from ..device.availability import find_gpu
 from ..device.determinism import USUAL, CpuSettings, DeviceChoice
 from ..device.gpus import gpu_minors, visible_gpus
-from ..limits import WORKER_SILENCE_MAX_S, WORKER_START_MAX_S, WORKER_TIME_MAX_S
+from ..limits import WORKER_HEARTBEAT_TIMEOUT_S, WORKER_START_MAX_S, WORKER_TIME_MAX_S
 from .pipes import WorkerPipe
 from .pool import first_frame, fork
 from .sandbox import Sandbox, worker_command
@@ -32,7 +32,7 @@ class WorkerSettings:
     memory_bytes: int  # RAM limit, in addition to what torch itself takes
     device: DeviceChoice = "auto"
     arithmetic: CpuSettings = USUAL
-    silence_max_s: float = WORKER_SILENCE_MAX_S
+    silence_max_s: float = WORKER_HEARTBEAT_TIMEOUT_S
     time_max_s: float = WORKER_TIME_MAX_S  # per command of a session
     other_kernels: bool = False  # see `startup.use_other_kernels`
     scratch: Path | None = None  # folder for checkpoints; None: the system's folder for temporary files

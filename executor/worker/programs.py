@@ -6,7 +6,7 @@ import torch
 
 from ...protocol.order import PredictOrder, decode_order
 from ...protocol.ports.compute import Order
-from ..data.examples import Bring
+from ..data.examples import FetchChunks
 from ..device.description import CPU
 from ..predicting.judge import judge as judge_predictions
 from ..predicting.work import PredictionWork
@@ -27,9 +27,11 @@ def open_work(
     return TrainingWork(order, device, scratch_bytes, scratch, ram_bytes)
 
 
-def judge(order: Order, case: ClaimUnderReview, bring: Bring | None = None, device: torch.device = CPU) -> Judging:
-    """Start verifying a claim. `bring` fetches data on demand; see `Examples`."""
-    return (judge_predictions if _is_prediction(order) else judge_training)(order, case, bring, device)
+def judge(
+    order: Order, case: ClaimUnderReview, fetch_chunks: FetchChunks | None = None, device: torch.device = CPU
+) -> Judging:
+    """Start verifying a claim. `fetch_chunks` fetches data on demand; see `Examples`."""
+    return (judge_predictions if _is_prediction(order) else judge_training)(order, case, fetch_chunks, device)
 
 
 def _is_prediction(order: Order) -> bool:

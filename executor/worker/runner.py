@@ -24,7 +24,7 @@ from ...protocol.slots import DeviceSlot
 from ...protocol.units import Buffer
 from ..device.class_digest import class_digest
 from ..device.determinism import USUAL, CpuSettings, DeviceChoice
-from ..limits import WORKER_SILENCE_MAX_S, WORKER_TIME_MAX_S, WORKERS_MAX
+from ..limits import WORKER_HEARTBEAT_TIMEOUT_S, WORKER_TIME_MAX_S, WORKERS_MAX
 from ..text.model import ModelFiles, check_manifest, check_task
 from .budget import HostBudget
 from .capacity import SlotCapacity, default_memory_bytes
@@ -42,7 +42,7 @@ from .pool import Pool
 from .ranks.launch import can_run_ranks, rank_worker
 from .sandbox import SandboxChoice, choose_sandbox
 from .sandbox_layers import SandboxLayer
-from .sessions import Bring, ProcessJudge, ProcessWork
+from .sessions import FetchChunks, ProcessJudge, ProcessWork
 from .wire import LoadModel, LoadOrder
 
 
@@ -236,7 +236,7 @@ def _pass_files(order: Order, pipe: WorkerPipe, *extra_files: int) -> LoadOrder:
     )
 
 
-def _chunk_fetcher(order: Order) -> Bring | None:
+def _chunk_fetcher(order: Order) -> FetchChunks | None:
     """Return the callback that fetches the rest of a partly downloaded blob, or None if all are complete."""
     return next((blob.bring for blob in order.blobs.values() if isinstance(blob, BlobFile) and blob.bring), None)
 
@@ -249,7 +249,7 @@ async def open_runner(
     arithmetic: CpuSettings = USUAL,
     warm: int = 1,
     memory_bytes: int | None = None,
-    silence_max_s: float = WORKER_SILENCE_MAX_S,
+    silence_max_s: float = WORKER_HEARTBEAT_TIMEOUT_S,
     time_max_s: float = WORKER_TIME_MAX_S,
     scratch: Path | None = None,
     disabled_layers: tuple[SandboxLayer, ...] = (),

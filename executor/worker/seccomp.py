@@ -147,7 +147,7 @@ class _Program(ctypes.Structure):
     _fields_ = (("length", ctypes.c_ushort), ("filter", ctypes.c_void_p))
 
 
-def gain_no_privileges() -> bool:
+def set_no_new_privs() -> bool:
     """Set `no_new_privs`, which seccomp and Landlock require. Return whether that succeeded."""
     return int(ctypes.CDLL(None).prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)) == 0
 
@@ -159,7 +159,7 @@ def confine(*, gpu: bool = False, ranks: bool = False) -> bool:
     code = program(gpu=gpu, ranks=ranks)
     buffer = ctypes.create_string_buffer(code, len(code))
     filter_program = _Program(len(code) // 8, ctypes.cast(buffer, ctypes.c_void_p))
-    if not gain_no_privileges():
+    if not set_no_new_privs():
         return False
     return (
         int(ctypes.CDLL(None).syscall(_SECCOMP_CALL, _SET_MODE_FILTER, _ALL_THREADS, ctypes.byref(filter_program))) == 0

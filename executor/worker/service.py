@@ -19,7 +19,7 @@ from typing import Any, NoReturn, TypeVar, cast
 from ...protocol.causes import shortened
 from ...protocol.errors import CyxError
 from ..device.failures import failures_named
-from ..limits import ORDER_BLOBS_MAX, WORKER_ALIVE_INTERVAL_MS, WORKER_READ_BYTES
+from ..limits import ORDER_BLOBS_MAX, WORKER_HEARTBEAT_INTERVAL_MS, WORKER_READ_BYTES
 from ..program.interruption import INTERRUPTION
 from .parent import REPORTS
 from .wire import COMMANDS, HEADER, Alive, WorkerFailure, decode_frame, encode_frame, frame_length, to_failure
@@ -112,7 +112,7 @@ class Service(ABC):
 
     def _live(self) -> None:
         """Send a heartbeat, unless a message was sent recently."""
-        if time.monotonic() - self._sent_at > WORKER_ALIVE_INTERVAL_MS / 1000:
+        if time.monotonic() - self._sent_at > WORKER_HEARTBEAT_INTERVAL_MS / 1000:
             self._send(Alive())
 
     def _send(self, message: object) -> None:

@@ -36,7 +36,7 @@ from .wire import (
     WantedResult,
 )
 
-Bring = Callable[[Collection[int]], Awaitable[None]]
+FetchChunks = Callable[[Collection[int]], Awaitable[None]]
 _DEFAULT_COLLECTOR = partial(Collector, None, STATE_MAX_BYTES)
 
 
@@ -126,9 +126,9 @@ class ProcessWork:
 class ProcessJudge:
     """Verifies one claim in a worker process."""
 
-    def __init__(self, exchange: WorkerExchange, bring: Bring | None) -> None:
+    def __init__(self, exchange: WorkerExchange, fetch_chunks: FetchChunks | None) -> None:
         self._exchange = exchange
-        self._fetch_chunks = bring
+        self._fetch_chunks = fetch_chunks
 
     async def judge(self, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
         """Verify a claim, serving the process's requests for states, training data and the result."""

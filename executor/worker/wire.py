@@ -239,7 +239,7 @@ def encode_frame(message: object) -> bytes:
     """Encode a message with its length prefix. Raises ExecutionFailed if it is too large."""
     payload = _ENCODER.encode({"kind": type(message).__name__, "body": message})
     if len(payload) > WORKER_FRAME_MAX_BYTES:
-        raise ExecutionFailed(f"{type(message).__name__} takes {len(payload)} bytes")
+        raise ExecutionFailed(f"{type(message).__name__} takes {len(payload)} bytes, over the frame size limit")
     return HEADER.pack(len(payload)) + payload
 
 
@@ -247,7 +247,7 @@ def frame_length(header: bytes) -> int:
     """Return the payload length in `header`. Raises ExecutionFailed if it exceeds the limit."""
     length: int = HEADER.unpack(header)[0]
     if length > WORKER_FRAME_MAX_BYTES:
-        raise ExecutionFailed(f"a frame of {length} bytes")
+        raise ExecutionFailed(f"a frame of {length} bytes exceeds the size limit of worker messages")
     return length
 
 

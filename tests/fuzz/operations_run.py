@@ -26,7 +26,7 @@ from cyxnode.executor.program.calls import GraphRunner
 from cyxnode.executor.program.check import read_model
 from cyxnode.executor.program.draws import RandomStream
 from cyxnode.executor.program.operations import operations
-from cyxnode.executor.steps.model import REFUSALS
+from cyxnode.executor.steps.model import TORCH_ERRORS
 from cyxnode.protocol.errors import LocalError
 from fuzz.operation_calls import ELEMENTS, numbers_of, program_of
 from small_programs import packed
@@ -59,7 +59,7 @@ def call(program: bytes, seed: int) -> str:
         results = [one for one in (found if isinstance(found, (list, tuple)) else [found]) if torch.is_tensor(one)]
         if moved := [one for one in results if one.requires_grad]:
             torch.autograd.backward(moved, [torch.ones_like(one) for one in moved])
-    except REFUSALS:
+    except TORCH_ERRORS:
         return "raised"
     return "done"
 

@@ -25,7 +25,7 @@ from ...device.determinism import CpuSettings
 from ...device.failures import failures_named
 from ...device.gpus import nvml_refuses_a_gpu
 from ...program.interruption import INTERRUPTION
-from ..__main__ import WorkerService, end_with_input, limit_worker, read_arguments
+from ..__main__ import WorkerService, exit_on_stdin_close, limit_worker, read_arguments
 from ..namespaces import die_with_parent
 from ..parent import REPORTS
 from ..wire import PRIVATE_TMP, Alive, LoadOrder, Ready, decode_frame, to_failure
@@ -41,7 +41,7 @@ def main(arguments: list[str]) -> None:
     size = int(arguments[0])
     arithmetic, memory_bytes, gpu, options = read_arguments(arguments[1:])
     limit_worker(options, arithmetic.threads, gpu=gpu)
-    end_with_input(True)
+    exit_on_stdin_close(True)
     WorkerService.keep_output()
     try:
         isolate_network(in_bubblewrap=PRIVATE_TMP in options)
@@ -59,7 +59,7 @@ def main(arguments: list[str]) -> None:
         process.start(options)
         process.join_group()
         process.listen()
-        process.lock_in()
+        process.finish_sandbox()
         process.serve()
     except BrokenPipeError:
         os._exit(0)
@@ -152,7 +152,9 @@ class LeaderProcess(RankProcess):
         if isinstance(command, LoadOrder):
             if (order_ranks := decode_order(command.encoded).ranks) != self._ranks:
                 raise LocalError(
-                    f"is {order_ranks}, and the worker has {self._ranks}", field="gpus", fix="lease as many"
+                    f"is {order_ranks}, but the worker has {self._ranks} ranks",
+                    field="gpus",
+                    fix="lease one slot per rank",
                 )
             if command.memory_bytes is not None:  # the total for all slots
                 command = replace(command, memory_bytes=command.memory_bytes // self._ranks)
@@ -205,7 +207,7 @@ class FollowerProcess(RankProcess):
             except CyxError as error:  # rank 0 is not in a collective now, and may find that the order is to blame
                 return self._send(to_failure(error))
             self._send(reply)
-            self._group.add_up(total)
+            self._group.reduce_along_chain(total)
         else:
             self._send(ValidationDone(command.number, self._validate()))
 

@@ -40,7 +40,7 @@ class RankGroup:
         dist.init_process_group(backend, store=store, rank=rank, world_size=size, timeout=long_timeout)
         probe = torch.zeros(self._chunk, device=device)  # NCCL connects at first use
         self.broadcast(probe)
-        self.add_up(probe)
+        self.reduce_along_chain(probe)
         probe[0].item()
 
     def broadcast(self, tensor: Tensor) -> None:
@@ -48,7 +48,7 @@ class RankGroup:
         if tensor.numel():
             dist.broadcast(tensor, 0)
 
-    def add_up(self, partial_sum: Tensor) -> None:
+    def reduce_along_chain(self, partial_sum: Tensor) -> None:
         """Add the later ranks' sum to the flat tensor `partial_sum` and pass it on. Rank 0 ends with the total."""
         chunks = torch.split(partial_sum, self._chunk)
         sends = []

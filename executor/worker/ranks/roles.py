@@ -39,7 +39,7 @@ class LeadingRank:
         self._begin(RunStep(step, INTERRUPTION.is_allowed), state)
         total, buffers, own_reply = _rank_sum(self._computation, state, step, 0)
         replies = [own_reply, *(link.receive(StepLaunched) for link in self._links)]
-        self._group.add_up(total)
+        self._group.reduce_along_chain(total)
         self._in_exchange = False
         if any(reply.interrupted for reply in replies):
             raise Interrupted

@@ -71,7 +71,7 @@ def test_rows_are_brought_and_checked_when_they_are_taken() -> None:
     y = np.zeros(100_000, np.int64)
     y[70_000] = 3
     blob, asked = write_tensors({"x": np.zeros((len(y), 1, 4, 4), np.float32), "y": y}), list[int]()
-    found = read_examples(blob, PROGRAM.document, PROGRAM.training.graph, part="train", bring=asked.extend)
+    found = read_examples(blob, PROGRAM.document, PROGRAM.training.graph, part="train", fetch_chunks=asked.extend)
     assert not asked
     found.need(np.array([0, 99_999, 5]))
     assert asked == [0, 3, 27], "y ends and x begins in the same chunk"

@@ -7,7 +7,7 @@ import torch
 from torch import nn
 
 import mock_cuda
-from cyxnode.executor.device.failures import at_fault, failures_named
+from cyxnode.executor.device.failures import classify_error, failures_named
 from cyxnode.executor.judging.rule import attempt_gradient
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.training.work import TrainingWork
@@ -33,15 +33,15 @@ OF_THE_NODE = [
 
 @pytest.mark.parametrize("error", OF_THE_NODE, ids=repr)
 def test_errors_of_drivers_libraries_and_memory_are_the_nodes_wherever_they_surface(error):
-    assert type(at_fault(error, "step 1", CPU)) is DeviceFailed
+    assert type(classify_error(error, "step 1", CPU)) is DeviceFailed
     with pytest.raises(DeviceFailed), failures_named():
         raise error
 
 
 def test_an_unknown_error_is_the_orders_on_a_cpu_only():
     error = RuntimeError("GET was unable to find an engine to execute this computation")
-    assert type(at_fault(error, "step 1", torch.device("cuda"))) is DeviceFailed
-    assert type(at_fault(IndexError("index out of range in self"), "step 1", CPU)) is OrderAtFault
+    assert type(classify_error(error, "step 1", torch.device("cuda"))) is DeviceFailed
+    assert type(classify_error(IndexError("index out of range in self"), "step 1", CPU)) is OrderAtFault
 
 
 @pytest.mark.parametrize("launches", [2, 9, 20])

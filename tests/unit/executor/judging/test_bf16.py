@@ -16,7 +16,7 @@ from torch import nn
 from cyxnode.executor.data.columns import Columns
 from cyxnode.executor.judging.bf16_tolerance import unfused_attention
 from cyxnode.executor.judging.outputs import judge_batch
-from cyxnode.executor.judging.perturbation import Dithered, failures
+from cyxnode.executor.judging.perturbation import Dithered, count_failures
 from cyxnode.executor.judging.rule import attempt_gradient, can_be_judged, judge_step
 from cyxnode.executor.program.precision import product_types
 from cyxnode.executor.steps.computation import Computation
@@ -152,7 +152,7 @@ def test_a_failure_that_bf16_rounding_decides_is_seen_as_such():
             raise OrderAtFault("the logarithm of 0")
 
     attempt()
-    assert sum(result_of(failures(attempt, seed)) for seed in range(4)) > 0
+    assert sum(result_of(count_failures(attempt, seed)) for seed in range(4)) > 0
 
 
 def test_buyer_and_worker_decline_an_order_in_which_half_a_batch_would_pass():

@@ -27,7 +27,7 @@ class Muting(Computation):
     """One unit of each layer falls so low that all others look as if they were near their edge."""
 
     def attempt(self, state: Any, step: int, edges: Edges | None = None) -> StepGradient:
-        return super().attempt(state, step, Sides(MUTED).settled() if step > JUMP else edges)
+        return super().attempt(state, step, Sides(MUTED).applying_hook() if step > JUMP else edges)
 
     def sides(self, state: State, step: int, *, cautious: bool = False) -> bytes:
         return MUTED

@@ -206,7 +206,7 @@ def test_the_formula_holds_for_numbers_of_any_size(group, seed, update):
 def test_weights_that_overflow_beside_finite_squares_end_the_training():
     compute = Computation(table_order("adamw"), CPU)
     broken = {**compute.first, "w.1.bias": torch.full_like(compute.first["w.1.bias"], torch.inf)}
-    assert not all(one.isfinite().all() for one in compute.finite_if(broken, 0))
+    assert not all(one.isfinite().all() for one in compute.tensors_to_check(broken, 0))
 
 
 @pytest.mark.parametrize(

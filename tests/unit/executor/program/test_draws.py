@@ -17,20 +17,20 @@ def digest(*values: torch.Tensor) -> str:
 def test_the_bits_that_all_machines_draw() -> None:
     """Frozen: whoever changes them makes each machine judge every other wrong."""
     draws = RandomStream("step", 7, 3)
-    values = draws.share((3, 5)), draws.normal((7,)), draws.mask((4, 3), 0.25)
+    values = draws.uniform((3, 5)), draws.normal((7,)), draws.mask((4, 3), 0.25)
     assert digest(*values) == "4d238c1551e7cba4d9f6fab0658adfd8"
 
 
 def test_a_place_has_its_own_numbers_and_always_the_same() -> None:
-    first = RandomStream("step", 7, 3).share((8,))
-    assert torch.equal(first, RandomStream("step", 7, 3).share((8,)))
+    first = RandomStream("step", 7, 3).uniform((8,))
+    assert torch.equal(first, RandomStream("step", 7, 3).uniform((8,)))
     for other in (RandomStream("step", 7, 4), RandomStream("step", 8, 3), RandomStream("evaluation", 7, 3)):
-        assert not torch.equal(first, other.share((8,)))
+        assert not torch.equal(first, other.uniform((8,)))
 
 
 def test_distributions() -> None:
     draws = RandomStream("step", 1)
-    share, normal = draws.share((200_000,)).double(), draws.normal((200_000,)).double()
+    share, normal = draws.uniform((200_000,)).double(), draws.normal((200_000,)).double()
     assert 0 <= float(share.min()) < float(share.max()) < 1
     assert float(share.mean()) == pytest.approx(0.5, abs=0.003)
     assert float(share.var()) == pytest.approx(1 / 12, rel=0.01)
@@ -57,7 +57,7 @@ def test_whole_numbers_and_orders() -> None:
 
 def test_a_fork_draws_the_same_numbers_and_leaves_the_original_where_it_was() -> None:
     draws = RandomStream("step", 1, 2)
-    draws.share((5,))
+    draws.uniform((5,))
     fork = draws.fork()
     assert torch.equal(fork.normal((7,)), draws.normal((7,)))
-    assert not torch.equal(fork.share((5,)), RandomStream("step", 1, 2).share((5,)))
+    assert not torch.equal(fork.uniform((5,)), RandomStream("step", 1, 2).uniform((5,)))

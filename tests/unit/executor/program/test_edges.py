@@ -25,7 +25,7 @@ def slopes(operation: str, operand: Tensor, edges: Edges) -> Tensor:
     given, leaf = ARGUMENTS.get(kind.rstrip("_"), ()), operand.clone().requires_grad_()
     x = leaf * 1  # a leaf cannot be written to
     for edge in EDGES[operation]([x, *given]):
-        x = edges.meet(x, edge, write=kind.endswith("_"))
+        x = edges.visit(x, edge, write=kind.endswith("_"))
     (found,) = torch.autograd.grad(getattr(ATEN, kind).default(x, *given).sum(), leaf)
     return found
 
@@ -41,7 +41,7 @@ def test_numbers_fall_as_they_did_elsewhere(operation: str) -> None:
     watched = SideRecorder()
     due = slopes(operation, there, watched)
     assert not torch.allclose(slopes(operation, here, SideRecorder()), due, atol=0.01)
-    assert torch.allclose(slopes(operation, here, Sides(watched.encoded()).settled()), due, atol=0.01)
+    assert torch.allclose(slopes(operation, here, Sides(watched.encoded()).applying_hook()), due, atol=0.01)
 
 
 @pytest.mark.parametrize("window", [([3, 3], [2, 2], [1, 1]), ([2, 2],), ([3], [2], [0], [1], True), ([2, 3], [1, 2])])
@@ -60,13 +60,13 @@ def test_the_largest_number_is_the_one_that_was_largest_elsewhere(window: tuple[
         due, torch.autograd.grad(getattr(ATEN, POOL.partition(".")[0]).default(plain, *window).sum(), plain)[0]
     )
     assert not torch.equal(passed(here, SideRecorder()), due)
-    assert torch.equal(passed(here, Sides(watched.encoded()).settled()), due)
+    assert torch.equal(passed(here, Sides(watched.encoded()).applying_hook()), due)
 
 
 def test_a_window_gives_nothing_from_elsewhere() -> None:
     places, strange = (np.array(one, "<u4").tobytes() for one in ([0, 1, 2, 3], [6, 4, 0, 3]))
     leaf = torch.ones(1, 1, 4, 4, requires_grad=True)
-    pooled = Sides(msgspec.msgpack.encode([(places, strange)])).settled().pool(leaf, [2, 2])
+    pooled = Sides(msgspec.msgpack.encode([(places, strange)])).applying_hook().pool(leaf, [2, 2])
     (passed,) = torch.autograd.grad(pooled.sum(), leaf)
     assert passed.nonzero()[:, 2:].tolist() == [[0, 0], [0, 2], [2, 0], [2, 2]]
 
@@ -75,7 +75,7 @@ def test_what_is_told_of_edges_is_bounded(monkeypatch: pytest.MonkeyPatch) -> No
     monkeypatch.setattr(edges, "SIDES_MAX_BYTES", 500)
     watched = SideRecorder()
     for count in (10, 100, 10):  # nothing after what has no room, for the places of all later ones would shift
-        watched.meet(1e-5 * torch.randn(count) + torch.eye(1, count)[0], 0, write=False)
+        watched.visit(1e-5 * torch.randn(count) + torch.eye(1, count)[0], 0, write=False)
     assert len(msgspec.msgpack.decode(watched.encoded())) == 1
     with pytest.raises(RemoteError, match="501 bytes"):
         Sides(bytes(501))
@@ -84,8 +84,8 @@ def test_what_is_told_of_edges_is_bounded(monkeypatch: pytest.MonkeyPatch) -> No
 def test_numbers_far_from_an_edge_stay_where_they_are() -> None:
     here = torch.linspace(-1, 1, 1_001)
     watched = SideRecorder()
-    watched.meet(-1e-9 * here, 0, write=False)  # it says that all of them fell on the other side
-    moved = Sides(watched.encoded()).settled().meet(here, 0, write=False) != here
+    watched.visit(-1e-9 * here, 0, write=False)  # it says that all of them fell on the other side
+    moved = Sides(watched.encoded()).applying_hook().visit(here, 0, write=False) != here
     assert 0 < int(moved.sum()) <= 1_001 * 2 * NEAR
     assert float(here[moved].abs().max()) <= 2 * NEAR
 
@@ -94,12 +94,12 @@ def test_numbers_far_from_an_edge_stay_where_they_are() -> None:
 def test_strange_sides_are_refused_or_do_nothing(strange: object) -> None:
     encoded = strange if isinstance(strange, bytes) else msgspec.msgpack.encode(strange)
     try:
-        settled = Sides(encoded).settled()
+        settled = Sides(encoded).applying_hook()
     except RemoteError:
         return
     x = torch.linspace(-1, 1, 36).view(1, 1, 6, 6)
     for _ in range(2):
-        assert torch.allclose(settled.meet(x, 0, write=False), x, atol=4 * NEAR)
+        assert torch.allclose(settled.visit(x, 0, write=False), x, atol=4 * NEAR)
         assert torch.allclose(settled.pool(x, [2, 2]), ATEN.max_pool2d.default(x, [2, 2]), atol=4 * NEAR)
 
 
@@ -113,11 +113,11 @@ def test_only_what_rounding_moves_so_far_is_taken() -> None:
     """One number is so large that all others look near."""
     there = torch.cat([torch.tensor([-1e8, 1e-6]), torch.linspace(-1, 1, 1_000)])
     watched = SideRecorder()
-    watched.meet(-there, 0, write=False)
+    watched.visit(-there, 0, write=False)
     sides = Sides(watched.encoded())
     for sway in (1e-6, -2e-6):
-        sides.swayed().meet(there * (1 + sway) + sway / 100, 0, write=False)
-    moved = sides.settled().meet(there, 0, write=False) != there
+        sides.measuring_hook().visit(there * (1 + sway) + sway / 100, 0, write=False)
+    moved = sides.applying_hook().visit(there, 0, write=False) != there
     assert moved.nonzero().tolist() == [[1]]
 
 
@@ -126,8 +126,8 @@ def test_what_may_be_zero_elsewhere_is_not_settled(size: float) -> None:
     """A buyer may have sums that are zero on one make of machine only: whoever works there tells nothing of them."""
     few, many = torch.randn(100_000, generator=torch.Generator().manual_seed(1)), size * torch.ones(200)
     there, here = SideRecorder(), SideRecorder(cautious=True)
-    there.meet(torch.cat([few, 0 * many]), 0, write=False)
-    here.meet(torch.cat([few, many]), 0, write=False)
+    there.visit(torch.cat([few, 0 * many]), 0, write=False)
+    here.visit(torch.cat([few, many]), 0, write=False)
     told, settled = (
         set(np.frombuffer(msgspec.msgpack.decode(one.encoded())[0][0], "<u4").tolist()) for one in (there, here)
     )
@@ -139,5 +139,5 @@ def test_a_router_takes_the_workers_expert_only_where_two_are_nearly_equal(maske
     ours = torch.tensor([[3.0, 1.0, 1.0 + 1e-6, masked], [3.0, 1.0, 1.5, masked]])
     theirs, watched = torch.tensor([[3.0, 1.0 + 1e-6, 1.0, masked]] * 2), SideRecorder()
     assert top_k(watched, theirs, 2)[1].tolist() == [[0, 1], [0, 1]]
-    values, chosen = top_k(Sides(watched.encoded()).settled(), ours, 2)
+    values, chosen = top_k(Sides(watched.encoded()).applying_hook(), ours, 2)
     assert chosen.tolist() == [[0, 1], [0, 2]] and torch.equal(values, ours.gather(1, chosen))

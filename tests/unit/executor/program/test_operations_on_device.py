@@ -9,11 +9,11 @@ from torch.utils._pytree import tree_leaves
 
 import mock_cuda
 from cyxnode.executor.device.failures import device_failure
-from cyxnode.executor.program.calls import GraphRunner, forms_of
+from cyxnode.executor.program.calls import GraphRunner, specs_of
 from cyxnode.executor.program.document import decode_document
 from cyxnode.executor.program.draws import RandomStream
 from cyxnode.executor.program.operations import operations
-from cyxnode.executor.steps.model import REFUSALS
+from cyxnode.executor.steps.model import TORCH_ERRORS
 from cyxnode.frontend.capture.decompositions import BACKWARD, FORWARD
 from fuzz.operation_calls import document_of, valid_calls
 from small_programs import graph, node, packed, value
@@ -52,7 +52,7 @@ def run(name, call, device, differentiated):
     moved = [one for one in found if one.requires_grad]
     seeds = [torch.rand(one.shape, generator=generator).to(device, one.dtype) for one in moved]
     gradients = torch.autograd.grad(moved, wanted, seeds, materialize_grads=True) if moved else ()
-    return forms_of(result), [one.detach().cpu() for one in (*found, *tensors.values(), *gradients)]
+    return specs_of(result), [one.detach().cpu() for one in (*found, *tensors.values(), *gradients)]
 
 
 def reference(name, call):
@@ -60,7 +60,7 @@ def reference(name, call):
     torch._C._set_deterministic_algorithms(False)
     try:
         for differentiated in (None, 3, 1, 0):
-            with contextlib.suppress(*REFUSALS):
+            with contextlib.suppress(*TORCH_ERRORS):
                 return differentiated, run(name, call, CPU, differentiated)
     finally:
         torch._C._set_deterministic_algorithms(True)
@@ -76,7 +76,7 @@ def problems_of(name, device):
             found_forms, found = run(name, call, device, differentiated)
             assert found_forms == forms
             torch.testing.assert_close(found, values, rtol=1e-4, atol=1e-5, equal_nan=True)
-        except REFUSALS as error:
+        except TORCH_ERRORS as error:
             # capture decomposes these; where an order has one all the same, the node declines it as its own limitation
             refused = "deterministic implementation" in str(error) and device_failure(error) is not None
             of_scalar = name in NOT_OF_SCALARS and "tensor of dimension 0" in str(error)

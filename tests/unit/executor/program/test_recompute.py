@@ -136,8 +136,8 @@ def test_activation_masks_are_noted_once_and_taken_alike():
     flipped._records = [
         (places, (2 - np.frombuffer(sides, "<u4")).tobytes()) for places, sides in flipped._records[:-1]
     ]
-    taken = step(convolutions, (), flipped.settled())[0]
-    assert step(convolutions, groups, flipped.settled())[0] == taken != step(convolutions, ())[0]
+    taken = step(convolutions, (), flipped.applying_hook())[0]
+    assert step(convolutions, groups, flipped.applying_hook())[0] == taken != step(convolutions, ())[0]
 
 
 def test_a_write_that_the_plan_overlooks_is_no_fault_of_the_order():

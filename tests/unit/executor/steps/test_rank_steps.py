@@ -57,12 +57,12 @@ def test_a_worker_that_departs_from_the_step_is_rejected(cheat):
 
 def test_a_micro_batch_has_its_own_random_numbers_whichever_rank_takes_it():
     compute = Computation(small_order(gpus=2, accumulation=2), CPU)
-    first, third = (draws.share((4,)) for _, draws in compute._batches_of(0, 0))
-    second, _ = (draws.share((4,)) for _, draws in compute._batches_of(0, 1))
+    first, third = (draws.uniform((4,)) for _, draws in compute._batches_of(0, 0))
+    second, _ = (draws.uniform((4,)) for _, draws in compute._batches_of(0, 1))
     assert not torch.equal(first, second) and not torch.equal(first, third)
     order, blobs = make_order(gpus=2, accumulation=2)
     on_four = Computation(check_order(replace(order, gpus=4), blobs), CPU)
-    assert torch.equal(next(on_four._batches_of(0, 2))[1].share((4,)), third)
+    assert torch.equal(next(on_four._batches_of(0, 2))[1].uniform((4,)), third)
 
 
 def test_another_node_resumes_from_a_state_and_ends_with_the_same_weights():

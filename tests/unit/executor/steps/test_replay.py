@@ -35,7 +35,7 @@ def test_a_state_is_rebuilt_once_for_all_jurors():
 def test_the_last_gradient_and_empty_activation_masks_need_no_step(monkeypatch):
     compute, trainer = trained(slots=20)
     monkeypatch.setattr(compute, "attempt", None)
-    monkeypatch.setattr(compute._model, "edged", False)
+    monkeypatch.setattr(compute._model, "has_edges", False)
     result_of(trainer.show(256, HASHED)).check(trainer.replay.root, 257, 256)
     compute.taking(result_of(trainer.show(256, (Part.SIDES,))).parts[Part.SIDES])
     assert trainer.replay.replayed == 0

@@ -106,7 +106,7 @@ def test_an_evaluation_that_fails_costs_no_work() -> None:
 
 
 def test_a_look_at_held_out_examples_ends_soon_after_it_was_told_to_stop(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(trainer, "LAST_LOOK_S", 0)
+    monkeypatch.setattr(trainer, "FINAL_EVALUATION_TIMEOUT_S", 0)
     training = Trainer(Computation(small_order(), CPU), bytes_max=1 << 24)
     work = training.train()
     next(event for event in work if isinstance(event, StepProgress) and event.step == 8)
