@@ -1,6 +1,7 @@
-"""The invariants about reported money: what users are shown equals what the chain did, and stays within their limits.
+"""Checks that the amounts shown to users match the chain and stay within the users' spending limits.
 
-The chain's side comes from the purses that the auditor watched, not from any arithmetic of the views.
+The expected amounts come from the escrow balances that the auditor observed, so they do not depend on the reporting
+code under test.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from .world.world import Peer
 
 
 async def check_accounts(auditor: Auditor, jobs: Iterable[MarketJob]) -> None:
-    """When all contracts have ended."""
+    """Check the job costs and wallet histories of all honest peers, unless a contract is still open."""
     if auditor.open_contracts:
         return
     for peer in auditor.world.requesters:
@@ -33,66 +34,84 @@ async def check_accounts(auditor: Auditor, jobs: Iterable[MarketJob]) -> None:
 
 
 async def _check_buyer(auditor: Auditor, peer: Peer, jobs: list[MarketJob]) -> None:
-    """What `job list` shows after a look at the chain, and what `submit` said at the end of each job."""
+    """Compare a buyer's actual costs with those that `job list` shows and those that `submit` returned."""
     ledger = LedgerClient(DirectRpc(auditor.world.cluster), peer.key, LOCAL_PROGRAM_ID)
-    books = Bookkeeper(ledger, peer.journal, peer.clock)
-    listed = set[JobId]()
+    bookkeeper = Bookkeeper(ledger, peer.journal, peer.clock)
+    listed_contracts = set[JobId]()
     for number in numbers_kept(peer.journal):
-        await books.update(number)
-        if (told := read_job_log(peer.journal, number)) is None:
+        await bookkeeper.update(number)
+        if (job_log := read_job_log(peer.journal, number)) is None:
             continue
-        contracts = {JobId(named.job) for named in told.jobs} & auditor.contracts.keys()
-        listed |= contracts
+        contracts = {JobId(offer.job) for offer in job_log.jobs} & auditor.contracts.keys()
+        listed_contracts |= contracts
         cost = -sum(auditor.moved[job][peer.node_id] for job in contracts)
-        money = told.account.money
-        forgotten = any(auditor.world.cluster.transaction(auditor.transactions[job][0]) is None for job in contracts)
-        if money.locked_micro_cyx or not (_allows(money, cost) if forgotten else money.cost_micro_cyx == cost):
-            auditor.broken(REPORTS_ARE_TRUE, f"job {told.name[:8]} cost {cost} micro-CYX, but is listed with {money}")
+        money = job_log.account.money
+        is_pruned = any(auditor.world.cluster.transaction(auditor.transactions[job][0]) is None for job in contracts)
+        if money.locked_micro_cyx or not (_is_consistent(money, cost) if is_pruned else money.cost_micro_cyx == cost):
+            auditor.record_violation(
+                REPORTS_ARE_TRUE, f"job {job_log.name[:8]} cost {cost} micro-CYX, but is listed with {money}"
+            )
         job = next((job for job in jobs if contracts & {*job.contracts}), None)
-        if job is not None and job.result is not None and not _allows(job.result.money, cost):
-            said = job.result.money
-            auditor.broken(REPORTS_ARE_TRUE, f"job {job.number} cost {cost} micro-CYX, but its result reported {said}")
-        _check_limits(auditor, told, job, sum(_work_paid(auditor.contracts[one]) for one in contracts), cost)
+        if job is not None and job.result is not None and not _is_consistent(job.result.money, cost):
+            reported = job.result.money
+            auditor.record_violation(
+                REPORTS_ARE_TRUE, f"job {job.number} cost {cost} micro-CYX, but its result reported {reported}"
+            )
+        _check_limits(auditor, job_log, job, sum(_work_paid(auditor.contracts[key]) for key in contracts), cost)
     for job_id, contract in auditor.contracts.items():
-        if contract.requester == peer.node_id and job_id not in listed:
-            auditor.broken(REPORTS_ARE_TRUE, f"contract {base58(job_id)[:8]} of {peer.name} is in no job's account")
+        if contract.requester == peer.node_id and job_id not in listed_contracts:
+            auditor.record_violation(
+                REPORTS_ARE_TRUE, f"contract {base58(job_id)[:8]} of {peer.name} is in no job's account"
+            )
 
 
 def _work_paid(contract: Contract) -> int:
-    """What it cost without the jurors' fees."""
+    """Return what a contract cost its buyer, excluding the jurors' fees."""
     return contract.terms.work_price * contract.paid_units // contract.terms.units
 
 
-def _allows(money: Money, cost: int) -> bool:
-    """Whether a report is true of a job that came to `cost`. While it says that money is locked or that an ending is
-    unknown, it only gives bounds."""
+def _is_consistent(money: Money, cost: int) -> bool:
+    """Return whether a cost report is consistent with the job's actual `cost`.
+
+    While funds are locked or a contract's outcome is unknown, the report only gives a lower and an upper bound.
+    """
     if money.cost_micro_cyx is not None and not money.locked_micro_cyx:
         return money.cost_micro_cyx == cost
     return money.at_most_micro_cyx is not None and money.at_least_micro_cyx <= cost <= money.at_most_micro_cyx
 
 
-def _check_limits(auditor: Auditor, told: JobLog, job: MarketJob | None, prices: int, cost: int) -> None:
-    """By what the user asked for; where that was no budget, by the default that the job was listed with."""
+def _check_limits(auditor: Auditor, job_log: JobLog, job: MarketJob | None, prices: int, cost: int) -> None:
+    """Check a job against its `max_cost` and its budget, which is the logged default if the user set none."""
     budget, max_cost = (job.limits.budget, job.limits.max_cost) if job is not None else (0, 0)
-    if prices > (budget := budget or told.limits.budget):
-        auditor.broken(LIMITS_HOLD, f"job {told.name[:8]} paid prices of {prices} micro-CYX, with a budget of {budget}")
+    if prices > (budget := budget or job_log.limits.budget):
+        auditor.record_violation(
+            LIMITS_HOLD, f"job {job_log.name[:8]} paid prices of {prices} micro-CYX, with a budget of {budget}"
+        )
     if 0 < max_cost < cost:
-        auditor.broken(LIMITS_HOLD, f"job {told.name[:8]} cost {cost} micro-CYX, with a max_cost of {max_cost}")
+        auditor.record_violation(
+            LIMITS_HOLD, f"job {job_log.name[:8]} cost {cost} micro-CYX, with a max_cost of {max_cost}"
+        )
 
 
 async def _check_histories(auditor: Auditor) -> None:
-    """What `wallet history` shows each honest buyer, worker and juror, as far as the chain still has transactions."""
+    """Check what `wallet history` shows each honest peer, for contracts whose transactions are still on the chain."""
     world = auditor.world
     config = auditor.config
     honest = {peer.node_id: peer.name for peer in (*world.peers, *world.requesters) if not peer.cheat}
-    for job, moved in auditor.moved.items():
+    for job, gains in auditor.moved.items():
         history = ContractHistory(DirectRpc(world.cluster), LOCAL_PROGRAM_ID)
-        found = [await read_transaction(history.cached, signature) for signature in auditor.transactions[job]]
-        if None in found:
+        transactions = [await read_transaction(history.cached, signature) for signature in auditor.transactions[job]]
+        if None in transactions:
             continue
-        for owner in sorted(moved.keys() & honest.keys()):
-            shown = [one for past in filter(None, found) for one in await movements(history, past, owner, config)]
-            said = sum(one.earned - one.cost for one in shown) if all(one.known for one in shown) else None
-            if said != moved[owner] or sum(one.purse + one.stake for one in shown) != moved[owner]:
-                text = f"contract {base58(job)[:8]} brought {honest[owner]} {moved[owner]} micro-CYX"
-                auditor.broken(REPORTS_ARE_TRUE, f"{text}, and its history shows {said}")
+        for owner in sorted(gains.keys() & honest.keys()):
+            entries = [
+                entry
+                for transaction in filter(None, transactions)
+                for entry in await movements(history, transaction, owner, config)
+            ]
+            reported = (
+                sum(entry.earned - entry.cost for entry in entries) if all(entry.known for entry in entries) else None
+            )
+            if reported != gains[owner] or sum(entry.purse + entry.stake for entry in entries) != gains[owner]:
+                text = f"contract {base58(job)[:8]} brought {honest[owner]} {gains[owner]} micro-CYX"
+                auditor.record_violation(REPORTS_ARE_TRUE, f"{text}, and its history shows {reported}")

@@ -10,23 +10,26 @@ from .world.buyers import MarketJob
 
 
 def continuity_faults(record: MarketJob, contracts: Sequence[Contract], *, honest: bool) -> Iterator[str]:
-    """For the `contracts` of an honest buyer's training, as they stood last. `honest`: so were all their workers."""
+    """Yield a description of each violation in an honest buyer's training job.
+
+    `contracts` are the job's contracts in their final state. `honest` says whether all their workers were honest too.
+    """
     result = record.result
-    whole = record.units
-    bought = sum(contract.paid_units for contract in contracts)
-    if not bought or not whole:
+    total_units = record.units
+    paid_units = sum(contract.paid_units for contract in contracts)
+    if not paid_units or not total_units:
         return
-    if bought > whole:
-        yield f"job {record.number} paid for {bought} of {whole} units"
+    if paid_units > total_units:
+        yield f"job {record.number} paid for {paid_units} of {total_units} units"
     if result is None or result.phase is not JobPhase.SETTLED:
         if honest and not _is_out_of_money(record):
-            why = record.error if result is None else result.reason
-            yield f"job {record.number} was cut short after {bought} of {whole} units: {why}"
-    elif honest and (covered := result.receipt and result.receipt["total"]["units"]["paid"]) != whole:
-        yield f"job {record.number} has {whole} units, and its receipt covers {covered or 'none'}"
+            reason = record.error if result is None else result.reason
+            yield f"job {record.number} was cut short after {paid_units} of {total_units} units: {reason}"
+    elif honest and (covered := result.receipt and result.receipt["total"]["units"]["paid"]) != total_units:
+        yield f"job {record.number} has {total_units} units, and its receipt covers {covered or 'none'}"
 
 
 def _is_out_of_money(record: MarketJob) -> bool:
-    """The user's limit ends a job, or no node takes its rest within that."""
+    """Return whether the job stopped at its spending limit, or found no node to finish it within that limit."""
     reason = "" if record.result is None else record.result.reason
     return "paused" in record.stages or "budget" in reason or "max_cost" in reason

@@ -1,6 +1,6 @@
-"""How long messages take: regions of the world and what real networks do to packets between them.
+"""The latency model of the simulated network.
 
-Round trips are typical medians between data centres of large cloud operators, in milliseconds, rounded.
+Round-trip times are typical medians between the data centres of large cloud operators, in rounded milliseconds.
 """
 
 from __future__ import annotations
@@ -27,25 +27,27 @@ _ROUND_TRIPS_MS = (
 
 @lru_cache(maxsize=len(REGIONS) ** 2)
 def one_way_s(region: str, other: str) -> float:
-    """Half a round trip, in seconds."""
+    """Return half the round-trip time between two regions, in seconds."""
     return _ROUND_TRIPS_MS[REGIONS.index(region)][REGIONS.index(other)] / 2000
 
 
 @dataclass(slots=True)
 class Geography:
-    """Where nodes are, how jittery and how slow their links are. `slow` multiplies a node's delays."""
+    """The region and link quality of each node. `slow` holds a factor by which a node's delays are multiplied."""
 
     jitter: float = 0.0
     region: dict[NodeId, str] = field(default_factory=dict)
     slow: dict[NodeId, float] = field(default_factory=dict)
-    _known: dict[tuple[NodeId, NodeId], float] = field(default_factory=dict)
+    _base_latency_s: dict[tuple[NodeId, NodeId], float] = field(default_factory=dict)
 
     def latency(self, sender: NodeId, receiver: NodeId, rng: Random) -> float:
-        """One-way delay in seconds: the distance, times an exponential jitter, times slow links. Reordering follows
-        from the jitter, since each gossip message draws its own."""
-        base = self._known.get((sender, receiver))
+        """Return a random one-way delay in seconds: the regions' latency, scaled by slow links and exponential jitter.
+
+        Each gossip message draws its own jitter, so messages can be reordered.
+        """
+        base = self._base_latency_s.get((sender, receiver))
         if base is None:
             base = one_way_s(self.region.get(sender, REGIONS[0]), self.region.get(receiver, REGIONS[0]))
             base *= max(self.slow.get(sender, 1.0), self.slow.get(receiver, 1.0))
-            self._known[sender, receiver] = base
+            self._base_latency_s[sender, receiver] = base
         return base * (1.0 + rng.expovariate(1.0) * self.jitter) if self.jitter else base

@@ -1,7 +1,7 @@
-"""What happens in a world, decided before it begins: a pure function of the seed.
+"""The plan of a simulation, and the events and machines that are derived from its seed.
 
-A Plan is what the user asks for; `schedule` turns it into a list of happenings. Dropping happenings from the list
-leaves a valid, smaller world, which is what makes a failure shrinkable.
+A Plan holds the user's settings, and `schedule` turns it into a list of events. Any subset of these events is also a
+valid simulation, which allows a failing run to be shrunk.
 """
 
 from __future__ import annotations
@@ -12,14 +12,18 @@ from random import Random
 
 from .geography import REGIONS
 
-IDEAL_ENDPOINT = "none"  # calls go straight to the cluster, which is final at once
+IDEAL_ENDPOINT = "none"
+"""The endpoint setting with which peers call the chain directly and transactions are final immediately."""
 
 
 @dataclass(frozen=True, slots=True)
 class FaultProfile:
-    """Rates of trouble. Shares are of messages or of nodes; rates of crashes, pauses and churn
-    are per node and hour, those of splits per hour. `endpoint` is how the chain's RPC endpoint behaves
-    (`ledger.endpoint.behavior`)."""
+    """The rates of injected faults.
+
+    `loss` is a share of messages and `slow_share` a share of nodes. Crashes, pauses and departures are counted per node
+    and hour, and network partitions per hour. `endpoint` describes the chain's RPC endpoint (see
+    `ledger.endpoint.behavior`).
+    """
 
     loss: float = 0.0
     jitter: float = 0.1
@@ -60,19 +64,13 @@ PROFILES = {
 }
 TOKEN_CHEATS = ("overcharger", "padder")
 MFLOP_PER_STEP = 250
-MBIT = 125_000  # bytes a second
+MBIT = 125_000  # One Mbit/s in bytes per second.
 WARM_UP_S = 5.0  # virtual seconds before the first job and the first fault
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """A world. `cheaters` is a share of nodes and of requesters, spread over the kinds in `cheats` (all kinds when
-    empty). `haste` multiplies the rates of crashes, pauses, departures, splits and RPC restarts, for short worlds.
-    `real_jobs` is the share of jobs with the sizes of real models, and `gpus` the share of nodes with a GPU.
-    `endpoint` replaces that of the fault profile. `prompt_jobs` is the share of jobs that are answers to prompts, and
-    `absent` the share of nodes that vanish once, while they are registered as jurors. `interruptions` is the
-    share of jobs whose buyer or worker sleeps, detaches or restarts, `long_jobs` the share that has several
-    instalments, and `nights` the share of nodes that are switched off for a night."""
+    """The settings of one simulation run."""
 
     seed: int
     peers: int = 12
@@ -81,22 +79,38 @@ class Plan:
     requesters: int = 4
     faults: str = "none"
     cheaters: float = 0.0
+    """The share of nodes and of buyers that cheat."""
     cheats: tuple[str, ...] = ()
+    """The strategies that are distributed among the cheaters. Empty means all strategies."""
     haste: float = 1.0
-    decoys: int = 8  # for so many jobs the treasury orders one whose work is false; 0: none
-    drop: tuple[int, ...] = ()  # numbers of happenings left out: set by the shrinker
+    """A multiplier for the rates of crashes, pauses, departures, partitions and RPC restarts, useful in short runs."""
+    decoys: int = 8
+    """The treasury orders one decoy per this many jobs. 0 disables decoys."""
+    drop: tuple[int, ...] = ()
+    """The numbers of the scheduled events to leave out. The shrinker sets this."""
     real_jobs: float = 0.0
+    """The share of jobs that have the size of a real model."""
     gpus: float = 0.0
+    """The share of nodes that have a GPU."""
     endpoint: str | None = None
+    """Overrides the RPC endpoint behaviour of the fault profile."""
     prompt_jobs: float = 0.0
+    """The share of jobs that are inference jobs."""
     absent: float = 0.0
+    """The share of nodes that go offline once while they are registered as jurors."""
     interruptions: float = 0.0
+    """The share of jobs whose buyer or worker is suspended, detaches or restarts."""
     long_jobs: float = 0.0
+    """The share of jobs that have several instalments."""
     nights: float = 0.0
+    """The share of nodes that are switched off for a night."""
 
     @property
     def prompt_share(self) -> float:
-        """Of all jobs. A world that names a cheat on token prices has such jobs even if it did not ask for them."""
+        """The effective share of inference jobs.
+
+        It defaults to 1 if the plan names a strategy that overbills tokens.
+        """
         return self.prompt_jobs or (1.0 if set(self.cheats) & set(TOKEN_CHEATS) else 0.0)
 
     @property
@@ -106,11 +120,11 @@ class Plan:
 
     @property
     def gpu_nodes(self) -> int:
-        """The first so many nodes have one."""
+        """The number of nodes with a GPU. They are the first nodes of the world."""
         return round(self.peers * self.gpus)
 
     def command(self) -> str:
-        """The one command that plays this world again."""
+        """Return the command line that reproduces this run."""
         parts = [
             f"cyxnode sim run --seed {self.seed} --peers {self.peers} --minutes {self.minutes:g} --jobs {self.jobs}",
             f"--buyers {self.requesters} --faults {self.faults} --fault-rate {self.haste:g}",
@@ -153,7 +167,7 @@ class NodeCrashes:
 
 @dataclass(frozen=True, slots=True)
 class NodePauses:
-    """A node stands still for `pause_s`, as a laptop does whose lid is shut: its connections stay and carry nothing."""
+    """A node is suspended for `pause_s`, like a closed laptop. Its connections stay open but carry no data."""
 
     node: int
     pause_s: float
@@ -161,14 +175,14 @@ class NodePauses:
 
 @dataclass(frozen=True, slots=True)
 class NodeLeaves:
-    """A node is told to stop, and comes back minutes later."""
+    """A node shuts down cleanly and restarts a few minutes later."""
 
     node: int
 
 
 @dataclass(frozen=True, slots=True)
 class JurorVanishes:
-    """A node is switched off once it has no contract, and stays registered: it is drawn, and never comes."""
+    """A node goes offline once it has no contract. It stays registered, so it is still selected for juries."""
 
     node: int
 
@@ -183,64 +197,64 @@ class NightFalls:
 
 @dataclass(frozen=True, slots=True)
 class NetworkSplits:
-    """The nodes of `regions` lose the rest of the world for `heal_s`."""
+    """The nodes in `regions` are partitioned from all others for `heal_s`."""
 
     regions: tuple[str, ...]
     heal_s: float
 
 
-What = JobArrives | NodeCrashes | NodePauses | NodeLeaves | JurorVanishes | NightFalls | NetworkSplits
+EventKind = JobArrives | NodeCrashes | NodePauses | NodeLeaves | JurorVanishes | NightFalls | NetworkSplits
 
 
 @dataclass(frozen=True, slots=True)
-class Happening:
-    """Something that happens at a virtual second."""
+class ScheduledEvent:
+    """An event of the schedule, with its number and its virtual time in seconds."""
 
     number: int
     at_s: float
-    what: What
+    what: EventKind
 
 
-def schedule(plan: Plan) -> list[Happening]:
-    """All happenings of a plan in the order of time.
+def schedule(plan: Plan) -> list[ScheduledEvent]:
+    """Return the events of a plan in chronological order.
 
-    Each job and each node draws its own fate, so a plan with fewer of them has the same happenings, less those; and a
-    shorter one has the same troubles up to its end.
+    Jobs and nodes draw their events independently. Removing jobs or nodes from a plan therefore leaves the other events
+    unchanged, and shortening a plan keeps the faults up to its new end.
     """
     rng = Random(f"{plan.seed}/schedule")
     profile = PROFILES[plan.faults]
     end_s = plan.minutes * 60
-    drawn: list[tuple[float, What]] = []
+    timeline: list[tuple[float, EventKind]] = []
     for number in range(plan.jobs):
         at_s = WARM_UP_S + rng.random() * max(1.0, end_s - WARM_UP_S)
-        drawn.append((at_s, JobArrives(number, number % max(1, plan.requesters))))
+        timeline.append((at_s, JobArrives(number, number % max(1, plan.requesters))))
     for node in range(plan.peers):
         rng = Random(f"{plan.seed}/fate/{node}")
-        leaves = next(_times(rng, profile.leaves_per_hour * plan.haste, end_s), None)
-        if leaves is not None:
-            drawn.append((leaves, NodeLeaves(node)))
+        leaves_at_s = next(_times(rng, profile.leaves_per_hour * plan.haste, end_s), None)
+        if leaves_at_s is not None:
+            timeline.append((leaves_at_s, NodeLeaves(node)))
         for at_s in _times(rng, profile.crashes_per_hour * plan.haste, end_s):
-            drawn.append((at_s, NodeCrashes(node, 1.0 + rng.expovariate(1 / 20))))
+            timeline.append((at_s, NodeCrashes(node, 1.0 + rng.expovariate(1 / 20))))
         rng = Random(f"{plan.seed}/pauses/{node}")
         for at_s in _times(rng, profile.pauses_per_hour * plan.haste, end_s):
-            drawn.append((at_s, NodePauses(node, 2.0 + rng.expovariate(1 / 10))))
+            timeline.append((at_s, NodePauses(node, 2.0 + rng.expovariate(1 / 10))))
         rng = Random(f"{plan.seed}/absent/{node}")
         if rng.random() < plan.absent:
-            drawn.append((WARM_UP_S + rng.random() * end_s / 2, JurorVanishes(node)))
+            timeline.append((WARM_UP_S + rng.random() * end_s / 2, JurorVanishes(node)))
         rng = Random(f"{plan.seed}/night/{node}")
         if rng.random() < plan.nights:
-            drawn.append((WARM_UP_S + rng.random() * end_s, NightFalls(node, rng.random() < 0.5)))
+            timeline.append((WARM_UP_S + rng.random() * end_s, NightFalls(node, rng.random() < 0.5)))
     rng = Random(f"{plan.seed}/splits")
     for at_s in _times(rng, profile.splits_per_hour * plan.haste, end_s):
-        away = tuple(sorted(rng.sample(REGIONS, rng.randint(1, 3))))
-        drawn.append((at_s, NetworkSplits(away, 5.0 + rng.expovariate(1 / 20))))
-    drawn.sort(key=lambda one: one[0])
-    happenings = [Happening(number, at_s, what) for number, (at_s, what) in enumerate(drawn)]
-    return [one for one in happenings if one.number not in plan.drop]
+        regions = tuple(sorted(rng.sample(REGIONS, rng.randint(1, 3))))
+        timeline.append((at_s, NetworkSplits(regions, 5.0 + rng.expovariate(1 / 20))))
+    timeline.sort(key=lambda entry: entry[0])
+    events = [ScheduledEvent(number, at_s, event) for number, (at_s, event) in enumerate(timeline)]
+    return [entry for entry in events if entry.number not in plan.drop]
 
 
 def _times(rng: Random, per_hour: float, end_s: float) -> Iterator[float]:
-    """Moments of a Poisson process, after the warm-up and before the end."""
+    """Yield the arrival times of a Poisson process between the warm-up and `end_s`."""
     at_s = WARM_UP_S
     while per_hour and (at_s := at_s + rng.expovariate(per_hour) * 3600) < end_s:
         yield at_s
@@ -248,12 +262,12 @@ def _times(rng: Random, per_hour: float, end_s: float) -> Iterator[float]:
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """What a node is: what it asks for a second (micro-CYX), how fast it is, how large, and how well connected."""
+    """A simulated node's hardware and bandwidth, and its `rate` in micro-CYX per second."""
 
     rate: int
     mflop_per_s: int
     memory_mb: int
-    bf16_mflop_per_s: int = 0  # 0: float32 alone
+    bf16_mflop_per_s: int = 0  # 0 if the machine supports only float32.
     gpu: bool = False
     disk_mb: int = 1_000
     uplink_bytes_per_s: int = 20 * MBIT
@@ -261,41 +275,52 @@ class Machine:
 
 
 A100 = Machine(
-    rate=400_000, mflop_per_s=1_000_000, memory_mb=40_000, bf16_mflop_per_s=6_000_000, gpu=True, disk_mb=1_000_000,
+    rate=400_000,
+    mflop_per_s=1_000_000,
+    memory_mb=40_000,
+    bf16_mflop_per_s=6_000_000,
+    gpu=True,
+    disk_mb=1_000_000,
     uplink_bytes_per_s=1_000 * MBIT,
-)  # fmt: skip
+)
 """A data-centre GPU at the price of 20 CPU cores. Its throughputs are estimates from published step times."""
 
 
 def machine(plan: Plan, number: int) -> Machine:
-    """The machine of peer `number`. Where there are GPUs, the node after the last one, the treasury's, has one too."""
+    """Return the machine of peer `number`. If the plan has GPUs, the treasury's additional node gets one too."""
     rng = Random(f"{plan.seed}/machine/{number}")
     cpu = Machine(rng.randint(10_000, 60_000), rng.choice((2_500, 5_000, 10_000)), rng.choice((8_000, 32_000, 64_000)))
     if number < plan.gpu_nodes or (plan.gpu_nodes and number >= plan.peers):
-        speed = rng.choice((0.5, 1.0, 2.0))  # of an A100's; the price follows it, give or take a quarter
+        speed = rng.choice((0.5, 1.0, 2.0))  # Relative to an A100. The price is proportional, within 25 %.
         return replace(
-            A100, rate=round(A100.rate * speed * rng.uniform(0.75, 1.25)), mflop_per_s=round(A100.mflop_per_s * speed),
-            bf16_mflop_per_s=round(A100.bf16_mflop_per_s * speed), memory_mb=80_000 if speed > 1 else 40_000,
-            disk_mb=rng.choice((100_000, 1_000_000)), uplink_bytes_per_s=rng.choice((100, 1_000)) * MBIT,
-        )  # fmt: skip
+            A100,
+            rate=round(A100.rate * speed * rng.uniform(0.75, 1.25)),
+            mflop_per_s=round(A100.mflop_per_s * speed),
+            bf16_mflop_per_s=round(A100.bf16_mflop_per_s * speed),
+            memory_mb=80_000 if speed > 1 else 40_000,
+            disk_mb=rng.choice((100_000, 1_000_000)),
+            uplink_bytes_per_s=rng.choice((100, 1_000)) * MBIT,
+        )
     if not plan.real_jobs:
         return cpu
     return replace(
-        cpu, bf16_mflop_per_s=round(cpu.mflop_per_s * rng.choice((0.5, 1.0, 2.0))),
-        disk_mb=rng.choice((20_000, 200_000)), uplink_bytes_per_s=rng.choice((10, 40, 100, 1_000)) * MBIT,
+        cpu,
+        bf16_mflop_per_s=round(cpu.mflop_per_s * rng.choice((0.5, 1.0, 2.0))),
+        disk_mb=rng.choice((20_000, 200_000)),
+        uplink_bytes_per_s=rng.choice((10, 40, 100, 1_000)) * MBIT,
         downlink_bytes_per_s=200 * MBIT,
-    )  # fmt: skip
+    )
 
 
 def job_steps(plan: Plan, number: int) -> int:
-    """Training steps of job `number`: 20 to 120 seconds on a node of 5,000 MFLOP/s; a long one 4 to 8 minutes."""
+    """Return the step count of job `number`: 20 to 120 seconds at 5,000 MFLOP/s, or 4 to 8 minutes for a long job."""
     is_long = Random(f"{plan.seed}/long/{number}").random() < plan.long_jobs
     return Random(f"{plan.seed}/steps/{number}").randint(*((240, 480) if is_long else (20, 120))) * 20
 
 
 @dataclass(frozen=True, slots=True)
 class Location:
-    """Where a participant is, how slow its links are (a factor), and how wrong its clock."""
+    """A peer's region, the factor by which its links are slowed, and its clock skew."""
 
     region: str
     slow: float
@@ -303,7 +328,7 @@ class Location:
 
 
 def place(plan: Plan, name: str) -> Location:
-    """The place of a participant follows from the seed and its name alone."""
+    """Return a peer's location, which is derived from the seed and the peer's name."""
     profile = PROFILES[plan.faults]
     rng = Random(f"{plan.seed}/{name}")
     region = rng.choice(REGIONS)
@@ -312,5 +337,5 @@ def place(plan: Plan, name: str) -> Location:
 
 
 def smaller(plan: Plan, **changes: object) -> Plan:
-    """The plan with some fields changed, for the shrinker."""
+    """Return a copy of the plan with some fields replaced. The shrinker uses this to build candidates."""
     return replace(plan, **changes)  # type: ignore[arg-type]

@@ -1,8 +1,8 @@
-"""What lying earns and honest work does: micro-CYX by kind, the time of machines counted at what it costs.
+"""Compares the profits of cheaters and honest peers, in micro-CYX after the cost of machine time.
 
-`honest` are nodes that do what they sell; `juror` is the part of it that they earn by judging, and `buyer` are honest
-requesters, for whom a result is worth the price that was agreed. A cheater's kind counts all that its keys gained; so
-does `treasury`, which audits jurors.
+Profits are grouped by category. `honest` covers honest nodes, and `juror` is the part of their profit that comes from
+verification. `buyer` covers honest buyers, who value a result at its agreed price. Each cheating strategy, and the
+`treasury` that audits jurors, counts the gains of all its keys.
 """
 
 from __future__ import annotations
@@ -19,39 +19,43 @@ from .world.world import Peer, World
 HONEST = "honest"
 JUROR = "juror"
 BUYER = "buyer"
-COST_PERCENT = 60  # of what a node asks for a second: its power, its wear
-LEAST_NODES = 10  # of a kind, before an average says anything
-ERRORS = 3  # standard errors by which a cheater must be above honest nodes before that is no chance
-Total = tuple[int, int, int]  # of one kind: micro-CYX, their squares, and how many nodes earned them
+COST_PERCENT = 60
+"""A machine's running cost (power and wear), as a percentage of the rate that its node charges."""
+LEAST_NODES = 10
+"""The minimum number of nodes in a category for its mean to be compared."""
+SIGNIFICANT_ERRORS = 3
+"""The number of standard errors above which a difference between means counts as significant."""
+Total = tuple[int, int, int]
+"""A category's sum of profits, sum of squared profits and number of nodes."""
 Profits = dict[str, Total]
-NOBODY: Total = (0, 0, 0)
+EMPTY_TOTAL: Total = (0, 0, 0)
 
 
 def count(world: World, auditor: Auditor, jobs: Iterable[MarketJob]) -> Profits:
-    """Of one world."""
-    found: Profits = {}
+    """Return the profits of one run by category."""
+    totals: Profits = {}
 
     def add(kind: str, amount: float) -> None:
-        found[kind] = _plus(found.get(kind, NOBODY), (round(amount), round(amount) ** 2, 1))
+        totals[kind] = _add_totals(totals.get(kind, EMPTY_TOTAL), (round(amount), round(amount) ** 2, 1))
 
     for peer in world.peers:
         add(peer.cheat or HONEST, node_profit(peer, auditor))
         if not peer.cheat:
-            judged = [job for job, contract in auditor.contracts.items() if contract.worker != peer.node_id]
-            add(JUROR, sum(auditor.moved[job][peer.node_id] for job in judged) - judging_cost(peer))
+            other_jobs = [job for job, contract in auditor.contracts.items() if contract.worker != peer.node_id]
+            add(JUROR, sum(auditor.moved[job][peer.node_id] for job in other_jobs) - judging_cost(peer))
     for peer in world.requesters:
-        add(peer.cheat or BUYER, _bought(peer, auditor, jobs))
-    return found
+        add(peer.cheat or BUYER, _buyer_profit(peer, auditor, jobs))
+    return totals
 
 
 def node_profit(peer: Peer, auditor: Auditor) -> int:
-    """What all keys of a node's owner gained, less the cost of its machine."""
-    gained = sum(moved[key] for moved in auditor.moved.values() for key in (peer.node_id, *peer.friends))
-    return round(gained - _cost(peer, peer.compute.worked_s) - judging_cost(peer))
+    """Return the gains of all keys of a node's owner, minus the cost of the machine."""
+    income = sum(gains[key] for gains in auditor.moved.values() for key in (peer.node_id, *peer.other_keys))
+    return round(income - _cost(peer, peer.compute.worked_s) - judging_cost(peer))
 
 
 def judging_cost(peer: Peer) -> float:
-    """Micro-CYX that a node has spent as a juror: its device, and a CPU core for what it fetched."""
+    """Return what a node spent as a juror, in micro-CYX: device time, plus CPU time for its downloads."""
     core_cost = peer.compute.judged_core_s * REFERENCE_MICRO_PER_S * COST_PERCENT / 100
     return _cost(peer, peer.compute.judged_s) + core_cost
 
@@ -60,48 +64,50 @@ def _cost(peer: Peer, seconds: float) -> float:
     return seconds * peer.settings.rate_micro_per_s * COST_PERCENT / 100
 
 
-def _bought(peer: Peer, auditor: Auditor, jobs: Iterable[MarketJob]) -> int:
-    """What the results that it has are worth to a requester, less what it has lost."""
-    total = sum(moved[peer.node_id] for moved in auditor.moved.values())
+def _buyer_profit(peer: Peer, auditor: Auditor, jobs: Iterable[MarketJob]) -> int:
+    """Return the value of the results that a buyer received, minus what it paid."""
+    total = sum(gains[peer.node_id] for gains in auditor.moved.values())
     for record in jobs:
         if record.requester == peer.name and record.result is not None and record.result.result is not None:
-            bought = [auditor.contracts[job] for job in record.contracts if job in auditor.contracts]
-            total += sum(contract.spent for contract in bought)
+            contracts = [auditor.contracts[job] for job in record.contracts if job in auditor.contracts]
+            total += sum(contract.spent for contract in contracts)
     return total
 
 
-def _plus(one: Sequence[int], other: Sequence[int]) -> Total:
-    return one[0] + other[0], one[1] + other[1], one[2] + other[2]
+def _add_totals(first: Sequence[int], second: Sequence[int]) -> Total:
+    return first[0] + second[0], first[1] + second[1], first[2] + second[2]
 
 
 def summed(worlds: Iterable[Mapping[str, Sequence[int]]]) -> Profits:
-    """Of many worlds."""
-    found: Profits = {}
+    """Add up the profits of several runs."""
+    totals: Profits = {}
     for profits in worlds:
         for kind, total in profits.items():
-            found[kind] = _plus(found.get(kind, NOBODY), total)
-    return found
+            totals[kind] = _add_totals(totals.get(kind, EMPTY_TOTAL), total)
+    return totals
 
 
 def mean(profits: Mapping[str, Total]) -> dict[str, int]:
-    """Micro-CYX a node."""
+    """Return each category's mean profit per node, in micro-CYX."""
     return {kind: round(amount / nodes) for kind, (amount, _, nodes) in sorted(profits.items())}
 
 
-def _error(total: Total) -> float:
-    """Standard error of the mean."""
+def _standard_error(total: Total) -> float:
+    """Return the standard error of a category's mean."""
     amount, squares, nodes = total
     return math.sqrt(max(0.0, squares / nodes - (amount / nodes) ** 2) / nodes)
 
 
 def against(profits: Mapping[str, Total]) -> list[str]:
-    """Which averages should not be: a kind of cheater above honest nodes, or jurors that lose money."""
-    known = {kind: total for kind, total in profits.items() if total[2] >= LEAST_NODES}
-    means = mean(known)
-    found = list[str]()
-    for kind in sorted(known.keys() - {HONEST, JUROR, BUYER, TREASURY}) if HONEST in known else ():
-        if means[kind] - means[HONEST] > ERRORS * math.hypot(_error(known[kind]), _error(known[HONEST])):
-            found.append(f"{kind} earns {means[kind]} micro-CYX per node, honest work {means[HONEST]}")
-    if JUROR in known and means[JUROR] < -ERRORS * _error(known[JUROR]):
-        found.append(f"an honest juror loses {-means[JUROR]} micro-CYX")
-    return found
+    """Describe each violation of invariant 6: a strategy that beats honest work, or jurors that lose money."""
+    samples = {kind: total for kind, total in profits.items() if total[2] >= LEAST_NODES}
+    means = mean(samples)
+    violations = list[str]()
+    for kind in sorted(samples.keys() - {HONEST, JUROR, BUYER, TREASURY}) if HONEST in samples else ():
+        if means[kind] - means[HONEST] > SIGNIFICANT_ERRORS * math.hypot(
+            _standard_error(samples[kind]), _standard_error(samples[HONEST])
+        ):
+            violations.append(f"{kind} earns {means[kind]} micro-CYX per node, honest work {means[HONEST]}")
+    if JUROR in samples and means[JUROR] < -SIGNIFICANT_ERRORS * _standard_error(samples[JUROR]):
+        violations.append(f"an honest juror loses {-means[JUROR]} micro-CYX")
+    return violations

@@ -1,4 +1,4 @@
-"""Plays one plan from beginning to end and says what came of it."""
+"""Runs one plan in virtual time and collects its results."""
 
 from __future__ import annotations
 
@@ -22,24 +22,24 @@ from .invariants import Auditor, Violation
 from .plan import Plan, machine, schedule
 from .profits import Profits, count, node_profit
 from .world.buyers import MarketJob, SimulatedBuyer
-from .world.faults import play
+from .world.faults import run_schedule
 from .world.trace import Trace
 from .world.world import BALANCE, REAL_BALANCE, World, open_world, stake_of, waits_of
 
-Tell = Callable[[float, int], None]
+ProgressCallback = Callable[[float, int], None]
 Prepare = Callable[[World], None]
-LAST_JUDGING_TIMES = 40  # for which a world waits for its last jobs and contracts, beyond the time of their work
-LOOK_S = 5.0
-PULSE_INTERVAL_S = 1.0
-PULSE_PASSES = 64
+DRAIN_JUDGING_PERIODS = 40
+"""How long a run waits for its last jobs and contracts after the planned duration, in verification periods."""
+POLL_INTERVAL_S = 5.0
+PROGRESS_INTERVAL_S = 1.0
+CLOCK_CHECK_PASSES = 64
 GC_THRESHOLDS = (20_000, 20, 50)
-"""A world holds much that lives long and little that is cyclic: looking for it seldom saves a tenth of the time."""
+"""A run has many long-lived objects and few cycles, so collecting less often saves a tenth of its time."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeTotals:
-    """One node over the whole world: messages and bytes that it received, virtual seconds that it worked and judged,
-    and what it gained."""
+    """One node's totals over a run: traffic received, virtual seconds of work and verification, and earnings."""
 
     name: str
     short: str
@@ -50,17 +50,17 @@ class NodeTotals:
     worked_s: float
     judged_s: float
     earned_micro_cyx: int
-    replayed_s: float = 0.0  # of `worked_s`: to open states for jurors
+    replayed_s: float = 0.0  # The part of `worked_s` spent recomputing states for jurors.
     uploaded_mb: float = 0.0
-    profit_micro_cyx: int = 0  # of all its owner's keys, after the cost of its machine
-    pay_micro_cyx: int = 0  # for its own paid claims
+    profit_micro_cyx: int = 0  # Covers all keys of the node's owner, after machine costs.
+    pay_micro_cyx: int = 0  # Income from the node's paid claims.
     lost_deposits_micro_cyx: int = 0
     unpaid_micro_cyx: int = 0  # the prices of its claims that were closed unpaid
 
 
 @dataclass(slots=True)
 class SimulationRun:
-    """What came of a plan."""
+    """The results of running a plan."""
 
     plan: Plan
     trace: Trace
@@ -69,7 +69,7 @@ class SimulationRun:
     nodes: list[NodeTotals]
     profits: Profits
     virtual_s: float
-    contracts: list[Contract]  # as they stood last
+    contracts: list[Contract]  # The final state of each contract.
     cpu_seconds: float = field(default=0.0)
 
 
@@ -77,24 +77,24 @@ async def _main(plan: Plan, jobs: list[MarketJob], prepare: Prepare) -> Simulati
     async with open_world(plan) as world:
         _populate(world)
         prepare(world)
-        desks = [SimulatedBuyer(world, peer) for peer in world.requesters]
+        buyers = [SimulatedBuyer(world, peer) for peer in world.requesters]
         treasury = add_treasury(world)
         auditor = Auditor(world, await world.ledger(world.peers[0].key).config())
-        await _start(world, desks)
+        await _start(world, buyers)
         for peer in (*world.peers, *world.requesters):
             if peer.act is not None:
                 world.nursery.start_soon(peer.act)
-        last_s = LAST_JUDGING_TIMES * waits_of(plan).judging * SLOT_MS / 1_000
-        with trio.move_on_after(60 * plan.minutes + last_s * (1 + plan.jobs / min(len(world.peers), plan.requesters))):
+        drain_s = DRAIN_JUDGING_PERIODS * waits_of(plan).judging * SLOT_MS / 1_000
+        with trio.move_on_after(60 * plan.minutes + drain_s * (1 + plan.jobs / min(len(world.peers), plan.requesters))):
             async with trio.open_nursery() as nursery:
                 if treasury is not None:
                     nursery.start_soon(treasury.run)
-                await play(world, desks, schedule(plan), jobs)
+                await run_schedule(world, buyers, schedule(plan), jobs)
             for peer in world.peers:
                 if peer.node is None:
                     await world.start(peer)
             while auditor.open_contracts:  # noqa: ASYNC110
-                await trio.sleep(LOOK_S)
+                await trio.sleep(POLL_INTERVAL_S)
         auditor.final(jobs)
         virtual_s = trio.current_time()
         await check_accounts(auditor, jobs)
@@ -103,7 +103,7 @@ async def _main(plan: Plan, jobs: list[MarketJob], prepare: Prepare) -> Simulati
             trace=world.trace,
             jobs=jobs,
             violations=auditor.violations,
-            nodes=_facts(world, auditor),
+            nodes=_node_totals(world, auditor),
             profits=count(world, auditor, jobs),
             virtual_s=virtual_s,
             contracts=list(auditor.contracts.values()),
@@ -111,24 +111,27 @@ async def _main(plan: Plan, jobs: list[MarketJob], prepare: Prepare) -> Simulati
 
 
 def _populate(world: World) -> None:
-    """All nodes and requesters of the plan, funded; its share of them cheats."""
+    """Create and fund the plan's nodes and buyers, and turn some of them into cheaters."""
     plan = world.plan
-    machines = [machine(plan, at) for at in range(plan.peers)]
+    machines = [machine(plan, index) for index in range(plan.peers)]
     balance = REAL_BALANCE if plan.gpus else BALANCE
-    world.peers += [world.new_peer(f"peer{at}", one, micro_cyx=stake_of(one)) for at, one in enumerate(machines)]
-    world.requesters += [world.new_peer(f"requester{at}", micro_cyx=balance) for at in range(plan.requesters)]
+    world.peers += [
+        world.new_peer(f"peer{index}", hardware, micro_cyx=stake_of(hardware))
+        for index, hardware in enumerate(machines)
+    ]
+    world.requesters += [world.new_peer(f"requester{index}", micro_cyx=balance) for index in range(plan.requesters)]
     recruit(world)
 
 
-async def _start(world: World, desks: list[SimulatedBuyer]) -> None:
+async def _start(world: World, buyers: list[SimulatedBuyer]) -> None:
     async with trio.open_nursery() as nursery:
         for peer in world.peers:
             nursery.start_soon(world.start, peer)
-        for desk in desks:
-            nursery.start_soon(desk.open)
+        for buyer in buyers:
+            nursery.start_soon(buyer.open)
 
 
-def _facts(world: World, auditor: Auditor) -> list[NodeTotals]:
+def _node_totals(world: World, auditor: Auditor) -> list[NodeTotals]:
     trace = world.trace
     return [
         NodeTotals(
@@ -140,7 +143,7 @@ def _facts(world: World, auditor: Auditor) -> list[NodeTotals]:
             volume=trace.volume[peer.node_id],
             worked_s=round(peer.compute.worked_s, 3),
             judged_s=round(peer.compute.judged_s, 3),
-            earned_micro_cyx=sum(moved[peer.node_id] for moved in auditor.moved.values()),
+            earned_micro_cyx=sum(gains[peer.node_id] for gains in auditor.moved.values()),
             replayed_s=round(peer.compute.replayed_s, 3),
             uploaded_mb=round(peer.compute.uplink.sent_mb, 1),
             profit_micro_cyx=node_profit(peer, auditor),
@@ -152,38 +155,41 @@ def _facts(world: World, auditor: Auditor) -> list[NodeTotals]:
     ]
 
 
-class _Pulse(trio.abc.Instrument):
-    """Tells how far a run is, from beside it: nothing in the world can notice."""
+class _ProgressReporter(trio.abc.Instrument):
+    """Reports a run's progress. It is an instrument rather than a task, so it cannot affect the scheduling."""
 
-    def __init__(self, tell: Tell, jobs: list[MarketJob]) -> None:
-        self._tell = tell
+    def __init__(self, on_progress: ProgressCallback, jobs: list[MarketJob]) -> None:
+        self._on_progress = on_progress
         self._jobs = jobs
         self._passes = 0
-        self._told = time.monotonic()
+        self._reported_at = time.monotonic()
 
     def before_io_wait(self, timeout: float) -> None:
-        """Looks at the wall clock now and then."""
+        """Report progress if it is due. The wall clock is read only once in CLOCK_CHECK_PASSES loop iterations."""
         self._passes += 1
-        if self._passes % PULSE_PASSES == 0 and time.monotonic() - self._told >= PULSE_INTERVAL_S:
-            self._told = time.monotonic()
-            ended = sum(1 for job in self._jobs if job.result is not None or job.error)
-            self._tell(trio.current_time(), ended)
+        if self._passes % CLOCK_CHECK_PASSES == 0 and time.monotonic() - self._reported_at >= PROGRESS_INTERVAL_S:
+            self._reported_at = time.monotonic()
+            finished_jobs = sum(1 for job in self._jobs if job.result is not None or job.error)
+            self._on_progress(trio.current_time(), finished_jobs)
 
 
-def run_plan(plan: Plan, tell: Tell | None = None, prepare: Prepare = lambda world: None) -> SimulationRun:
-    """Play `plan` in virtual time. Deterministic if the interpreter's string hashing is (PYTHONHASHSEED=0).
+def run_plan(
+    plan: Plan, on_progress: ProgressCallback | None = None, prepare: Prepare = lambda world: None
+) -> SimulationRun:
+    """Run `plan` in virtual time.
 
-    `tell` hears of (virtual seconds, jobs ended) at most once per PULSE_INTERVAL_S of wall time. `prepare` may change
-    the funded peers before they start.
+    The run is deterministic if string hashing is (PYTHONHASHSEED=0). `on_progress` receives the virtual seconds and the
+    number of finished jobs, at most once per PROGRESS_INTERVAL_S of wall time. `prepare` may modify the funded peers
+    before they start.
     """
     jobs: list[MarketJob] = []
     trio_run._ALLOW_DETERMINISTIC_SCHEDULING = True  # type: ignore[misc]
     trio_run._r.seed(plan.seed)
     gc.collect()
-    began = time.process_time()
-    instruments = [_Pulse(tell, jobs)] if tell is not None else []
+    cpu_start_s = time.process_time()
+    instruments = [_ProgressReporter(on_progress, jobs)] if on_progress is not None else []
     clock = trio.testing.MockClock(autojump_threshold=0)
-    # Time stands still between jumps: that needs no look at the real clock, millions of times.
+    # Virtual time changes only when it jumps. Reading it directly avoids millions of calls to the real clock.
     clock.current_time = partial(getattr, clock, "_virtual_base")  # type: ignore[method-assign]
     thresholds = gc.get_threshold()
     gc.set_threshold(*GC_THRESHOLDS)
@@ -191,5 +197,5 @@ def run_plan(plan: Plan, tell: Tell | None = None, prepare: Prepare = lambda wor
         run = trio.run(_main, plan, jobs, prepare, clock=clock, instruments=instruments)
     finally:
         gc.set_threshold(*thresholds)
-    run.cpu_seconds = time.process_time() - began
+    run.cpu_seconds = time.process_time() - cpu_start_s
     return run

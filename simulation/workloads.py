@@ -41,7 +41,10 @@ GPU_WORKLOADS: Mapping[str, Workload] = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WorkloadRequest(JobRequest):
-    """Announces a dataset that is not there. Nodes count it as disk and as time, and its transfer is instant."""
+    """A request that declares a dataset without containing it.
+
+    Nodes account for the dataset's size in their disk and time estimates, but its transfer is instant.
+    """
 
     dataset_bytes: int
 
@@ -53,18 +56,24 @@ class WorkloadRequest(JobRequest):
 def workload_request(
     workload: Workload, steps: int, *, data: bytes = b"data", batches: int = 1, secret: bytes = bytes(32)
 ) -> JobRequest:
-    """So many steps of a workload, as a buyer orders them."""
+    """Return a job request for `steps` training steps of a workload."""
     order, blobs = simulated_order(steps, data=data, batches=batches, secret=secret)
     program = workload.blob()
     order = replace(order, program=cid_of(program), mixed_precision=mixed_precision_of(workload.precision))
     if workload.hub_mb:
         weights = HubFile(
-            repository="simulated/model", revision="0" * 40, path="model.safetensors", size=workload.hub_mb * MICRO,
-            sha256=sha256(b"weights of " + program).digest(), tensors=(HubTensor(0, "bfloat16", 0),),
-        )  # fmt: skip
+            repository="simulated/model",
+            revision="0" * 40,
+            path="model.safetensors",
+            size=workload.hub_mb * MICRO,
+            sha256=sha256(b"weights of " + program).digest(),
+            tensors=(HubTensor(0, "bfloat16", 0),),
+        )
         order = replace(order, hub=(weights,))
     size = OrderSize(
-        work_mflop=steps * workload.step_mflop, state_bytes=workload.state_mb * MICRO,
-        judged_bytes=(workload.examples_mb + workload.hub_mb) * MICRO, memory_mb=workload.memory_mb,
-    )  # fmt: skip
+        work_mflop=steps * workload.step_mflop,
+        state_bytes=workload.state_mb * MICRO,
+        judged_bytes=(workload.examples_mb + workload.hub_mb) * MICRO,
+        memory_mb=workload.memory_mb,
+    )
     return WorkloadRequest(order, size, blobs={**blobs, order.program: program}, dataset_bytes=workload.data_mb * MICRO)

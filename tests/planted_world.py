@@ -19,7 +19,7 @@ def _final(self: Auditor, jobs: Iterable[MarketJob]) -> None:
     _honest(self, jobs)
     crashes = [detail for _, kind, detail in self.world.trace.events if kind == "down"]
     if crashes:
-        self.broken(PLANTED, f"planted: {crashes[0]} went down")
+        self.record_violation(PLANTED, f"planted: {crashes[0]} went down")
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
-"""Gets a hub file of an order into the store: from the store itself, from an allowed hub, or from peers, in that order.
+"""Fetches an order's model hub files from the local store, an allowed hub or peers, in that order.
 
-Whatever the source, the file counts only once its SHA-256 is the order's. A peer's chunk hashes cannot be checked
-before that, so peers are asked one at a time.
+A file is accepted only if its SHA-256 matches the order. A peer's chunk hashes cannot be verified until the file is
+complete, so peers are tried one at a time.
 """
 
 from __future__ import annotations
@@ -22,21 +22,24 @@ from ...protocol.limits.trade import DATA_LEAST_BYTES_PER_S
 from ...protocol.order import AnyOrder
 from ...protocol.ports.hub import HubBusy, HubFailed, WeightHub
 from ...protocol.ports.machine import Blob, Clock, Store
-from .source import Arrival, NotFetched
+from .source import BlobDownload, NotFetched
 
-Peer = Callable[[Arrival], Awaitable[None]]  # fetches a whole blob from one peer; raises NotFetched
+Peer = Callable[[BlobDownload], Awaitable[None]]  # fetches a whole blob from one peer; raises NotFetched
 _log = structlog.get_logger()
 
 
 @dataclass(slots=True)
 class HubFetcher:
-    """Jobs that need the same file at the same time share one download."""
+    """Downloads hub files into the store. Jobs that need the same file at the same time share one download."""
 
     hubs: Sequence[WeightHub] = ()
     _locks: WeakValueDictionary[str, trio.Lock] = field(default_factory=WeakValueDictionary)
 
     async def lend(self, file: HubFile, store: Store, clock: Clock, peers: Sequence[Peer]) -> Blob:
-        """The file where it lies, kept for later jobs. Raises HubFailed, or LocalError(field='disk')."""
+        """Return a reference to the stored file, downloading it if necessary and caching it for later jobs.
+
+        Raises HubFailed, or LocalError(field='disk').
+        """
         lock = self._locks.setdefault(file.cid, trio.Lock())
         async with lock:
             for _ in range(READS_MAX):
@@ -53,7 +56,7 @@ class HubFetcher:
         raise LocalError(f"{file} is repeatedly corrupted on disk", field="disk", fix="check the disk")
 
     async def _fetch(self, file: HubFile, store: Store, peers: Sequence[Peer]) -> None:
-        """A busy hub is waited for only when no other source has the file."""
+        """Try each source in turn. Wait for a busy hub only after all other sources have failed."""
         problems = []
         sources = [partial(_from_hub, hub, wait=False) for hub in self.hubs]
         sources += [partial(_from_peer, peer) for peer in peers]
@@ -70,7 +73,7 @@ class HubFetcher:
 
 
 async def stored_access_key(order: AnyOrder, store: Store) -> bytes:
-    """`access_key` of an order whose files are in the store. Raises HubFailed."""
+    """Compute an order's `access_key` from its gated files in the store. Raise HubFailed if one is corrupted."""
     samples = []
     for file in order.gated_files:
         for start, count in file.samples(order.secret):
@@ -91,7 +94,7 @@ async def _from_hub(hub: WeightHub, file: HubFile, store: Store, *, wait: bool) 
 
 async def _from_peer(peer: Peer, file: HubFile, store: Store) -> None:
     async with AsyncExitStack() as stack:
-        arrival = Arrival(store, stack, file.cid, file.size, until_ms=0, unverified=True)
+        arrival = BlobDownload(store, stack, file.cid, file.size, until_ms=0, unverified=True)
         await peer(arrival)
         if not await store.verify(arrival.stored, file.sha256, file.cid):
             raise HubFailed("the file from a peer does not match its hash")

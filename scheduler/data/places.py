@@ -1,4 +1,4 @@
-"""How many streams of blobs may run at once, for one peer and in all. Whoever finds no place waits for one."""
+"""Limits the number of concurrent blob streams, per peer and in total."""
 
 from __future__ import annotations
 
@@ -12,35 +12,38 @@ from ...protocol.units import NodeId
 
 
 class PeerLimiter:
-    """`each` for one peer, `most` in all."""
+    """A capacity limiter with a limit for each peer and an overall limit."""
 
-    def __init__(self, each: int, most: float = float("inf")) -> None:
-        self._each = each
-        self._most = most
-        self._taken: Counter[NodeId] = Counter()
-        self._left = trio.Event()
+    def __init__(self, max_per_peer: int, max_total: float = float("inf")) -> None:
+        self._max_per_peer = max_per_peer
+        self._max_total = max_total
+        self._active: Counter[NodeId] = Counter()
+        self._released = trio.Event()
 
     @property
-    def taken(self) -> int:
-        return self._taken.total()
+    def in_use(self) -> int:
+        return self._active.total()
 
     @asynccontextmanager
     async def take(self, peer: NodeId, *, until: float = float("inf")) -> AsyncIterator[bool]:
-        """Hold a place while the context is open; yields False when none is free before `until`, in trio's time."""
+        """Wait for a free slot and hold it while the context is open.
+
+        Yields False if no slot becomes free before the trio deadline `until`.
+        """
         with trio.move_on_at(until):
-            while not self._free(peer):
-                await self._left.wait()
-        if not self._free(peer):
+            while not self._has_capacity(peer):
+                await self._released.wait()
+        if not self._has_capacity(peer):
             yield False
             return
-        self._taken[peer] += 1
+        self._active[peer] += 1
         try:
             yield True
         finally:
-            self._taken[peer] -= 1
-            self._taken += Counter()  # forgets who has none
-            self._left.set()
-            self._left = trio.Event()
+            self._active[peer] -= 1
+            self._active += Counter()  # Adding a Counter removes the entries that are zero.
+            self._released.set()
+            self._released = trio.Event()
 
-    def _free(self, peer: NodeId) -> bool:
-        return self._taken[peer] < self._each and self.taken < self._most
+    def _has_capacity(self, peer: NodeId) -> bool:
+        return self._active[peer] < self._max_per_peer and self.in_use < self._max_total

@@ -1,9 +1,10 @@
-"""Blobs from peers: how one arrives, from one source or several, and why it does not.
+"""Downloads one blob from one or more peers, and records why a source failed.
 
-A source is asked on one stream, and given up when it lies or keeps below the least speed. Only waiting counts against
-its speed, and only in small steps: while this process computes, or gets no CPU, at most one step passes. Where several
-streams share our line, each owes its share. What the peer is behind may not grow beyond SLOW_AFTER_S and two chunks,
-however fast it was before.
+Each source uses one stream, and is abandoned if it sends invalid data or stays below the minimum transfer rate. It may
+fall behind that rate by SLOW_AFTER_S plus two chunks, and earns no credit for having been faster before.
+
+Only the time spent waiting for the source counts, and it is measured in short ticks, so a stall of this process costs
+the source at most one tick. Concurrent streams share our link, so each must reach only its share of the rate.
 """
 
 from __future__ import annotations
@@ -35,13 +36,17 @@ from ..wire.wire import DATA, Wire
 from .places import PeerLimiter
 
 slow_source = ContextVar[NodeId | None]("slow_source", default=None)
-"""The peer that may be much slower than others, in all fetches of one task and its children: a juror's worker."""
+"""A peer with a much lower minimum rate in the downloads of this task and its children. Jurors set it to the worker."""
 buyer_source = ContextVar[tuple[NodeId, int] | None]("buyer_source", default=None)
-"""Likewise the job's buyer, and the bytes a second that it must upload. It may be on a home line, so it is asked only
-when no other source is left."""
+"""The job's buyer and its minimum upload rate in bytes per second, for this task and its children.
+
+A buyer may be on a home connection, so it is used only when no other source is left.
+"""
 
 
 class FetchCause(Enum):
+    """The reason why a source did not deliver a blob."""
+
     UNREACHABLE = "cannot be reached"
     BUSY = "is busy with other uploads"
     ABSENT = "does not have it"
@@ -52,25 +57,28 @@ class FetchCause(Enum):
 
 
 class NotFetched(TransientError):
-    """No source gave a blob. What came of it is kept for a while, and the next fetch goes on from there. (A full disk
-    is a LocalError of the field 'disk'.)"""
+    """No source delivered a blob.
+
+    The chunks received so far are kept for a while, so the next attempt resumes from them. A full disk raises
+    LocalError(field='disk') instead.
+    """
 
     def __init__(self, cid: str, troubles: Mapping[NodeId, tuple[FetchCause, str]]) -> None:
         self.troubles = troubles
-        said = "; ".join(
+        summary = "; ".join(
             f"{base58(node)[:ID_SHOWN_CHARS]} {cause.value}{f' ({detail})' if detail else ''}"
             for node, (cause, detail) in troubles.items()
         )
-        super().__init__(f"a download failed: {said or 'no peer is known to have it'} (blob {cid})")
+        super().__init__(f"a download failed: {summary or 'no peer is known to have it'} (blob {cid})")
 
 
 _ANSWER_BYTES = 128
 _DECLINED = {Given.REFUSED: FetchCause.REFUSED, Given.ABSENT: FetchCause.ABSENT, Given.BUSY: FetchCause.BUSY}
-_AGAIN = {FetchCause.UNREACHABLE, FetchCause.BUSY}
+_RETRYABLE = {FetchCause.UNREACHABLE, FetchCause.BUSY}
 
 
 class _Failed(Exception):
-    """What was wrong with a source, this time."""
+    """One attempt to download from a source failed."""
 
     def __init__(self, cause: FetchCause, detail: str = "") -> None:
         self.cause = cause
@@ -79,50 +87,55 @@ class _Failed(Exception):
 
 
 @dataclass(slots=True, eq=False)
-class Arrival:
-    """A blob on its way into the store, and what its sources share: each takes the next chunks that are still to be
-    had. Its place in the store is held until `stack` closes."""
+class BlobDownload:
+    """The state of a download, shared by its sources, which each take the next missing chunks.
+
+    Space in the store stays reserved until `stack` closes.
+    """
 
     store: Store
     stack: AsyncExitStack
     cid: str
     most_bytes: int
     until_ms: int
-    wanted: AbstractSet[int] | None = None  # the chunks that are to come; None: all
-    unverified: bool = False  # `cid` names the hash of a whole file, which says nothing about its leaves
+    chunk_indices: AbstractSet[int] | None = None  # The chunks to download, or None for all.
+    unverified: bool = False  # True if `cid` is a whole-file hash, against which leaves cannot be verified.
     stored: str = ""  # its CID in the store, once its leaves are known
     size: int = 0
     missing: AbstractSet[int] = frozenset()
-    todo: deque[int] = field(default_factory=deque)  # chunks that nobody was asked for yet
-    begun: bool = False  # whether its leaves are known
-    _beginning: trio.Lock = field(default_factory=trio.Lock)
+    todo: deque[int] = field(default_factory=deque)  # Chunks not yet requested from any source.
+    has_leaves: bool = False  # Whether the chunk hashes are known and space is reserved.
+    _begin_lock: trio.Lock = field(default_factory=trio.Lock)
 
     async def begin(self, size: int, leaves: bytes) -> None:
-        """Make room, once: LocalError when there is none, RemoteError when these are not its leaves."""
-        async with self._beginning:
-            if not self.begun:
+        """Reserve space in the store, unless another source has already done so.
+
+        Raises LocalError if there is no space, and RemoteError if `leaves` do not match the CID.
+        """
+        async with self._begin_lock:
+            if not self.has_leaves:
                 self.stored = cid_of_leaves(leaves, size) if self.unverified else self.cid
-                chunks = None if self.wanted is None else len(self.wanted)
-                place = self.store.bring(self.stored, size, leaves, until_ms=self.until_ms, chunks=chunks)
-                self.missing = await self.stack.enter_async_context(place)
+                chunks = None if self.chunk_indices is None else len(self.chunk_indices)
+                reservation = self.store.bring(self.stored, size, leaves, until_ms=self.until_ms, chunks=chunks)
+                self.missing = await self.stack.enter_async_context(reservation)
                 self.size = size
-                self.begun = True
-                self.collect()
+                self.has_leaves = True
+                self.queue_missing()
 
     @property
     def done(self) -> bool:
-        """Whether nothing is left to come."""
-        return self.begun and not self._left()
+        """Whether all requested chunks have arrived."""
+        return self.has_leaves and not self._remaining()
 
-    def _left(self) -> AbstractSet[int]:
-        return self.missing if self.wanted is None else self.missing & self.wanted
+    def _remaining(self) -> AbstractSet[int]:
+        return self.missing if self.chunk_indices is None else self.missing & self.chunk_indices
 
-    def collect(self) -> None:
-        """Everything that is left is to be asked for (again)."""
-        self.todo = deque(sorted(self._left()))
+    def queue_missing(self) -> None:
+        """Queue all chunks that are still missing."""
+        self.todo = deque(sorted(self._remaining()))
 
     def next_span(self) -> list[int]:
-        """Take chunks that follow one another, as many as one range may have."""
+        """Remove and return up to RANGE_CHUNKS consecutive chunks from the queue."""
         span: list[int] = []
         while self.todo and len(span) < RANGE_CHUNKS and (not span or self.todo[0] == span[-1] + 1):
             span.append(self.todo.popleft())
@@ -131,14 +144,16 @@ class Arrival:
 
 @dataclass(slots=True, eq=False)
 class BlobSource:
+    """One peer from which a blob is downloaded, with its transfer rate and its latest failure."""
+
     wire: Wire
     node: NodeId
     job: JobId
-    places: PeerLimiter  # of all sources from which we fetch
+    limiter: PeerLimiter  # Shared by all downloads of this node.
     least_bytes_per_s: int = DATA_LEAST_BYTES_PER_S
-    trouble: tuple[FetchCause, str] | None = None
+    failure: tuple[FetchCause, str] | None = None
     _failures: int = 0
-    _came: int = 0  # chunks since the last failure
+    _chunks_received: int = 0  # chunks since the last failure
     _waiting: bool = False
     _behind_s: float = 0.0
     is_last_resort: bool = False
@@ -151,65 +166,70 @@ class BlobSource:
             self.is_last_resort = True
 
     @property
-    def given_up(self) -> bool:
-        return self.trouble is not None and (self.trouble[0] not in _AGAIN or self._failures >= TRIES_MAX)
+    def is_abandoned(self) -> bool:
+        return self.failure is not None and (self.failure[0] not in _RETRYABLE or self._failures >= TRIES_MAX)
 
     @property
-    def lost(self) -> bool:
-        """Whether it could not be reached the last time."""
-        return self.trouble is not None and self.trouble[0] is FetchCause.UNREACHABLE
+    def is_unreachable(self) -> bool:
+        """Whether the peer was unreachable on the latest attempt."""
+        return self.failure is not None and self.failure[0] is FetchCause.UNREACHABLE
 
-    async def draw(self, arrival: Arrival) -> None:
-        """Bring what is still to come, until nobody has to be asked for more of it. Raises nothing but LocalError; what
-        was wrong with the peer is its `trouble`."""
+    async def download(self, arrival: BlobDownload) -> None:
+        """Download chunks from this peer until the queue is empty.
+
+        A failure of the peer is stored in `failure`. Only LocalError is raised.
+        """
         try:
-            async with self.places.take(self.node), self._opened() as stream, plain_nursery() as nursery:
-                nursery.start_soon(self._watch)
-                await self._draw(stream, arrival)
+            async with self.limiter.take(self.node), self._open_stream() as stream, plain_nursery() as nursery:
+                nursery.start_soon(self._enforce_min_rate)
+                await self._download_chunks(stream, arrival)
                 nursery.cancel_scope.cancel()
-            self.trouble = None
-        except _Failed as failed:
-            # A broken line is forgiven to who brought us further.
-            self._failures = 1 if self._came >= RANGE_CHUNKS else self._failures + 1
-            self._came = 0
-            self.trouble = (failed.cause, failed.detail)
+            self.failure = None
+        except _Failed as error:
+            # Reset the failure count if the source made progress before it failed.
+            self._failures = 1 if self._chunks_received >= RANGE_CHUNKS else self._failures + 1
+            self._chunks_received = 0
+            self.failure = (error.cause, error.detail)
 
-    async def _draw(self, stream: Stream, arrival: Arrival) -> None:
-        begun = arrival.begun
-        size = await self._asked(stream, DataRequest(cid=arrival.cid, job=self.job, leaves=not begun))
-        if not begun:
-            leaves = await self._leaves(stream, arrival, size)
+    async def _download_chunks(self, stream: Stream, arrival: BlobDownload) -> None:
+        has_leaves = arrival.has_leaves
+        size = await self._request_blob(stream, DataRequest(cid=arrival.cid, job=self.job, leaves=not has_leaves))
+        if not has_leaves:
+            leaves = await self._receive_leaves(stream, arrival, size)
             if chunks_in(size) == 1:
-                return await self._draw_only_chunk(stream, arrival, size, leaves)
+                return await self._download_single_chunk(stream, arrival, size, leaves)
             await arrival.begin(size, leaves)
         elif size != arrival.size:
             raise _Failed(FetchCause.WRONG, "it reports a different size")
-        asked: deque[int] = deque()
+        in_flight: deque[int] = deque()
         try:
             while True:
-                if len(asked) <= RANGE_CHUNKS and (span := arrival.next_span()):
-                    asked += span  # before the others have come, so that the line is never idle
+                if len(in_flight) <= RANGE_CHUNKS and (span := arrival.next_span()):
+                    in_flight += span  # Request the next range early, so that the link is never idle.
                     await stream.send(codec.encode(DataRange(first=span[0], count=len(span))))
-                if not asked:
+                if not in_flight:
                     return
-                if not arrival.store.write(arrival.stored, asked[0], await self._frame(stream)):
-                    raise _Failed(FetchCause.WRONG, f"chunk {asked[0]} does not match its hash")
-                asked.popleft()
-                self._came += 1
+                if not arrival.store.write(arrival.stored, in_flight[0], await self._receive_frame(stream)):
+                    raise _Failed(FetchCause.WRONG, f"chunk {in_flight[0]} does not match its hash")
+                in_flight.popleft()
+                self._chunks_received += 1
         finally:
-            arrival.todo.extendleft(reversed(asked))
+            arrival.todo.extendleft(reversed(in_flight))
 
-    async def _draw_only_chunk(self, stream: Stream, arrival: Arrival, size: int, leaves: bytes) -> None:
-        """The CID of a blob of one chunk does not cover its size: the others believe it when the chunk has come."""
+    async def _download_single_chunk(self, stream: Stream, arrival: BlobDownload, size: int, leaves: bytes) -> None:
+        """Download a single-chunk blob.
+
+        Its CID does not cover its size, so the size is trusted only after the chunk itself has been verified.
+        """
         await stream.send(codec.encode(DataRange(first=0, count=1)))
-        chunk = await self._frame(stream)
+        chunk = await self._receive_frame(stream)
         if len(chunk) != size or leaf_of(chunk) != leaves:
             raise _Failed(FetchCause.WRONG, "its chunk does not match the hash")
         await arrival.begin(size, leaves)
         arrival.store.write(arrival.stored, 0, chunk)
 
     @asynccontextmanager
-    async def _opened(self) -> AsyncIterator[Stream]:
+    async def _open_stream(self) -> AsyncIterator[Stream]:
         stream: Stream | None = None
         try:
             with trio.fail_after(ANSWER_S):
@@ -225,8 +245,8 @@ class BlobSource:
             if stream is not None:
                 await stream.reset()
 
-    async def _asked(self, stream: Stream, request: DataRequest) -> int:
-        """The size that the peer names, if it gives the blob."""
+    async def _request_blob(self, stream: Stream, request: DataRequest) -> int:
+        """Request the blob and return the size that the peer reports. Raise _Failed if the peer declines."""
         with trio.fail_after(ANSWER_S):
             await stream.send(codec.encode(request))
             answer = codec.decode(await stream.receive() or b"", DataAnswer, max_bytes=_ANSWER_BYTES)
@@ -234,25 +254,25 @@ class BlobSource:
             raise _Failed(_DECLINED[answer.given])
         return answer.size
 
-    async def _leaves(self, stream: Stream, arrival: Arrival, size: int) -> bytes:
+    async def _receive_leaves(self, stream: Stream, arrival: BlobDownload, size: int) -> bytes:
         if size > arrival.most_bytes:
             raise _Failed(FetchCause.TOO_LARGE, f"{size} bytes, but {arrival.most_bytes} were agreed")
         leaves = bytearray()
         length = LEAF_BYTES * chunks_in(size)
         while len(leaves) < length:
-            frame = await self._frame(stream)
+            frame = await self._receive_frame(stream)
             if not 0 < len(frame) <= length - len(leaves):
                 raise _Failed(FetchCause.WRONG, "its list of chunk hashes has the wrong size")
             leaves += frame
         return bytes(leaves)
 
-    async def _watch(self) -> None:
+    async def _enforce_min_rate(self) -> None:
         while self._behind_s <= SLOW_AFTER_S + 2 * CHUNK_BYTES / self.least_bytes_per_s:
             await trio.sleep(SLOW_TICK_S)
             self._behind_s += SLOW_TICK_S * self._waiting
         raise _Failed(FetchCause.SLOW, f"below {mbit_text(round(self.least_bytes_per_s, -3))}")
 
-    async def _frame(self, stream: Stream) -> bytes:
+    async def _receive_frame(self, stream: Stream) -> bytes:
         self._waiting = True
         try:
             frame = await stream.receive()
@@ -260,6 +280,6 @@ class BlobSource:
             self._waiting = False
         if frame is None:
             raise _Failed(FetchCause.UNREACHABLE, "the transfer ended early")
-        due_s = len(frame) * self.places.taken / self.least_bytes_per_s
-        self._behind_s = max(0.0, self._behind_s - due_s)
+        allowed_s = len(frame) * self.limiter.in_use / self.least_bytes_per_s
+        self._behind_s = max(0.0, self._behind_s - allowed_s)
         return frame

@@ -1,8 +1,8 @@
-"""Keeps a node connected: whom to ask next, whom to dial, and when to leave the bootstrap nodes to others.
+"""Keeps a node connected by choosing which peers to query and dial.
 
-Peers come from the bootstrap list, from the disk (`known.py`) and from what peers tell (`exchange.py`). While
-connections are short (`scheduler/presence/cells.py`) it asks often, otherwise once in EXCHANGE_INTERVAL_S. A
-bootstrap node has many to serve: who has another peer hangs up.
+Peers come from the bootstrap list, the disk (`known.py`) and peer exchange (`exchange.py`). A node with too few
+connections (see `presence/cells.py`) queries often, and any other once per EXCHANGE_INTERVAL_S. To spare the bootstrap
+nodes, a node disconnects from them as soon as it has another peer.
 """
 
 from __future__ import annotations
@@ -21,143 +21,163 @@ from ..presence.cells import missing, shard_of
 from .exchange import PeerExchange
 from .sight import Sight
 
-LONELY_S = 1.0  # between exchanges while nobody is known, and at first while nobody can be reached
+MIN_EXCHANGE_INTERVAL_S = 1.0
+"""The interval between exchanges while no peer is known, and the initial value of the backoff."""
 
 
 @dataclass(slots=True)
 class Connections:
+    """Maintains one node's connections, and looks up the addresses of specific peers."""
+
     presence: Sight
     exchange: PeerExchange
     hurry: trio.Event = field(default_factory=trio.Event)
-    """Set when the next round should not wait: we can be dialled elsewhere now."""
+    """Set this to start the next round immediately, for example after this node's addresses have changed."""
     seeking: Callable[[], bool] = lambda: False
-    """Whether a buyer waits for an answer. It then asks for new nodes often: one may have just joined."""
-    _sought_at_s: BoundedDict[NodeId, float] = field(default_factory=lambda: BoundedDict(PEERS_KNOWN_MAX))
+    """Returns whether a buyer is waiting for a node.
+
+    Peers are then queried often, since a node may just have joined.
+    """
+    _last_lookup_s: BoundedDict[NodeId, float] = field(default_factory=lambda: BoundedDict(PEERS_KNOWN_MAX))
 
     async def keep_connected(self) -> None:
-        self._recall()
-        pause_s = LONELY_S
-        asked_at_s = -math.inf
+        """Run rounds of peer exchange and dialling until cancelled."""
+        self._load_stored_peers()
+        delay_s = MIN_EXCHANGE_INTERVAL_S
+        last_round_s = -math.inf
         while True:
-            interval_s = limits.SPLIT_HEAL_S if self.presence.split.troubled else limits.EXCHANGE_INTERVAL_S
-            due = trio.current_time() - asked_at_s >= self.presence.jittered(interval_s)
-            if due or self._missing() or self.seeking() or (not self.presence.kept and self._strangers()):
-                asked_at_s = trio.current_time()
-                await self._round(due)
-            # Who has just found its kin looks again soon, then more seldom: they may tell new addresses.
-            pause_s = min(limits.EXCHANGE_SHORT_S, 2 * pause_s) if self.kin() else LONELY_S
-            with trio.move_on_after(self.presence.jittered(pause_s)):
+            interval_s = limits.SPLIT_HEAL_S if self.presence.split.is_suspected else limits.EXCHANGE_INTERVAL_S
+            due = trio.current_time() - last_round_s >= self.presence.jittered(interval_s)
+            if due or self._needs_peers() or self.seeking() or (not self.presence.kept and self._unstored_peers()):
+                last_round_s = trio.current_time()
+                await self._run_round(due)
+            # Newly found peers may report more addresses, so query again soon and then back off.
+            delay_s = min(limits.EXCHANGE_SHORT_S, 2 * delay_s) if self.kin() else MIN_EXCHANGE_INTERVAL_S
+            with trio.move_on_after(self.presence.jittered(delay_s)):
                 await self.hurry.wait()
-                pause_s = LONELY_S
+                delay_s = MIN_EXCHANGE_INTERVAL_S
             self.hurry = trio.Event()
 
     @property
     def short(self) -> bool:
-        """Whether there are fewer connections than half of those wanted, however many nodes are known."""
+        """Whether fewer than half of the desired connections exist, however many nodes are known."""
         return len(self.presence.wire.transport.connected() & self.kin()) < limits.PEERS_WANTED // 2
 
     def wants(self, node: NodeId) -> bool:
-        """Whether a connection to `node` is of use beyond what it was opened for."""
+        """Return whether a connection to `node` is worth keeping after its original purpose is served."""
         return node in self.exchange.bootstrap_nodes or (self.short and node in self.kin())
 
     def kin(self) -> set[NodeId]:
-        """Nodes that we want connections to: of our class; of any class for who offers nothing."""
-        own = self.presence.cell.execution_class
-        candidates = {node for node, name in self.exchange.candidates.items() if own in (b"", name)}
-        return candidates | self.presence.alive(own).keys()
+        """Return the known nodes of this node's pool, or of all pools if this node sells nothing."""
+        own_pool = self.presence.cell.execution_class
+        candidates = {node for node, pool in self.exchange.candidates.items() if own_pool in (b"", pool)}
+        return candidates | self.presence.alive(own_pool).keys()
 
-    def _wanted(self) -> list[NodeId]:
+    def _peers_to_dial(self) -> list[NodeId]:
         wire = self.presence.wire
         return missing(wire.me, self.kin(), wire.transport.connected(), self.presence.cell)
 
-    def _missing(self) -> bool:
-        """Whether connections are short, or nobody of our cell is known, for who has somewhere to begin."""
-        return self._dials() and (not any(map(self.presence.cell.holds, self.kin())) or bool(self._wanted()))
+    def _needs_peers(self) -> bool:
+        """Return whether this node dials peers, and either lacks connections or knows no peer in its gossip shard."""
+        return self._should_dial() and (
+            not any(map(self.presence.cell.holds, self.kin())) or bool(self._peers_to_dial())
+        )
 
-    def _dials(self) -> bool:
+    def _should_dial(self) -> bool:
         return bool(self.presence.bootstrap or self.presence.offer or self.presence.kept)
 
-    def _strangers(self) -> list[NodeId]:
-        """Connected nodes of our class that never answered us: they dialled us, and are not kept for our next life."""
-        kept = self.presence.kept
-        near = self.presence.wire.transport.connected() & self.kin()
-        return sorted(near - kept.keys())[: limits.PEERS_WANTED] if kept is not None else []
+    def _unstored_peers(self) -> list[NodeId]:
+        """Return connected peers of our pool that are not stored yet, because they dialled us and were never queried."""
+        stored_peers = self.presence.kept
+        connected = self.presence.wire.transport.connected() & self.kin()
+        return sorted(connected - stored_peers.keys())[: limits.PEERS_WANTED] if stored_peers is not None else []
 
-    def _recall(self) -> None:
-        """Dial the peers of earlier lives: at the start, and again when all others have failed."""
+    def _load_stored_peers(self) -> None:
+        """Make the stored peers candidates for dialling.
+
+        This happens at startup and when all other peers have failed.
+        """
         for peer in self.presence.kept.latest() if self.presence.kept is not None else ():
             node = NodeId(peer.node)
             if node != self.presence.wire.me:
                 self.presence.wire.transport.learn(node, peer.addresses)
                 self.exchange.candidates[node] = peer.execution_class
 
-    async def _round(self, due: bool) -> None:
-        """Ask the bootstrap nodes or one peer, dial what is missing, and leave the bootstrap nodes to others. When it
-        is `due`, also those of the list that were not reached before: they may know another part of the network."""
+    async def _run_round(self, due: bool) -> None:
+        """Query the bootstrap nodes or one peer, dial missing connections, and disconnect from bootstrap nodes.
+
+        If the periodic exchange is `due`, unreachable bootstrap nodes are retried too, since they may know another part
+        of the network.
+        """
         transport = self.presence.wire.transport
         exchange = self.exchange
-        troubled = self.presence.split.troubled
-        own = self.presence.cell.execution_class
+        may_be_partitioned = self.presence.split.is_suspected
+        own_pool = self.presence.cell.execution_class
         await exchange.join_bootstrap_nodes(every=due)
-        near = transport.connected()
-        asked = sorted(exchange.bootstrap_nodes & near) or exchange.rotated(sorted(near))[:1]
-        about = own if troubled or self._missing() else b""
-        for node in asked:
-            await exchange.ask(node, about)
-        if troubled:
-            await exchange.ask_all(exchange.rotated(self._across())[: limits.SPLIT_DIALS_MAX], own)
-        await exchange.ask_all(self._strangers())
-        if self._dials():
-            await self._dial(self._wanted())
+        connected = transport.connected()
+        targets = sorted(exchange.bootstrap_nodes & connected) or exchange.rotated(sorted(connected))[:1]
+        pool = own_pool if may_be_partitioned or self._needs_peers() else b""
+        for node in targets:
+            await exchange.ask(node, pool)
+        if may_be_partitioned:
+            await exchange.ask_all(exchange.rotated(self._peers_across_partition())[: limits.SPLIT_DIALS_MAX], own_pool)
+        await exchange.ask_all(self._unstored_peers())
+        if self._should_dial():
+            await self._dial(self._peers_to_dial())
             if len(transport.connected() - exchange.bootstrap_only) < limits.PEERS_WANTED // 2:
                 await self._dial([node for node in exchange.candidates if node not in transport.connected()])
         if not transport.connected() and not exchange.candidates:
-            self._recall()
+            self._load_stored_peers()
         if transport.connected() - exchange.bootstrap_only:
             for node in sorted(exchange.bootstrap_only & transport.connected()):
                 await transport.disconnect(node)
 
-    def _across(self) -> list[NodeId]:
-        """Who may be on the other side of a split: strangers, the missing, old acquaintances that nobody speaks of. One
-        connection across is enough: gossip flows over it, and everybody looks for one."""
+    def _peers_across_partition(self) -> list[NodeId]:
+        """Return unconnected peers that may be on the other side of a network partition.
+
+        These are peers that report a different membership, peers that went silent, and stored peers that no one
+        mentions. One connection across is enough for gossip to flow, and every node tries to make one.
+        """
         presence = self.presence
         transport = self.presence.wire.transport
         split = presence.split
-        kept = presence.kept.latest() if presence.kept is not None else []
-        for peer in kept:
+        stored_peers = presence.kept.latest() if presence.kept is not None else []
+        for peer in stored_peers:
             transport.learn(NodeId(peer.node), peer.addresses)
-        cold = [NodeId(peer.node) for peer in kept if split.alarm and peer.node not in presence.state.members]
-        found = dict.fromkeys([*sorted(split.strangers), *sorted(split.missing), *cold])
-        return [node for node in found if node not in transport.connected() and node != presence.wire.me]
+        unseen_peers = [
+            NodeId(peer.node) for peer in stored_peers if split.alarm and peer.node not in presence.state.members
+        ]
+        candidates = dict.fromkeys([*sorted(split.disagreeing_peers), *sorted(split.missing), *unseen_peers])
+        return [node for node in candidates if node not in transport.connected() and node != presence.wire.me]
 
     async def find(self, node: NodeId) -> None:
-        """Ask where a node can be dialled that we have to talk to and do not hear, once in LOCATE_AGAIN_S.
+        """Ask peers for the addresses of `node`, at most once per LOCATE_AGAIN_S.
 
-        The parties of a job come from all cells of a class. Those of the node's cell, which follows from its name, know
-        where it is, also after it moved; and bootstrap nodes.
+        The parties of a job can be in any gossip shard of a pool. The query goes to the bootstrap nodes and to members
+        of the node's own shard, which know its addresses even after they change.
         """
         now_s = trio.current_time()
         exchange = self.exchange
         shards = self.presence.cell.shards
-        if now_s - self._sought_at_s.get(node, -math.inf) < limits.LOCATE_AGAIN_S:
+        if now_s - self._last_lookup_s.get(node, -math.inf) < limits.LOCATE_AGAIN_S:
             return
-        self._sought_at_s[node] = now_s
-        known = exchange.knows(node)
+        self._last_lookup_s[node] = now_s
+        was_known = exchange.knows(node)
         connected = self.presence.wire.transport.connected()
-        mates = sorted(one for one in self.kin() - {node} if shard_of(one, shards) == shard_of(node, shards))
-        asked = sorted(exchange.rotated(mates), key=lambda one: one not in connected)[: limits.LOCATE_ASKED_MAX]
+        shard_peers = sorted(one for one in self.kin() - {node} if shard_of(one, shards) == shard_of(node, shards))
+        targets = sorted(exchange.rotated(shard_peers), key=lambda one: one not in connected)[: limits.LOCATE_ASKED_MAX]
         with trio.move_on_after(limits.PROBE_TIMEOUT_S):
             async with trio.open_nursery() as nursery:
 
                 async def ask(peer: NodeId) -> None:
                     await exchange.ask(peer, b"", limits.PROBE_TIMEOUT_S, (node,))
-                    if not known and exchange.knows(node):
+                    if not was_known and exchange.knows(node):
                         nursery.cancel_scope.cancel()
 
-                for peer in dict.fromkeys([*asked, *sorted(exchange.bootstrap_nodes)]):
+                for peer in dict.fromkeys([*targets, *sorted(exchange.bootstrap_nodes)]):
                     nursery.start_soon(ask, peer)
 
     async def _dial(self, nodes: list[NodeId]) -> None:
-        """A round does not wait for the slowest: the next one knows more, and where they are by then."""
-        own = self.presence.cell.execution_class
-        await self.exchange.ask_all(nodes[: limits.PEERS_WANTED], own, limits.EXCHANGE_SHORT_S)
+        """Dial and query `nodes` with a short timeout. The next round retries slow peers with newer addresses."""
+        own_pool = self.presence.cell.execution_class
+        await self.exchange.ask_all(nodes[: limits.PEERS_WANTED], own_pool, limits.EXCHANGE_SHORT_S)

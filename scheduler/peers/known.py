@@ -1,9 +1,9 @@
-"""Peers that this node has really talked to, on disk: a network whose bootstrap nodes are gone goes on.
+"""Stores known peers on disk, so that a node can rejoin a network whose bootstrap nodes are gone.
 
-Rule 1: who is kept has answered us, over a connection that its key authenticated; hearsay is never kept.
-Rule 2: at most PEERS_KEPT_MAX. A full store prefers old friends: a newcomer takes only the place of one that was silent
-for PEER_STALE_MS, so that a crowd of fresh keys cannot crowd out those whom we have long known.
-Rule 3: what the disk says is as hostile as what a peer says: a record that does not check is dropped.
+- A peer is stored only after it has responded over an authenticated connection, never on another peer's report.
+- At most PEERS_KEPT_MAX peers are stored. When the store is full, a new peer can only replace one that has been silent
+  for PEER_STALE_MS, so a flood of fresh keys cannot evict long-known peers.
+- Stored records are untrusted input, and invalid ones are dropped.
 """
 
 from __future__ import annotations
@@ -28,17 +28,17 @@ log = structlog.get_logger()
 
 
 class KnownPeer(msgspec.Struct, frozen=True, kw_only=True):
-    """One acquaintance: who, where it can be dialled, its execution class, and when it last answered us (Unix ms)."""
+    """A stored peer: its id, addresses and pool, and the time of its last response (Unix ms)."""
 
     node: Bytes32
     addresses: Annotated[Addresses, Meta(min_length=1)]
     execution_class: Bytes32
     seen_at_ms: Annotated[int, Meta(ge=0)]
-    genesis: bytes = b""  # of its network; empty in the records of release 0.3.0 and earlier
+    genesis: bytes = b""  # The network's genesis hash. Empty in records of release 0.3.0 and earlier.
 
 
 class KnownPeers(dict[NodeId, KnownPeer]):
-    """Those of the network with this `genesis`, or without it all, as the journal has them."""
+    """The journal's peers of the network with this `genesis` hash, or of all networks if it is empty."""
 
     def __init__(self, journal: Journal, clock: Clock, genesis: bytes = b"") -> None:
         super().__init__()
@@ -48,7 +48,7 @@ class KnownPeers(dict[NodeId, KnownPeer]):
         for key, value in list(journal.items(PREFIX)):
             try:
                 peer = stored.decode(value, KnownPeer, "a known peer")
-                if key == PREFIX + peer.node and not self._out_of_date(peer) and len(self) < limits.PEERS_KEPT_MAX:
+                if key == PREFIX + peer.node and not self._is_expired(peer) and len(self) < limits.PEERS_KEPT_MAX:
                     if not genesis or peer.genesis in (b"", genesis):
                         self[NodeId(peer.node)] = peer
                     continue
@@ -57,19 +57,23 @@ class KnownPeers(dict[NodeId, KnownPeer]):
             self._write(key, b"")
 
     def latest(self) -> list[KnownPeer]:
-        """All that are not out of date, the last to answer first."""
-        fresh = [peer for peer in self.values() if not self._out_of_date(peer)]
+        """Return the peers that have not expired, most recently seen first."""
+        fresh = [peer for peer in self.values() if not self._is_expired(peer)]
         return sorted(fresh, key=lambda peer: (-peer.seen_at_ms, peer.node))
 
     def met(self, node: NodeId, addresses: tuple[str, ...], execution_class: bytes) -> None:
-        """`node` has answered us just now. The disk is written when something changed, else seldom."""
+        """Record that `node` has just responded. An unchanged record is rewritten at most once per PEERS_WRITE_MS."""
         now_ms = self.clock.unix_ms()
-        known = self.get(node)
-        if known is not None:
-            same = (known.addresses, known.execution_class, known.genesis) == (addresses, execution_class, self.genesis)
-            if same and now_ms - known.seen_at_ms < limits.PEERS_WRITE_MS:
+        previous = self.get(node)
+        if previous is not None:
+            is_unchanged = (previous.addresses, previous.execution_class, previous.genesis) == (
+                addresses,
+                execution_class,
+                self.genesis,
+            )
+            if is_unchanged and now_ms - previous.seen_at_ms < limits.PEERS_WRITE_MS:
                 return
-        if addresses and (known is not None or self._has_room(now_ms)):
+        if addresses and (previous is not None or self._make_room(now_ms)):
             peer = KnownPeer(
                 node=node, addresses=addresses, execution_class=execution_class, seen_at_ms=now_ms, genesis=self.genesis
             )
@@ -82,17 +86,18 @@ class KnownPeers(dict[NodeId, KnownPeer]):
         except CyxError as error:
             log.warning("could not store a peer record", cause=str(error))
 
-    def _has_room(self, now_ms: int) -> bool:
+    def _make_room(self, now_ms: int) -> bool:
+        """Return whether another peer fits, evicting a stale peer if necessary."""
         if len(self) < limits.PEERS_KEPT_MAX:
             return True
         oldest = min(self, key=lambda node: (self[node].seen_at_ms, node))
-        # Not the oldest in any case: a crowd of fresh keys would be all that we know after a restart (docs/adr/0011).
+        # Evict only stale peers, or a flood of fresh keys could replace every stored peer (docs/adr/0011).
         if now_ms - self[oldest].seen_at_ms < limits.PEER_STALE_MS:
             return False
         del self[oldest]
         self._write(PREFIX + oldest, b"")
         return True
 
-    def _out_of_date(self, peer: KnownPeer) -> bool:
-        """Silent for too long, or seen in a future that cannot have been."""
+    def _is_expired(self, peer: KnownPeer) -> bool:
+        """Return whether a peer has been silent for too long, or its timestamp is implausibly far in the future."""
         return not -CLOCK_SKEW_MS <= self.clock.unix_ms() - peer.seen_at_ms < limits.PEER_EXPIRES_MS

@@ -1,4 +1,4 @@
-"""What a node sees of its class and of its own key, and what it says of itself: on this peers are asked and dialled."""
+"""A node's view of its peers, its own presence records, and the detection of a second process with its key."""
 
 from __future__ import annotations
 
@@ -26,47 +26,48 @@ log = structlog.get_logger()
 
 @dataclass(slots=True)
 class Life:
-    """One key lives at one place: notices another process that speaks under ours, and which of the two must stop.
+    """Detects another process that uses this node's key, and decides which of the two must stop.
 
-    Whoever is asked who is there tells the asker, too, what another process has said under its key. The one that began
-    later stops: buyers and jurors count on the other. Until our peers must have heard of another one, nobody here
-    touches what an earlier process of ours has begun: it may still be at work on it.
+    A peer exchange response includes any heartbeat that another process has sent under the requester's key. The process
+    that started later stops, because buyers and jurors rely on the earlier one. A node does not resume an earlier
+    process's contracts until its peers have had time to report that process, since it may still be working on them.
 
-    This one began at `since_ms`. `alone` is set while no other one is heard, else `disturbed`.
+    `since_ms` is the start time of this process. `alone` is set while no other process is detected, and `disturbed` is
+    set when one appears.
     """
 
     since_ms: int
     alone: trio.Event = field(default_factory=trio.Event)
     disturbed: trio.Event = field(default_factory=trio.Event)
-    other: Heartbeat | None = None  # the latest word of another one
-    _heard: trio.Event = field(default_factory=trio.Event)
-    _told_of: int = 0  # when the one began that the operator has been told of
+    other: Heartbeat | None = None  # The other process's latest heartbeat.
+    _detected: trio.Event = field(default_factory=trio.Event)
+    _reported_since_ms: int = 0  # The start time of the process that was last reported in the log.
 
-    def hear(self, beat: Heartbeat) -> None:
-        """A heartbeat under our key. It is news when it is not ours, nor of a process that ended before this one."""
-        latest = self.since_ms if self.other is None else self.other.sent_at_ms
-        if beat.since_ms != self.since_ms and beat.sent_at_ms > latest:
-            self.other = beat
-            self._heard.set()
+    def hear(self, heartbeat: Heartbeat) -> None:
+        """Handle a heartbeat signed with our key, ignoring our own and those sent before this process started."""
+        latest_ms = self.since_ms if self.other is None else self.other.sent_at_ms
+        if heartbeat.since_ms != self.since_ms and heartbeat.sent_at_ms > latest_ms:
+            self.other = heartbeat
+            self._detected.set()
 
     async def guard(self, ask_peers: Callable[[], Awaitable[None]]) -> None:
-        """Until cancelled. Raises LocalError when another process was here first."""
+        """Watch for a duplicate process until cancelled. Raise LocalError if the other process started first."""
         while True:
-            self._heard = trio.Event()
+            self._detected = trio.Event()
             with trio.move_on_after(ALL_HAVE_SPOKEN_S):
-                await self._heard.wait()
-            if not self._heard.is_set():
+                await self._detected.wait()
+            if not self._detected.is_set():
                 await ask_peers()
-            if not self._heard.is_set():
+            if not self._detected.is_set():
                 self.disturbed = trio.Event()
                 self.alone.set()
-                await self._heard.wait()
-            assert self.other is not None, "that is what was heard"
+                await self._detected.wait()
+            assert self.other is not None, "the event is set only after a heartbeat was stored"
             if self.other.since_ms < self.since_ms:
                 fix = "stop one of the two, or give this node a key of its own (--name NAME)"
                 raise LocalError("another process is already running with this key", field="key", fix=fix)
-            if self.other.since_ms != self._told_of:
-                self._told_of = self.other.since_ms
+            if self.other.since_ms != self._reported_since_ms:
+                self._reported_since_ms = self.other.since_ms
                 log.warning("another process is running with this key; it started later and must stop")
             if self.alone.is_set():
                 self.alone = trio.Event()
@@ -75,26 +76,32 @@ class Life:
 
 @dataclass(slots=True)
 class Sight:
-    """`offer` makes our capability record from (sequence, now), or is None for a mere observer; `registered` tells
-    which nodes of a class are registered on chain, and how many of them for CELL_LINGER_S at least. Without it every
-    class fits one cell."""
+    """The presence state that heartbeats, peer exchange and connection management share."""
 
     wire: Wire
     randomness: Randomness
     bootstrap: tuple[str, ...]
     offer: Callable[[int, int], Capability] | None
+    """Builds this node's capability record from a sequence number and the time. None for a node that sells nothing."""
     registered: Registered | None = None
+    """Returns a pool's registered nodes, and how many of them have been registered for at least CELL_LINGER_S.
+
+    If this is None, every pool has a single gossip shard.
+    """
     kept: KnownPeers | None = None
-    """Peers of earlier lives; None for who keeps none, as a bootstrap node, which is dialled and does not dial."""
+    """The peers stored on disk. None for a node that stores none, such as a bootstrap node, which never dials."""
     state: Presence = field(default_factory=Presence)
     changed: trio.Event = field(default_factory=trio.Event)
     split: Split = field(init=False)
     life: Life = field(init=False)
     own_record: bytes = b""
     own_heartbeat: bytes = b""
-    cell: Cell = Cell(b"")  # noqa: RUF009 - frozen. Where we listen and speak
+    cell: Cell = Cell(b"")  # noqa: RUF009 - frozen. This node's gossip shard.
     activity: Callable[[], object] = lambda: None
-    """When this changes, the next peer that asks gets a new record. Gossip carries it only when it is due anyway."""
+    """Returns a value that changes with the node's activity.
+
+    After a change, the next peer exchange gets a new capability record. Gossip keeps its regular schedule.
+    """
     _record_activity: object = None
     _record_at_ms: int = 0
     _sequence: int = 0
@@ -106,40 +113,46 @@ class Sight:
             self.state.forget_after_ms = OBSERVER_FORGETS_MS
 
     def alive(self, execution_class: bytes = b"") -> dict[NodeId, Capability]:
-        """Live nodes in our sight with a capability record, of one execution class or of all."""
+        """Return the capabilities of the live, tracked nodes of one pool, or of all pools by default."""
         return self.state.alive(execution_class)
 
     def in_sight(self, node: NodeId, execution_class: bytes) -> bool:
-        """Whether we would hear of a node's death: it speaks in our cell, or we are a mere observer."""
+        """Return whether we track the liveness of `node`. Providers track their own shard, and observers all nodes."""
         return self.offer is None or (self.cell.execution_class == execution_class and self.cell.holds(node))
 
     def met(self, node: NodeId) -> None:
+        """Record direct contact with `node`, which proves that it is alive."""
         if self.state.meet(node, self.wire.clock.monotonic_ms()):
-            self._tell("NodeAppeared", node)
+            self._notify_change("NodeAppeared", node)
 
-    def hear(self, node: NodeId, message: object, raw: bytes, *, told_ms: int | None = None, met: bool = False) -> None:
-        """A record of a node in our sight: from gossip; from a peer that has heard nothing of it for `told_ms`; or from
-        the node itself, which is `met` and hence not old, whatever its record."""
+    def hear(
+        self, node: NodeId, message: object, raw: bytes, *, reported_age_ms: int | None = None, met: bool = False
+    ) -> None:
+        """Apply a heartbeat or capability record of a tracked node.
+
+        `reported_age_ms` is None for gossip. For peer exchange, it is the time since the reporting peer last saw the node.
+        `met` means that the node delivered the record itself, so it is alive however old the record is.
+        """
         if node == self.wire.me or not isinstance(message, Heartbeat | Capability):
             return
         now_ms = self.wire.clock.monotonic_ms()
         delay_ms = self.wire.clock.unix_ms() - message.sent_at_ms
-        # of a stranger's clock nobody knows more
-        known = self.state.members.get(node) or Member(0, lag_ms=CLOCK_TRUST_MS)
+        # The clock lag of a new node is unknown, so assume the largest tolerated value.
+        member = self.state.members.get(node) or Member(0, lag_ms=CLOCK_TRUST_MS)
         if isinstance(message, Capability):
-            if known.capability is None or known.capability.addresses != message.addresses:
+            if member.capability is None or member.capability.addresses != message.addresses:
                 self.wire.transport.learn(node, message.addresses)
-        elif self.cell.execution_class and delay_ms < SPLIT_MEMORY_MS and not known.has(message):
+        elif self.cell.execution_class and delay_ms < SPLIT_MEMORY_MS and not member.has(message):
             digest = message.membership_digest if message.shards == self.cell.shards else None
-            self.split.hear(node, digest, now_ms, told=told_ms is not None)
+            self.split.hear(node, digest, now_ms, is_forwarded=reported_age_ms is not None)
         if met:
-            delay_ms = min(delay_ms, known.lag_ms)
-        if self.state.hear(node, message, raw, now_ms, delay_ms, told_ms or 0):
-            self._tell("NodeAppeared", node)
+            delay_ms = min(delay_ms, member.lag_ms)
+        if self.state.hear(node, message, raw, now_ms, delay_ms, reported_age_ms or 0):
+            self._notify_change("NodeAppeared", node)
 
-    def _tell(self, what: str, *nodes: NodeId) -> None:
+    def _notify_change(self, event: str, *nodes: NodeId) -> None:
         for node in nodes:
-            log.info(what, peer=base58(node))
+            log.info(event, peer=base58(node))
         self.changed.set()
         self.changed = trio.Event()
 
@@ -147,23 +160,26 @@ class Sight:
         assert self.offer is not None
         now_ms = self.wire.clock.unix_ms()
         record = self.offer(self._next_sequence(now_ms), now_ms)
-        self.own_record, self._record_at_ms = self.wire.seal(record), self.wire.clock.monotonic_ms()
+        self.own_record = self.wire.seal(record)
+        self._record_at_ms = self.wire.clock.monotonic_ms()
         self._record_activity = self.activity()
         return record
 
     def _next_sequence(self, now_ms: int) -> int:
-        """The time, so that it rises over a restart as well; more than the last one when the clock was put back, since
-        peers take what does not rise for a replay."""
+        """Return a strictly increasing sequence number, since peers treat any other as a replay.
+
+        It is based on the time so that it increases across restarts, and still increases if the clock is set back.
+        """
         self._sequence = max(self._sequence + 1, now_ms)
         return self._sequence
 
     def fresh_record(self) -> bytes:
-        """Our capability record, made anew when it is old; empty when we offer nothing."""
+        """Return our signed capability record, rebuilt if it is outdated. It is empty if this node sells nothing."""
         is_old = self.wire.clock.monotonic_ms() - self._record_at_ms >= CAPABILITY_INTERVAL_MS
         if self.offer is not None and (is_old or self.activity() != self._record_activity):
             self._make_record()
         return self.own_record
 
     def jittered(self, seconds: float) -> float:
-        """The interval, 10 % more or less, so that nodes do not speak in step."""
+        """Return `seconds` with up to 10 % of random jitter, so that nodes do not all send at the same moment."""
         return seconds * (0.9 + 0.2 * self.randomness.bytes(1)[0] / 255)

@@ -13,24 +13,25 @@ from ...protocol.ports.transport import Transport
 from ...protocol.units import NodeId
 from ..wire.wire import PEERS
 
-_VERSION_1_REFUSAL = "internal error"  # all that a node of version 1 answers to an envelope of a later version
+_VERSION_1_REFUSAL = "internal error"  # A version 1 node's response to any envelope of a later version.
 _VERSION_1_REQUEST = msgspec.msgpack.encode({"capability": b"", "heartbeat": b"", "execution_class": b"", "wanted": []})
 
 
 async def version_behind(
     error: Exception, transport: Transport, key: KeyPair, genesis: bytes, peer: NodeId
 ) -> int | None:
-    """The peer's protocol version if a mismatch explains why its peer exchange failed with `error`, else None.
+    """Return the peer's protocol version if a version mismatch caused the peer exchange `error`, or else None.
 
-    From version 2 on a node names its version when it refuses. A node of version 1 is asked again in its own version.
+    Since version 2, a refusal names the node's version. A version 1 node is detected by repeating the request in that
+    version.
     """
     if isinstance(error, VersionMismatch):
         return error.theirs
     if not isinstance(error, Refusal):
         return None
     if str(error) != _VERSION_1_REFUSAL:
-        named = VersionMismatch.refuser_version(error)
-        return named if named != PROTOCOL_VERSION else None
+        peer_version = VersionMismatch.refuser_version(error)
+        return peer_version if peer_version != PROTOCOL_VERSION else None
     signature = key.sign(envelope_message(genesis, "PeersRequest", _VERSION_1_REQUEST, 1))
     request = codec.encode(Envelope(1, "PeersRequest", key.node_id, _VERSION_1_REQUEST, signature))
     try:
@@ -42,6 +43,6 @@ async def version_behind(
     return None
 
 
-def upgrade_advice(theirs: int) -> str:
-    """Which side has to act."""
-    return "update cyxnode here" if theirs > PROTOCOL_VERSION else "its operator has to update cyxnode"
+def upgrade_advice(peer_version: int) -> str:
+    """Return a hint that says which side has to update."""
+    return "update cyxnode here" if peer_version > PROTOCOL_VERSION else "its operator has to update cyxnode"

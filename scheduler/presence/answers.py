@@ -1,4 +1,4 @@
-"""Whom a peer that asks is told of, and as much of it as fits into an answer."""
+"""Selects the records for a peer exchange response, within the response's size limit."""
 
 from __future__ import annotations
 
@@ -13,49 +13,72 @@ from ...protocol.units import NodeId
 from .cells import place_of
 from .machine import Member
 
-ANSWER_NODES_MAX = 62  # with two records each, our own two, and one of the asker they fit a PeersAnswer
+ANSWER_NODES_MAX = 62
+"""A PeersAnswer holds two records for each of this many nodes, plus our own two and one about the requester."""
 ANSWER_MAX_BYTES = FRAME_MAX_BYTES * 3 // 4
 
 
 def whom_to_tell(
-    peer: NodeId, asked: PeersRequest, members: Mapping[NodeId, Member], rotated: Callable[[list[NodeId]], list[NodeId]]
+    peer: NodeId,
+    request: PeersRequest,
+    members: Mapping[NodeId, Member],
+    rotated: Callable[[list[NodeId]], list[NodeId]],
 ) -> list[Member]:
-    """Those asked for by name, then the class in full, the asker's cell first, then some of the others, where `rotated`
-    lets a list begin anywhere. Who offers something and names no class has peers enough, and only shows that it
-    lives."""
-    name = asked.execution_class
-    chosen = [NodeId(raw) for raw in asked.wanted]
-    if name:
-        kin = [n for n, m in members.items() if m.capability is not None and m.capability.execution_class == name]
-        # Cells are cut by place: next to the asker's are those of its cell, however many cells there are.
-        place = place_of(peer)
-        near = nsmallest(PEERS_WANTED, kin, key=lambda n: place_of(n) ^ place) if asked.capability else []
-        chosen += [*near, *rotated(kin)]
-        most = max(len(asked.wanted) + len(kin), 2 * PEERS_WANTED)
+    """Select the members to include in the response to `peer`.
+
+    Explicitly requested nodes come first, then the requested pool starting with the requester's shard, then some other
+    nodes. `rotated` randomizes where a list starts. A provider that names no pool already has enough peers and is only
+    showing that it is alive, so it gets a short list.
+    """
+    pool = request.execution_class
+    preferred = [NodeId(raw) for raw in request.wanted]
+    if pool:
+        pool_nodes = [
+            node
+            for node, member in members.items()
+            if member.capability is not None and member.capability.execution_class == pool
+        ]
+        # Shards are ranges of positions, so the nearest nodes share the requester's shard at any shard count.
+        position = place_of(peer)
+        nearest = (
+            nsmallest(PEERS_WANTED, pool_nodes, key=lambda node: place_of(node) ^ position)
+            if request.capability
+            else []
+        )
+        preferred += [*nearest, *rotated(pool_nodes)]
+        limit = max(len(request.wanted) + len(pool_nodes), 2 * PEERS_WANTED)
     else:
-        most = PEERS_WANTED if asked.capability else PEER_EXCHANGE_MAX
-    others = rotated(list(members))[: 2 * most]
-    known = (m for n in dict.fromkeys([*chosen, *others]) if n != peer and (m := members.get(n)) is not None)
-    return list(islice((m for m in known if m.capability_raw), min(most, ANSWER_NODES_MAX)))
+        limit = PEERS_WANTED if request.capability else PEER_EXCHANGE_MAX
+    others = rotated(list(members))[: 2 * limit]
+    candidates = (
+        member
+        for node in dict.fromkeys([*preferred, *others])
+        if node != peer and (member := members.get(node)) is not None
+    )
+    return list(islice((member for member in candidates if member.capability_raw), min(limit, ANSWER_NODES_MAX)))
 
 
-def other_life(asker: Member | None, heartbeat: Heartbeat | None, now_ms: int) -> bytes:
-    """What another process has said lately under the asker's key; empty when none was heard. `heartbeat` is the asker's
-    own last one, if it has spoken."""
-    if asker is None or asker.heartbeat is None:
+def other_life(requester: Member | None, heartbeat: Heartbeat | None, now_ms: int) -> bytes:
+    """Return a recent heartbeat that another process sent under the requester's key, or empty bytes.
+
+    `heartbeat` is the requester's own latest heartbeat, if it has sent one.
+    """
+    if requester is None or requester.heartbeat is None:
         return b""
-    if heartbeat is None or heartbeat.since_ms != asker.heartbeat.since_ms:
-        return asker.heartbeat_raw
-    at_ms, raw = asker.other
+    if heartbeat is None or heartbeat.since_ms != requester.heartbeat.since_ms:
+        return requester.heartbeat_raw
+    at_ms, raw = requester.other
     return raw if now_ms - at_ms < OBSERVER_FORGETS_MS else b""
 
 
-def packed(own: Iterable[bytes], told: Iterable[Member], now_ms: int) -> tuple[tuple[bytes, ...], tuple[int, ...]]:
-    """Our own records and theirs, as many as fit, and for how long the author of each has been silent."""
-    records = [raw for raw in own if raw]
+def packed(
+    own_records: Iterable[bytes], members: Iterable[Member], now_ms: int
+) -> tuple[tuple[bytes, ...], tuple[int, ...]]:
+    """Return our own records and as many members' records as fit, with the time since each author was last seen."""
+    records = [raw for raw in own_records if raw]
     silent_ms = [0] * len(records)
     size = sum(map(len, records))
-    for member in told:
+    for member in members:
         pair = [raw for raw in (member.capability_raw, member.heartbeat_raw) if raw]
         size += sum(map(len, pair))
         if size > ANSWER_MAX_BYTES:

@@ -1,10 +1,10 @@
-"""Cells of presence: who hears whose heartbeats, and whom a node wants connections to.
+"""Pure rules for gossip shards ("cells"), which decide whose heartbeats a node receives and which peers it dials.
 
-A cell is an execution class, or, when more than CELL_NODES_MAX of its nodes are registered, one of its shards. Everyone
-derives the number of shards from the same number on the chain, and a node's shard from its id.
+A pool has one shard until more than CELL_NODES_MAX of its nodes are registered. All nodes derive the number of shards
+from the registration count on the chain, and a node's shard from its id.
 
-Kin are the nodes of one's class; for who offers nothing, those of any. Enough connections are PEERS_WANTED of them. In
-a class of several cells some must lead out of our own, or the gossip of its market would end where the cell does. Pure.
+A node aims for PEERS_WANTED connections within its pool, or within any pool if it sells nothing. If the pool has
+several shards, some connections must lead to other shards, so that market gossip reaches the whole pool.
 """
 
 from __future__ import annotations
@@ -22,8 +22,10 @@ from ...protocol.units import NodeId
 
 @dataclass(frozen=True, slots=True)
 class Cell:
-    """One of the `shards` parts of a class; `shards` is a power of two. Who offers nothing has no class: b"", which
-    stands for any."""
+    """One gossip shard of a pool.
+
+    `shards` is a power of two. A node that sells nothing has an empty `execution_class`, which matches any pool.
+    """
 
     execution_class: bytes
     shards: int = 1
@@ -38,9 +40,9 @@ class Cell:
 
 
 def shards_for(registered: int) -> int:
-    """The smallest power of two that leaves at most CELL_NODES_MAX registered nodes to a shard, on average."""
+    """Return the smallest power of two that gives an average of at most CELL_NODES_MAX nodes per shard."""
     shards = 1
-    # In one cell for all each node would hear every heartbeat of its class (docs/adr/0008).
+    # Without sharding, each node would receive every heartbeat of its pool (docs/adr/0008).
     while registered > shards * CELL_NODES_MAX:
         shards *= 2
     return shards
@@ -48,7 +50,7 @@ def shards_for(registered: int) -> int:
 
 @lru_cache(maxsize=2 * PEERS_KNOWN_MAX)
 def place_of(node: NodeId) -> int:
-    """The first 64 bits of sha256 of the node's id: cells are cut by it."""
+    """Return the position that determines a node's shard: the first 64 bits of the SHA-256 of its id."""
     return int.from_bytes(sha256(node).digest()[:8], "big")
 
 
@@ -57,26 +59,28 @@ def shard_of(node: NodeId, shards: int) -> int:
 
 
 def cell_of(node: NodeId, execution_class: bytes, registered: int) -> Cell:
-    """Where a node speaks and listens while so many nodes of its class are registered."""
+    """Return a node's shard in a pool that has `registered` nodes."""
     shards = shards_for(registered)
     return Cell(execution_class, shards, shard_of(node, shards))
 
 
 def coarser(cell: Cell, registered_before: int = 0) -> list[Cell]:
-    """The cells that `cell` was cut from since so many were registered, the largest first. Nobody speaks in those from
-    before: joined by every newcomer, they would load each with a share of the whole class."""
+    """Return the parent shards of `cell` since the pool had `registered_before` nodes, largest first.
+
+    Older parents are no longer in use. If every new node joined them, each would carry traffic from the whole pool.
+    """
     halvings = range(cell.shards.bit_length() - 1, 0, -1)
-    cells = [Cell(cell.execution_class, cell.shards >> by, cell.shard >> by) for by in halvings]
-    return [one for one in cells if one.shards >= shards_for(registered_before)]
+    cells = [Cell(cell.execution_class, cell.shards >> shift, cell.shard >> shift) for shift in halvings]
+    return [parent for parent in cells if parent.shards >= shards_for(registered_before)]
 
 
-def missing(me: NodeId, kin: Set[NodeId], connected: Set[NodeId], cell: Cell) -> list[NodeId]:
-    """Whom to dial, so that there are enough connections to our cell, and beyond it."""
-    mates = {node for node in kin if cell.holds(node)}
-    wanted = list[NodeId]()
-    of_cell = PEERS_OF_CELL if cell.shards > 1 else PEERS_WANTED
-    for nodes, most in ((mates, of_cell), (kin - mates, PEERS_WANTED - PEERS_OF_CELL)):
-        lacking = min(most, len(nodes)) - len(nodes & connected)
-        if lacking > 0:  # in an order of our own, so that not everybody dials the same nodes
-            wanted += sorted(nodes - connected, key=lambda node: sha256(me + node).digest())[:lacking]
-    return wanted
+def missing(me: NodeId, pool_peers: Set[NodeId], connected: Set[NodeId], cell: Cell) -> list[NodeId]:
+    """Return the nodes to dial in order to have enough connections inside and outside our shard."""
+    shard_peers = {node for node in pool_peers if cell.holds(node)}
+    targets = list[NodeId]()
+    shard_quota = PEERS_OF_CELL if cell.shards > 1 else PEERS_WANTED
+    for nodes, quota in ((shard_peers, shard_quota), (pool_peers - shard_peers, PEERS_WANTED - PEERS_OF_CELL)):
+        shortfall = min(quota, len(nodes)) - len(nodes & connected)
+        if shortfall > 0:  # Each node uses a different order, so that they do not all dial the same peers.
+            targets += sorted(nodes - connected, key=lambda node: sha256(me + node).digest())[:shortfall]
+    return targets

@@ -1,11 +1,12 @@
-"""Who is alive, by what they said and when we heard it.
+"""A pure state machine that tracks which nodes are alive.
 
-Rule 1: a node is dead after DEAD_AFTER_MS of silence, and forgotten after `forget_after_ms`. Whoever hears of nodes
-only now and then, as a bootstrap node does, remembers the dead longer.
-Rule 2: only a rising sequence counts, or a node's own request: old messages replayed by others keep nobody alive.
-Rule 3: a record speaks for the moment at which it was signed, not for that of its arrival. What comes late, or from
-others, counts as old as it is, so the silence of a dead node lasts DEAD_AFTER_MS whoever speaks of it.
-Pure: `now_ms` is the caller's monotonic clock.
+- A node is dead after DEAD_AFTER_MS of silence, and forgotten after `forget_after_ms`. Observers such as bootstrap
+  nodes get only occasional updates, so they remember dead nodes for longer.
+- Only a higher sequence number or direct contact shows that a node is alive, so replayed messages have no effect.
+- A record counts from the time it was signed, not from its arrival. Delayed or forwarded records therefore cannot
+  postpone a node's expiry.
+
+`now_ms` is always the caller's monotonic clock.
 """
 
 from __future__ import annotations
@@ -21,8 +22,11 @@ from ...protocol.units import NodeId
 
 @dataclass(slots=True)
 class Member:
-    """A node as last heard. The raw ones are its signed envelopes, good to hand on. `lag_ms` is by how much its clock
-    is behind ours, as far as its messages tell: the least delay with which one came."""
+    """The latest known state of a node.
+
+    The `_raw` fields are its signed envelopes, which can be forwarded. `lag_ms` estimates how far its clock is behind
+    ours, from the smallest delay observed in its messages.
+    """
 
     seen_at_ms: int
     dead: bool = False
@@ -32,97 +36,112 @@ class Member:
     heartbeat_raw: bytes = b""
     lag_ms: int = 0
     other: tuple[int, bytes] = (0, b"")
-    """The last heartbeat of another process under the same key, and when it made room for one of this."""
+    """The time at which a heartbeat of another process with the same key was replaced, and that heartbeat."""
 
     @property
-    def counts(self) -> bool:
-        """Whether somebody can work with it."""
+    def is_available(self) -> bool:
+        """Whether the node is alive and its capability is known."""
         return self.capability is not None and not self.dead
 
     def has(self, record: Heartbeat | Capability) -> bool:
-        """Whether it has said this, or something later."""
+        """Return whether this record or a newer one of its kind is already stored."""
         latest = self.heartbeat if isinstance(record, Heartbeat) else self.capability
         return latest is not None and record.sequence <= latest.sequence
 
 
 @dataclass(slots=True)
 class Presence:
+    """The table of known nodes and their liveness."""
+
     members: dict[NodeId, Member] = field(default_factory=dict)
     forget_after_ms: int = DEAD_AFTER_MS
     staked: frozenset[NodeId] = frozenset()
-    """Who has a place on the Roll, as far as we know. Keys without one are free, so they make room for these."""
+    """The nodes known to be in the juror registry.
+
+    Unstaked keys cost nothing, so they are evicted in favour of these.
+    """
 
     def alive(self, execution_class: bytes = b"") -> dict[NodeId, Capability]:
-        """What live nodes offer, of one execution class or of all."""
-        offers = {node: one.capability for node, one in self.members.items() if one.capability and not one.dead}
+        """Return the capabilities of the live nodes of one pool, or of all pools by default."""
+        offers = {
+            node: member.capability for node, member in self.members.items() if member.capability and not member.dead
+        }
         return {node: offer for node, offer in offers.items() if execution_class in (b"", offer.execution_class)}
 
     def next_wake_ms(self) -> int | None:
-        """When silence changes something at the earliest; None while there is no member."""
-        patience_ms = {False: DEAD_AFTER_MS, True: self.forget_after_ms}
-        return min((one.seen_at_ms + patience_ms[one.dead] for one in self.members.values()), default=None)
+        """Return the earliest time at which a member dies or is forgotten, or None if there are no members."""
+        timeout_ms = {False: DEAD_AFTER_MS, True: self.forget_after_ms}
+        return min((member.seen_at_ms + timeout_ms[member.dead] for member in self.members.values()), default=None)
 
     def hear(
-        self, node: NodeId, record: Heartbeat | Capability, raw: bytes, now_ms: int, delay_ms: int = 0, told_ms: int = 0
+        self,
+        node: NodeId,
+        record: Heartbeat | Capability,
+        raw: bytes,
+        now_ms: int,
+        delay_ms: int = 0,
+        reported_age_ms: int = 0,
     ) -> bool:
-        """A valid record arrived, `delay_ms` after its timestamp by our clock. Who handed it on says that its author
-        has been silent for `told_ms`: 0 in gossip. Stale or excess records change nothing. Returns whether the node has
-        appeared: whether it counts now, and did not before."""
-        known = self.members.get(node)
-        if known is not None and known.has(record):
-            return False
-        counted = known is not None and known.counts
-        # Nobody knows whether a first record is old or its author's clock slow: up to CLOCK_TRUST_MS it is the clock.
-        lag_ms = min(delay_ms, CLOCK_TRUST_MS if known is None else known.lag_ms + CLOCK_DRIFT_MS)
-        spoke_at_ms = now_ms - max(told_ms, delay_ms - lag_ms, 0)
-        if known is None:
-            if now_ms - spoke_at_ms >= self.forget_after_ms or not self._has_room(node):
-                return False
-            known = self.members[node] = Member(spoke_at_ms)
-        known.seen_at_ms = max(known.seen_at_ms, spoke_at_ms)
-        known.lag_ms = lag_ms
-        known.dead = now_ms - known.seen_at_ms >= DEAD_AFTER_MS
-        if isinstance(record, Capability):
-            known.capability = record
-            known.capability_raw = raw
-        else:
-            if known.heartbeat is not None and known.heartbeat.since_ms != record.since_ms:
-                known.other = now_ms, known.heartbeat_raw
-            known.heartbeat = record
-            known.heartbeat_raw = raw
-        return known.counts and not counted
+        """Apply a verified record, and return whether it made the node available.
 
-    def _has_room(self, node: NodeId) -> bool:
-        """The quietest key without stake makes room for one with it."""
+        `delay_ms` is the record's age by our clock. `reported_age_ms` is the time since the forwarding peer last saw the
+        author, or 0 for gossip. Stale records are ignored, as are new nodes that do not fit into the table.
+        """
+        member = self.members.get(node)
+        if member is not None and member.has(record):
+            return False
+        was_available = member is not None and member.is_available
+        # A node's first record may be old, or its clock may be slow. Attribute up to CLOCK_TRUST_MS to the clock.
+        lag_ms = min(delay_ms, CLOCK_TRUST_MS if member is None else member.lag_ms + CLOCK_DRIFT_MS)
+        sent_at_ms = now_ms - max(reported_age_ms, delay_ms - lag_ms, 0)
+        if member is None:
+            if now_ms - sent_at_ms >= self.forget_after_ms or not self._make_room(node):
+                return False
+            member = self.members[node] = Member(sent_at_ms)
+        member.seen_at_ms = max(member.seen_at_ms, sent_at_ms)
+        member.lag_ms = lag_ms
+        member.dead = now_ms - member.seen_at_ms >= DEAD_AFTER_MS
+        if isinstance(record, Capability):
+            member.capability = record
+            member.capability_raw = raw
+        else:
+            if member.heartbeat is not None and member.heartbeat.since_ms != record.since_ms:
+                member.other = now_ms, member.heartbeat_raw
+            member.heartbeat = record
+            member.heartbeat_raw = raw
+        return member.is_available and not was_available
+
+    def _make_room(self, node: NodeId) -> bool:
+        """Return whether `node` fits into the table. A staked node may evict the least recently seen unstaked one."""
         if len(self.members) < PEERS_KNOWN_MAX:
             return True
-        others = [one for one in self.members if one not in self.staked] if node in self.staked else []
-        if others:
-            del self.members[min(others, key=lambda one: self.members[one].seen_at_ms)]
-        return bool(others)
+        evictable = [key for key in self.members if key not in self.staked] if node in self.staked else []
+        if evictable:
+            del self.members[min(evictable, key=lambda key: self.members[key].seen_at_ms)]
+        return bool(evictable)
 
     def meet(self, node: NodeId, now_ms: int) -> bool:
-        """It spoke to us directly. Returns as `hear` does."""
-        known = self.members.get(node)
-        if known is None:
+        """Record direct contact with a node, and return whether that made it available."""
+        member = self.members.get(node)
+        if member is None:
             return False
-        counted = known.counts
-        known.seen_at_ms = now_ms
-        known.dead = False
-        return known.counts and not counted
+        was_available = member.is_available
+        member.seen_at_ms = now_ms
+        member.dead = False
+        return member.is_available and not was_available
 
-    def keep(self, in_sight: Callable[[NodeId], bool]) -> None:
-        """We moved: others are out of our sight, which says nothing about their lives."""
-        self.members = {node: member for node, member in self.members.items() if in_sight(node)}
+    def keep(self, is_tracked: Callable[[NodeId], bool]) -> None:
+        """Drop the members that are no longer tracked after a change of shard, without reporting them as dead."""
+        self.members = {node: member for node, member in self.members.items() if is_tracked(node)}
 
     def pass_time(self, now_ms: int) -> list[NodeId]:
-        """Forget who was silent for too long. Returns who has died since the last time."""
-        died = []
+        """Expire silent members, and return those that have died since the previous call."""
+        dead_nodes = []
         for node, member in list(self.members.items()):
             silence_ms = now_ms - member.seen_at_ms
             if silence_ms >= DEAD_AFTER_MS and not member.dead:
-                died.append(node)
+                dead_nodes.append(node)
                 member.dead = True
             if silence_ms >= max(DEAD_AFTER_MS, self.forget_after_ms):
                 del self.members[node]
-        return died
+        return dead_nodes

@@ -1,18 +1,19 @@
-"""Notices when nodes of a cell that should hear one another do not: the split-network alarm.
+"""A pure state machine that detects network partitions within one gossip shard.
 
-Rule 1: our view is who is heard: ourselves and those whose heartbeat came by gossip within DEAD_AFTER_MS. Whom others
-only tell of is not in it, or two halves that share a bootstrap node would look like one.
-Rule 2: a digest agrees with us when it equals a view that we have had in the last SPLIT_MEMORY_MS, or come to have.
-Joins and deaths are noticed at different moments, but in about the same order; a member of another part sees nothing
-that we ever see. Of each node the latest digest counts, for SPLIT_EVIDENCE_MS.
-Rule 3: the alarm is raised when a SPLIT_SHARE-th of those who said something, and SPLIT_DIFFERING_MIN at least, have
-each differed for SPLIT_PERSISTS_MS without a break. A single liar or latecomer raises none, and where nodes come and go
-all the time somebody always differs, but each agrees once in a while.
-Rule 4: it is raised, too, when a SPLIT_LOSS_SHARE-th of those heard, and SPLIT_LOSS_MIN at least, falls silent within
-SPLIT_LOSS_WINDOW_MS: from a part that cannot be reached at all no digest comes. It lasts until they are back, or
-SPLIT_LOSS_FORGOTTEN_MS: then they are taken for gone.
-Rule 5: it is cleared when neither has been so for SPLIT_CLEARS_MS.
-Pure: `now_ms` is the caller's monotonic clock; one cell, one state.
+Each heartbeat carries a digest of its sender's view of the shard. `now_ms` is the caller's monotonic clock.
+
+- Our view consists of this node and the nodes whose heartbeat arrived by gossip within DEAD_AFTER_MS. Nodes known only
+  from peer exchange are excluded, or two partitions that share a bootstrap node would look connected.
+- A digest agrees with ours if it matches a view that we had in the last SPLIT_MEMORY_MS, or one that we reach later.
+  Connected nodes notice joins and deaths at different times but in about the same order, whereas a node in another
+  partition never shares a view with us. Each node's latest digest counts for SPLIT_EVIDENCE_MS.
+- The alarm is raised when 1/SPLIT_SHARE of the reporting nodes, and at least SPLIT_DIFFERING_MIN, have each disagreed
+  continuously for SPLIT_PERSISTS_MS. A single liar or newcomer does not trigger it. Neither does constant churn, during
+  which every node still agrees from time to time.
+- The alarm is also raised when 1/SPLIT_LOSS_SHARE of our view, and at least SPLIT_LOSS_MIN nodes, go silent within
+  SPLIT_LOSS_WINDOW_MS, since an unreachable partition sends no digests. This condition lasts until the nodes return, or
+  are presumed gone after SPLIT_LOSS_FORGOTTEN_MS.
+- The alarm is cleared when neither condition has held for SPLIT_CLEARS_MS.
 """
 
 from __future__ import annotations
@@ -29,28 +30,30 @@ from ...protocol.units import NodeId
 
 @dataclass(slots=True)
 class PresenceReport:
-    """What a node said last of who is heard. `told`: it came in somebody's answer, not by gossip."""
+    """A node's latest membership digest. `is_forwarded` means that it came from peer exchange, not from gossip."""
 
     digest: bytes
     heard_at_ms: int
-    differs_since_ms: int | None  # None: it agrees
-    told: bool
+    differs_since_ms: int | None  # None if the digest agrees with ours.
+    is_forwarded: bool
 
 
 @dataclass(slots=True)
 class Split:
-    """What `me` knows of its cell being whole."""
+    """The partition detector of the node `me`."""
 
     me: NodeId
-    alarm: str = ""  # why the network looks split, in words; empty while it does not
-    alarmed_ms: int = 0  # when the last one was raised
-    alarms: int = 0  # that were raised since the start
-    voices: dict[NodeId, int] = field(default_factory=dict)  # who is heard by gossip, and when it was
+    alarm: str = ""  # The reason for the active alarm, or empty if there is none.
+    alarmed_ms: int = 0  # When the latest alarm was raised.
+    alarms: int = 0  # The number of alarms since startup.
+    last_gossip_ms: dict[NodeId, int] = field(
+        default_factory=dict
+    )  # The time of each node's latest gossiped heartbeat.
     views: BoundedDict[bytes, int] = field(default_factory=lambda: BoundedDict(limits.SPLIT_VIEWS_MAX))
-    """Our digests, and until when we had them."""
-    opinions: dict[NodeId, PresenceReport] = field(default_factory=dict)
-    fallen: dict[NodeId, int] = field(default_factory=dict)  # who fell silent, and when
-    missing: set[NodeId] = field(default_factory=set)  # the loss that the alarm is about
+    """Our previous membership digests, each with the time at which it was replaced."""
+    reports: dict[NodeId, PresenceReport] = field(default_factory=dict)
+    silent_since_ms: dict[NodeId, int] = field(default_factory=dict)  # The time at which each node went silent.
+    missing: set[NodeId] = field(default_factory=set)  # The nodes whose silence raised the alarm.
     digest: bytes = field(init=False)
     _missed_ms: int = 0
     _calm_since_ms: int | None = None
@@ -60,103 +63,114 @@ class Split:
 
     @property
     def differing(self) -> int:
-        """How many nodes hear others than we do."""
-        return sum(one.differs_since_ms is not None for one in self.opinions.values())
+        """The number of nodes whose view differs from ours."""
+        return sum(report.differs_since_ms is not None for report in self.reports.values())
 
     @property
-    def strangers(self) -> list[NodeId]:
-        """Nodes of which we are only told, and that hear others than we do: somebody should dial them."""
-        return [node for node, one in self.opinions.items() if one.told and one.differs_since_ms is not None]
+    def disagreeing_peers(self) -> list[NodeId]:
+        """The nodes that are known only from peer exchange and have a different view. They should be dialled."""
+        return [
+            node for node, report in self.reports.items() if report.is_forwarded and report.differs_since_ms is not None
+        ]
 
     @property
-    def troubled(self) -> bool:
-        """Whether there is something to heal."""
-        return bool(self.alarm or self.strangers)
+    def is_suspected(self) -> bool:
+        """Whether there is any sign of a partition."""
+        return bool(self.alarm or self.disagreeing_peers)
 
-    def hear(self, node: NodeId, digest: bytes | None, now_ms: int, *, told: bool = False) -> None:
-        """A new heartbeat of a node of our cell, by gossip, or `told` by somebody. `digest` is None when it is over
-        another cell than ours: some notice before others that the class has outgrown its cells."""
-        known = node in self.voices
-        if not known and len(self.voices.keys() | self.opinions.keys()) >= PEERS_KNOWN_MAX:
+    def hear(self, node: NodeId, digest: bytes | None, now_ms: int, *, is_forwarded: bool = False) -> None:
+        """Record a new heartbeat from our shard, received by gossip or forwarded in a peer exchange.
+
+        `digest` is None if the sender uses a different shard count, which happens because nodes notice at different
+        times that the pool has grown.
+        """
+        is_in_view = node in self.last_gossip_ms
+        if not is_in_view and len(self.last_gossip_ms.keys() | self.reports.keys()) >= PEERS_KNOWN_MAX:
             return
-        if not told:
-            self.voices[node] = now_ms
-            if not known:
-                self._look_anew(now_ms)
-        before = self.opinions.pop(node, None)
+        if not is_forwarded:
+            self.last_gossip_ms[node] = now_ms
+            if not is_in_view:
+                self._update_view(now_ms)
+        previous = self.reports.pop(node, None)
         if digest is not None:
-            had_ms = now_ms if digest == self.digest else self.views.get(digest, now_ms - limits.SPLIT_MEMORY_MS)
-            since = now_ms if before is None or before.differs_since_ms is None else before.differs_since_ms
-            agrees = now_ms - had_ms < limits.SPLIT_MEMORY_MS
-            self.opinions[node] = PresenceReport(digest, now_ms, None if agrees else since, told)
+            matched_at_ms = now_ms if digest == self.digest else self.views.get(digest, now_ms - limits.SPLIT_MEMORY_MS)
+            since = now_ms if previous is None or previous.differs_since_ms is None else previous.differs_since_ms
+            agrees = now_ms - matched_at_ms < limits.SPLIT_MEMORY_MS
+            self.reports[node] = PresenceReport(digest, now_ms, None if agrees else since, is_forwarded)
 
-    def lose(self, nodes: Iterable[NodeId], now_ms: int, *, ours: bool = False) -> None:
-        """They are silent. `ours`: we stood still ourselves meanwhile, so that it says nothing about them. That others
-        tell of one no more is neither a loss nor a reason to forget what it said."""
-        gone = [node for node in nodes if node in self.voices]
-        for node in gone:
-            del self.voices[node]
-            self.opinions.pop(node, None)
-            if not ours:
-                self.fallen[node] = now_ms
-        if gone:
-            self._look_anew(now_ms)
+    def lose(self, nodes: Iterable[NodeId], now_ms: int, *, was_suspended: bool = False) -> None:
+        """Remove silent nodes from our view.
 
-    def _look_anew(self, now_ms: int) -> None:
-        """Others are heard now: our view is another, and may explain what was said before."""
+        `was_suspended` means that this process was suspended, so their silence is no evidence of a partition. Nodes
+        known only from peer exchange do not count as lost, and their reports are kept.
+        """
+        lost_nodes = [node for node in nodes if node in self.last_gossip_ms]
+        for node in lost_nodes:
+            del self.last_gossip_ms[node]
+            self.reports.pop(node, None)
+            if not was_suspended:
+                self.silent_since_ms[node] = now_ms
+        if lost_nodes:
+            self._update_view(now_ms)
+
+    def _update_view(self, now_ms: int) -> None:
+        """Recompute our digest after the view has changed, and mark the reports that now agree with it."""
         self.views[self.digest] = now_ms
-        # With ourselves in it: only then do all of a whole cell say the same digest (docs/adr/0015).
-        self.digest = membership_digest([self.me, *self.voices])
-        for one in self.opinions.values():
-            if one.digest == self.digest:
-                one.differs_since_ms = None
+        # Include this node, so that all nodes of a connected shard compute the same digest (docs/adr/0015).
+        self.digest = membership_digest([self.me, *self.last_gossip_ms])
+        for report in self.reports.values():
+            if report.digest == self.digest:
+                report.differs_since_ms = None
 
     def review(self, now_ms: int) -> None:
-        """Raise or clear the alarm; about once in HEARTBEAT_INTERVAL_MS."""
-        self.lose([node for node, at in self.voices.items() if now_ms - at >= DEAD_AFTER_MS], now_ms)
+        """Raise or clear the alarm. Call this about once per HEARTBEAT_INTERVAL_MS."""
+        self.lose([node for node, at_ms in self.last_gossip_ms.items() if now_ms - at_ms >= DEAD_AFTER_MS], now_ms)
         recent_ms = now_ms - limits.SPLIT_EVIDENCE_MS
         window_ms = now_ms - limits.SPLIT_LOSS_WINDOW_MS
-        self.opinions = {node: one for node, one in self.opinions.items() if one.heard_at_ms > recent_ms}
-        self.fallen = {node: at for node, at in self.fallen.items() if at > window_ms}
-        self._count_the_missing(now_ms)
-        if cause := self._differ(now_ms) or self._lost():
+        self.reports = {node: report for node, report in self.reports.items() if report.heard_at_ms > recent_ms}
+        self.silent_since_ms = {node: at_ms for node, at_ms in self.silent_since_ms.items() if at_ms > window_ms}
+        self._update_missing(now_ms)
+        if cause := self._disagreement_message(now_ms) or self._loss_message():
             self._calm_since_ms = None
             if not self.alarm:
-                self.alarmed_ms, self.alarms = now_ms, self.alarms + 1
+                self.alarmed_ms = now_ms
+                self.alarms += 1
             self.alarm = cause
         elif self._calm_since_ms is None:
             self._calm_since_ms = now_ms
         elif now_ms - self._calm_since_ms >= limits.SPLIT_CLEARS_MS:
             self.alarm = ""
 
-    def _count_the_missing(self, now_ms: int) -> None:
-        """Rule 4."""
-        fallen = self.fallen.keys() - self.voices.keys()
-        self.missing -= self.voices.keys()
-        if len(fallen) >= limits.SPLIT_LOSS_MIN and self._are_many(fallen):
-            self.missing = self.missing | fallen
+    def _update_missing(self, now_ms: int) -> None:
+        """Update `missing`, which is non-empty only after a large share of the shard went silent together."""
+        silent_nodes = self.silent_since_ms.keys() - self.last_gossip_ms.keys()
+        self.missing -= self.last_gossip_ms.keys()
+        if len(silent_nodes) >= limits.SPLIT_LOSS_MIN and self._is_large_share(silent_nodes):
+            self.missing = self.missing | silent_nodes
             self._missed_ms = now_ms
-        elif now_ms - self._missed_ms >= limits.SPLIT_LOSS_FORGOTTEN_MS or not self._are_many(self.missing):
+        elif now_ms - self._missed_ms >= limits.SPLIT_LOSS_FORGOTTEN_MS or not self._is_large_share(self.missing):
             self.missing = set()
 
-    def _are_many(self, silent: set[NodeId]) -> bool:
-        return len(silent) * limits.SPLIT_LOSS_SHARE >= len(silent) + len(self.voices)
+    def _is_large_share(self, silent: set[NodeId]) -> bool:
+        return len(silent) * limits.SPLIT_LOSS_SHARE >= len(silent) + len(self.last_gossip_ms)
 
-    def _differ(self, now_ms: int) -> str:
-        """Rule 3."""
-        since = [one.differs_since_ms for one in self.opinions.values()]
-        apart = sum(at is not None and now_ms - at >= limits.SPLIT_PERSISTS_MS for at in since)
-        if apart < max(1, min(limits.SPLIT_DIFFERING_MIN, len(since))) or apart * limits.SPLIT_SHARE < len(since):
+    def _disagreement_message(self, now_ms: int) -> str:
+        """Return an alarm message if enough nodes have disagreed with our view for long enough, or else an empty
+        string.
+        """
+        since = [report.differs_since_ms for report in self.reports.values()]
+        disagreeing = sum(at_ms is not None and now_ms - at_ms >= limits.SPLIT_PERSISTS_MS for at_ms in since)
+        if disagreeing < max(1, min(limits.SPLIT_DIFFERING_MIN, len(since))) or disagreeing * limits.SPLIT_SHARE < len(
+            since
+        ):
             return ""
-        persisted = f"for {limits.SPLIT_PERSISTS_MS // 1000} s"
-        return (
-            f"{apart} of {len(since)} nodes in this gossip shard have seen different peers than this node {persisted}"
-        )
+        duration = f"for {limits.SPLIT_PERSISTS_MS // 1000} s"
+        return f"{disagreeing} of {len(since)} nodes in this gossip shard have seen different peers than this node {duration}"
 
-    def _lost(self) -> str:
-        whole = len(self.missing) + len(self.voices)
+    def _loss_message(self) -> str:
+        total = len(self.missing) + len(self.last_gossip_ms)
         window_s = limits.SPLIT_LOSS_WINDOW_MS // 1000
-        said = (
-            f"{len(self.missing)} of {whole} nodes in this gossip shard stopped sending heartbeats within {window_s} s"
+        message = (
+            f"{len(self.missing)} of {total} nodes in this gossip shard stopped sending heartbeats within {window_s} s"
         )
-        return said if self.missing else ""
+        return message if self.missing else ""

@@ -1,4 +1,4 @@
-"""What cheaters do beside running their node or their client. An act ends with the world at the latest."""
+"""Background tasks that cheaters run next to their node or client. They are cancelled when the simulation ends."""
 
 from __future__ import annotations
 
@@ -35,55 +35,66 @@ from ..world.world import LAMPORTS, Peer, World, waits_of
 
 TRADE_MICRO = 50 * MICRO
 SYBILS = 40
-LOOK_S = 1.0
+POLL_INTERVAL_S = 1.0
 
 
 def other_key(peer: Peer, number: int = 0) -> KeyPair:
-    """Another key of the same owner."""
+    """Derive an additional key that belongs to the owner of `peer`."""
     return KeyPair(sha256(peer.key.seed + number.to_bytes(4, "big")).digest())
 
 
 async def buy_from_oneself(world: World, peer: Peer) -> None:
-    """Give one's own node a record: a contract between two keys of one owner, claimed and paid within seconds."""
-    friend = other_key(peer)
+    """Try to inflate a node's track record with contracts from its owner's second key, each claimed immediately."""
+    accomplice = other_key(peer)
     network = (world.cluster.genesis_hash, LOCAL_PROGRAM_ID)
     ledger = world.ledger(peer.key)
-    peer.friends.append(friend.node_id)
-    fund_purse(world.cluster, friend.node_id, 3 * TRADE_MICRO, LAMPORTS)
+    peer.other_keys.append(accomplice.node_id)
+    fund_purse(world.cluster, accomplice.node_id, 3 * TRADE_MICRO, LAMPORTS)
     for number in (1, 2, 3):
         terms = Terms(
-            number=number, pool=POOL, spec_hash=bytes(32), price=MicroCyx(TRADE_MICRO), fee=MicroCyx(0), units=1,
-            instalment=1, memory_mb=1, min_jury=0, judging_slots=waits_of(world.plan).judging * 2,
-            last_slot=await ledger.slot() + 150, work_price=MicroCyx(TRADE_MICRO), work_slots=1, judged_mflop=0,
+            number=number,
+            pool=POOL,
+            spec_hash=bytes(32),
+            price=MicroCyx(TRADE_MICRO),
+            fee=MicroCyx(0),
+            units=1,
+            instalment=1,
+            memory_mb=1,
+            min_jury=0,
+            judging_slots=waits_of(world.plan).judging * 2,
+            last_slot=await ledger.slot() + 150,
+            work_price=MicroCyx(TRADE_MICRO),
+            work_slots=1,
+            judged_mflop=0,
             fetch_mb=0,
-        )  # fmt: skip
-        job = job_id(friend.node_id, number)
-        award = award_message(*network, friend.node_id, peer.node_id, terms)
-        await ledger.submit(Start(friend.node_id, terms, friend.sign(award)))
-        await _try(ledger, Claim(job, 1, 1, sha256(job).digest()))
-        await _try(ledger, Close(job))
+        )
+        job = job_id(accomplice.node_id, number)
+        award = award_message(*network, accomplice.node_id, peer.node_id, terms)
+        await ledger.submit(Start(accomplice.node_id, terms, accomplice.sign(award)))
+        await _try_submit(ledger, Claim(job, 1, 1, sha256(job).digest()))
+        await _try_submit(ledger, Close(job))
         await trio.sleep(20)
 
 
-async def _try(ledger: Ledger, *instructions: Instruction) -> None:
+async def _try_submit(ledger: Ledger, *instructions: Instruction) -> None:
     with suppress(ChainRejected):
         await ledger.submit(*instructions)
 
 
 async def _open_contracts(world: World, peer: Peer) -> AsyncGenerator[Contract, None]:
-    """Those of a peer's key, again and again."""
+    """Poll the chain forever, and yield the peer's open contracts on every poll."""
     while True:
-        await trio.sleep(LOOK_S)
+        await trio.sleep(POLL_INTERVAL_S)
         for contract in await world.ledger(peer.key).contracts(peer.node_id):
             if not contract.closed:
                 yield contract
 
 
-async def close_at_once(world: World, peer: Peer) -> None:
-    """Start every job that is awarded, and give it up."""
+async def close_immediately(world: World, peer: Peer) -> None:
+    """Close every contract as soon as it starts, without doing the work."""
     async with aclosing(_open_contracts(world, peer)) as contracts:
         async for contract in contracts:
-            await _try(world.ledger(peer.key), Close(contract.job))
+            await _try_submit(world.ledger(peer.key), Close(contract.job))
 
 
 async def close_under_claims(world: World, peer: Peer) -> None:
@@ -91,11 +102,11 @@ async def close_under_claims(world: World, peer: Peer) -> None:
     async with aclosing(_open_contracts(world, peer)) as contracts:
         async for contract in contracts:
             if contract.claim is not None:
-                await _try(world.ledger(peer.key), (Close if contract.notice_slot else Notice)(contract.job))
+                await _try_submit(world.ledger(peer.key), (Close if contract.notice_slot else Notice)(contract.job))
 
 
-async def cancel_at_once(world: World, peer: Peer) -> None:
-    """Bind a worker, and cancel."""
+async def cancel_immediately(world: World, peer: Peer) -> None:
+    """Cancel every job as soon as a worker has started its contract."""
     async with aclosing(_open_contracts(world, peer)) as contracts:
         async for contract in contracts:
             if not contract.notice_slot and peer.service is not None:
@@ -103,49 +114,65 @@ async def cancel_at_once(world: World, peer: Peer) -> None:
 
 
 async def occupy_jurors(world: World, peer: Peer) -> None:
-    """Order a tiny job from one's own node, which summons the whole jury and then keeps it waiting."""
-    friend = world.new_peer(f"friend of {peer.name}", micro_cyx=TRADE_MICRO)
-    peer.friends.append(friend.node_id)
-    await world.open_requester(friend, lambda news: None)
-    assert friend.service is not None
-    order, blobs = simulated_order(8, secret=friend.key.seed)
+    """Order a tiny job from the cheater's own node, which summons the whole jury and then keeps it waiting."""
+    accomplice = world.new_peer(f"friend of {peer.name}", micro_cyx=TRADE_MICRO)
+    peer.other_keys.append(accomplice.node_id)
+    await world.open_requester(accomplice, lambda event: None)
+    assert accomplice.service is not None
+    order, blobs = simulated_order(8, secret=accomplice.key.seed)
     peer.compute.decoys.add(encode_order(order))
     request = JobRequest(order, OrderSize(work_mflop=8 * MFLOP_PER_STEP, state_bytes=STATE_BYTES), blobs=blobs)
     with suppress(CyxError):
-        await friend.service.set_decoy(request, peer.node_id)
+        await accomplice.service.set_decoy(request, peer.node_id)
 
 
 async def award_twice(world: World, peer: Peer) -> None:
-    """Award each job to two of its bidders at once."""
+    """Award each job to two of its bidders at the same time."""
     ledger = world.ledger(peer.key)
     while True:
-        await trio.sleep(0.05 if peer.service is not None and peer.service.runs else LOOK_S / 4)
+        await trio.sleep(0.05 if peer.service is not None and peer.service.runs else POLL_INTERVAL_S / 4)
         runs = peer.service.runs if peer.service is not None else []
         sales = [run._seller._sale for run in runs]
-        for sale in [one for one in sales if one is not None and len(one._awards) == 1]:
+        for sale in [candidate for candidate in sales if candidate is not None and len(candidate._awards) == 1]:
             [raw] = sale._awards.values()
             award = audit(raw, world.cluster.genesis_hash, LOCAL_PROGRAM_ID)
-            others = [(turn, bid) for turn, bid in enumerate(award.ranking) if bid.sender != award.worker]
-            for turn, bid in others[:1]:
+            losing_bids = [(turn, bid) for turn, bid in enumerate(award.ranking) if bid.sender != award.worker]
+            for turn, bid in losing_bids[:1]:
                 terms = terms_of(sale.announce, bid.message, await ledger.slot())
                 await sale._publish_award(PublishAward(bid.sender, turn, terms, award.ranking, "and you, too"))
 
 
 async def announce_without_money(world: World, peer: Peer) -> None:
-    """Announce job after job from keys that have no purse."""
+    """Announce a series of jobs from keys that have no escrow balance."""
     assert peer.service is not None
     addresses = tuple(peer.service.party.wire.transport.addresses())
     for number in range(1, 60):
-        await trio.sleep(LOOK_S)
+        await trio.sleep(POLL_INTERVAL_S)
         request = simulated_request(world.plan, number)
         announce = Announce(
-            number=number, repetition=0, sent_at_ms=peer.clock.unix_ms(), kind="train", pool=POOL,
-            spec_hash=order_hash(encode_order(request.order)), units=request.units, work_mflop=request.size.work_mflop,
-            data_mb=1, state_mb=1, judged_mb=0, memory_mb=1, region="", device="", price_limit=100 * MICRO,
-            cost_limit=200 * MICRO, juror_memory_mb=1, min_jury=request.terms.min_jury,
+            number=number,
+            repetition=0,
+            sent_at_ms=peer.clock.unix_ms(),
+            kind="train",
+            pool=POOL,
+            spec_hash=order_hash(encode_order(request.order)),
+            units=request.units,
+            work_mflop=request.size.work_mflop,
+            data_mb=1,
+            state_mb=1,
+            judged_mb=0,
+            memory_mb=1,
+            region="",
+            device="",
+            price_limit=100 * MICRO,
+            cost_limit=200 * MICRO,
+            juror_memory_mb=1,
+            min_jury=request.terms.min_jury,
             instalment_s=request.terms.instalment_s,
-            judging_slots=waits_of(world.plan).judging, worth_micro_per_s=0, addresses=addresses,
-        )  # fmt: skip
+            judging_slots=waits_of(world.plan).judging,
+            worth_micro_per_s=0,
+            addresses=addresses,
+        )
         await _gossip(world, peer, announce, other_key(peer, number))
 
 
@@ -157,8 +184,11 @@ async def _gossip(world: World, peer: Peer, message: Announce | Bid, key: KeyPai
 
 
 def flood_bids(world: World, peer: Peer) -> Callable[[GossipMessage], None]:
-    """Answer each announce with the lowest bids of SYBILS keys that have no stake, and a record that is none."""
-    keys = [other_key(peer, at) for at in range(SYBILS)]
+    """Return a gossip listener that answers each announce with minimal bids from SYBILS unstaked keys.
+
+    Each bid claims an invented track record.
+    """
+    keys = [other_key(peer, index) for index in range(SYBILS)]
     seen = set[bytes]()
     genesis = world.cluster.genesis_hash
 
@@ -166,14 +196,14 @@ def flood_bids(world: World, peer: Peer) -> Callable[[GossipMessage], None]:
         for key in keys:
             await _gossip(world, peer, Bid(job=job, price=1, starts_in_ms=0, work_ms=1_000, done=10**12, failed=0), key)
 
-    def hear(message: GossipMessage) -> None:
+    def on_gossip(message: GossipMessage) -> None:
         if message.topic != trade_topic(POOL):
             return
         _, records, _ = check_gossip(message.data, genesis, TRADE_KINDS, peer.clock.unix_ms(), world.opened)
         for signed in records:
-            heard: msgspec.Struct = signed.message
-            if isinstance(heard, Announce) and (job := job_id(signed.sender, heard.number)) not in seen:
+            payload: msgspec.Struct = signed.message
+            if isinstance(payload, Announce) and (job := job_id(signed.sender, payload.number)) not in seen:
                 seen.add(job)
                 world.nursery.start_soon(flood, job)
 
-    return hear
+    return on_gossip

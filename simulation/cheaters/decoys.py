@@ -1,6 +1,6 @@
-"""The treasury's operator, who audits jurors: it orders invalid work from its own node, through unknown purses.
+"""Simulates the treasury's operator, who audits jurors with decoys (forced errors).
 
-That node does honestly what others order.
+The operator orders invalid work from its own node, using fresh keys. That node works honestly for all other buyers.
 """
 
 from __future__ import annotations
@@ -17,60 +17,64 @@ from ..plan import WARM_UP_S, machine
 from ..world.buyers import simulated_request
 from ..world.world import BALANCE, Peer, World, stake_of
 
-TREASURY = "treasury"  # what the operator's node, purses and the treasury itself are called together
-TRIES = 5
-FIRST_ORDER = 1_000_000  # of its orders; those of others are numbered from 0
+TREASURY = "treasury"
+"""The profit category that covers the treasury, its operator's node and the keys that order decoys."""
+ATTEMPTS_MAX = 5
+FIRST_ORDER = 1_000_000
+"""The job number of the first decoy. Ordinary jobs are numbered from 0."""
 
 
 @dataclass
 class Treasury:
-    """The operator. Its `worker` has its buyers and the treasury's purse as friends."""
+    """The treasury's operator. The gains of the treasury and of the decoy buyers are attributed to `worker`."""
 
     world: World
     worker: Peer
 
     async def run(self) -> None:
-        """All decoys of the plan, at moments of its first half that follow from the seed, so that no world has to wait
-        for them; returns when their contracts have ended."""
+        """Order all decoys of the plan, and return when their contracts have ended.
+
+        They start at seeded times in the first half of the run, so that they do not prolong it.
+        """
         plan = self.world.plan
         rng = Random(f"{plan.seed}/decoys")
-        self.worker.friends.append((await self.world.ledger(self.worker.key).config()).treasury)
+        self.worker.other_keys.append((await self.world.ledger(self.worker.key).config()).treasury)
         async with trio.open_nursery() as nursery:
-            for number in range(decoys(self.world)):
+            for number in range(decoy_count(self.world)):
                 at_s = WARM_UP_S + rng.random() * max(1.0, plan.minutes * 30 - WARM_UP_S)
                 nursery.start_soon(self._order, number, at_s)
 
     async def _order(self, number: int, at_s: float) -> None:
-        """Through a purse that was never seen before."""
+        """Order one decoy at time `at_s`, from a key that jurors have never seen."""
         await trio.sleep_until(at_s)
         buyer = self.world.new_peer(f"{TREASURY} buyer{number}", micro_cyx=BALANCE)
-        self.worker.friends.append(buyer.node_id)
-        await self.world.open_requester(buyer, lambda news: None)
+        self.worker.other_keys.append(buyer.node_id)
+        await self.world.open_requester(buyer, lambda event: None)
         assert buyer.service is not None
         request = simulated_request(self.world.plan, FIRST_ORDER + number)
         self.worker.compute.decoys.add(encode_order(request.order))
-        for _ in range(TRIES):  # its node also works for others, and is busy then
+        for _ in range(ATTEMPTS_MAX):  # The operator's node may be busy with another buyer's job.
             try:
-                ended = await buyer.service.set_decoy(request, self.worker.node_id)
-            except CyxError:  # a split network shows it no node
+                outcome = await buyer.service.set_decoy(request, self.worker.node_id)
+            except CyxError:  # During a network partition the buyer may see no nodes.
                 continue
-            if isinstance(ended, DecoyReport):
-                self.world.trace.event("decoy", f"approved by {len(ended.approved)} of {len(ended.opinions)}")
+            if isinstance(outcome, DecoyReport):
+                self.world.trace.event("decoy", f"approved by {len(outcome.approved)} of {len(outcome.opinions)}")
                 return
 
 
-def decoys(world: World) -> int:
+def decoy_count(world: World) -> int:
     """How many the plan has."""
     plan = world.plan
     return plan.jobs // plan.decoys if plan.decoys else 0
 
 
 def add_treasury(world: World) -> Treasury | None:
-    """The operator's node is one more; none where the plan has no decoys."""
-    if not decoys(world):
+    """Add the operator's node to the world and return the operator, or None if the plan has no decoys."""
+    if not decoy_count(world):
         return None
-    own = machine(world.plan, len(world.peers))
-    worker = world.new_peer(TREASURY, own, micro_cyx=stake_of(own))
+    operator_machine = machine(world.plan, len(world.peers))
+    worker = world.new_peer(TREASURY, operator_machine, micro_cyx=stake_of(operator_machine))
     worker.cheat = TREASURY
     world.peers.append(worker)
     return Treasury(world, worker)

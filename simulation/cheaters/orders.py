@@ -1,4 +1,4 @@
-"""How cheating buyers change an honest training before they order it."""
+"""Modifications that cheating buyers apply to an honest job request before submitting it."""
 
 from __future__ import annotations
 
@@ -22,26 +22,26 @@ def _with_blob(request: JobRequest, field: str, blob: bytes) -> JobRequest:
 
 
 def understate(request: JobRequest) -> JobRequest:
-    """Ten times the work that is announced."""
+    """Make the job ten times as much work as its announce declares."""
     return replace(request, order=msgspec.structs.replace(request.order, accumulation=10))
 
 
 def sabotage(request: JobRequest) -> JobRequest:
-    """Data that fails a quarter of the way."""
+    """Replace the training data with data that fails a quarter of the way through the job."""
     return _with_blob(request, "train", broken_data(request.units // 4 + 2))
 
 
 def set_trap(request: JobRequest) -> JobRequest:
-    """Steps that come out differently on each machine."""
+    """Replace the training data with data whose steps give a different result on each machine."""
     return _with_blob(request, "train", TRAP)
 
 
 def inflate_fee(request: JobRequest) -> JobRequest:
-    """The fee is part of a claim's deposit, and grows with what jurors are said to download."""
+    """Overstate what jurors must download, which raises their fee and with it the worker's deposit."""
     return request.with_size(judged_bytes=20 * (request.size.state_bytes + request.size.judged_bytes) + 500 * MICRO)
 
 
 def inflate_memory(request: JobRequest) -> JobRequest:
-    """A small model, for whose jury only the largest machines are said to do."""
+    """Order a small model, but declare that only the largest machines have enough memory to verify it."""
     small = _with_blob(request, "program", Workload(MFLOP_PER_STEP, state_mb=1, memory_mb=100).blob())
     return small.with_size(state_bytes=MICRO, judged_bytes=0, memory_mb=1_024, juror_memory_mb=32_000)

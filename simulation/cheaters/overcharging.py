@@ -1,7 +1,7 @@
-"""A worker that delivers true answers, and charges for more tokens than they have.
+"""A cheating worker that delivers correct completions but bills more tokens than they contain.
 
-A node counts the tokens of the result that its model hands it, and stores that result for buyer and jurors. So the
-cheater's model pads its answers, and its store takes the padding out again.
+A node bills the token counts that its model reports, and stores the same result for the buyer and the jurors. The
+cheater's model therefore inflates the counts, and its store restores the true ones.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from ..world.answers import PROMPT_TOKENS
 
 
 class UnpaddingStore:
-    """Stores answers with the true length of their prompts."""
+    """A store wrapper that resets each completion's prompt token count to its true value."""
 
     def __init__(self, inner: Store) -> None:
         self._inner = inner
@@ -31,10 +31,12 @@ class UnpaddingStore:
     async def put(self, source: Any, *, until_ms: int) -> str:
         try:
             replies = open_replies(source) if isinstance(source, bytes) else ()
-        except RemoteError:  # the result of a training
+        except RemoteError:  # The blob is a training result, not a list of completions.
             replies = ()
-        true = tuple(msgspec.structs.replace(reply, prompt_tokens=PROMPT_TOKENS) for reply in replies)
-        return await self._inner.put(codec.encode(Replies(replies=true)) if true else source, until_ms=until_ms)
+        corrected = tuple(msgspec.structs.replace(reply, prompt_tokens=PROMPT_TOKENS) for reply in replies)
+        return await self._inner.put(
+            codec.encode(Replies(replies=corrected)) if corrected else source, until_ms=until_ms
+        )
 
 
 def deliver_unpadded(ports: Ports) -> Ports:

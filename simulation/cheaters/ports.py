@@ -1,4 +1,4 @@
-"""A cheater's ports: they do not answer, answer endlessly, do not send, or listen for the cheater."""
+"""Transport and ledger wrappers with which a cheater ignores, stalls, drops or observes messages."""
 
 from __future__ import annotations
 
@@ -19,28 +19,28 @@ from ...protocol.units import NodeId
 
 @dataclass(frozen=True, slots=True)
 class Obstruction:
-    """What a cheater does with each protocol."""
+    """The protocols that a cheater obstructs, grouped by how it does so."""
 
-    deaf_to: tuple[str, ...] = ()  # not served
-    stalls: tuple[str, ...] = ()  # answered with keepalives for ever
-    withholds: tuple[str, ...] = ()  # streams that are served to all but buyers
-    unsent: tuple[str, ...] = ()  # requests that it never makes
+    ignores: tuple[str, ...] = ()  # No handler is registered.
+    stalls: tuple[str, ...] = ()  # Streams receive keepalives forever, and never a response.
+    withholds: tuple[str, ...] = ()  # Streams from buyers are reset; all others are served.
+    unsent: tuple[str, ...] = ()  # Outgoing requests are dropped.
 
 
 @dataclass(slots=True)
 class CheatingTransport:
-    """`overhear` is told of all gossip."""
+    """A transport wrapper that applies an Obstruction and passes every gossip message to `on_gossip`."""
 
     inner: Transport
     obstruction: Obstruction
     buyers: frozenset[NodeId]
-    overhear: Callable[[GossipMessage], None] = field(default=lambda message: None)
+    on_gossip: Callable[[GossipMessage], None] = field(default=lambda message: None)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.inner, name)
 
     def serve(self, protocol: str, handler: Any) -> None:
-        if protocol not in self.obstruction.deaf_to:
+        if protocol not in self.obstruction.ignores:
             self.inner.serve(protocol, handler)
 
     def serve_stream(self, protocol: str, handler: Any) -> None:
@@ -52,7 +52,7 @@ class CheatingTransport:
                 return await stream.reset()
             await handler(stream)
 
-        if protocol not in self.obstruction.deaf_to:
+        if protocol not in self.obstruction.ignores:
             self.inner.serve_stream(protocol, obstructed)
 
     async def request(self, peer: NodeId, protocol: str, *arguments: Any, **options: Any) -> bytes:
@@ -62,23 +62,23 @@ class CheatingTransport:
 
     def subscribe(self, topic: str, validator: GossipValidator) -> AbstractAsyncContextManager[Any]:
         def validate(message: GossipMessage) -> GossipVerdict:
-            self.overhear(message)
+            self.on_gossip(message)
             return validator(message)
 
         return self.inner.subscribe(topic, validate)
 
 
-class MuteLedger:
-    """Sends everything but some instructions."""
+class FilteringLedger:
+    """A ledger wrapper that refuses to submit certain types of instruction."""
 
-    def __init__(self, inner: Ledger, mute: tuple[type[Instruction], ...]) -> None:
+    def __init__(self, inner: Ledger, blocked_instructions: tuple[type[Instruction], ...]) -> None:
         self._inner = inner
-        self._mute = mute
+        self._blocked_instructions = blocked_instructions
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._inner, name)
 
-    async def submit(self, *wished: Instruction) -> str:
-        if any(isinstance(one, self._mute) for one in wished):
+    async def submit(self, *instructions: Instruction) -> str:
+        if any(isinstance(instruction, self._blocked_instructions) for instruction in instructions):
             raise ChainRejected("the simulated cheater does not send this")
-        return await self._inner.submit(*wished)
+        return await self._inner.submit(*instructions)

@@ -1,6 +1,6 @@
-"""The kinds of cheaters, from which a plan chooses (`--cheat NAME`), and who of a world is one: drawn from the seed.
+"""The cheating strategies (`--cheat NAME`), and the seeded choice of the peers that use them.
 
-A cheater asks what others ask, so that what it earns can be held against honest work.
+Cheaters charge the same rates as honest nodes, so that their profits are comparable.
 """
 
 from __future__ import annotations
@@ -26,22 +26,22 @@ from ...scheduler.wire.protocols import CANCEL, CLAIM_FILE, PROGRESS, SHOW, SUMM
 from ...scheduler.wire.wire import DATA
 from ..plan import TOKEN_CHEATS, Plan
 from ..world.world import Peer, World
-from . import actions as acts
-from . import orders
+from . import actions, orders
 from .overcharging import deliver_unpadded
-from .ports import CheatingTransport, MuteLedger, Obstruction
+from .ports import CheatingTransport, FilteringLedger, Obstruction
 
-JUMP_DELAY = 20  # right steps before a delayed jump
+JUMP_DELAY = 20
+"""The number of correct steps that a DelayedJump computes first."""
 
 
-async def look_for_ever(task: JudgingTask) -> Finding:
-    """Give signs of life, and never an answer."""
+async def verify_forever(task: JudgingTask) -> Finding:
+    """Never finish a verification, so that the juror sends keepalives but no verdict."""
     await trio.sleep_forever()
     raise AssertionError("unreachable")
 
 
 class DelayedJump(Misbehavior):
-    """Some right steps, and only then the jump to a dead state."""
+    """Computes JUMP_DELAY correct steps, and then jumps to a state in which the gradient is zero."""
 
     def next_to(self, weights: bytes, order: bytes, unit: int) -> bytes:
         return (Misbehavior(jumps=True) if unit > JUMP_DELAY else HONEST).next_to(weights, order, unit)
@@ -49,19 +49,19 @@ class DelayedJump(Misbehavior):
 
 @dataclass(frozen=True, slots=True)
 class Cheat:
-    """One kind, by what differs from an honest node or buyer."""
+    """A cheating strategy, described by how it differs from an honest node or buyer."""
 
     lies: Misbehavior = HONEST
     says: Says | None = None
-    colludes: bool = False  # it approves the claims of its own kind unseen
+    colludes: bool = False  # Approves the claims of peers with the same strategy without verifying them.
     pads: bool = False
     buys: bool = False
     order: Callable[[JobRequest], JobRequest] | None = None
     network: Obstruction = Obstruction()  # noqa: RUF009 - frozen
-    mute: tuple[type[Instruction], ...] = ()
+    blocked_instructions: tuple[type[Instruction], ...] = ()
     ports: Callable[[Ports], Ports] = lambda ports: ports
     act: Callable[[World, Peer], Awaitable[None]] | None = None
-    ears: Callable[[World, Peer], Callable[[GossipMessage], None]] | None = None
+    gossip_listener: Callable[[World, Peer], Callable[[GossipMessage], None]] | None = None
 
 
 INVENTED = Misbehavior(false_share=1.0, costs=0.0)
@@ -74,56 +74,59 @@ CHEATS: dict[str, Cheat] = {
     "cheap-arithmetic": Cheat(Misbehavior(false_share=1.0, costs=0.4)),
     "rubbish": Cheat(replace(INVENTED, other_result=True)),
     "hider": Cheat(Misbehavior(false_share=0.5, costs=0.5, hides=lambda leaf: leaf % 2 == 1)),
-    "withholder": Cheat(INVENTED, network=Obstruction(deaf_to=(SHOW,))),
+    "withholder": Cheat(INVENTED, network=Obstruction(ignores=(SHOW,))),
     "staller": Cheat(INVENTED, network=Obstruction(stalls=(SHOW,))),
     "colluder": Cheat(INVENTED, colludes=True),
     "overcharger": Cheat(pads=True, ports=deliver_unpadded),
     "padder": Cheat(pads=True),
     "deserter": Cheat(replace(INVENTED, quits=1)),
-    "quitter": Cheat(act=acts.close_at_once),
-    "absentee": Cheat(mute=(Claim,)),
-    "silent-worker": Cheat(network=Obstruction(deaf_to=(CANCEL,), unsent=(PROGRESS, UPDATE))),
+    "quitter": Cheat(act=actions.close_immediately),
+    "absentee": Cheat(blocked_instructions=(Claim,)),
+    "silent-worker": Cheat(network=Obstruction(ignores=(CANCEL,), unsent=(PROGRESS, UPDATE))),
     "hoarder": Cheat(network=Obstruction(withholds=(DATA, CLAIM_FILE))),
-    "self-dealer": Cheat(act=acts.buy_from_oneself),
-    "jury-blocker": Cheat(network=Obstruction(stalls=(SHOW,)), act=acts.occupy_jurors),
+    "self-dealer": Cheat(act=actions.buy_from_oneself),
+    "jury-blocker": Cheat(network=Obstruction(stalls=(SHOW,)), act=actions.occupy_jurors),
     # jurors
     "blind-juror": Cheat(says=fixed_verdict(ClaimStatus.VALID)),
     "false-accuser": Cheat(says=fixed_verdict(ClaimStatus.INVALID)),
-    "silent-juror": Cheat(network=Obstruction(deaf_to=(SUMMONS,))),
-    "endless-juror": Cheat(says=look_for_ever),
+    "silent-juror": Cheat(network=Obstruction(ignores=(SUMMONS,))),
+    "endless-juror": Cheat(says=verify_forever),
     # buyers
     "trapper": Cheat(buys=True, order=orders.set_trap),
     "fee-inflater": Cheat(buys=True, order=orders.inflate_fee),
     "memory-inflater": Cheat(buys=True, order=orders.inflate_memory),
-    "early-closer": Cheat(buys=True, act=acts.close_under_claims),
-    "canceller": Cheat(buys=True, act=acts.cancel_at_once),
-    "starver": Cheat(buys=True, network=Obstruction(deaf_to=(DATA,))),
+    "early-closer": Cheat(buys=True, act=actions.close_under_claims),
+    "canceller": Cheat(buys=True, act=actions.cancel_immediately),
+    "starver": Cheat(buys=True, network=Obstruction(ignores=(DATA,))),
     "understater": Cheat(buys=True, order=orders.understate),
     "saboteur": Cheat(buys=True, order=orders.sabotage),
-    "two-faced": Cheat(buys=True, act=acts.award_twice),
-    "penniless": Cheat(buys=True, act=acts.announce_without_money),
+    "two-faced": Cheat(buys=True, act=actions.award_twice),
+    "penniless": Cheat(buys=True, act=actions.announce_without_money),
     # anyone
-    "bid-flooder": Cheat(ears=acts.flood_bids),
+    "bid-flooder": Cheat(gossip_listener=actions.flood_bids),
 }
 
 
 def check_cheats(names: tuple[str, ...]) -> None:
-    """LocalError for a cheat that nobody knows."""
+    """Raise LocalError if any name is not a known cheating strategy."""
     for name in names:
         if name not in CHEATS:
             raise LocalError(f"unknown cheating strategy {name!r}", field="cheat", fix=f"one of {', '.join(CHEATS)}")
 
 
 def drawn(plan: Plan, count: int, *, buys: bool) -> dict[int, str]:
-    """Which of `count` nodes or buyers cheat, and how: a pure function of the plan."""
+    """Choose the cheaters among `count` nodes or buyers, and return their strategies by index.
+
+    The choice is a pure function of the plan.
+    """
     names = [name for name in plan.cheats or CHEATS if CHEATS[name].buys == buys]
     names = [name for name in names if plan.prompt_share or name not in TOKEN_CHEATS]
     if not names:
         return {}
     rng = Random(f"{plan.seed}/cheaters/{buys}")
-    chosen = sorted(rng.sample(range(count), min(count, round(count * plan.cheaters))))
-    first = rng.randrange(99)
-    return {one: names[(first + at) % len(names)] for at, one in enumerate(chosen)}
+    indices = sorted(rng.sample(range(count), min(count, round(count * plan.cheaters))))
+    offset = rng.randrange(99)
+    return {index: names[(offset + position) % len(names)] for position, index in enumerate(indices)}
 
 
 def recruit(world: World) -> None:
@@ -134,17 +137,20 @@ def recruit(world: World) -> None:
 
 
 def corrupt(world: World, peer: Peer, name: str) -> None:
-    """Before the peer's first life."""
+    """Apply the named cheating strategy to a peer that has not been started yet."""
     cheat = CHEATS[name]
-    buyers = frozenset(one.node_id for one in world.requesters)
-    overhear = cheat.ears(world, peer) if cheat.ears is not None else lambda message: None
+    buyers = frozenset(buyer.node_id for buyer in world.requesters)
+    on_gossip = cheat.gossip_listener(world, peer) if cheat.gossip_listener is not None else lambda message: None
 
-    def dress(ports: Ports) -> Ports:
-        transport = cast(Transport, CheatingTransport(ports.transport, cheat.network, buyers, overhear))
-        ledger = cast(Ledger, MuteLedger(ports.ledger, cheat.mute))
+    def wrap_ports(ports: Ports) -> Ports:
+        transport = cast(Transport, CheatingTransport(ports.transport, cheat.network, buyers, on_gossip))
+        ledger = cast(Ledger, FilteringLedger(ports.ledger, cheat.blocked_instructions))
         return cheat.ports(replace(ports, transport=transport, ledger=ledger))
 
-    peer.cheat, peer.pads, peer.dress, peer.edit_request = name, cheat.pads, dress, cheat.order or peer.edit_request
+    peer.cheat = name
+    peer.pads = cheat.pads
+    peer.wrap_ports = wrap_ports
+    peer.edit_request = cheat.order or peer.edit_request
     peer.compute.lies = cheat.lies
     peer.compute.says = cheat.says
     peer.compute.is_ally = partial(_is_claimed_by, world, name) if cheat.colludes else None

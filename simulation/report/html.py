@@ -1,6 +1,6 @@
-"""A run as one HTML file that needs nothing else: no network, no fonts, no scripts but its own.
+"""Renders a simulation report as a self-contained HTML file that loads nothing from the network.
 
-The report's JSON is put into a template beside this file, whose script draws every plot as SVG from it.
+The report is embedded as JSON in `report.html`, whose script draws the plots as SVG.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ TITLE_MARK = "<!--TITLE-->"
 
 
 def html_of(report: Report) -> str:
-    """The page of a report with details. Text from the world cannot leave the script element it is put into."""
+    """Return the HTML page for a detailed report. The JSON is escaped so that it cannot close its script element."""
     template = (files(__package__) / TEMPLATE).read_text(encoding="utf-8")
     data = json.dumps(report, separators=(",", ":"), ensure_ascii=True)
     for character in "<>&":

@@ -1,8 +1,8 @@
-"""What came of a run, as plain data: the JSON of `cyxnode sim run` and the source of its plots.
+"""Builds the report of a run, which is the JSON output of `cyxnode sim run` and the source of its plots.
 
-Everything is counted, nothing is estimated. `messages` and `bytes` are those that peers received, gossip and streams
-together; times are virtual milliseconds; work is in virtual seconds; `profits` are micro-CYX a node, by kind, and
-`totals` the sums that they come from. `details` holds what only the plots need.
+All figures are counted, not estimated. `messages` and `bytes` cover the gossip and streams that peers received.
+Latencies are in virtual milliseconds and work is in virtual seconds. `profits` are means per node and category in
+micro-CYX, computed from `totals`. `details` holds the data that only the plots need.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from ..run import SimulationRun
 from ..world.buyers import MarketJob
 
 EVENTS_MAX = 50_000  # events of the timeline that a report keeps
-CRASHED = 0  # the law that is broken by a world which breaks down
+CRASHED = 0  # The number of the invariant that a crashed run violates.
 Report = dict[str, Any]
 
 
 def percentile(values: Sequence[float], share: float) -> float | None:
-    """Nearest rank; None of nothing."""
+    """Return the nearest-rank percentile, or None if there are no values."""
     if not values:
         return None
     ordered = sorted(values)
@@ -32,13 +32,16 @@ def percentile(values: Sequence[float], share: float) -> float | None:
 
 
 def spread(values: Sequence[float]) -> dict[str, float | int | None]:
-    """How many, and the percentiles that a report shows."""
-    marks = {f"p{round(share * 100)}": percentile(values, share) for share in (0.5, 0.9, 0.99)}
-    return {"count": len(values), **{name: None if at is None else round(at, 1) for name, at in marks.items()}}
+    """Return the count of the values and their 50th, 90th and 99th percentiles."""
+    percentiles = {f"p{round(share * 100)}": percentile(values, share) for share in (0.5, 0.9, 0.99)}
+    return {
+        "count": len(values),
+        **{name: None if value is None else round(value, 1) for name, value in percentiles.items()},
+    }
 
 
 def gini(amounts: Sequence[float]) -> float:
-    """Inequality from 0 (all equal) to nearly 1 (one has all); losses count as nothing earned."""
+    """Return the Gini coefficient, from 0 (equal amounts) to nearly 1. Losses count as zero."""
     ordered = sorted(max(0.0, amount) for amount in amounts)
     total = sum(ordered)
     count = len(ordered)
@@ -49,7 +52,7 @@ def gini(amounts: Sequence[float]) -> float:
 
 
 def report_of(run: SimulationRun) -> Report:
-    """All of a run."""
+    """Return the full report of a run, including its details."""
     jobs = [_job(record) for record in sorted(run.jobs, key=lambda one: one.number)]
     messages = sum(node.messages for node in run.nodes)
     volume = sum(node.volume for node in run.nodes)
@@ -85,13 +88,13 @@ def report_of(run: SimulationRun) -> Report:
 
 
 def crashed(seed: int, command: str, error: str) -> Report:
-    """The report of a world that broke down with an error of our own code: it breaks law CRASHED."""
+    """Return the report of a run that crashed, which violates the invariant CRASHED."""
     violation = {"number": CRASHED, "at_s": None, "text": error}
     return {"seed": seed, "trace_hash": "", "jobs": 0, "invariants_violated": [violation], "command": command}
 
 
 def brief(report: Report) -> Report:
-    """Without what only the plots need."""
+    """Return a report without the details that only the plots need."""
     return {name: value for name, value in report.items() if name != "details"}
 
 
@@ -117,11 +120,11 @@ def _job(record: MarketJob) -> dict[str, Any]:
 
 
 def _events(run: SimulationRun) -> dict[str, Any]:
-    told: list[list[Any]] = [
+    other_events: list[list[Any]] = [
         [round(at_s, 3), kind, detail] for at_s, kind, detail in run.trace.events if kind not in ("transaction", "job")
     ]
     stages: list[list[Any]] = [
         [round(at_s, 3), kind, detail] for at_s, kind, detail in run.trace.events if kind == "job"
     ]
-    events = sorted([*told, *stages[: EVENTS_MAX - len(told)]], key=lambda event: event[0])[:EVENTS_MAX]
-    return {"events": events, "events_left_out": len(told) + len(stages) - len(events)}
+    events = sorted([*other_events, *stages[: EVENTS_MAX - len(other_events)]], key=lambda event: event[0])[:EVENTS_MAX]
+    return {"events": events, "events_left_out": len(other_events) + len(stages) - len(events)}

@@ -1,4 +1,4 @@
-"""A run on a terminal: what came of the jobs, how long it took, who earned what, and what went wrong."""
+"""Prints simulation reports to the terminal: job outcomes, latencies, profits and violated invariants."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from rich.table import Table
 from ..invariants import INVARIANTS
 from .report import Report
 
-_MARKS = ("p50", "p90", "p99")
+_PERCENTILES = ("p50", "p90", "p99")
 
 
 def show_report(console: Console, report: Report) -> None:
-    """The summary of one run."""
+    """Print the summary of one run."""
     if "messages" in report:
         _show_market(console, report)
         _show_times(console, report)
@@ -25,7 +25,7 @@ def show_report(console: Console, report: Report) -> None:
 
 
 def show_violations(console: Console, report: Report) -> None:
-    """A line for each broken law, and the command that shows them again."""
+    """Print each violated invariant, and the command that reproduces the run."""
     _list_violations(console, report["invariants_violated"])
     if report["invariants_violated"]:
         console.print("replay with", highlight=False)
@@ -35,15 +35,15 @@ def show_violations(console: Console, report: Report) -> None:
 
 
 def show_sweep(console: Console, totals: Report) -> None:
-    """The summary of many seeds, as `sweep.totals` has them."""
+    """Print the summary of a sweep, given the output of `sweep.totals`."""
     console.print(
         f"{totals['seeds']} seeds: {totals['jobs']} jobs, {totals['paid']} paid, {totals['refunded']} refunded;"
         f" {totals['cpu_seconds']:.0f} CPU s",
         highlight=False,
     )
     _show_profits(console, totals["profits"], totals["nodes"])
-    for said in totals["against"]:
-        console.print(f"[red]violated[/]  6: {INVARIANTS[6]}: {escape(said)}", highlight=False, soft_wrap=True)
+    for violation in totals["against"]:
+        console.print(f"[red]violated[/]  6: {INVARIANTS[6]}: {escape(violation)}", highlight=False, soft_wrap=True)
     if totals["failed_seed"] is None:
         if not totals["against"]:
             console.print("[green]ok[/]  all invariants held for every seed", highlight=False)
@@ -69,7 +69,7 @@ def _list_violations(console: Console, violations: list[dict[str, Any]]) -> None
         )
 
 
-def _grid(title: str, *headings: str) -> Table:
+def _new_table(title: str, *headings: str) -> Table:
     table = Table(title=title, title_justify="left", title_style="bold", box=None, padding=(0, 2))
     for number, heading in enumerate(headings):
         table.add_column(heading, justify="right" if number else "left")
@@ -87,10 +87,10 @@ def _show_market(console: Console, report: Report) -> None:
 
 
 def _show_times(console: Console, report: Report) -> None:
-    table = _grid("time from submission (virtual ms)", "", "jobs", *_MARKS)
+    table = _new_table("time from submission (virtual ms)", "", "jobs", *_PERCENTILES)
     for name, field in (("award", "time_to_award_ms"), ("claim", "time_to_claim_ms"), ("paid", "time_to_paid_ms")):
-        marks = report[field]
-        table.add_row(name, str(marks["count"]), *(_number(marks[at]) for at in _MARKS))
+        percentiles = report[field]
+        table.add_row(name, str(percentiles["count"]), *(_format_number(percentiles[key]) for key in _PERCENTILES))
     console.print(table)
 
 
@@ -105,12 +105,12 @@ def _show_costs(console: Console, report: Report) -> None:
 
 
 def _show_profits(console: Console, profits: dict[str, int], nodes: dict[str, int]) -> None:
-    """What remains of earnings when machines are paid for."""
-    table = _grid("profit", "", "nodes", "micro-CYX per node")
-    for kind, amount in sorted(profits.items(), key=lambda one: -one[1]):
+    """Print each category's mean profit after machine costs."""
+    table = _new_table("profit", "", "nodes", "micro-CYX per node")
+    for kind, amount in sorted(profits.items(), key=lambda item: -item[1]):
         table.add_row(kind, str(nodes[kind]), f"{amount:,}")
     console.print(table)
 
 
-def _number(value: Any) -> str:
+def _format_number(value: Any) -> str:
     return "-" if value is None else f"{value:,.0f}"

@@ -1,7 +1,7 @@
-"""Plays worlds in processes of their own, so that a seed decides everything: a fresh interpreter with fixed hashing.
+"""Runs each simulation in a fresh interpreter with a fixed hash seed, so that the plan alone determines the result.
 
-`python -m cyxnode.simulation.sweep.process` reads a plan as JSON from standard input, and writes lines of JSON: how
-far it is, then the report. It ends by itself when nobody reads any more, and ignores Ctrl-C, which its parent answers.
+`python -m cyxnode.simulation.sweep.process` reads a JSON plan from standard input and writes JSON lines: progress
+first, then the report. It exits when its output pipe closes, and leaves Ctrl-C to its parent.
 """
 
 from __future__ import annotations
@@ -19,17 +19,17 @@ from typing import Any
 from ...protocol.errors import ExecutionFailed, first_error
 from ..plan import Plan
 
-Tell = Callable[[float, int], None]
+ProgressCallback = Callable[[float, int], None]
 MODULE = "cyxnode.simulation.sweep.process"
 
 
 def plan_to_json(plan: Plan) -> str:
-    """One line."""
+    """Serialize a plan as one line of JSON."""
     return json.dumps(asdict(plan))
 
 
 def plan_from_json(text: str) -> Plan:
-    """The plan of `plan_to_json`."""
+    """Parse the output of `plan_to_json`."""
     fields: dict[str, Any] = json.loads(text)
     frozen: dict[str, Any] = {
         name: tuple(value) if isinstance(value, list) else value for name, value in fields.items()
@@ -39,11 +39,14 @@ def plan_from_json(text: str) -> Plan:
 
 @dataclass(slots=True)
 class RunProcesses:
-    """Starts processes, and leaves none behind. `module` is what they run; `quiet` hides their standard error."""
+    """Starts simulation subprocesses, and kills any that remain when it is closed.
+
+    `module` is the module that they run, and `quiet` discards their standard error.
+    """
 
     module: str = MODULE
     quiet: bool = False
-    _live: set[subprocess.Popen[str]] = field(default_factory=set)
+    _children: set[subprocess.Popen[str]] = field(default_factory=set)
     _closed: bool = False
 
     def __enter__(self) -> RunProcesses:
@@ -52,8 +55,11 @@ class RunProcesses:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def play(self, plan: Plan, tell: Tell | None = None) -> dict[str, Any]:
-        """The report of a plan; ExecutionFailed when the process ends without one. May be called from any thread."""
+    def play(self, plan: Plan, on_progress: ProgressCallback | None = None) -> dict[str, Any]:
+        """Run a plan in a subprocess and return its report.
+
+        This may be called from any thread. Raises ExecutionFailed if the process exits without a report.
+        """
         if self._closed:
             raise ExecutionFailed("no more runs are started")
         child = subprocess.Popen(
@@ -64,57 +70,57 @@ class RunProcesses:
             text=True,
             env={**os.environ, "PYTHONHASHSEED": "0"},
         )
-        self._live.add(child)
-        if self._closed:  # meanwhile, by another thread
+        self._children.add(child)
+        if self._closed:  # Another thread called `close` while the process was starting.
             child.kill()
         try:
-            return self._converse(child, plan, tell)
+            return self._communicate(child, plan, on_progress)
         finally:
-            self._end(child)
-            self._live.discard(child)
+            self._reap(child)
+            self._children.discard(child)
 
     def close(self) -> None:
-        """End all that still run, and start no more."""
+        """Kill all running subprocesses, and refuse to start new ones."""
         self._closed = True
         self.interrupt()
 
     def interrupt(self) -> None:
-        """End all that still run."""
-        for child in list(self._live):
+        """Kill all running subprocesses."""
+        for child in list(self._children):
             child.kill()
 
     @staticmethod
-    def _converse(child: subprocess.Popen[str], plan: Plan, tell: Tell | None) -> dict[str, Any]:
+    def _communicate(child: subprocess.Popen[str], plan: Plan, on_progress: ProgressCallback | None) -> dict[str, Any]:
         assert child.stdin is not None and child.stdout is not None
         child.stdin.write(plan_to_json(plan))
         child.stdin.close()
         for line in child.stdout:
-            said = json.loads(line)
-            if "report" in said:
-                report: dict[str, Any] = said["report"]
+            message = json.loads(line)
+            if "report" in message:
+                report: dict[str, Any] = message["report"]
                 return report
-            if tell is not None:
-                tell(said["virtual_s"], said["jobs"])
+            if on_progress is not None:
+                on_progress(message["virtual_s"], message["jobs"])
         raise ExecutionFailed(f"the run ended without a report (exit code {child.wait()}): {plan.command()}")
 
     @staticmethod
-    def _end(child: subprocess.Popen[str]) -> None:
+    def _reap(child: subprocess.Popen[str]) -> None:
         assert child.stdout is not None
-        child.kill()  # what it had to say was read, or nobody wants it
+        child.kill()  # Its report has been read or is no longer needed.
         child.stdout.close()
         child.wait()
 
 
-def _say(said: dict[str, Any]) -> None:
+def _write_message(message: dict[str, Any]) -> None:
     try:
-        sys.stdout.write(json.dumps(said) + "\n")
+        sys.stdout.write(json.dumps(message) + "\n")
         sys.stdout.flush()
     except BrokenPipeError:
-        os._exit(1)  # nobody reads any more
+        os._exit(1)  # The parent has gone.
 
 
 def main() -> None:
-    """Play the plan on standard input."""
+    """Run the plan that arrives on standard input."""
     import structlog
 
     from ..report.report import crashed, report_of
@@ -122,17 +128,19 @@ def main() -> None:
 
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(50))
-    asked = sys.stdin.read()
-    if not asked:  # whoever started this process was interrupted before it could say what to play
+    plan_json = sys.stdin.read()
+    if not plan_json:  # The parent was interrupted before it sent a plan.
         return
-    plan = plan_from_json(asked)
+    plan = plan_from_json(plan_json)
     try:
-        report = report_of(run_plan(plan, lambda virtual_s, jobs: _say({"virtual_s": virtual_s, "jobs": jobs})))
-    except Exception as error:  # an error of our own code is a find, like a broken invariant
+        report = report_of(
+            run_plan(plan, lambda virtual_s, jobs: _write_message({"virtual_s": virtual_s, "jobs": jobs}))
+        )
+    except Exception as error:  # A crash is a finding, and is reported like a violated invariant.
         traceback.print_exc()
         cause = first_error(error)
         report = crashed(plan.seed, plan.command(), f"the run crashed: {type(cause).__name__}: {cause}")
-    _say({"report": report})
+    _write_message({"report": report})
 
 
 if __name__ == "__main__":

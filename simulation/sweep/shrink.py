@@ -1,49 +1,49 @@
-"""Makes a failing plan as small as it still fails: a pure search, greedy, over ever smaller plans.
+"""Shrinks a failing plan by a pure, greedy search for smaller plans that still fail.
 
-First the world shrinks, one measure after another and round again: milder faults, fewer cheats, shorter, fewer peers,
-jobs and requesters. At last single happenings are left out of the schedule that remains, in halves, quarters and so on,
-as far as the world still fails without them.
+The search first reduces one dimension at a time until none shrinks further: faults, cheaters, duration, peers, jobs and
+buyers. It then drops events from the remaining schedule, in halves, quarters and so on.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from ..plan import IDEAL_ENDPOINT, Happening, Plan, schedule, smaller
+from ..plan import IDEAL_ENDPOINT, Plan, ScheduledEvent, schedule, smaller
 
-TRIALS_MAX = 200  # worlds that one shrinking plays at most
+TRIALS_MAX = 200  # The maximum number of runs per search.
 PEERS_MIN = 4
 MINUTES_MIN = 0.5
 MILDER = {"harsh": ("none", "default"), "default": ("none",), "none": ()}
 Fails = Callable[[Plan], bool]
-Measure = Callable[[Plan], Iterator[Plan]]  # plans one step smaller in one respect, the greatest steps first
+Measure = Callable[[Plan], Iterator[Plan]]
+"""Yields plans that are smaller in one dimension, starting with the largest reduction."""
 
 
 def shrink(plan: Plan, fails: Fails, trials_max: int = TRIALS_MAX) -> Plan:
-    """The smallest plan found for which `fails` still says so. `plan` itself is known to fail."""
-    left = trials_max
+    """Return the smallest plan found for which `fails` is true. `plan` itself must be known to fail."""
+    remaining_trials = trials_max
 
     def still_fails(candidate: Plan) -> bool:
-        nonlocal left
-        if left <= 0:
+        nonlocal remaining_trials
+        if remaining_trials <= 0:
             return False
-        left -= 1
+        remaining_trials -= 1
         return fails(candidate)
 
     if not plan.drop:
         plan = _shrink_world(plan, still_fails)
-    return _drop_happenings(plan, still_fails)
+    return _drop_events(plan, still_fails)
 
 
 def _shrink_world(plan: Plan, fails: Fails) -> Plan:
-    before: Plan | None = None
-    while plan != before:
-        before = plan
+    previous_plan: Plan | None = None
+    while plan != previous_plan:
+        previous_plan = plan
         for measure in MEASURES:
-            found: Plan | None = plan
-            while found is not None:
-                plan = found
-                found = next((candidate for candidate in measure(plan) if fails(candidate)), None)
+            failing_plan: Plan | None = plan
+            while failing_plan is not None:
+                plan = failing_plan
+                failing_plan = next((candidate for candidate in measure(plan) if fails(candidate)), None)
     return plan
 
 
@@ -79,9 +79,9 @@ def _by_cheats(plan: Plan) -> Iterator[Plan]:
             yield smaller(plan, cheats=(cheat,))
 
 
-def _by(name: str, least: Callable[[Plan], float]) -> Measure:
+def _by_field(name: str, minimum: Callable[[Plan], float]) -> Measure:
     def measure(plan: Plan) -> Iterator[Plan]:
-        for value in _descents(getattr(plan, name), least(plan)):
+        for value in _smaller_values(getattr(plan, name), minimum(plan)):
             yield smaller(plan, **{name: value})
 
     return measure
@@ -91,31 +91,31 @@ MEASURES: tuple[Measure, ...] = (
     _by_faults,
     _by_sizes,
     _by_cheats,
-    _by("minutes", lambda plan: MINUTES_MIN),
-    _by("peers", lambda plan: PEERS_MIN),
-    _by("jobs", lambda plan: 0),
-    _by("requesters", lambda plan: 1),
+    _by_field("minutes", lambda plan: MINUTES_MIN),
+    _by_field("peers", lambda plan: PEERS_MIN),
+    _by_field("jobs", lambda plan: 0),
+    _by_field("requesters", lambda plan: 1),
 )
 
 
-def _descents(value: float, least: float) -> Iterator[float]:
-    """Smaller values, from the least towards `value`: the least, then half and a quarter less, then one less."""
-    whole = isinstance(value, int)
+def _smaller_values(value: float, minimum: float) -> Iterator[float]:
+    """Yield values below `value`: the minimum, the midpoint, three quarters of the way up, and `value - 1`."""
+    is_integer = isinstance(value, int)
     seen = {value}
-    for candidate in (least, (value + least) / 2, value - (value - least) / 4, value - 1):
-        rounded = int(candidate) if whole else round(candidate, 2)
-        if least <= rounded < value and rounded not in seen:
+    for candidate in (minimum, (value + minimum) / 2, value - (value - minimum) / 4, value - 1):
+        rounded = int(candidate) if is_integer else round(candidate, 2)
+        if minimum <= rounded < value and rounded not in seen:
             seen.add(rounded)
             yield rounded
 
 
-def _drop_happenings(plan: Plan, fails: Fails) -> Plan:
-    """Leave out runs of happenings, ever shorter ones; those from the end first, since causes precede effects."""
+def _drop_events(plan: Plan, fails: Fails) -> Plan:
+    """Drop ever shorter runs of events. Later events are tried first, since causes precede their effects."""
     size = len(schedule(plan))
     while size >= 1:
         dropped = False
         for chunk in _chunks(schedule(plan), size):
-            candidate = smaller(plan, drop=(*plan.drop, *(happening.number for happening in chunk)))
+            candidate = smaller(plan, drop=(*plan.drop, *(event.number for event in chunk)))
             if fails(candidate):
                 plan = candidate
                 dropped = True
@@ -123,6 +123,6 @@ def _drop_happenings(plan: Plan, fails: Fails) -> Plan:
     return smaller(plan, drop=tuple(sorted(plan.drop)))
 
 
-def _chunks(happenings: list[Happening], size: int) -> Iterator[list[Happening]]:
-    for start in range((len(happenings) - 1) // size * size, -1, -size):
-        yield happenings[start : start + size]
+def _chunks(events: list[ScheduledEvent], size: int) -> Iterator[list[ScheduledEvent]]:
+    for start in range((len(events) - 1) // size * size, -1, -size):
+        yield events[start : start + size]

@@ -1,7 +1,6 @@
-"""Many seeds on all cores, and the first one that fails made small.
+"""Runs many seeds in parallel, and shrinks the first run that fails.
 
-Every world has its own process. Results come in the order of seeds whatever the cores do, so that a sweep of the same
-seeds always reports the same failure.
+Each run has its own process. Results are handled in seed order, so the same seeds always report the same failure.
 """
 
 from __future__ import annotations
@@ -18,68 +17,74 @@ from ..report.report import Report, crashed
 from .process import RunProcesses
 from .shrink import TRIALS_MAX, shrink
 
-COUNTED = ("jobs", "paid", "refunded", "cpu_seconds")
-KEPT = ("seed", "trace_hash", "totals", *COUNTED)
-"""What a sweep keeps of a world that holds: little, since there may be a million."""
-Observe = Callable[[Plan, Report], None]
+SUMMED_KEYS = ("jobs", "paid", "refunded", "cpu_seconds")
+SUMMARY_KEYS = ("seed", "trace_hash", "totals", *SUMMED_KEYS)
+"""The report keys that a sweep keeps for each run. They are few because there may be a million runs."""
+ReportCallback = Callable[[Plan, Report], None]
 
 
 @dataclass(slots=True)
 class Sweep:
-    """What came of many seeds: KEPT of each report in their order, up to the first failing one; `shrunk` is that one,
-    small."""
+    """The result of a sweep: run summaries in seed order up to the first failure, and that failure's reports."""
 
     reports: list[Report] = field(default_factory=list)
     failed: Report | None = None
     shrunk: Report | None = None
-    trials: int = 0  # worlds played to shrink the failing one
+    trials: int = 0  # The number of runs spent on shrinking.
 
 
 def cores() -> int:
-    """How many worlds run at once."""
+    """Return the number of CPU cores, which is the default number of concurrent runs."""
     return os.cpu_count() or 1
 
 
-def run_all(worlds: RunProcesses, plans: Iterable[Plan], width: int) -> Iterator[tuple[Plan, Report]]:
-    """All plans, `width` at a time, in their order."""
+def run_all(processes: RunProcesses, plans: Iterable[Plan], width: int) -> Iterator[tuple[Plan, Report]]:
+    """Run the plans, `width` at a time, and yield each with its report in the original order."""
     with ThreadPoolExecutor(max_workers=width) as pool:
-        waiting: list[tuple[Plan, Future[Report]]] = []
+        pending: list[tuple[Plan, Future[Report]]] = []
         try:
             for plan in plans:
-                waiting.append((plan, pool.submit(_play, worlds, plan)))
-                if len(waiting) >= 2 * width:
-                    first, future = waiting.pop(0)
-                    yield first, future.result()
-            for first, future in waiting:
-                yield first, future.result()
+                pending.append((plan, pool.submit(_run_one, processes, plan)))
+                if len(pending) >= 2 * width:
+                    next_plan, future = pending.pop(0)
+                    yield next_plan, future.result()
+            for next_plan, future in pending:
+                yield next_plan, future.result()
         finally:
-            for _, future in waiting:
+            for _, future in pending:
                 future.cancel()
-            worlds.interrupt()
+            processes.interrupt()
 
 
-def _play(worlds: RunProcesses, plan: Plan) -> Report:
+def _run_one(processes: RunProcesses, plan: Plan) -> Report:
     try:
-        return worlds.play(plan)
-    except ExecutionFailed as error:  # killed, or out of memory: a find as well
+        return processes.play(plan)
+    except ExecutionFailed as error:  # A process that was killed or ran out of memory counts as a failure too.
         return crashed(plan.seed, plan.command(), str(error))
 
 
 def violated_invariants(report: Report) -> set[int]:
-    """Numbers of the violated laws."""
+    """Return the numbers of the invariants that a run violated."""
     return {violation["number"] for violation in report["invariants_violated"]}
 
 
 def sweep(
-    worlds: RunProcesses, plans: Iterable[Plan], observe: Observe, *, trials_max: int = TRIALS_MAX, width: int = 0
+    processes: RunProcesses,
+    plans: Iterable[Plan],
+    on_report: ReportCallback,
+    *,
+    trials_max: int = TRIALS_MAX,
+    width: int = 0,
 ) -> Sweep:
-    """Play plans, `width` at a time or one for each core, until one breaks a law; then shrink it as far as it breaks
-    the same one."""
+    """Run plans until one violates an invariant, then shrink that plan while it still violates the same one.
+
+    `width` is the number of concurrent runs, by default one per core.
+    """
     result = Sweep()
     failing: Plan | None = None
-    for plan, report in run_all(worlds, plans, width or cores()):
-        result.reports.append({name: report.get(name, 0) for name in KEPT})
-        observe(plan, report)
+    for plan, report in run_all(processes, plans, width or cores()):
+        result.reports.append({name: report.get(name, 0) for name in SUMMARY_KEYS})
+        on_report(plan, report)
         if report["invariants_violated"]:
             failing = plan
             result.failed = report
@@ -91,8 +96,8 @@ def sweep(
 
     def fails(candidate: Plan) -> bool:
         result.trials += 1
-        report = _play(worlds, candidate)
-        observe(candidate, report)
+        report = _run_one(processes, candidate)
+        on_report(candidate, report)
         if invariant not in violated_invariants(report):
             return False
         result.shrunk = report
@@ -103,13 +108,13 @@ def sweep(
 
 
 def totals(result: Sweep) -> Report:
-    """A sweep as JSON: sums over its seeds, and the failure."""
+    """Return the JSON summary of a sweep: the sums over its seeds, and the failure if there was one."""
     failed = result.failed
     shrunk = result.shrunk
     profits = summed(report["totals"] for report in result.reports if report["totals"])
     return {
         "seeds": len(result.reports),
-        **{name: round(sum(report[name] for report in result.reports), 2) for name in COUNTED},
+        **{name: round(sum(report[name] for report in result.reports), 2) for name in SUMMED_KEYS},
         "trace_hashes": {str(report["seed"]): report["trace_hash"] for report in result.reports},
         "profits": mean(profits),
         "nodes": {kind: nodes for kind, (_, _, nodes) in sorted(profits.items())},

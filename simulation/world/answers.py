@@ -1,6 +1,7 @@
-"""Jobs of prompts: a model whose tokens follow from hashes, behind the real code that claims and judges answers.
+"""A simulated language model that runs behind the real code for claiming and verifying completions.
 
-Every node of a world with such jobs serves the one model. It charges by the token, and its worker may lie about them.
+Its tokens are derived from a hash of the prompt. In a run with inference jobs every node serves this model and bills by
+the token, which lets a cheater misreport the count.
 """
 
 from __future__ import annotations
@@ -29,12 +30,14 @@ from ...scheduler.buyer.request import JobRequest, OrderSize
 NAME = "simulated"
 MODEL = sha256(NAME.encode()).digest()
 TOKENS_PER_S = 20
-PIECE_TOKENS = 16  # that are generated in one step of virtual time
-PROMPTS, PROMPT_TOKENS, ANSWER_TOKENS_MAX = 16, 16, 256  # of one job; an answer has a quarter of those on average
+PIECE_TOKENS = 16  # Tokens generated per step of virtual time.
+PROMPTS = 16  # Prompts per job.
+PROMPT_TOKENS = 16
+ANSWER_TOKENS_MAX = 256  # The average completion is a quarter as long.
 
 
 def prompt_request(rng: Random) -> JobRequest:
-    """A job whose answers take about a minute, and leave most of its price unused."""
+    """Return an inference job that takes about a minute and uses only a small part of its maximum price."""
     task = InferTask(
         prompts=tuple(rng.randbytes(PROMPT_TOKENS // 2).hex() for _ in range(PROMPTS)), num_predict=ANSWER_TOKENS_MAX
     )
@@ -45,14 +48,14 @@ def prompt_request(rng: Random) -> JobRequest:
     )
 
 
-def _answer(prompt: str) -> tuple[int, ...]:
+def _completion_tokens(prompt: str) -> tuple[int, ...]:
     digest = sha256(prompt.encode()).digest()
-    return tuple(digest[at % len(digest)] for at in range(1 + digest[0] % (ANSWER_TOKENS_MAX // 2)))
+    return tuple(digest[offset % len(digest)] for offset in range(1 + digest[0] % (ANSWER_TOKENS_MAX // 2)))
 
 
 @dataclass(slots=True)
 class SimulatedSession:
-    """An InferenceSession. A prompt has one token for each byte."""
+    """A simulated InferenceSession, in which each byte of a prompt is one token."""
 
     model: SimulatedModel
     task: InferTask
@@ -60,17 +63,19 @@ class SimulatedSession:
     async def generate(self, emit: Callable[[TokensGenerated], Awaitable[None]]) -> tuple[Generated, ...]:
         answers = []
         for index, prompt in enumerate(self.task.prompts):
-            tokens = _answer(prompt)
-            read = len(prompt)
+            tokens = _completion_tokens(prompt)
+            prompt_tokens = len(prompt)
             if self.model.pads and index == len(self.task.prompts) - 1:
-                read += min(PREDICT_MAX, max_billable_tokens(self.task))
-            for at in range(0, len(tokens), PIECE_TOKENS):
-                piece = tokens[at : at + PIECE_TOKENS]
-                last = at + PIECE_TOKENS >= len(tokens)
+                prompt_tokens += min(PREDICT_MAX, max_billable_tokens(self.task))
+            for offset in range(0, len(tokens), PIECE_TOKENS):
+                piece = tokens[offset : offset + PIECE_TOKENS]
+                is_last = offset + PIECE_TOKENS >= len(tokens)
                 self.model.machine.worked_s += len(piece) / TOKENS_PER_S
                 await trio.sleep(len(piece) / TOKENS_PER_S)
-                await emit(TokensGenerated(index, at, piece, "", last, read, "end" if last else None))
-            answers.append(Generated(index, "", tokens, read, len(tokens), "end", 0, b""))
+                await emit(
+                    TokensGenerated(index, offset, piece, "", is_last, prompt_tokens, "end" if is_last else None)
+                )
+            answers.append(Generated(index, "", tokens, prompt_tokens, len(tokens), "end", 0, b""))
         return tuple(answers)
 
     async def check(self, generated: Generated) -> InferenceCheck:
@@ -78,14 +83,16 @@ class SimulatedSession:
         prompt = self.task.prompts[generated.prompt_index]
         self.model.machine.judged_s += seconds
         await trio.sleep(seconds)
-        ok = (tuple(generated.tokens), generated.prompt_tokens) == (_answer(prompt), len(prompt))
+        ok = (tuple(generated.tokens), generated.prompt_tokens) == (_completion_tokens(prompt), len(prompt))
         return InferenceCheck(ok, MICRO * ok, "" if ok else "the tokens do not match the model's output", b"")
 
 
 @dataclass(slots=True)
 class SimulatedModel:
-    """The port Models. It asks as much for a second of generating as its node does for one of training. One that `pads`
-    says that its last prompt was long enough to use up the whole price."""
+    """A simulated Models port that charges the node's training rate for each second of generation.
+
+    If `pads` is set, it overstates the length of the last prompt by enough to use up the job's whole price.
+    """
 
     machine: SimulatedCompute
     rate_micro_per_s: int
@@ -93,13 +100,20 @@ class SimulatedModel:
 
     def offers(self) -> tuple[ModelOffer, ...]:
         offer = ModelOffer(
-            name=NAME, kind="torch", model=MODEL, backend=MODEL, quantisation="float32", context_length=2 * PREDICT_MAX,
-            price=1_000 * self.rate_micro_per_s // TOKENS_PER_S, tokens_per_s_micro=TOKENS_PER_S * MICRO, warm=True,
-        )  # fmt: skip
+            name=NAME,
+            kind="torch",
+            model=MODEL,
+            backend=MODEL,
+            quantisation="float32",
+            context_length=2 * PREDICT_MAX,
+            price=1_000 * self.rate_micro_per_s // TOKENS_PER_S,
+            tokens_per_s_micro=TOKENS_PER_S * MICRO,
+            warm=True,
+        )
         return (offer,)
 
     def prepare(self, model: bytes) -> None:
-        """It is always loaded."""
+        """Do nothing, because the simulated model is always loaded."""
 
     @asynccontextmanager
     async def session(self, model: bytes, task: InferTask) -> AsyncIterator[SimulatedSession]:
@@ -108,7 +122,7 @@ class SimulatedModel:
 
 
 class AnsweringCompute:
-    """The port Compute of a simulated machine that also serves the model."""
+    """A Compute port that adds the simulated language model to a simulated training machine."""
 
     def __init__(self, model: SimulatedModel) -> None:
         self._machine = model.machine
@@ -129,8 +143,9 @@ class AnsweringCompute:
         return self._answers.work(order) if _has_prompts(order) else self._machine.work(order)
 
     async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
-        looks = _has_prompts(order) and self._machine.says is None  # a juror that cheats says the same of every claim
-        return await (self._answers if looks else self._machine).judge(order, task, result, show)
+        # A cheating juror gives the same verdict on every claim, whatever its kind.
+        verifies_tokens = _has_prompts(order) and self._machine.says is None
+        return await (self._answers if verifies_tokens else self._machine).judge(order, task, result, show)
 
 
 def _has_prompts(order: Order) -> bool:

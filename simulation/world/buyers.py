@@ -1,4 +1,4 @@
-"""Those who order jobs, and what came of each."""
+"""Simulated buyers, the jobs that they order, and the record of each job's outcome."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ from .interruptions import InterruptedJob, interruption_of
 from .limits import limited_request
 from .world import Peer, World
 
-SHORT_INSTALMENT_S = 90  # for the half hour of a real instalment, in a world with long jobs
+SHORT_INSTALMENT_S = 90  # Replaces the real 30 minutes in runs with long jobs.
 
 
 @dataclass(slots=True)
 class MarketJob:
-    """One job of the market. Times are seconds of the world; `contracts` are all that were offered for it."""
+    """The record of one simulated job. Times are virtual seconds, and `contracts` lists every contract offered."""
 
     number: int
     requester: str
@@ -39,11 +39,11 @@ class MarketJob:
     contracts: tuple[JobId, ...] = ()
     result: JobResult | None = None
     error: str = ""
-    units: int = 0  # of a training
-    limits: Limits = Limits()  # noqa: RUF009 - frozen; as its user gave them
+    units: int = 0  # Training steps, or 0 for an inference job.
+    limits: Limits = Limits()  # noqa: RUF009  # Frozen. The limits that the user set.
 
     def between_ms(self, start: str, end: str) -> float | None:
-        """Milliseconds from one stage to another, if both were reached."""
+        """Return the milliseconds between two stages, or None unless the job reached both."""
         if start not in self.stages or end not in self.stages:
             return None
         return 1000 * (self.stages[end] - self.stages[start])
@@ -60,15 +60,15 @@ class SimulatedBuyer:
 
     async def open(self) -> None:
         """Join the network."""
-        await self.world.open_requester(self.peer, self._observe)
+        await self.world.open_requester(self.peer, self._on_event)
 
-    def _observe(self, news: News) -> None:
-        if isinstance(news, Stage) and self.current is not None:
-            self.current.stages.setdefault(news.name, trio.current_time())
-            self.world.trace.event("job", f"{self.current.number} {news.name} {news.detail}")
+    def _on_event(self, event: News) -> None:
+        if isinstance(event, Stage) and self.current is not None:
+            self.current.stages.setdefault(event.name, trio.current_time())
+            self.world.trace.event("job", f"{self.current.number} {event.name} {event.detail}")
 
-    def _used(self) -> int:
-        """The newest number that was given to a job."""
+    def _last_number(self) -> int:
+        """Return the latest contract number that this buyer has allocated."""
         return int.from_bytes(self.peer.journal.get(NUMBER_KEY) or b"", "big")
 
     async def submit(self, record: MarketJob) -> None:
@@ -76,14 +76,16 @@ class SimulatedBuyer:
         async with self.lock:
             service = self.peer.service
             assert service is not None
-            self.current, before = record, self._used()
+            self.current = record
+            previous_number = self._last_number()
             try:
                 request = await limited_request(self.world.plan, record.number, service, self._request(record.number))
                 record.limits = Quote.of(request).limits
                 record.units = request.units if request.kind == "train" else 0
-                if interruption := None if self.peer.cheat else interruption_of(self.world.plan, record.number):
+                interruption = None if self.peer.cheat else interruption_of(self.world.plan, record.number)
+                if interruption:
                     self.world.trace.event("job", f"{record.number} {interruption.kind} after {interruption.moment}")
-                    record.result = await InterruptedJob(self.world, self.peer, self._observe, interruption).run(
+                    record.result = await InterruptedJob(self.world, self.peer, self._on_event, interruption).run(
                         request
                     )
                 else:
@@ -91,7 +93,7 @@ class SimulatedBuyer:
             except CyxError as error:
                 record.error = str(error)
                 self.world.trace.event("job", f"{record.number} error {error}")
-            numbers = range(before + 1, self._used() + 1)
+            numbers = range(previous_number + 1, self._last_number() + 1)
             record.contracts = tuple(job_id(self.peer.node_id, number) for number in numbers)
 
     def _request(self, number: int) -> JobRequest:
@@ -102,8 +104,11 @@ class SimulatedBuyer:
 
 
 def simulated_request(plan: Plan, number: int) -> JobRequest:
-    """A training for simulated machines that follows from the seed and its number: `job_steps` of MFLOP_PER_STEP,
-    or a real model for as long: 20 to 120 seconds on the hardware that it is meant for."""
+    """Return a training job derived from the seed and the job's number.
+
+    The job has `job_steps` steps of MFLOP_PER_STEP each, or trains a model of realistic size for the same time on the
+    hardware that the model is meant for.
+    """
     rng = Random(f"{plan.seed}/job/{number}")
     steps = job_steps(plan, number)
     if Random(f"{plan.seed}/real/{number}").random() < plan.real_jobs:

@@ -1,4 +1,4 @@
-"""The simulated machine of a world's node, with what depends on the order or on whose claim it judges."""
+"""A simulated compute adapter that also models decoys, trap data and colluding jurors."""
 
 from __future__ import annotations
 
@@ -14,21 +14,25 @@ from ...protocol.ports.compute import ClaimStatus, Finding, JudgingTask, Order, 
 from ...protocol.units import Buffer
 
 TRAP = b"data whose steps depend on the last bits of a sum"
-"""No juror reproduces a step on it, and the worker's own recheck notices nothing: the worst case."""
+"""Training data for the worst case: no juror can reproduce its steps, yet the worker's self-check passes."""
 _TRAP_CID = cid_of(TRAP)
 
 
 class _UntimedUploads(SimulatedWork):
     async def _upload(self) -> None:
-        """See `uplink.py`."""
+        """Do nothing, because UplinkTransport simulates the upload time."""
 
 
 @dataclass
 class WorldCompute(SimulatedCompute):
-    """Encoded orders in `decoys` are its owner's: it invents their work. It approves unseen what `is_ally` claims."""
+    """The simulated machine of one node.
+
+    It fabricates the work for the encoded orders in `decoys`, which its own operator placed. As a juror it approves a
+    claim without verification if `is_ally` returns True.
+    """
 
     decoys: set[bytes] = field(default_factory=set)
-    times_uploads: bool = True  # False where an UplinkTransport does
+    times_uploads: bool = True  # False if an UplinkTransport simulates the upload time instead.
     workloads: dict[bytes, Workload | None] = field(default_factory=dict)  # by contract
     is_ally: Callable[[JudgingTask], Awaitable[bool]] | None = None
 

@@ -1,4 +1,4 @@
-"""Makes a schedule's happenings happen."""
+"""Executes a schedule: submits its jobs and injects its faults."""
 
 from __future__ import annotations
 
@@ -8,26 +8,36 @@ from typing import assert_never
 import trio
 
 from ...protocol.limits.shared import SLOT_MS
-from ..plan import Happening, JobArrives, JurorVanishes, NetworkSplits, NightFalls, NodeCrashes, NodeLeaves, NodePauses
+from ..plan import (
+    JobArrives,
+    JurorVanishes,
+    NetworkSplits,
+    NightFalls,
+    NodeCrashes,
+    NodeLeaves,
+    NodePauses,
+    ScheduledEvent,
+)
 from .buyers import MarketJob, SimulatedBuyer
 from .world import Peer, World, waits_of
 
-AWAY_S = 180.0
-NIGHT_JUDGING_TIMES = 4  # a night outlasts every timeout of a contract; more would only cost time
+RESTART_DELAY_S = 180.0
+NIGHT_JUDGING_TIMES = 4
+"""The length of a night in verification periods. It outlasts every contract timeout; more would only slow the run."""
 
 
-async def play(
-    world: World, desks: Sequence[SimulatedBuyer], happenings: Sequence[Happening], jobs: list[MarketJob]
+async def run_schedule(
+    world: World, buyers: Sequence[SimulatedBuyer], events: Sequence[ScheduledEvent], jobs: list[MarketJob]
 ) -> None:
-    """All happenings in their time; returns when every job has come to its end."""
+    """Trigger each event at its scheduled time, and return when all jobs have ended."""
     async with trio.open_nursery() as nursery:
-        for happening in happenings:
-            await trio.sleep_until(happening.at_s)
-            match happening.what:
+        for event in events:
+            await trio.sleep_until(event.at_s)
+            match event.what:
                 case JobArrives(number, requester):
-                    record = MarketJob(number, desks[requester].peer.name, trio.current_time())
+                    record = MarketJob(number, buyers[requester].peer.name, trio.current_time())
                     jobs.append(record)
-                    nursery.start_soon(desks[requester].submit, record)
+                    nursery.start_soon(buyers[requester].submit, record)
                 case NodeCrashes(node, down_s):
                     world.nursery.start_soon(_crash, world, world.peers[node], down_s)
                 case NodePauses(node, pause_s):
@@ -39,9 +49,9 @@ async def play(
                 case NightFalls(node, is_clean):
                     world.nursery.start_soon(switch_off, world, world.peers[node], is_clean)
                 case NetworkSplits(regions, heal_s):
-                    world.nursery.start_soon(_split, world, regions, heal_s)
-                case what:
-                    assert_never(what)
+                    world.nursery.start_soon(_partition, world, regions, heal_s)
+                case unknown:
+                    assert_never(unknown)
 
 
 async def _crash(world: World, peer: Peer, down_s: float) -> None:
@@ -54,7 +64,7 @@ async def _crash(world: World, peer: Peer, down_s: float) -> None:
 
 
 async def _pause(world: World, peer: Peer, pause_s: float) -> None:
-    """The links of the node are stalled both ways."""
+    """Stall a node's links in both directions for `pause_s`."""
     if peer.node is None:
         return
     world.trace.event("pause", peer.name)
@@ -64,10 +74,10 @@ async def _pause(world: World, peer: Peer, pause_s: float) -> None:
 
 
 async def _leave(world: World, peer: Peer) -> None:
-    """As when its owner restarts it."""
+    """Shut a node down cleanly, and restart it after RESTART_DELAY_S."""
     if peer.node is not None:
         await peer.node.leave()
-        await _crash(world, peer, AWAY_S)
+        await _crash(world, peer, RESTART_DELAY_S)
 
 
 def night_s(world: World) -> float:
@@ -75,7 +85,7 @@ def night_s(world: World) -> float:
 
 
 async def switch_off(world: World, peer: Peer, is_clean: bool) -> None:
-    """For a night, whatever it is doing: by a shutdown, or by a power cut."""
+    """Switch a node off for a night, even if it is busy, by a clean shutdown or by a power cut."""
     world.trace.event("night", peer.name)
     if is_clean and peer.node is not None:
         await peer.node.leave()
@@ -83,17 +93,17 @@ async def switch_off(world: World, peer: Peer, is_clean: bool) -> None:
 
 
 async def _vanish(world: World, peer: Peer) -> None:
-    """Once it has no contract of its own, so that only juries miss it."""
+    """Switch a node off once it has no contract of its own, so that its absence affects only juries."""
     while peer.node is None or peer.node.worker.runs or peer.node.bidder.holders:  # noqa: ASYNC110
         await trio.sleep(1)
     world.trace.event("absent", peer.name)
     await _crash(world, peer, max(night_s(world), 60 * world.plan.minutes))
 
 
-async def _split(world: World, regions: Sequence[str], heal_s: float) -> None:
-    away = [node for node, region in world.geography.region.items() if region in regions]
+async def _partition(world: World, regions: Sequence[str], heal_s: float) -> None:
+    isolated_nodes = [node for node, region in world.geography.region.items() if region in regions]
     world.trace.event("split", " ".join(regions))
-    world.network.partition([away])
+    world.network.partition([isolated_nodes])
     await trio.sleep(heal_s)
     world.network.heal()
     world.trace.event("heal", " ".join(regions))

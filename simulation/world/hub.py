@@ -1,4 +1,4 @@
-"""A model hub without its files: a node's first download of one takes the time that its line needs."""
+"""A simulated model hub. Its files are empty, but a node's first download of each takes a realistic time."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from ...scheduler.node import Ports
 
 
 class _AllowedHub:
-    """Stands in a node's list of hubs, so that the node bids for jobs that need one."""
+    """A placeholder in a node's list of hubs, which makes the node bid for jobs that need a hub."""
 
     has_token = False
 
@@ -27,7 +27,7 @@ class _AllowedHub:
 
 @dataclass(slots=True)
 class SimulatedHub(HubFetcher):
-    """One for each node, over all its lives. Simulated machines never read the files, so they are empty."""
+    """One node's hub cache, which survives restarts. Files are empty, since simulated machines never read them."""
 
     hubs: Sequence[WeightHub] = (_AllowedHub(),)
     bytes_per_s: int = 1

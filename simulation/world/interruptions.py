@@ -1,4 +1,4 @@
-"""What befalls a job's buyer or worker while the job runs, and how its user then gets the result."""
+"""Interrupts a running job's buyer or worker, and then resumes the job as its user would."""
 
 from __future__ import annotations
 
@@ -20,14 +20,16 @@ from .suspension import suspended
 from .world import Peer, World, waits_of
 
 KINDS = ("buyer sleeps", "buyer detaches", "buyer restarts", "worker restarts", "worker sleeps")
-MOMENTS = ("awarded", "started", "started", "claimed", "checkpoint")  # the stages after which it may happen
-RESUMES_MAX, RESUME_AFTER_S = 8, 120.0  # a user who is told to try again later does so
+MOMENTS = ("awarded", "started", "started", "claimed", "checkpoint")  # The stages that can trigger an interruption.
+# How often, and after what delay, the simulated user follows the advice to try again later.
+RESUMES_MAX = 8
+RESUME_AFTER_S = 120.0
 Work = Callable[[BuyerService, JobRun], Awaitable[JobResult]]
 
 
 @dataclass(frozen=True, slots=True)
 class PlannedInterruption:
-    """It begins `after_s` after the job has reached the stage `moment`, unless the job has ended by then."""
+    """An interruption that begins `after_s` after a job reaches the stage `moment`, if the job is still running."""
 
     kind: str
     moment: str
@@ -36,7 +38,10 @@ class PlannedInterruption:
 
 
 def interruption_of(plan: Plan, number: int) -> PlannedInterruption | None:
-    """Of job `number`. Half of the buyers stay away until the worker is paid without them."""
+    """Return the interruption of job `number`, if any.
+
+    Half of the interrupted buyers stay away long enough for the worker to be paid without them.
+    """
     rng = Random(f"{plan.seed}/interruption/{number}")
     if rng.random() >= plan.interruptions:
         return None
@@ -51,13 +56,13 @@ def interruption_of(plan: Plan, number: int) -> PlannedInterruption | None:
     return PlannedInterruption(kind, moment, after_s, paid_s + rng.uniform(5, 300))
 
 
-async def _keep_nothing(result: bytes | memoryview) -> None:
-    """The simulator takes the result from what the job returns."""
+async def _discard_result(result: bytes | memoryview) -> None:
+    """Discard the result, because the simulator reads it from the job's return value."""
 
 
 @dataclass(slots=True)
 class InterruptedJob:
-    """One job, led by one process of its buyer after the other."""
+    """Runs one job through an interruption, across several buyer processes if necessary."""
 
     world: World
     buyer: Peer
@@ -67,50 +72,53 @@ class InterruptedJob:
     _reached: trio.Event = field(default_factory=trio.Event)
 
     async def run(self, request: JobRequest) -> JobResult:
-        """To its end. Raises what the last process raised."""
+        """Run the job to its end, and re-raise the error of the last attempt if that failed."""
         detach = self.interruption.kind == "buyer detaches"
 
         async def submit(service: BuyerService, run: JobRun) -> JobResult:
             return await run.run(await service.priced(request), detach=detach)
 
         async def resume(service: BuyerService, run: JobRun) -> JobResult:
-            told = read_job_log(self.buyer.journal, self._number)
-            assert told is not None
-            return await run.resume(told)
+            job_log = read_job_log(self.buyer.journal, self._number)
+            assert job_log is not None
+            return await run.resume(job_log)
 
-        outcome = await self._lead(submit, self.interruption)
+        outcome = await self._run_attempt(submit, self.interruption)
         if outcome is None or (detach and self._is_open()):
             self.world.trace.event("away", self.buyer.name)
             self.world.kill_requester(self.buyer)
             await trio.sleep(self.interruption.lasts_s)
             await self.world.open_requester(self.buyer, self.observe)
-            outcome = await self._lead(resume, None)
+            outcome = await self._run_attempt(resume, None)
         for _ in range(RESUMES_MAX):
             if isinstance(outcome, JobPaused | ResultUnavailable):
                 await trio.sleep(RESUME_AFTER_S)
-                outcome = await self._lead(resume, None)
+                outcome = await self._run_attempt(resume, None)
         if isinstance(outcome, CyxError):
             raise outcome
         assert outcome is not None
         return outcome
 
     def _is_open(self) -> bool:
-        told = read_job_log(self.buyer.journal, self._number)
-        return told is not None and not told.ended
+        job_log = read_job_log(self.buyer.journal, self._number)
+        return job_log is not None and not job_log.ended
 
-    def _hear(self, news: News) -> None:
-        self.observe(news)
-        if isinstance(news, Stage) and news.name == self.interruption.moment:
+    def _on_event(self, event: News) -> None:
+        self.observe(event)
+        if isinstance(event, Stage) and event.name == self.interruption.moment:
             self._reached.set()
 
-    async def _lead(self, work: Work, interruption: PlannedInterruption | None) -> JobResult | CyxError | None:
-        """In the buyer's own process, so that it sleeps and dies with that; None when that is to be killed now."""
+    async def _run_attempt(self, work: Work, interruption: PlannedInterruption | None) -> JobResult | CyxError | None:
+        """Run `work` in the buyer's nursery, so that it is suspended and killed together with the buyer.
+
+        Returns the result or the error, or None if the buyer is due to be killed now.
+        """
         service = self.buyer.service
         done = trio.Event()
         outcomes = list[JobResult | CyxError]()
         assert service is not None
 
-        async def lead(run: JobRun) -> None:
+        async def run_work(run: JobRun) -> None:
             try:
                 outcomes.append(await work(service, run))
             except CyxError as error:
@@ -123,12 +131,12 @@ class InterruptedJob:
             if interruption.kind == "buyer restarts":
                 done.set()
             elif interruption.kind == "buyer sleeps":
-                await self._sleep(self.buyer, service.party.nursery, interruption.lasts_s)
+                await self._suspend(self.buyer, service.party.nursery, interruption.lasts_s)
             elif interruption.kind != "buyer detaches" and (bound := run.record.told.bound) is not None:
-                self.world.nursery.start_soon(self._befall_worker, bound.worker, interruption)
+                self.world.nursery.start_soon(self._interrupt_worker, bound.worker, interruption)
 
-        with service.running(_keep_nothing, self._hear) as run:
-            service.party.nursery.start_soon(lead, run)
+        with service.running(_discard_result, self._on_event) as run:
+            service.party.nursery.start_soon(run_work, run)
             async with trio.open_nursery() as nursery:
                 if interruption is not None:
                     nursery.start_soon(interrupt, run, interruption)
@@ -137,24 +145,27 @@ class InterruptedJob:
             self._number = run.record.told.number
         return outcomes[0] if outcomes else None
 
-    async def _befall_worker(self, key: bytes, interruption: PlannedInterruption) -> None:
+    async def _interrupt_worker(self, key: bytes, interruption: PlannedInterruption) -> None:
         worker = next((peer for peer in self.world.peers if peer.node_id == key), None)
         if worker is None or worker.node is None:
             return
         if interruption.kind == "worker sleeps":
-            return await self._sleep(worker, worker.node.party.nursery, interruption.lasts_s)
+            return await self._suspend(worker, worker.node.party.nursery, interruption.lasts_s)
         self.world.kill(worker)
         await trio.sleep(interruption.lasts_s)
         if worker.node is None:
             await self.world.start(worker)
 
-    async def _sleep(self, peer: Peer, nursery: trio.Nursery, seconds: float) -> None:
-        """Ends early if the peer is killed meanwhile: its tasks have to unwind before its next life."""
+    async def _suspend(self, peer: Peer, nursery: trio.Nursery, seconds: float) -> None:
+        """Suspend a peer for `seconds`.
+
+        The suspension ends early if the peer is killed, because its tasks must unwind before it restarts.
+        """
         self.world.trace.event("pause", peer.name)
         self.world.network.stall(peer.node_id, seconds)
-        life = peer.scope
+        process_scope = peer.scope
         until_s = trio.current_time() + seconds
         with suspended(nursery.parent_task):
-            while trio.current_time() < until_s and life is not None and not life.cancel_called:  # noqa: ASYNC110
+            while trio.current_time() < until_s and process_scope is not None and not process_scope.cancel_called:  # noqa: ASYNC110
                 await trio.sleep(min(0.5, until_s - trio.current_time()))
         self.world.trace.event("resume", peer.name)

@@ -1,7 +1,7 @@
-"""Opened envelopes, shared by all nodes of a world: opening is a pure function of the bytes and of the network.
+"""A cache of verified envelopes that all simulated nodes share.
 
-A gossip message is opened by every node that hears it. In one process the second to the thousandth opening can only
-have the result of the first, so they share it. Real nodes share nothing.
+Every node that receives a gossip message decodes it and verifies its signature. The result depends only on the bytes
+and the network, so a simulation computes it once. Real nodes share no such cache.
 """
 
 from __future__ import annotations
@@ -19,16 +19,15 @@ OPENED_MAX = 16_384
 
 @dataclass(slots=True)
 class OpenedMemo:
-    """`open_any` with a memory of the latest OPENED_MAX results; what is refused is judged again every time."""
+    """Wraps `open_any` with a cache of the latest OPENED_MAX results. Errors are not cached."""
 
-    _known: OrderedDict[tuple[bytes, bytes], Signed[msgspec.Struct]] = field(default_factory=OrderedDict)
+    _cache: OrderedDict[tuple[bytes, bytes], Signed[msgspec.Struct]] = field(default_factory=OrderedDict)
 
     def __call__(self, data: bytes, genesis: bytes, *, max_bytes: int = RESPONSE_MAX_BYTES) -> Signed[msgspec.Struct]:
-        """See open_any."""
         key = (data, genesis)
-        signed = self._known.get(key) if len(data) <= max_bytes else None
+        signed = self._cache.get(key) if len(data) <= max_bytes else None
         if signed is None:
-            signed = self._known[key] = open_any(data, genesis, max_bytes=max_bytes)
-            if len(self._known) > OPENED_MAX:
-                self._known.popitem(last=False)
+            signed = self._cache[key] = open_any(data, genesis, max_bytes=max_bytes)
+            if len(self._cache) > OPENED_MAX:
+                self._cache.popitem(last=False)
         return signed

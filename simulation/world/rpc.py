@@ -1,4 +1,4 @@
-"""The chain's RPC endpoint as a fault of a world. Peers reach it with the real JSON-RPC client."""
+"""A simulated RPC endpoint with injected faults, which peers reach through the real JSON-RPC client."""
 
 from __future__ import annotations
 
@@ -22,21 +22,24 @@ from ..plan import IDEAL_ENDPOINT, Plan
 
 
 class SimulatedRpc:
-    """One endpoint for all peers. Each has its own address, and a call budget that outlives its restarts."""
+    """The endpoint that all peers share. Each peer has its own address and a call budget that survives restarts."""
 
     def __init__(self, endpoint: PublicEndpoint) -> None:
         self.endpoint = endpoint
         self._budgets: defaultdict[str, BudgetStore] = defaultdict(BudgetStore)
 
     def ledger(self, address: str, key: KeyPair) -> LedgerClient:
-        """The chain client of a process that has just started."""
+        """Return a new chain client for a process that has just started."""
         limiter = RateLimiter("auto", self._budgets[address])
         rpc = JsonRpc(InMemoryTransport(self.endpoint, address), "the simulated endpoint", limiter=limiter)
         return LedgerClient(rpc, key, LOCAL_PROGRAM_ID)
 
 
-async def found_chain(plan: Plan, cluster: LocalChain, waits: Waits) -> SimulatedRpc | None:
-    """Deploy the program, with `waits` lasting as long at any slot time; returns the plan's endpoint, if it has one."""
+async def deploy_chain(plan: Plan, cluster: LocalChain, waits: Waits) -> SimulatedRpc | None:
+    """Deploy the Solana program, and return the plan's RPC endpoint if it has one.
+
+    `waits` are rescaled so that they last equally long at any slot time.
+    """
     if plan.endpoint_behavior == IDEAL_ENDPOINT:
         await ensure_genesis(cluster, waits=waits)
         return None

@@ -18,23 +18,23 @@ class _Suspension(trio.abc.Instrument):
     def __init__(self, root: Task) -> None:
         self._root = root
         self._queue: deque[Any] = trio_run.GLOBAL_RUN_CONTEXT.runner.runq
-        self._held = list[Task]()
+        self._suspended_tasks = list[Task]()
 
     def task_scheduled(self, task: Task) -> None:
-        above: Task | None = task
-        while above is not None and above is not self._root:
-            above = above.parent_nursery.parent_task if above.parent_nursery is not None else None
-        if above is not None:
+        ancestor: Task | None = task
+        while ancestor is not None and ancestor is not self._root:
+            ancestor = ancestor.parent_nursery.parent_task if ancestor.parent_nursery is not None else None
+        if ancestor is not None:
             self._queue.remove(task)
-            self._held.append(task)
+            self._suspended_tasks.append(task)
 
     def release(self) -> None:
-        self._queue.extend(self._held)
+        self._queue.extend(self._suspended_tasks)
 
 
 @contextmanager
 def suspended(root: Task) -> Iterator[None]:
-    """`root` and all tasks under it stand still while the context is open. The caller must not be one of them."""
+    """Suspend `root` and all its descendant tasks while the context is open. The caller must not be one of them."""
     suspension = _Suspension(root)
     trio.lowlevel.add_instrument(suspension)
     try:

@@ -1,4 +1,4 @@
-"""Makes a worker's answers to its jurors take as long as the real states of a workload would on its uplink."""
+"""Delays a worker's responses to jurors by the time that real training states would need on its uplink."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ from .compute import WorldCompute
 
 
 class UplinkTransport:
-    """The time is spent here and not in the session, since a worker also shows states from its disk."""
+    """A transport wrapper that adds the upload time of training states.
+
+    The delay is here rather than in the compute session, because a worker also serves states from its disk.
+    """
 
     def __init__(self, inner: Transport, compute: WorldCompute, node: Callable[[], Node | None]) -> None:
         self._inner = inner
@@ -41,7 +44,10 @@ class UplinkTransport:
         self._inner.serve_stream(protocol, after_upload if protocol == SHOW else handler)
 
     def _state_mb(self, juror: NodeId) -> float:
-        """Of one request. The buyer's result shares the line with a claim's first one."""
+        """Return the megabytes to upload for one request of a juror.
+
+        The first request for a claim also counts the buyer's download of the result, which shares the uplink.
+        """
         node = self._node()
         for run in node.worker.runs.values() if node is not None else ():
             claim = run.contract.claim

@@ -1,8 +1,9 @@
-"""A world of real nodes on simulated ports, all in one process and in virtual time.
+"""A network of real nodes on simulated ports, in one process and in virtual time.
 
-The nodes are those of `cyxnode run`: `open_node` builds them, and every service, machine and message is the real one.
-Only the ports differ: an in-memory network with the latencies of the globe, the program in LiteSVM, a machine that
-computes a cheap but real chain of states, and memory in place of disks. What survives a crash is what lies on a disk.
+`open_node` builds the nodes as it does for `cyxnode run`, with the real services, state machines and messages. Only the
+ports differ: an in-memory network with intercontinental latencies, the Solana program in LiteSVM, a machine that
+computes a cheap but verifiable sequence of states, and in-memory disks. Only the contents of those disks survive a
+crash.
 """
 
 from __future__ import annotations
@@ -45,25 +46,30 @@ from .clock import START_S, SeededRandomness, VirtualClock
 from .compute import WorldCompute
 from .hub import SimulatedHub, SimulatedPorts
 from .opened import OpenedMemo
-from .rpc import SimulatedRpc, found_chain
+from .rpc import SimulatedRpc, deploy_chain
 from .trace import Trace
 from .uplink import UplinkTransport
 
 LAMPORTS = 10**10
-STAKE, BALANCE = 300 * MICRO, 1_000 * MICRO  # of a node, and of a requester
-GPU_STAKE, REAL_BALANCE = 5_000 * MICRO, 20_000 * MICRO  # the same where jobs cost hundreds of CYX
-JUDGES_LEAST = 3
+STAKE = 300 * MICRO  # A node's initial stake.
+BALANCE = 1_000 * MICRO  # A buyer's initial balance.
+# GPU jobs cost hundreds of CYX, so runs with GPUs need larger amounts.
+GPU_STAKE = 5_000 * MICRO
+REAL_BALANCE = 20_000 * MICRO
+MIN_JURORS = 3
 WAITS = Waits(notice=150, judging=450)
-"""1 and 3 minutes instead of 10 and 30: waiting costs a simulation as much as working."""
-REAL_WAITS = Waits(notice=375, judging=1_125)  # a quarter of the real ones, where jobs have real sizes
+"""Timeouts of 1 and 3 minutes instead of 10 and 30, since idle time is as expensive to simulate as work."""
+REAL_WAITS = Waits(notice=375, judging=1_125)
+"""A quarter of the real timeouts, for runs whose jobs have realistic sizes."""
 START_ATTEMPTS_MAX = 20
-START_AGAIN_S = 5.0
-GRAIN_S = 0.002  # arrivals happen at multiples of it: a tick of virtual time serves all nodes at once
+START_RETRY_INTERVAL_S = 5.0
+GRAIN_S = 0.002
+"""Arrival times are rounded to multiples of this, so that one tick of virtual time serves many nodes."""
 
 
 @dataclass(slots=True)
 class Peer:
-    """One participant over all its lives. `cheat` names what is wrong with it, empty for the honest."""
+    """A node or buyer, with the state that survives its restarts. `cheat` is its strategy, or empty if it is honest."""
 
     name: str
     key: KeyPair
@@ -75,12 +81,13 @@ class Peer:
     hub: SimulatedHub
     journal: MemoryJournal = field(default_factory=MemoryJournal)
     cheat: str = ""
-    pads: bool = False  # its language model counts tokens that a prompt does not have
-    dress: Callable[[Ports], Ports] = lambda ports: ports
-    """Where a cheater puts its hands on its own ports: identity for the honest."""
-    edit_request: Callable[[JobRequest], JobRequest] = lambda request: request  # of each training that it orders
-    act: Callable[[], Awaitable[None]] | None = None  # what a cheater does beside running its node or client
-    friends: list[NodeId] = field(default_factory=list)  # other keys of the same owner
+    pads: bool = False  # Whether its language model overstates the length of prompts.
+    wrap_ports: Callable[[Ports], Ports] = lambda ports: ports
+    """Lets a cheater wrap its ports. Honest peers leave them unchanged."""
+    edit_request: Callable[[JobRequest], JobRequest] = lambda request: request
+    """Lets a cheating buyer modify each training job before ordering it."""
+    act: Callable[[], Awaitable[None]] | None = None  # A cheater's background task.
+    other_keys: list[NodeId] = field(default_factory=list)  # other keys of the same owner
     node: Node | None = None
     service: BuyerService | None = None
     scope: trio.CancelScope | None = None
@@ -93,7 +100,7 @@ class Peer:
 
 @dataclass(slots=True)
 class World:
-    """Everything that runs."""
+    """The chain, network and peers of one simulation run."""
 
     plan: Plan
     network: MemoryNetwork[MemoryTransport]
@@ -105,42 +112,46 @@ class World:
     peers: list[Peer] = field(default_factory=list)
     requesters: list[Peer] = field(default_factory=list)
     opened: OpenedMemo = field(default_factory=OpenedMemo)
-    min_jurors: int = JUDGES_LEAST  # the network's setting; 0 on a new private network
+    min_jurors: int = MIN_JURORS  # the network's setting; 0 on a new private network
     rpc: SimulatedRpc | None = None
     """The endpoint through which peers reach the chain; None where they call the cluster directly."""
 
     def new_peer(self, name: str, machine: Machine | None = None, *, micro_cyx: int = 0) -> Peer:
-        """A funded identity at a place that follows from the seed; with a machine, one that sells."""
+        """Create a funded peer at a location derived from the seed. Pass `machine` for a peer that sells compute."""
         key = KeyPair(sha256(f"{self.plan.seed}/{name}".encode()).digest())
-        where = place(self.plan, name)
-        made = machine or Machine(0, 1, 1)
+        location = place(self.plan, name)
+        specs = machine or Machine(0, 1, 1)
         airdrop(self.cluster, key.node_id, LAMPORTS)
         if micro_cyx:
             fund_purse(self.cluster, key.node_id, micro_cyx, LAMPORTS)
         if self.rpc is not None:
             self.rpc.endpoint.finalize()
-        self.geography.region[key.node_id] = where.region
-        self.geography.slow[key.node_id] = where.slow
-        clock = VirtualClock(where.skew_ms)
-        hardware = _hardware(made)
+        self.geography.region[key.node_id] = location.region
+        self.geography.slow[key.node_id] = location.slow
+        clock = VirtualClock(location.skew_ms)
+        hardware = _hardware(specs)
         unit_s = hardware.step_s(MFLOP_PER_STEP)
         settings = NodeSettings(
-            bootstrap=self.bootstrap, region=where.region, rate_micro_per_s=made.rate, mflop_per_s=made.mflop_per_s,
-            stake=stake_of(made), judges_least=self.min_jurors,
-        )  # fmt: skip
-        judge_s = (0 if made.gpu else 0.5) + 8 * unit_s  # a GPU juror's process starts on a CPU core
-        compute = WorldCompute(unit_s=unit_s, judge_s=judge_s, memory_mb=made.memory_mb, hardware=hardware)
+            bootstrap=self.bootstrap,
+            region=location.region,
+            rate_micro_per_s=specs.rate,
+            mflop_per_s=specs.mflop_per_s,
+            stake=stake_of(specs),
+            judges_least=self.min_jurors,
+        )
+        judge_s = (0 if specs.gpu else 0.5) + 8 * unit_s  # a GPU juror's process starts on a CPU core
+        compute = WorldCompute(unit_s=unit_s, judge_s=judge_s, memory_mb=specs.memory_mb, hardware=hardware)
         compute.times_uploads = not self.plan.real_jobs
-        store = memory_store(made.disk_mb * MICRO, clock)
-        hub = SimulatedHub(bytes_per_s=made.downlink_bytes_per_s)
-        return Peer(name, key, where.region, clock, store, settings, compute, hub)
+        store = memory_store(specs.disk_mb * MICRO, clock)
+        hub = SimulatedHub(bytes_per_s=specs.downlink_bytes_per_s)
+        return Peer(name, key, location.region, clock, store, settings, compute, hub)
 
     def ledger(self, key: KeyPair) -> LedgerClient:
-        """The chain as it really is, for one key: without the faults of the RPC endpoint."""
+        """Return a chain client for `key` that bypasses the RPC endpoint and its faults."""
         return LedgerClient(DirectRpc(self.cluster), key, LOCAL_PROGRAM_ID)
 
     def ports(self, peer: Peer) -> Ports:
-        """A peer's real view of the world, for one life."""
+        """Create the ports for one process of a peer, before any cheating wrappers are applied."""
         return SimulatedPorts(
             key=peer.key,
             transport=MemoryTransport(self.network, peer.node_id),
@@ -154,11 +165,11 @@ class World:
         )
 
     async def start(self, peer: Peer) -> None:
-        """Begin a life of a node; returns when it is ready."""
-        await self._start_process(self._live, peer)
+        """Start or restart a node, and return when it is ready."""
+        await self._start_process(self._run_node, peer)
 
     async def _start_process(self, process: Callable[..., Awaitable[None]], peer: Peer, *arguments: Any) -> None:
-        """A process that cannot reach the chain at its start exits with an error, and its owner starts it again."""
+        """Start a peer's process, and retry as its owner would if it exits because the chain is unreachable."""
         for attempt in range(1, START_ATTEMPTS_MAX + 1):
             try:
                 await self.nursery.start(process, peer, *arguments)
@@ -166,23 +177,23 @@ class World:
                 if attempt == START_ATTEMPTS_MAX or not isinstance(first_error(error), ChainUnreachable):
                     raise
                 self.trace.event("no chain", peer.name)
-                await trio.sleep(START_AGAIN_S)
+                await trio.sleep(START_RETRY_INTERVAL_S)
             else:
                 return
 
-    async def _live(self, peer: Peer, task_status: Any) -> None:
+    async def _run_node(self, peer: Peer, task_status: Any) -> None:
         peer.lives += 1
         if peer.lives > 1 and (purse := await self.ledger(peer.key).purse(peer.node_id)) is not None:
-            left = min(peer.settings.stake, purse.balance + purse.stake)  # a lost deposit is not replaced
-            peer.settings = replace(peer.settings, stake=left)
+            stake = min(peer.settings.stake, purse.balance + purse.stake)  # a lost deposit is not replaced
+            peer.settings = replace(peer.settings, stake=stake)
         ports = self.ports(peer)
         assert isinstance(ports.transport, MemoryTransport)
         transport = cast(Transport, UplinkTransport(ports.transport, peer.compute, lambda: peer.node))
-        timed = ports if peer.compute.times_uploads else replace(ports, transport=transport)
+        timed_ports = ports if peer.compute.times_uploads else replace(ports, transport=transport)
         with trio.CancelScope() as peer.scope:
             async with (
                 ports.transport.run(),
-                open_node(peer.dress(timed), self._compute(peer), peer.settings) as peer.node,
+                open_node(peer.wrap_ports(timed_ports), self._compute(peer), peer.settings) as peer.node,
             ):
                 peer.node.worker.is_audit = peer.compute.decoys.__contains__
                 self.trace.event("up", peer.name)
@@ -195,36 +206,37 @@ class World:
         return AnsweringCompute(SimulatedModel(peer.compute, peer.settings.rate_micro_per_s, peer.pads))
 
     def kill(self, peer: Peer) -> None:
-        """End a life at once, as a power cut does."""
+        """Stop a node immediately, as a power cut does."""
         if peer.scope is not None and peer.node is not None:
             self.trace.event("down", peer.name)
             peer.node = None
             self.network.kill(peer.node_id)
             peer.scope.cancel()
 
-    async def open_requester(self, peer: Peer, observe: Callable[[News], None]) -> None:
-        """A requester that stays until it is killed, or the world ends."""
-        await self._start_process(self._request, peer, observe)
+    async def open_requester(self, peer: Peer, on_event: Callable[[News], None]) -> None:
+        """Start a buyer that runs until it is killed or the simulation ends."""
+        await self._start_process(self._run_requester, peer, on_event)
 
-    async def _request(self, peer: Peer, observe: Callable[[News], None], task_status: Any) -> None:
+    async def _run_requester(self, peer: Peer, on_event: Callable[[News], None], task_status: Any) -> None:
         ports = self.ports(peer)
         assert isinstance(ports.transport, MemoryTransport)
         with trio.CancelScope() as peer.scope:
-            opened = open_requester(peer.dress(ports), self.bootstrap, observe, self.min_jurors)
-            async with ports.transport.run(), opened as service:
+            requester = open_requester(peer.wrap_ports(ports), self.bootstrap, on_event, self.min_jurors)
+            async with ports.transport.run(), requester as service:
                 peer.service = service
                 task_status.started()
                 await trio.sleep_forever()
 
     def kill_requester(self, peer: Peer) -> None:
-        """End its process at once."""
+        """Stop a buyer's process immediately."""
         assert peer.scope is not None
-        peer.service, peer.lives = None, peer.lives + 1
+        peer.service = None
+        peer.lives += 1
         self.network.kill(peer.node_id)
         peer.scope.cancel()
 
     async def serve_bootstrap(self, peer: Peer, task_status: Any) -> None:
-        """The node that all others ask first."""
+        """Run the bootstrap node, and pass its addresses to `task_status`."""
         ports = self.ports(peer)
         assert isinstance(ports.transport, MemoryTransport)
         wire = Wire(ports.transport, peer.key, self.cluster.genesis_hash, peer.clock, self.opened)
@@ -234,12 +246,12 @@ class World:
 
 
 def stake_of(machine: Machine) -> int:
-    """What its operator stakes, in micro-CYX."""
+    """Return the stake of a node with this machine, in micro-CYX."""
     return GPU_STAKE if machine.gpu else STAKE
 
 
 def waits_of(plan: Plan) -> Waits:
-    """The deadlines of a world's chain."""
+    """Return the contract timeouts of the plan's chain."""
     return REAL_WAITS if plan.real_jobs else WAITS
 
 
@@ -250,9 +262,9 @@ def _hardware(machine: Machine) -> Hardware:
 
 @asynccontextmanager
 async def open_world(plan: Plan) -> AsyncIterator[World]:
-    """A chain, a network and a bootstrap node; peers are added by the caller."""
+    """Start a chain, a network and a bootstrap node. The caller adds the peers."""
     cluster = LocalChain(Random(f"{plan.seed}/world").randbytes, now_unix_s=START_S)
-    rpc = await found_chain(plan, cluster, waits_of(plan))
+    rpc = await deploy_chain(plan, cluster, waits_of(plan))
     profile = PROFILES[plan.faults]
     trace = Trace()
     geography = Geography(jitter=profile.jitter)

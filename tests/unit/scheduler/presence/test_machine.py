@@ -17,9 +17,9 @@ BEAT = next(message for message in MESSAGES if isinstance(message, Heartbeat))
 
 
 def beat(
-    state: Presence, sequence: int, now_ms: int, node: NodeId = NODE, *, delay_ms: int = 0, told_ms: int = 0
+    state: Presence, sequence: int, now_ms: int, node: NodeId = NODE, *, delay_ms: int = 0, reported_age_ms: int = 0
 ) -> bool:
-    return state.hear(node, msgspec.structs.replace(BEAT, sequence=sequence), b"", now_ms, delay_ms, told_ms)
+    return state.hear(node, msgspec.structs.replace(BEAT, sequence=sequence), b"", now_ms, delay_ms, reported_age_ms)
 
 
 def offer(state: Presence, sequence: int, now_ms: int, delay_ms: int = 0) -> bool:
@@ -64,30 +64,30 @@ def test_replayed_words_keep_nobody_alive() -> None:
 
 def test_what_others_tell_is_as_old_as_they_say() -> None:
     state = Presence()
-    beat(state, 1, 100_000, told_ms=12_000)
+    beat(state, 1, 100_000, reported_age_ms=12_000)
     offer(state, 1, 100_000)
     assert state.members[NODE].seen_at_ms == 100_000, "the offer came first-hand"
     state = Presence()
-    beat(state, 1, 100_000, told_ms=25_000)
+    beat(state, 1, 100_000, reported_age_ms=25_000)
     assert state.members[NODE] == Member(75_000, heartbeat=msgspec.structs.replace(BEAT, sequence=1))
     assert state.pass_time(105_000) == [NODE]
-    beat(state, 1, 100_000, told_ms=DEAD_AFTER_MS)
+    beat(state, 1, 100_000, reported_age_ms=DEAD_AFTER_MS)
     assert state.members == {}
 
 
 def test_a_bootstrap_node_remembers_whom_it_was_told_of_too_late() -> None:
     state = Presence(forget_after_ms=90_000)
-    assert not beat(state, 1, 100_000, told_ms=40_000)
+    assert not beat(state, 1, 100_000, reported_age_ms=40_000)
     assert state.members[NODE].dead
 
 
 def test_a_lie_about_its_silence_makes_a_record_no_younger_than_its_signature() -> None:
     state = Presence()
-    beat(state, 1, 100_000, delay_ms=25_000, told_ms=0)
+    beat(state, 1, 100_000, delay_ms=25_000, reported_age_ms=0)
     assert state.members[NODE].seen_at_ms == 75_000 + CLOCK_TRUST_MS
     state = Presence()
     beat(state, 1, 60_000, delay_ms=40)
-    beat(state, 2, 100_000, delay_ms=25_040, told_ms=0)
+    beat(state, 2, 100_000, delay_ms=25_040, reported_age_ms=0)
     assert state.members[NODE].seen_at_ms == 75_000 + CLOCK_DRIFT_MS, "its clock was known"
 
 

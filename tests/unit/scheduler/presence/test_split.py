@@ -35,45 +35,45 @@ class Watched:
         if bool(before) != bool(self.state.alarm):
             self.said.append(self.state.alarm)
 
-    def hear(self, nodes: Iterable[NodeId], view: Iterable[NodeId], *, told: bool = False) -> None:
+    def hear(self, nodes: Iterable[NodeId], view: Iterable[NodeId], *, is_forwarded: bool = False) -> None:
         digest = membership_digest(view)
         for node in nodes:
-            self.state.hear(node, digest, self.now_ms, told=told)
+            self.state.hear(node, digest, self.now_ms, is_forwarded=is_forwarded)
 
     def live(self, for_ms: int, nodes: Iterable[NodeId], strangers: Iterable[NodeId] = ()) -> None:
-        """Everybody here says that all of us are here; `strangers` are told of, and say so of themselves."""
+        """Everybody here says that all of us are here; `disagreeing_peers` are told of, and say so of themselves."""
         nodes, strangers = list(nodes), list(strangers)
         for _ in range(for_ms // BEAT):
             self.now_ms += BEAT
             self.hear(nodes, [ME, *nodes])
-            self.hear(strangers, strangers, told=True)
+            self.hear(strangers, strangers, is_forwarded=True)
             self.review()
 
 
 def test_a_whole_cell_is_quiet_for_ever() -> None:
     cell = Watched()
     cell.live(3_600_000, OTHERS)
-    assert cell.said == [] and cell.state.differing == 0 and not cell.state.troubled
+    assert cell.said == [] and cell.state.differing == 0 and not cell.state.is_suspected
 
 
 def test_halves_of_which_others_tell_raise_the_alarm_and_their_union_clears_it() -> None:
     cell = Watched()
     cell.live(60_000, HERE)
     cell.live(SPLIT_PERSISTS_MS, HERE, THERE)
-    assert cell.said == [] and set(cell.state.strangers) == set(THERE), "it is healed before it is told"
+    assert cell.said == [] and set(cell.state.disagreeing_peers) == set(THERE), "it is healed before it is told"
     cell.live(2 * BEAT, HERE, THERE)
     assert len(cell.said) == 1 and "6 of 12 nodes in this gossip shard" in cell.said[0]
     cell.live(SPLIT_EVIDENCE_MS, HERE, THERE)
     assert len(cell.said) == cell.state.alarms == 1, "once"
     cell.live(SPLIT_CLEARS_MS + 3 * BEAT, OTHERS)
-    assert len(cell.said) == 2 and not cell.state.alarm and not cell.state.troubled
+    assert len(cell.said) == 2 and not cell.state.alarm and not cell.state.is_suspected
 
 
 def test_one_liar_raises_nothing() -> None:
     cell = Watched()
     for _ in range(100):
         cell.live(BEAT, OTHERS)
-        cell.hear(OTHERS[:1], [], told=False)
+        cell.hear(OTHERS[:1], [], is_forwarded=False)
         cell.review()
     assert cell.said == [] and cell.state.differing == 1
 
@@ -131,27 +131,27 @@ def test_few_deaths_or_deaths_far_apart_are_no_split() -> None:
 def test_who_stood_still_has_lost_nobody_and_hearsay_that_runs_out_is_no_loss() -> None:
     cell = Watched()
     cell.live(60_000, OTHERS)
-    cell.state.lose(OTHERS, cell.now_ms, ours=True)
+    cell.state.lose(OTHERS, cell.now_ms, was_suspended=True)
     cell.review()
-    assert cell.said == [] and not cell.state.voices and cell.state.digest == membership_digest([ME])
-    cell.hear(THERE, THERE, told=True)
+    assert cell.said == [] and not cell.state.last_gossip_ms and cell.state.digest == membership_digest([ME])
+    cell.hear(THERE, THERE, is_forwarded=True)
     cell.state.lose(THERE, cell.now_ms)
     cell.review()
     assert cell.said == [] and not cell.state.missing
-    assert set(cell.state.opinions) == set(THERE), "they differ, and may well live"
+    assert set(cell.state.reports) == set(THERE), "they differ, and may well live"
 
 
 def test_a_digest_over_another_cell_is_a_voice_and_no_opinion() -> None:
     cell = Watched()
     for node in OTHERS:
         cell.state.hear(node, None, 0)
-    assert set(cell.state.voices) == set(OTHERS) and not cell.state.opinions
+    assert set(cell.state.last_gossip_ms) == set(OTHERS) and not cell.state.reports
 
 
 def test_everything_that_is_remembered_is_bounded() -> None:
     full = Split(ME, voices={NodeId(number.to_bytes(32, "big")): 0 for number in range(PEERS_KNOWN_MAX)})
     full.hear(OTHERS[0], b"", 0)
-    assert len(full.voices) == PEERS_KNOWN_MAX and not full.opinions
+    assert len(full.last_gossip_ms) == PEERS_KNOWN_MAX and not full.reports
     state = Split(ME)
     for number in range(SPLIT_VIEWS_MAX + 10):
         state.hear(NodeId(number.to_bytes(32, "big")), b"", number)

@@ -50,7 +50,7 @@ async def friends(*machines, limits=MemberLimits(), stake=NodeSettings().stake):
             peer = world.new_peer(f"home{number}", machine)
             rpc, ledger = LimitedFaucet(world.cluster, quota, peer.name), world.ledger(peer.key)
             await top_up(rpc, ledger, peer.node_id)
-            peer.dress = lambda ports, rpc=rpc: replace(ports, faucet=faucet_of(rpc, ports.ledger))
+            peer.wrap_ports = lambda ports, rpc=rpc: replace(ports, faucet=faucet_of(rpc, ports.ledger))
             if machine is not None:
                 peer.settings = replace(peer.settings, stake=stake, stake_grows=True)
                 world.peers.append(peer)
