@@ -1,1 +1,4 @@
-"""What a node does in the market. Start at `node.py` (sells and verifies compute) or `requester.py` (buys it)."""
+"""The market logic of a node.
+
+Start at `node.py`, which sells and verifies compute, or `buyer/service.py`, which buys it.
+"""

@@ -1,4 +1,4 @@
-"""A node on the network: a worker and a juror under one key."""
+"""Assembles a provider node, which acts as both worker and juror under one key."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class Duties:
-    """What a node would break off by stopping now: its own open contracts, and verifications for others."""
+    """The work that a shutdown would interrupt: the node's open contracts and its verifications for other workers."""
 
     claims: int = 0
     juries: int = 0
@@ -63,7 +63,7 @@ class Duties:
 
 
 class Node:
-    """The services of one key that sells, works and judges. `conversations` is there where models are served."""
+    """The bidding, working and verification services of one key. `conversations` is None unless it serves models."""
 
     def __init__(
         self,
@@ -84,20 +84,29 @@ class Node:
         self.settings = settings
         self.conversations = conversations
         self.juror = Juror(chain, records, compute, settings.rate_micro_per_s)
-        keeper = StakeKeeper(party.ledger, settings.stake_grows and faucet is not None, faucet)
+        stake_keeper = StakeKeeper(party.ledger, settings.stake_grows and faucet is not None, faucet)
         self.registrar = JurorRegistrar(chain, compute, data.store, settings.judges_least)
         self.offers = OfferSource(settings, data, serves_models=conversations is not None)
-        pace = Throughput(party.journal, party.wire.clock, settings.mflop_per_s, main_slot(compute.slots).kind)
+        throughput = Throughput(party.journal, party.wire.clock, settings.mflop_per_s, main_slot(compute.slots).kind)
         self.bidder = self.offers.bidder = Bidder(
-            party, compute, self.offers.offer, pace, settings.judges_least, chain.config, self._is_live, keeper.free
+            party,
+            compute,
+            self.offers.offer,
+            throughput,
+            settings.judges_least,
+            chain.config,
+            self._is_live,
+            stake_keeper.free,
         )
-        self.worker = Worker(chain, records, compute, self.bidder.leave, self.bidder.leases, self._is_live, keeper.free)
+        self.worker = Worker(
+            chain, records, compute, self.bidder.leave, self.bidder.leases, self._is_live, stake_keeper.free
+        )
         self.bidder.starts_small = self.worker.starts_small = settings.stake_grows
-        self.awards = AwardHandler(self.bidder, MarketTopics(party), data, self._engage)
-        kept = KnownPeers(party.journal, party.wire.clock, party.wire.genesis)
-        roll = partial(registered_nodes, party.ledger)
+        self.awards = AwardHandler(self.bidder, MarketTopics(party), data, self._run_contract)
+        known_peers = KnownPeers(party.journal, party.wire.clock, party.wire.genesis)
+        read_registry = partial(registered_nodes, party.ledger)
         self.presence = PresenceService(
-            party.wire, party.randomness, settings.bootstrap, self.offers.capability, roll, kept
+            party.wire, party.randomness, settings.bootstrap, self.offers.capability, read_registry, known_peers
         )
         self.presence.activity = self.offers.activity
         self._selling = dict[bytes, trio.CancelScope]()
@@ -105,56 +114,65 @@ class Node:
             service.start()
 
     def attend(self) -> None:
-        """Sell and judge in the pools that our slots and models belong to now: models come and go, and a slot joins
-        the large pools once it is measured."""
+        """Join the pools that this node's slots and models currently qualify for, and leave all others.
+
+        The set changes when models are added or removed, and when a slot's measured throughput qualifies it for the
+        large pools.
+        """
         pools = self.bidder.pools
-        for gone in self._selling.keys() - {*pools}:
-            self._selling.pop(gone).cancel()
+        for old_pool in self._selling.keys() - {*pools}:
+            self._selling.pop(old_pool).cancel()
         for pool in pools:
             if pool not in self._selling and self.settings.provider:
                 self._selling[pool] = trio.CancelScope()
                 self.party.nursery.start_soon(self._sell, pool, self._selling[pool])
-        skipped = {model_pool(one.model) for one in self.compute.offers() if not one.judged}
-        self.registrar.want([pool for pool in pools if pool not in skipped])
+        unverified_pools = {model_pool(offer.model) for offer in self.compute.offers() if not offer.judged}
+        self.registrar.want([pool for pool in pools if pool not in unverified_pools])
 
     async def _sell(self, pool: bytes, scope: trio.CancelScope) -> None:
         with scope:
             await self.awards.run(pool)
 
     def _is_live(self, node: NodeId, disk_mb: int) -> bool:
-        """In a large network we hear only our own gossip shard; the others count for as long as they are registered."""
+        """Return whether a node is presumed online with at least `disk_mb` of free disk.
+
+        Heartbeats arrive only from our own gossip shard, so registered nodes of other shards are assumed to be online.
+        """
         if (capability := self.presence.alive().get(node)) is not None:
             return capability.disk_mb >= disk_mb
         return not self.presence.in_sight(node, self.compute.pools[0])
 
-    async def _engage(self, contract: Contract, order: Order, session: HeldSession) -> None:
-        """Do what we have bound ourselves to."""
+    async def _run_contract(self, contract: Contract, order: Order, session: HeldSession) -> None:
+        """Carry out a contract that this node has started on the chain."""
         self.party.counts["jobs_started"] += 1
         decoded = decode_order(order.encoded)
-        ignored = self.bidder.ignored["converse"]
+        ignore_list = self.bidder.ignored["converse"]
         began_ms = self.bidder.now_ms()
         if not isinstance(decoded, ConversationOrder):
             return await self.worker.fulfil(contract, order, session)
         assert self.conversations is not None, "a conversation was sold without models"
         if await self.conversations.serve(contract, decoded, self.bidder):
-            return ignored.went_well(contract.requester)
-        ignored.came_to_nothing(contract.requester, self.bidder.now_ms(), began_ms)
+            return ignore_list.went_well(contract.requester)
+        ignore_list.came_to_nothing(contract.requester, self.bidder.now_ms(), began_ms)
 
     async def resume_contracts(self) -> None:
-        """Continue what our key is bound to on the chain, whenever no other process is at work under it."""
+        """Resume this key's open contracts whenever no other process is running with the key."""
         while True:
             await self.presence.life.alone.wait()
             served = dict.fromkeys(stored_conversations(self.party.journal))
-            # A live view: by the time that a slow endpoint answers, we may be starting a contract that it lists.
+            # Pass a live view: before a slow endpoint responds, we may start a new contract that its response lists.
             await self.worker.resume(but=ChainMap[JobId, Any](self.bidder.holders, served))
             await self.presence.life.disturbed.wait()
 
     # pausing and leaving --------------------------------------------------------------------------------------------
 
-    async def rest(self, why: str) -> None:
-        """Take no more work as long as `offers.away` says why, and hand running jobs over: seconds, as a rule."""
-        self.offers.away = why
-        self.worker.hand_over(why)
+    async def rest(self, reason: str) -> None:
+        """Stop accepting work until `offers.away` is cleared, and hand over running jobs.
+
+        This usually takes seconds.
+        """
+        self.offers.away = reason
+        self.worker.hand_over(reason)
         async with plain_nursery() as nursery:
             if self.conversations is not None:
                 nursery.start_soon(self.conversations.leave)
@@ -162,9 +180,13 @@ class Node:
                 await self.worker.wait_until_idle()
 
     def pause(self, paused: Mapping[str, str], hand_over: Collection[str]) -> None:
-        """Take no work on the slots in `paused`, which says why. The jobs on those in `hand_over` are claimed as far
-        as they are; when these are all slots, the node leaves the juries that can do without it. Never waits."""
-        self.offers.paused, slots = paused, self.compute.slots
+        """Stop accepting work on some slots, without blocking.
+
+        `paused` maps each slot's name to the reason. Jobs on the slots in `hand_over` claim their finished work and
+        end. If that covers all slots, the node also leaves the juror pools that do not depend on it.
+        """
+        self.offers.paused = paused
+        slots = self.compute.slots
         self.awards.abandon_trials(paused)
         self.worker.hand_over("the worker's owner paused it", hand_over)
         if self.conversations is not None and main_slot(slots).name in paused:
@@ -172,13 +194,16 @@ class Node:
         self.registrar.rest(bool(hand_over) and all(slot.failure or slot.name in hand_over for slot in slots))
 
     async def leave(self, *, drain: bool = False) -> None:
-        """Prepare to stop. A node that can stay online for `wait_for_duties` drains: it hands its jobs over. Otherwise
-        they stay open and continue after a restart, so stopping never costs more than a power cut."""
-        why = self.offers.away = "this node is shutting down"
+        """Prepare for shutdown.
+
+        With `drain`, running jobs are handed over, and the caller should stay online for `wait_for_duties`. Otherwise
+        they stay open and resume after a restart, so a shutdown never costs more than a power cut.
+        """
+        reason = self.offers.away = "this node is shutting down"
         async with plain_nursery() as nursery:
             nursery.start_soon(self.registrar.retire)
             if drain:
-                return await self.rest(why)
+                return await self.rest(reason)
             nursery.start_soon(self.worker.suspend)
             if self.conversations is not None:
                 nursery.start_soon(self.conversations.leave)
@@ -187,25 +212,30 @@ class Node:
         return Duties(len(self.worker.runs), len(self.juror.verifications))
 
     async def wait_for_duties(self, report: Callable[[Duties], None]) -> None:
-        """Return once nothing is open. `report` hears of each change."""
+        """Wait until no contract or verification is open, and call `report` whenever their counts change."""
         reported = Duties()
         while duties := self.duties():
             if duties != reported:
-                report(reported := duties)
+                reported = duties
+                report(duties)
             await trio.sleep(DUTIES_POLL_S)
 
-    async def tell_of_changes(self) -> None:
-        """Gossip our record at once when we can be dialled elsewhere, offer other models or prices, or begin or end
-        long work: nobody must wait for CAPABILITY_INTERVAL_MS to reach a node whose relay has just given it a place,
-        nor ask for what is gone."""
-        told = None
+    async def publish_changes(self) -> None:
+        """Publish our capability record whenever our addresses, models, prices, pools or availability change.
+
+        Otherwise peers would wait up to CAPABILITY_INTERVAL_MS for a new relay address, or order a model that was
+        removed.
+        """
+        snapshot = None
         while True:
             addresses = self.party.wire.transport.addresses()
-            pace = self.bidder.pace
-            speeds = [(f"{pace.current(precision):.1e}", pace.is_measured(precision)) for precision in PRECISIONS]
-            before = told
-            told = (addresses, self.compute.offers(), speeds, self.bidder.free_at_ms, self.bidder.pools)
-            if before not in (None, told):
+            throughput = self.bidder.pace
+            speeds = [
+                (f"{throughput.current(precision):.1e}", throughput.is_measured(precision)) for precision in PRECISIONS
+            ]
+            previous = snapshot
+            snapshot = (addresses, self.compute.offers(), speeds, self.bidder.free_at_ms, self.bidder.pools)
+            if previous not in (None, snapshot):
                 self.attend()
                 await self.presence.announce_capability()
                 self.presence.connections.hurry.set()
@@ -220,8 +250,11 @@ async def open_node(
     models: Models | None = None,
     is_audit: Callable[[bytes], bool] = lambda order: False,
 ) -> AsyncIterator[Node]:
-    """Run a node while the context is open; entered once it hears of jobs. With `models` it has conversations.
-    `is_audit` is the Worker's."""
+    """Run a node while the context is open.
+
+    The context is entered once the node is listening for jobs. With `models`, the node also serves conversations.
+    `is_audit` is passed to the Worker.
+    """
     await fill_purse(ports.ledger, "stake", "the stake is short by", stake=settings.stake, faucet=ports.faucet)
     async with plain_nursery() as nursery:
         records = await ports.open_contracts(nursery)
@@ -232,7 +265,7 @@ async def open_node(
         await nursery.start(node.presence.run)
         nursery.start_soon(node.resume_contracts)
         nursery.start_soon(supervised, NO_JOB, Bookkeeper(ports.ledger, ports.journal, ports.clock).run)
-        nursery.start_soon(node.tell_of_changes)
+        nursery.start_soon(node.publish_changes)
         if ports.faucet is not None:
             nursery.start_soon(keep_sol, ports.faucet)
         me = base58(node.party.me)
@@ -244,7 +277,7 @@ async def open_node(
 
 @asynccontextmanager
 async def open_presence(wire: Wire, randomness: Randomness, peers: tuple[str, ...]) -> AsyncIterator[PresenceService]:
-    """Join the network as one that neither sells nor buys: a bootstrap node, an observer."""
+    """Join the network without selling or buying, as a bootstrap node or an observer does."""
     presence = PresenceService(wire, randomness, peers, None)
     async with plain_nursery() as nursery:
         await nursery.start(presence.run)

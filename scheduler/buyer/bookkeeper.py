@@ -1,7 +1,7 @@
-"""Keeps the accounts of a buyer's jobs equal to the chain, ends abandoned contracts, and takes rents back.
+"""Keeps a buyer's job costs in sync with the chain, closes abandoned contracts, and reclaims their rent.
 
-It needs a ledger and a journal but no network, so every command of the wallet can run it. Several processes may do so
-at once: a record is read again after every request to the chain, and an ending that is known is never overwritten.
+It needs only a ledger and a journal, so any command can run it without joining the network. Several processes may run
+it concurrently: records are reread after each chain request, and a known outcome is never overwritten.
 """
 
 from __future__ import annotations
@@ -36,10 +36,12 @@ UNDECIDED = ("offered", "open")
 
 
 def abandoned_from(contract: Contract, waits: Waits) -> int:
-    """The slot from which the chain alone shows that a contract's worker is gone. A worker of a job has a day more than
-    a buyer that follows it would allow, since its machine may be off for the night."""
-    late = _last_change(contract) + LATE_TIMES * instalment_slots(contract.terms) + waits.notice
-    return late + (limits.ABANDONED_TIMES * waits.judging if contract.terms.instalment else 0)
+    """Return the slot from which a contract counts as abandoned, judging by the chain alone.
+
+    A job's worker gets a day longer than an attached buyer would allow, since its machine may be off overnight.
+    """
+    late_slot = _last_change(contract) + LATE_TIMES * instalment_slots(contract.terms) + waits.notice
+    return late_slot + (limits.ABANDONED_TIMES * waits.judging if contract.terms.instalment else 0)
 
 
 def _last_change(contract: Contract) -> int:
@@ -48,96 +50,115 @@ def _last_change(contract: Contract) -> int:
 
 @dataclass(slots=True)
 class Bookkeeper:
-    """For the key that signs on `ledger`. Its coroutines raise what the ledger raises, except `run`."""
+    """Maintains the cost records of the ledger's signing key. All coroutines except `run` propagate ledger errors."""
 
     ledger: Ledger
     journal: Journal
     clock: Clock
-    looked: trio.Event = field(default_factory=trio.Event)  # `run` has read the chain once
-    _reading: WeakValueDictionary[int, trio.Lock] = field(default_factory=WeakValueDictionary)  # by job number
-    _changed: dict[int, float] = field(default_factory=dict)  # when `run` is to read a job, by its number
+    looked: trio.Event = field(default_factory=trio.Event)  # Set after the first pass of `run`.
+    _job_locks: WeakValueDictionary[int, trio.Lock] = field(default_factory=WeakValueDictionary)  # by job number
+    _scheduled_reads: dict[int, float] = field(default_factory=dict)  # When to read each job next, by job number.
     _wake: trio.Event = field(default_factory=trio.Event)
 
-    # what the buyer does ----------------------------------------------------------------------------------------------
+    # the buyer's actions ----------------------------------------------------------------------------------------------
 
     def offered(self, job: JobId, announce: Announce) -> None:
-        """Call before the announce: from then on a worker may start the contract, whatever becomes of this process."""
+        """Record a contract before it is announced, since a worker may then start it even if this process dies."""
         record = ContractRecord(
-            job=job, status="offered", number=announce.number, price=announce.price_limit, stays=True,
-            offered_ms=self.clock.unix_ms(), conversation=announce.kind == "converse", requester=self.ledger.signer,
-        )  # fmt: skip
+            job=job,
+            status="offered",
+            number=announce.number,
+            price=announce.price_limit,
+            stays=True,
+            offered_ms=self.clock.unix_ms(),
+            conversation=announce.kind == "converse",
+            requester=self.ledger.signer,
+        )
         if number := number_of(self.journal, job):
             write_contract(self.journal, number, record)
 
     def unsold(self, job: JobId) -> None:
-        """Every award is void, and nobody has started."""
+        """Record that a contract was never started and all its awards are void."""
         if (record := self._record(job)) is not None and record.status == "offered":
-            self._change(job, status="unsold")
+            self._update_record(job, status="unsold")
 
     def see(self, contract: Contract) -> None:
-        """How a contract stands on the chain."""
+        """Record a contract's state on the chain, unless a later state is already stored."""
         record = self._record(contract.job)
         terms = contract.terms
-        known = record.contract if record is not None else None
-        if known is None or contract.closed or contract.paid_units >= known.paid_units:
-            self._change(
-                contract.job, status="ended" if contract.closed else "open", contract=contract, number=terms.number,
-                requester=contract.requester, price=terms.work_price, fee=terms.fee, gone_ms=0,
+        previous = record.contract if record is not None else None
+        if previous is None or contract.closed or contract.paid_units >= previous.paid_units:
+            self._update_record(
+                contract.job,
+                status="ended" if contract.closed else "open",
+                contract=contract,
+                number=terms.number,
+                requester=contract.requester,
+                price=terms.work_price,
+                fee=terms.fee,
+                gone_ms=0,
                 settlement=settlement(contract) if contract.closed else None,
-            )  # fmt: skip
+            )
 
     def closed(self, job: JobId, signed_units: int) -> None:
-        """A conversation is over, and its worker is about to take its pay."""
-        self._change(job, signed_units=signed_units)
+        """Record a finished conversation's signed total, and schedule a read for when its worker has collected it."""
+        self._update_record(job, signed_units=signed_units)
         self._read_soon(number_of(self.journal, job), limits.PAY_TAKEN_S)
 
     def sent(self, number: int, signature: str) -> None:
-        """The buyer has paid for a transaction of job `number`."""
+        """Record a transaction whose fee the buyer paid for job `number`."""
         write_fee(self.journal, number, signature, None)
-        self._read_soon(number)  # only this process knows the fee without the history
+        self._read_soon(number)  # Other processes would need the chain's history to learn the fee.
 
-    def hear(self, job: JobId, news: JobEvent | Progress) -> None:
-        """Told of all that happens to any contract of the buyer."""
-        if isinstance(news, Sent) and (number := number_of(self.journal, job)):
-            self.sent(number, news.signature)
-        if isinstance(news, Sent) and news.name == "cancelawards":  # it uses the number up, and starts nothing
+    def hear(self, job: JobId, event: JobEvent | Progress) -> None:
+        """Update the cost records for an event of any of the buyer's contracts."""
+        if isinstance(event, Sent) and (number := number_of(self.journal, job)):
+            self.sent(number, event.signature)
+        if isinstance(event, Sent) and event.name == "cancelawards":  # it uses the number up, and starts nothing
             self.unsold(job)
-        if isinstance(news, Paid) or getattr(news, "stage", "") == "carried":
+        if isinstance(event, Paid) or getattr(event, "stage", "") == "carried":
             self._read_soon(number_of(self.journal, job))
 
-    async def release(self, closed: Contract) -> None:
-        """Take the rent of a closed contract back, once its result is safe. Its account is gone afterwards."""
-        self.see(closed)
-        is_converted = not closed.started_slot
-        number = number_of(self.journal, closed.job)
-        if await self._send(Release(closed.job)) and is_converted and number:  # the fee comes back with the rent
-            write_fee(self.journal, number, f"prepaid/{base58(closed.job)}", -limits.RELEASE_LAMPORTS)
+    async def release(self, contract: Contract) -> None:
+        """Delete a closed contract's account to reclaim its rent. Call this only once the result is saved."""
+        self.see(contract)
+        is_converted = not contract.started_slot
+        number = number_of(self.journal, contract.job)
+        if await self._send(Release(contract.job)) and is_converted and number:  # the fee comes back with the rent
+            write_fee(self.journal, number, f"prepaid/{base58(contract.job)}", -limits.RELEASE_LAMPORTS)
 
     def closed_contract(self, job: JobId) -> Contract | None:
-        """As its account stood at the end, if this home has seen that. It outlasts the release."""
-        contract = record.contract if (record := self._record(job)) is not None else None
+        """Return a closed contract's final state from the journal, if stored.
+
+        It remains available after the release.
+        """
+        record = self._record(job)
+        contract = record.contract if record is not None else None
         return contract if contract is not None and contract.closed else None
 
-    # what the chain says ----------------------------------------------------------------------------------------------
+    # reading the chain ------------------------------------------------------------------------------------------------
 
     async def update(self, number: int) -> None:
         """Read all contracts of a job that are not known to have ended."""
-        async with self._reading.setdefault(number, trio.Lock()):
-            if (told := read_job_log(self.journal, number)) is None:
+        async with self._job_locks.setdefault(number, trio.Lock()):
+            if (job_log := read_job_log(self.journal, number)) is None:
                 return set_pending(self.journal, number, pending=False)
             network = (await self.ledger.config()).genesis, self.ledger.program
-            here = {named.job for named in told.jobs if (named.genesis, named.program) == network}
-            for record in told.account.contracts:
-                if record.status not in ("ended", "unsold") and record.job in here:
+            jobs_on_this_chain = {event.job for event in job_log.jobs if (event.genesis, event.program) == network}
+            for record in job_log.account.contracts:
+                if record.status not in ("ended", "unsold") and record.job in jobs_on_this_chain:
                     await self._read(record)
-            told.read_costs()
-            for signature, lamports in told.costs.fees.items():
-                if lamports is None and (lamports := await self.ledger.fee(signature)) is not None:
-                    write_fee(self.journal, number, signature, lamports)
-            self._review(told)
+            job_log.read_costs()
+            for signature, lamports in job_log.costs.fees.items():
+                if lamports is not None:
+                    continue
+                fee = await self.ledger.fee(signature)
+                if fee is not None:
+                    write_fee(self.journal, number, signature, fee)
+            self._clear_pending_if_final(job_log)
 
     async def try_update(self, number: int) -> None:
-        """The same for whoever would rather show what was last read than wait or fail."""
+        """Call `update` with a timeout and log any error, for callers that prefer stale figures to a failure."""
         with trio.move_on_after(limits.ACCOUNTED_WITHIN_S):
             try:
                 await self.update(number)
@@ -145,84 +166,94 @@ class Bookkeeper:
                 log.warning("could not update a job's costs", number=number, cause=str(error))
 
     async def settle_abandoned(self) -> list[Contract]:
-        """Give notice to workers that are gone, close what may be closed, and release the closed contracts whose
-        results are no longer needed. Returns the buyer's contracts that stay open."""
+        """Wind up abandoned contracts, and return the buyer's contracts that remain open.
+
+        This gives notice to absent workers, closes contracts whose notice has expired, and releases closed contracts
+        whose results are no longer needed.
+        """
         purse = await self.ledger.purse(self.ledger.signer)
         waits = (await self.ledger.config()).waits
-        if purse is None or not purse.newest_number:  # it has never bought anything
+        if purse is None or not purse.newest_number:  # This key has never bought anything.
             return []
         slot = await self.ledger.slot()
         still_open = []
-        for listed in [one for one in await self.ledger.contracts(purse.owner) if one.requester == purse.owner]:
-            contract = listed
-            closable = closable_from(listed, waits)
-            is_due = not contract.closed and slot >= (closable or abandoned_from(contract, waits))
-            if is_due and await self._send(Close(contract.job) if closable else Notice(contract.job)):
+        for listed_contract in [
+            candidate for candidate in await self.ledger.contracts(purse.owner) if candidate.requester == purse.owner
+        ]:
+            contract = listed_contract
+            closable_slot = closable_from(listed_contract, waits)
+            is_due = not contract.closed and slot >= (closable_slot or abandoned_from(contract, waits))
+            if is_due and await self._send(Close(contract.job) if closable_slot else Notice(contract.job)):
                 contract = await self.ledger.contract(contract.job) or contract
             self.see(contract)
             if not contract.closed:
                 still_open.append(contract)
-            elif self._is_needless(contract, slot):
+            elif self._can_release(contract, slot):
                 await self.release(contract)
         return still_open
 
-    def _is_needless(self, closed: Contract, slot: int) -> bool:
-        """Nodes serve a result only while the account shows that it is paid, so it stays for as long as they keep one
-        that its job has yet to fetch. Another home with the same key may know a job that this one does not."""
-        told = read_job_log(self.journal, number_of(self.journal, closed.job))
-        if told is not None and (closed.result == NO_DIGEST or told.ended or told.job != closed.job):
+    def _can_release(self, contract: Contract, slot: int) -> bool:
+        """Return whether a closed contract's account can be released.
+
+        Nodes serve a result only while the account shows it as paid, so the account of an unfetched result stays for as
+        long as nodes keep it. The same applies to an unknown job, which may belong to another home with the same key.
+        """
+        job_log = read_job_log(self.journal, number_of(self.journal, contract.job))
+        if job_log is not None and (contract.result == NO_DIGEST or job_log.ended or job_log.job != contract.job):
             return True
-        return (slot - _last_change(closed)) * self.ledger.slot_ms > 1_000 * RESULTS_KEPT_S
+        return (slot - _last_change(contract)) * self.ledger.slot_ms > 1_000 * RESULTS_KEPT_S
 
     async def _send(self, instruction: Notice | Close | Release) -> bool:
         job = instruction.job
         name = type(instruction).__name__.lower()
         try:
             signature = await self.ledger.submit(instruction)
-        except ChainRejected as error:  # another program of the wallet was quicker, or the worker has just claimed
+        except ChainRejected as error:  # Another process with this key was faster, or the worker has just claimed.
             log.info("could not settle a contract", job=base58(job), instruction=name, cause=str(error))
             return False
         self.hear(job, Sent(name, signature))
         return True
 
     def pending(self) -> list[JobLog]:
-        """The jobs about which the chain has more to say."""
-        found = (read_job_log(self.journal, number) for number in pending_numbers(self.journal))
-        return [told for told in found if told is not None]
+        """Return the logs of the jobs whose costs are not final yet."""
+        job_logs = (read_job_log(self.journal, number) for number in pending_numbers(self.journal))
+        return [job_log for job_log in job_logs if job_log is not None]
 
     async def update_pending(self) -> None:
         for number in pending_numbers(self.journal):
             await self.update(number)
 
     async def run(self) -> None:
-        """Until cancelled."""
-        look_at = trio.current_time()
+        """Settle abandoned contracts and update pending costs periodically, until cancelled."""
+        next_poll_at = trio.current_time()
         while True:
             try:
-                if trio.current_time() >= look_at:
+                if trio.current_time() >= next_poll_at:
                     still_open = await self.settle_abandoned()
                     await self.update_pending()
-                    look_at = trio.current_time() + await self._next_look_s(still_open)
-                for number in [number for number, at in self._changed.items() if at <= trio.current_time()]:
-                    del self._changed[number]
+                    next_poll_at = trio.current_time() + await self._next_poll_s(still_open)
+                for number in [
+                    number for number, due_at in self._scheduled_reads.items() if due_at <= trio.current_time()
+                ]:
+                    del self._scheduled_reads[number]
                     await self.update(number)
                     if number in pending_numbers(self.journal):
-                        look_at = min(look_at, trio.current_time() + limits.ACCOUNTS_AGAIN_S)
+                        next_poll_at = min(next_poll_at, trio.current_time() + limits.ACCOUNTS_AGAIN_S)
             except CyxError as error:
                 log.info("could not update job costs", cause=str(error))
-                look_at = trio.current_time() + limits.ACCOUNTS_AGAIN_S
-                self._changed.clear()  # they are pending, so that look reads them
+                next_poll_at = trio.current_time() + limits.ACCOUNTS_AGAIN_S
+                self._scheduled_reads.clear()  # These jobs are pending, so the next full pass reads them.
             self.looked.set()
             self._wake = trio.Event()
-            with trio.move_on_at(min([look_at, *self._changed.values()])):
+            with trio.move_on_at(min([next_poll_at, *self._scheduled_reads.values()])):
                 await self._wake.wait()
 
-    async def _next_look_s(self, still_open: list[Contract]) -> float:
+    async def _next_poll_s(self, still_open: list[Contract]) -> float:
         if not still_open:
             return limits.ACCOUNTS_LOOK_S
         waits = (await self.ledger.config()).waits
         slots = (
-            min(closable_from(one, waits) or abandoned_from(one, waits) for one in still_open)
+            min(closable_from(contract, waits) or abandoned_from(contract, waits) for contract in still_open)
             - await self.ledger.slot()
         )
         return min(limits.ACCOUNTS_LOOK_S, max(limits.ACCOUNTS_AGAIN_S, slots * self.ledger.slot_ms / 1_000 + 1))
@@ -230,14 +261,15 @@ class Bookkeeper:
     async def _read(self, record: ContractRecord) -> None:
         ledger = self.ledger
         job = JobId(record.job)
-        # The purse first: an endpoint that lags behind the start shows no contract either.
-        used = _is_used(await ledger.purse(NodeId(record.requester or ledger.signer)), record.number)
-        if used is False:
+        # Read the escrow account first, since a lagging endpoint would make a started contract look released.
+        is_used = _is_used(await ledger.purse(NodeId(record.requester or ledger.signer)), record.number)
+        if is_used is False:
             if self.clock.unix_ms() > record.offered_ms + 1_000 * limits.ORDER_KEPT_S:
                 self.unsold(job)
             return
         if (contract := await ledger.contract(job)) is not None:
-            if contract.closed and record.conversation:  # nobody else would take its rent back before this program ends
+            # Nothing else would reclaim its rent before this process exits.
+            if contract.closed and record.conversation:
                 return await self.release(contract)
             return self.see(contract)
         if await ledger.genesis() != (await ledger.config()).genesis:
@@ -246,26 +278,30 @@ class Bookkeeper:
             return self.see(contract)
         if record.status == "offered" and (record.stays or not record.number):
             return self.unsold(job)
-        self._change(job, status="unknown", gone_ms=record.gone_ms or self.clock.unix_ms())
+        self._update_record(job, status="unknown", gone_ms=record.gone_ms or self.clock.unix_ms())
 
-    def _review(self, told: JobLog) -> None:
-        """Stop asking about a job by ourselves once nothing is open. The history may lag, so it gets some time."""
-        told.read_costs()
-        account = told.account
-        number = told.number
-        if any(one.status in UNDECIDED for one in account.contracts):
+    def _clear_pending_if_final(self, job_log: JobLog) -> None:
+        """Stop polling a job once none of its contracts is open, allowing HISTORY_LAG_S for missing history."""
+        job_log.read_costs()
+        account = job_log.account
+        number = job_log.number
+        if any(record.status in UNDECIDED for record in account.contracts):
             return
-        last_ms = max([told.last_ms, *(one.gone_ms for one in account.contracts)])
-        complete = None not in account.fees and all(one.status != "unknown" for one in account.contracts)
+        last_ms = max([job_log.last_ms, *(record.gone_ms for record in account.contracts)])
+        complete = None not in account.fees and all(record.status != "unknown" for record in account.contracts)
         if complete or self.clock.unix_ms() > last_ms + 1_000 * limits.HISTORY_LAG_S:
             set_pending(self.journal, number, pending=False)
 
     def _record(self, job: JobId) -> ContractRecord | None:
-        told = read_job_log(self.journal, number_of(self.journal, job))
-        return next((one for one in told.account.contracts if one.job == job), None) if told is not None else None
+        job_log = read_job_log(self.journal, number_of(self.journal, job))
+        return (
+            next((record for record in job_log.account.contracts if record.job == job), None)
+            if job_log is not None
+            else None
+        )
 
-    def _change(self, job: JobId, **changes: Any) -> None:
-        """An ending that only the job's events tell lacks its parts, so the chain's replaces it."""
+    def _update_record(self, job: JobId, **changes: Any) -> None:
+        """Update a contract's record. A final outcome is replaced only if it lacks the chain's cost breakdown."""
         record = self._record(job)
         if record is None:
             return
@@ -275,12 +311,12 @@ class Bookkeeper:
 
     def _read_soon(self, number: int, after_s: float = 0.0) -> None:
         if number:
-            self._changed[number] = trio.current_time() + after_s
+            self._scheduled_reads[number] = trio.current_time() + after_s
             self._wake.set()
 
 
 def _is_used(purse: Purse | None, number: int) -> bool | None:
-    """Whether a contract of this number has ever started; None where the purse cannot tell."""
+    """Return whether a contract number has been used, or None if the escrow account cannot tell."""
     if not number:
         return None
     return purse.has_used(number) if purse is not None else False

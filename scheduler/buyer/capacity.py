@@ -1,4 +1,4 @@
-"""Compares a job with what live nodes offer: why none can hold it, and which precision suits them. Pure."""
+"""Pure functions that compare a job with the live nodes, to explain why none can run it and to choose a precision."""
 
 from __future__ import annotations
 
@@ -20,20 +20,20 @@ class NoNodeFits(LocalError):
     """A job is too large for all live nodes. The attributes let a caller check a smaller job against the same nodes."""
 
     nodes: tuple[Capability, ...] = ()
-    offered: int = 0  # the most of the scarce resource that a node has
+    offered: int = 0  # The largest amount of the scarce resource on any node.
     excess: float = 1.0  # how many times too large the job is
-    min_jury: int = 0  # which decides how much the worker uploads
+    min_jury: int = 0  # The job's minimum jury, which affects how much the worker uploads.
 
 
 @dataclass(frozen=True, slots=True)
 class Requirement:
-    """One resource that a training or predictions need. `message` has a `{}` for the most that is on offer."""
+    """One resource that a training or prediction job needs. `message` has a `{}` for the largest offer."""
 
     field: str
     needed: int
     offered: Callable[[Capability], int]
     message: str
-    fix: Callable[[int], str]  # also gets the most that is on offer
+    fix: Callable[[int], str]  # Returns the advice, given the largest offer.
     excess: float = 0.0  # see `NoNodeFits`; 0 if it follows from what is needed and offered
 
     def is_met(self, node: Capability) -> bool:
@@ -55,9 +55,11 @@ def requirements(
     trained_mb: int = 0,
     asked_mb: int = 0,
 ) -> Iterator[Requirement]:
-    """What a node must announce, so that it would bid.
+    """Yield the requirements that a node's capability must meet for it to bid.
 
-    The last three sizes choose the advice: the memory of frozen and of trained weights, and the user's own minimum."""
+    The last three sizes only select the advice. They are the memory of the frozen and of the trained weights, and the
+    minimum that the user requested.
+    """
 
     def throughput(node: Capability) -> int:
         return node.throughput(pool.precision)
@@ -83,53 +85,65 @@ def requirements(
         message = f"no live node supports {pool.precision}"
         yield Requirement("precision", 1, throughput, message, lambda _: 'use precision="float32"')
     yield Requirement(
-        "memory_mb", memory_mb, lambda node: node.memory_mb,
+        "memory_mb",
+        memory_mb,
+        lambda node: node.memory_mb,
         f"the job needs {memory_mb:,} MB of memory, and the largest live node offers {{:,}} MB",
         memory_fix,
-    )  # fmt: skip
+    )
     if pool.large:
         yield Requirement(
-            "batch_size", LARGE_POOL_MIN_MFLOP_PER_S, throughput,
+            "batch_size",
+            LARGE_POOL_MIN_MFLOP_PER_S,
+            throughput,
             f"one step takes a CPU core about {work_mflop // (units * REFERENCE_MFLOP_PER_S):,} s, so the job needs "
             f"nodes of {LARGE_POOL_MIN_MFLOP_PER_S:,} MFLOP/s (GPUs), and the fastest live node has {{:,}} MFLOP/s",
             lambda _: "use smaller steps (batch_size, accumulation, sequence length), or wait for GPU nodes",
             excess=work_mflop / (units * LARGE_UNIT_MFLOP),
-        )  # fmt: skip
+        )
     disk_mb = footprint.disk_mb(kind, data_mb, state_mb, units, saved_mb)
     yield Requirement(
-        "data", disk_mb, lambda node: node.disk_mb,
+        "data",
+        disk_mb,
+        lambda node: node.disk_mb,
         f"the job needs {disk_mb:,} MB of disk for data and checkpoints, and the largest live node offers {{:,}} MB",
         disk_fix,
-    )  # fmt: skip
+    )
     upload_mb = footprint.upload_mb(kind, state_mb, saved_mb=saved_mb, judged=judged)
     receivers = "jurors and buyer" if judged else "the buyer"
     yield Requirement(
-        "model", upload_mb, lambda node: node.uplink_kb_per_s * 1_000 * UPLOAD_MAX_S // MICRO,
+        "model",
+        upload_mb,
+        lambda node: node.uplink_kb_per_s * 1_000 * UPLOAD_MAX_S // MICRO,
         f"the worker must upload {upload_mb:,} MB for {receivers} within {UPLOAD_MAX_S // 60} minutes, and the "
         "fastest uplink of a live node carries {:,} MB",
         lambda _: f"{smaller_result}; a node's operator states its uplink with `cyxnode run --uplink`",
-    )  # fmt: skip
+    )
 
 
 def shortfall(needs: Collection[Requirement], nodes: Collection[Capability]) -> NoNodeFits | None:
-    """The first requirement that none of the nodes meets which meet those before it. None when a node meets all, or
-    when there is no node to compare with."""
+    """Filter the nodes by each requirement in turn, and return an error for the first one that leaves none.
+
+    Returns None if some node meets all requirements, or if there are no nodes to compare with.
+    """
     remaining = nodes
-    for need in needs if nodes else ():
-        able = [node for node in remaining if need.is_met(node)]
-        if not able:
-            offered = max(map(need.offered, remaining))
-            refusal = NoNodeFits(need.message.format(offered), field=need.field, fix=need.fix(offered))
+    for requirement in needs if nodes else ():
+        matching = [node for node in remaining if requirement.is_met(node)]
+        if not matching:
+            offered = max(map(requirement.offered, remaining))
+            refusal = NoNodeFits(
+                requirement.message.format(offered), field=requirement.field, fix=requirement.fix(offered)
+            )
             refusal.nodes = tuple(nodes)
             refusal.offered = offered
-            refusal.excess = need.excess or need.needed / max(1, offered)
+            refusal.excess = requirement.excess or requirement.needed / max(1, offered)
             return refusal
-        remaining = able
+        remaining = matching
     return None
 
 
 def gpu_precision(nodes: Collection[Capability], min_jury: int) -> Precision:
-    """Return the default precision of a GPU-sized job: bf16, unless only float32 finds a worker or the least jury."""
+    """Return the default precision of a GPU-sized job: bf16, unless only float32 has a worker or enough jurors."""
 
     def support(precision: Precision) -> tuple[bool, bool, bool]:
         pool = ProgramPool(precision, large=True)

@@ -1,7 +1,7 @@
-"""The buyer's side of one conversation with one worker, paid answer by answer.
+"""The buyer's side of a conversation with one worker, in which each response is paid separately.
 
-It signs for what came and for nothing else. A worker that charges otherwise, or is gone, raises: whom to ask instead is
-the caller's business.
+The buyer signs only for what it received. If the worker overcharges or disappears, an error is raised, and the caller
+decides which worker to try next.
 """
 
 from __future__ import annotations
@@ -31,101 +31,113 @@ from ..contract.usage import Hear, MeteredResponse, UsageMeter, Weigh, overcharg
 from ..contract.watcher import ContractWatcher
 from ..wire.protocols import CONVERSATION
 
-GOODBYE_S = 2.0
+CLEANUP_TIMEOUT_S = 2.0
 log = structlog.get_logger()
 
 
 class ConversationEnded(TransientError):
-    """Another contract is needed. Before an answer has begun that is nobody's fault: the worker had others to serve."""
+    """The worker has ended the conversation, so a new contract is needed.
+
+    Before a response has begun this is not a fault, since the worker may have given its slot to another buyer.
+    """
 
 
 @dataclass(slots=True)
 class Conversation:
-    """One open contract. Prompts go one after another. Get one from `open_conversation`."""
+    """An open conversation contract, which handles one prompt at a time. Create it with `open_conversation`."""
 
     chain: ContractWatcher
     contract: Contract
     usage: UsageMeter
     unfinished: Prompt | None = None  # a prompt whose answer was not signed for when `ask` was cancelled
-    tokens: int = 0  # of the latest answer that have come; 0 from a model server that only tells text
+    tokens: int = 0  # Tokens received for the latest response, or 0 if the server returns only text.
     _stream: Stream | None = None
-    _turn: trio.Lock = field(default_factory=trio.Lock)
+    _lock: trio.Lock = field(default_factory=trio.Lock)
 
-    async def ask(self, task: InferTask, hear: Hear = lambda _: None, weigh: Weigh = lambda _: None) -> MeteredResponse:
-        """The answer to the one prompt of `task`, signed for. LocalError for a prompt that cannot be asked, or that the
-        contract does not cover; TransientError when the worker is gone, has ended the conversation, or failed;
-        RemoteError when it charges for what did not come."""
+    async def ask(
+        self, task: InferTask, on_text: Hear = lambda _: None, on_logprobs: Weigh = lambda _: None
+    ) -> MeteredResponse:
+        """Send the prompt of `task`, sign for the response, and return it.
 
-        def listen(text: str) -> None:
-            self.tokens = answer.count or 0
-            hear(text)
+        Raises LocalError if the prompt is refused or the contract does not cover it, TransientError if the worker is
+        gone, has failed or has ended the conversation, and RemoteError if it overcharges.
+        """
 
-        answer = MeteredResponse(task, listen, weigh)
-        said = await self._ask(task, b"", answer)
-        answer.end(said, self.usage.order.units_of(said.prompt_tokens, said.generated_tokens))
-        return answer
+        def count_tokens(text: str) -> None:
+            self.tokens = response.count or 0
+            on_text(text)
+
+        response = MeteredResponse(task, count_tokens, on_logprobs)
+        answered = await self._ask(task, b"", response)
+        response.end(answered, self.usage.order.units_of(answered.prompt_tokens, answered.generated_tokens))
+        return response
 
     async def judge(self, task: InferTask, reply: Reply) -> str:
-        """Have this worker judge what another one answered to the same task; why it is false, or ''."""
-        said = await self._ask(task, codec.encode(reply), MeteredResponse(task))
-        return (said.reason or "the response is invalid") if said.excess_ppm > MICRO else ""
+        """Have this worker verify another worker's reply to `task`. Return why it is invalid, or an empty string."""
+        answered = await self._ask(task, codec.encode(reply), MeteredResponse(task))
+        return (answered.reason or "the response is invalid") if answered.excess_ppm > MICRO else ""
 
     async def stop(self) -> None:
-        """End the answer that is coming: `ask` returns what came."""
+        """Stop the current response early. `ask` then returns the output so far."""
         if self._stream is not None and self.unfinished is not None:
             await self._send(self._stream, Stop(job=self.contract.job, number=self.unfinished.number))
 
     async def close(self) -> None:
-        """Say goodbye: the worker takes its pay at once. An answer that was cancelled is paid for as far as it came."""
-        with _a_moment():
+        """End the conversation, so that the worker collects its pay now.
+
+        A cancelled response is paid as far as it got.
+        """
+        with _cleanup_scope():
             try:
-                async with self._turn:
-                    await self._wind_up()
-                    await (await self._attached()).close()
+                async with self._lock:
+                    await self._finish_cancelled()
+                    await (await self._ensure_stream()).close()
             except (TransientError, RemoteError) as error:
                 log.info("no goodbye", job=base58(self.contract.job), cause=str(error))
 
-    async def _ask(self, task: InferTask, reply: bytes, heard: MeteredResponse) -> Answered:
-        async with self._turn:
-            await self._wind_up()
+    async def _ask(self, task: InferTask, reply: bytes, response: MeteredResponse) -> Answered:
+        async with self._lock:
+            await self._finish_cancelled()
             if not self.usage.covers(task, reply):
                 fix = "open another contract, or lower the output token limit"
                 raise LocalError("the contract has too few units left", field="task.num_predict", fix=fix)
             prompt = Prompt(job=self.contract.job, number=self.usage.number + 1, task=task, reply=reply)
             self.unfinished = prompt
-            return await self._answered(prompt, heard)
+            return await self._exchange(prompt, response)
 
-    async def _wind_up(self) -> None:
-        """Pay for an answer that nobody waits for any more."""
+    async def _finish_cancelled(self) -> None:
+        """Stop and pay for the response of a cancelled `ask`, if there is one."""
         if self.unfinished is not None:
             with suppress(LocalError):
-                await self._answered(self.unfinished, MeteredResponse(self.unfinished.task), stop=True)
+                await self._exchange(self.unfinished, MeteredResponse(self.unfinished.task), stop=True)
 
-    async def _answered(self, prompt: Prompt, heard: MeteredResponse, *, stop: bool = False) -> Answered:
+    async def _exchange(self, prompt: Prompt, response: MeteredResponse, *, stop: bool = False) -> Answered:
+        """Receive and pay for the response to a prompt, reconnecting if the stream fails."""
         cause = ""
         for delay_s in REJOIN_DELAYS_S:
             await trio.sleep(delay_s)
             try:
-                return await self._pay(prompt, heard, await self._listen(prompt, heard, stop=stop))
+                return await self._pay(prompt, response, await self._receive_response(prompt, response, stop=stop))
             except PeerUnreachable as error:
                 cause = str(error)
         raise TransientError(f"the connection to the worker was lost: {cause}")
 
-    async def _listen(self, prompt: Prompt, heard: MeteredResponse, *, stop: bool) -> Answered:
-        """From the prompt to the end of its answer, on one stream."""
-        stream = await self._attached()
-        heard.again()
+    async def _receive_response(self, prompt: Prompt, response: MeteredResponse, *, stop: bool) -> Answered:
+        """Send a prompt and receive its whole response on a single stream."""
+        stream = await self._ensure_stream()
+        response.again()
         try:
             await self._send(stream, prompt)
             if stop:
                 await self._send(stream, Stop(job=prompt.job, number=prompt.number))
             while True:
-                signed = await self._next(stream)
-                match message := signed.message:
+                signed = await self._next_message(stream)
+                message = signed.message
+                match message:
                     case Piece(number=prompt.number):
-                        heard.take(message)
+                        response.take(message)
                     case Answered(number=prompt.number):
-                        heard.signed = signed.raw
+                        response.signed = signed.raw
                         return message
                     case _:
                         raise RemoteError(
@@ -133,31 +145,31 @@ class Conversation:
                         )
         except BaseException as error:
             if isinstance(error, trio.Cancelled):
-                with _a_moment(), suppress(PeerUnreachable):
+                with _cleanup_scope(), suppress(PeerUnreachable):
                     await self.stop()
-            await self._drop()
+            await self._reset_stream()
             raise
 
-    async def _pay(self, prompt: Prompt, heard: MeteredResponse, said: Answered) -> Answered:
-        """Sign for what came, if it costs anything and is what is charged."""
-        if reason := overcharged(self.usage, prompt, heard, said):
-            await self._drop()
+    async def _pay(self, prompt: Prompt, response: MeteredResponse, answered: Answered) -> Answered:
+        """Check the worker's bill against the response, and sign the new total unless the response was free."""
+        if reason := overcharged(self.usage, prompt, response, answered):
+            await self._reset_stream()
             raise RemoteError(reason, peer=self.contract.worker)
         self.unfinished = None
-        if said.units != self.usage.units:
-            self.usage = self.usage.signed(said.units)
+        if answered.units != self.usage.units:
+            self.usage = self.usage.signed(answered.units)
             try:
-                await self._sign(await self._attached())
+                await self._sign(await self._ensure_stream())
             except PeerUnreachable:
-                await self._drop()  # each stream begins with the last signature
-        if said.outcome == "refused":
-            fix = "" if "(fix: " in said.reason else "change the prompt, or use another worker"
-            raise LocalError(said.reason, field="prompt", fix=fix)
-        if said.outcome == "failed":
-            raise TransientError(f"the worker has failed: {said.reason}")
-        return said
+                await self._reset_stream()  # each stream begins with the last signature
+        if answered.outcome == "refused":
+            fix = "" if "(fix: " in answered.reason else "change the prompt, or use another worker"
+            raise LocalError(answered.reason, field="prompt", fix=fix)
+        if answered.outcome == "failed":
+            raise TransientError(f"the worker has failed: {answered.reason}")
+        return answered
 
-    async def _attached(self) -> Stream:
+    async def _ensure_stream(self) -> Stream:
         if self._stream is None:
             stream = await self.chain.party.wire.transport.open_stream(self.contract.worker, CONVERSATION)
             await self._sign(stream)
@@ -173,7 +185,7 @@ class Conversation:
     async def _send(self, stream: Stream, message: msgspec.Struct) -> None:
         await stream.send(self.chain.party.wire.seal(message))
 
-    async def _next(self, stream: Stream) -> Signed[msgspec.Struct]:
+    async def _next_message(self, stream: Stream) -> Signed[msgspec.Struct]:
         with trio.move_on_after(ANSWER_SILENT_S):
             frame = await stream.receive()
             if frame is None:
@@ -184,7 +196,7 @@ class Conversation:
             return signed
         raise TransientError(f"the worker timed out: no data for {ANSWER_SILENT_S:.0f} s")
 
-    async def _drop(self) -> None:
+    async def _reset_stream(self) -> None:
         stream = self._stream
         self._stream = None
         if stream is not None:
@@ -192,11 +204,11 @@ class Conversation:
                 await stream.reset()
 
 
-def _a_moment() -> trio.CancelScope:
-    """For a last word, also when we are cancelled."""
-    return trio.CancelScope(shield=True, deadline=trio.current_time() + GOODBYE_S)
+def _cleanup_scope() -> trio.CancelScope:
+    """Return a shielded scope with a short deadline, for sending a final message even during cancellation."""
+    return trio.CancelScope(shield=True, deadline=trio.current_time() + CLEANUP_TIMEOUT_S)
 
 
 def open_conversation(chain: ContractWatcher, contract: Contract, order: ConversationOrder) -> Conversation:
-    """Begin to ask the worker of an open contract."""
+    """Return a Conversation for an open contract. It connects to the worker on first use."""
     return Conversation(chain, contract, UsageMeter(order, contract.terms.units))

@@ -1,7 +1,7 @@
-"""Keeps enough in a buyer's escrow account for its sales, and applies a job's limits to its next contract.
+"""Keeps a buyer's escrow account funded, and applies a job's spending limits to its next contract.
 
-Several orders of one buyer may be for sale at a time. Each takes its price and its contract's rent out of the purse
-when its worker starts, so what all of them will take has to be there.
+A buyer can run several auctions at once. Each contract takes its price and rent from the escrow account when it starts,
+so the account must cover all of them together.
 """
 
 from __future__ import annotations
@@ -26,17 +26,22 @@ from .spending import exhausted, likely_price
 
 @dataclass(slots=True)
 class Funds:
+    """Reserves and deposits the funds for a buyer's open auctions."""
+
     ledger: Ledger
     books: Bookkeeper
     programs: Programs = field(default_factory=SingleProgram)
     faucet: Faucet | None = None
-    _for_sale: dict[int, int] = field(default_factory=dict)  # what each order may cost, by its number
-    _filling: trio.Lock = field(default_factory=trio.Lock)
+    _for_sale: dict[int, int] = field(default_factory=dict)  # The reserved amount, by job number.
+    _deposit_lock: trio.Lock = field(default_factory=trio.Lock)
 
     async def cover(self, number: int, quote: Quote) -> str:
-        """Have enough in our purse for one more contract beside those that are for sale; returns the transaction, or
-        nothing if there was enough. LocalError when the wallet does not have it."""
-        async with self._filling:
+        """Reserve funds for one more auction, depositing from the wallet if necessary.
+
+        Returns the deposit's transaction, or an empty string if none was needed. Raises LocalError if the wallet has
+        too little.
+        """
+        async with self._deposit_lock:
             self._for_sale[number] = quote.cost_limit
             try:
                 total = self._reserve()
@@ -52,45 +57,47 @@ class Funds:
                 self.books.sent(number, transaction)
             return transaction
 
-    async def afford(self, record: JobRecorder, rest: Quote) -> Quote:
-        """`rest` with the highest price that the job's limits leave for its next contract. LocalError when nothing is
-        left."""
-        told = record.told
-        with suppress(TransientError):  # what is not known to have ended counts in full
-            await self.books.update(told.number)
-        told.read_costs()
-        account = told.account
-        limits = told.limits
-        allowance = account.allowance(limits, rest.fee)
-        likely = likely_price(rest, account)
-        if not allowance.price:
-            raise exhausted(account, limits, allowance, likely)
-        if allowance.price < likely:  # a cheap node may still take it
-            record.trouble(str(exhausted(account, limits, allowance, likely)))
-        highest = min(allowance.price, rest.price_limit) if rest.default_budget else allowance.price
-        return replace(rest, price_limit=MicroCyx(max(1, highest)), cost_left=allowance.cost)
+    async def afford(self, recorder: JobRecorder, rest: Quote) -> Quote:
+        """Return `rest` with the highest price that the job's limits still allow.
 
-    async def accounted(self, record: JobRecorder, result: JobResult) -> JobResult:
-        """`result` with the job's money as the chain has it now, once that is as final as the user asks."""
+        Raise LocalError if they allow none.
+        """
+        job_log = recorder.told
+        with suppress(TransientError):  # If the chain is unreachable, open contracts count at their full price.
+            await self.books.update(job_log.number)
+        job_log.read_costs()
+        account = job_log.account
+        limits = job_log.limits
+        allowance = account.allowance(limits, rest.fee)
+        expected_price = likely_price(rest, account)
+        if not allowance.price:
+            raise exhausted(account, limits, allowance, expected_price)
+        if allowance.price < expected_price:  # a cheap node may still take it
+            recorder.trouble(str(exhausted(account, limits, allowance, expected_price)))
+        price_limit = min(allowance.price, rest.price_limit) if rest.default_budget else allowance.price
+        return replace(rest, price_limit=MicroCyx(max(1, price_limit)), cost_left=allowance.cost)
+
+    async def accounted(self, recorder: JobRecorder, result: JobResult) -> JobResult:
+        """Return `result` with the job's current costs, after waiting for the finality that the user configured."""
         with trio.move_on_after(ACCOUNTED_WITHIN_S):
             try:
-                await self.books.update(record.told.number)
+                await self.books.update(recorder.told.number)
             except CyxError as error:
-                record.trouble(f"could not refresh the cost, so it is the last value read from the chain: {error}")
+                recorder.trouble(f"could not refresh the cost, so it is the last value read from the chain: {error}")
         try:
-            await self.ledger.finalized(lambda: record.stage("not final yet", "its transactions are confirmed"))
+            await self.ledger.finalized(lambda: recorder.stage("not final yet", "its transactions are confirmed"))
         except NotFinalYet as error:
-            record.trouble(str(error))
-        record.told.read_costs()
-        return replace(result, money=record.told.account.money)
+            recorder.trouble(str(error))
+        recorder.told.read_costs()
+        return replace(result, money=recorder.told.account.money)
 
     def release(self, number: int) -> None:
-        """The order is for sale no more: its contract has the money, or nobody wanted it."""
+        """Release a job's reservation, because its contract has started or its auction has failed."""
         if self._for_sale.pop(number, None) is not None:
-            with suppress(LocalError):  # other programs then deposit more than they need
+            with suppress(LocalError):  # At worst, other processes deposit more than they need.
                 self._reserve()
 
     def _reserve(self) -> FundsReservation:
-        """Tell the wallet's other programs what this one needs. Returns what all of them need."""
-        own = FundsReservation(sum(self._for_sale.values()), len(self._for_sale))
-        return self.programs.reserve(own)
+        """Publish this process's reservation, and return the total of all processes that share the wallet."""
+        reservation = FundsReservation(sum(self._for_sale.values()), len(self._for_sale))
+        return self.programs.reserve(reservation)

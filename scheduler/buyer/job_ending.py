@@ -30,46 +30,46 @@ from .request import JobResult
 
 @dataclass(frozen=True, slots=True)
 class JobEnding:
-    """`why_learnt` is empty unless early stopping has ended the job."""
+    """The final steps of one job. `early_stop_reason` returns an empty string unless early stopping ended the job."""
 
     purchases: Purchases
     funds: Funds
     record: JobRecorder
     save: Save
     is_cancelled: Callable[[], bool]
-    why_learnt: Callable[[], str]
+    early_stop_reason: Callable[[], str]
 
     @property
     def receipts(self) -> ReceiptLog:
         return ReceiptLog(self.record, self.purchases.chain, self.purchases.records.data.store)
 
-    async def release(self, closed: Contract) -> None:
-        """Any later command of the wallet does it if this fails."""
+    async def release(self, contract: Contract) -> None:
+        """Try to reclaim a closed contract's rent. If this fails, a later command with the same wallet does it."""
         with trio.move_on_after(ENDED_WITHIN_S), suppress(TransientError):
-            await self.funds.books.release(closed)
+            await self.funds.books.release(contract)
 
     async def conclude(self, purchase: Purchase, work: PaidWork) -> JobResult:
-        """With the result that was delivered."""
-        record = self.record
+        """Finish a job whose result was delivered, and return the result with its receipt and costs."""
+        recorder = self.record
         with trio.move_on_after(ENDED_WITHIN_S):
             await purchase.ended.wait()
         if not purchase.ended.is_set():
-            record.trouble("the result is saved and paid; the worker has not closed the contract yet")
+            recorder.trouble("the result is saved and paid; the worker has not closed the contract yet")
         self.fill_curve(work)
         saved = await self._gather_saved(decode_order(work.order), work.paid_claims)
-        shortcoming = self.why_learnt() or work.claim.ended
+        shortcoming = self.early_stop_reason() or work.claim.ended
         stage = "cancelled" if self.is_cancelled() else "completed"
-        record.tell(Reached(stage, clipped(shortcoming or "accepted and paid"), complete=not shortcoming))
-        ended = record.result()
-        end_plan(record.journal, record.told.number)
-        ended = _bringing(ended, work.result, self.receipts.receipt(work), saved)
-        self._keep_for_summary(work, ended.receipt)
+        recorder.tell(Reached(stage, clipped(shortcoming or "accepted and paid"), complete=not shortcoming))
+        job_result = recorder.result()
+        end_plan(recorder.journal, recorder.told.number)
+        job_result = _with_outputs(job_result, work.result, self.receipts.receipt(work), saved)
+        self._keep_for_summary(work, job_result.receipt)
         if purchase.contract.closed:
             await self.release(purchase.contract)
-        return await self.funds.accounted(record, ended)
+        return await self.funds.accounted(recorder, job_result)
 
     async def _gather_saved(self, order: AnyOrder, last: PaidClaims | None = None) -> SavedStates | None:
-        """Of the contracts before `order`, and of the `last` one, which had that order."""
+        """Collect the saved checkpoints of the contracts before `order`, and of the `last` contract, which ran it."""
         if not isinstance(order, TrainOrder) or not order.has_intervals:
             return None
         contracts = self.receipts.paid_before(order.before) + ([last] if last else [])
@@ -79,33 +79,40 @@ class JobEnding:
 
     def fill_curve(self, work: PaidWork) -> None:
         if isinstance(order := decode_order(work.order), TrainOrder):
-            self.record.fill_curve(order.before, (read_claim(one.file) for one in work.claims))
+            self.record.fill_curve(order.before, (read_claim(claim.file) for claim in work.claims))
 
     def _keep_for_summary(self, work: PaidWork, receipt: dict[str, Any] | None) -> None:
-        """The last claim, and who has approved any instalment. Their signatures are in the receipt."""
-        told = self.record.told
-        named = (receipt or {}).get("verified_by", ())
-        if "claim" not in told.evidence:
+        """Log the last claim and all approving jurors for the job summary. Their signatures are in the receipt."""
+        job_log = self.record.told
+        juror_ids = (receipt or {}).get("verified_by", ())
+        if "claim" not in job_log.evidence:
             self.record.tell(Kept("claim", work.claims[-1].file))
-        for juror in sorted({*work.contract.signers, *(parse_id(one, field="juror") for one in named)}):
-            if juror not in told.opinions:
+        for juror in sorted({*work.contract.signers, *(parse_id(juror_id, field="juror") for juror_id in juror_ids)}):
+            if juror not in job_log.opinions:
                 self.record.tell(Kept("opinion", b"", by=juror))
 
-    async def end_early(self, plan: JobPlan | None, stage: str, why: str) -> JobResult:
-        """With the result of the last instalment that was paid, if there is one."""
-        record = self.record
-        done = await self.receipts.last_result(plan.request.order.before) if plan is not None else None
+    async def end_early(self, plan: JobPlan | None, stage: str, reason: str) -> JobResult:
+        """Finish an incomplete job, and return the result of its last paid instalment if there is one."""
+        recorder = self.record
+        partial_result = await self.receipts.last_result(plan.request.order.before) if plan is not None else None
         saved = None
-        if plan is not None and done is not None:
-            await self.save(done[0])
+        if plan is not None and partial_result is not None:
+            await self.save(partial_result[0])
             saved = await self._gather_saved(plan.request.order)
-            before = plan.request.order.before
-            why = self.why_learnt() or f"{before} of {before + plan.request.units} units are done: {why}"
-        ended = record.result(stage, why)
-        end_plan(record.journal, record.told.number)
-        return await self.funds.accounted(record, ended if done is None else _bringing(ended, *done, saved))
+            done_units = plan.request.order.before
+            reason = (
+                self.early_stop_reason()
+                or f"{done_units} of {done_units + plan.request.units} units are done: {reason}"
+            )
+        job_result = recorder.result(stage, reason)
+        end_plan(recorder.journal, recorder.told.number)
+        return await self.funds.accounted(
+            recorder, job_result if partial_result is None else _with_outputs(job_result, *partial_result, saved)
+        )
 
 
-def _bringing(ended: JobResult, result: Buffer, receipt: dict[str, Any] | None, saved: SavedStates | None) -> JobResult:
+def _with_outputs(
+    job_result: JobResult, result: Buffer, receipt: dict[str, Any] | None, saved: SavedStates | None
+) -> JobResult:
     result = bytes(result) if len(result) <= STATE_MAX_BYTES else result
-    return replace(ended, result=result, receipt=receipt, saved=saved)
+    return replace(job_result, result=result, receipt=receipt, saved=saved)

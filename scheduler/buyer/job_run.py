@@ -1,8 +1,8 @@
-"""Leads one job of a buyer through its steps: money, sale, contract, result, receipt.
+"""Runs one job for its buyer: funding, auction, contract, result and receipt.
 
-A job is one contract unless its worker leaves. The rest is sold only after that contract is closed, from its last paid
-state on, so no unit is paid twice. Each step is on disk before the next begins, so another process can continue the job
-at any point.
+A job has one contract unless its worker leaves. The remaining work is auctioned only after that contract is closed, and
+starts from its last paid state, so no unit is paid twice. Each step is stored before the next begins, so another
+process can resume the job at any point.
 """
 
 from __future__ import annotations
@@ -43,14 +43,12 @@ from .request import JobRequest, JobResult
 
 
 class JobPaused(LocalError):
-    """Part of a job is done and paid, and nobody takes the rest now. The job stays open."""
+    """Part of a job is done and paid, but no node currently accepts the rest. The job stays open."""
 
 
 @dataclass(slots=True)
 class JobRun:
-    """`has_other_worker` says whether the live nodes could do and judge a request without this worker, `has_jurors`
-    whether they could judge it, `with_jury` chooses the least jury of the next contract, and `repriced` corrects a
-    default budget that nobody took."""
+    """The buyer's side of one job, across all its contracts."""
 
     sales: Sales
     purchases: Purchases
@@ -58,62 +56,69 @@ class JobRun:
     record: JobRecorder
     save: Save
     has_other_worker: Callable[[JobRequest, NodeId], Awaitable[bool]]
+    """Returns whether the live nodes could run and verify a request without the given worker."""
     has_jurors: Callable[[JobRequest, NodeId], Awaitable[bool]]
+    """Returns whether the live nodes other than the given worker could verify a request."""
     with_jury: Callable[[Quote], Awaitable[Quote]]
+    """Returns a quote with the minimum jury for the next contract."""
     repriced: Callable[[Quote, Unsold], Quote | None]
+    """Returns a quote with a higher default budget after a failed auction, or None if that is not justified."""
     keep_checkpoint: KeepCheckpoint | None = None  # see `JobRules`
-    _plan: JobPlan | None = None  # None: nothing more can be bought
+    _plan: JobPlan | None = None  # None if no further contract can be bought.
     _seller: JobSeller = field(init=False)
-    _waiting: trio.CancelScope = field(default_factory=trio.CancelScope)  # for the next sale
+    _wait_scope: trio.CancelScope = field(default_factory=trio.CancelScope)  # Covers the wait before the next auction.
     _is_repriced: bool = False
-    _patience: EarlyStopping = field(default_factory=lambda: EarlyStopping(math.inf))
-    _learnt: bool = False  # patience is over
+    _early_stopping: EarlyStopping = field(default_factory=lambda: EarlyStopping(math.inf))
+    _stopped_early: bool = False
 
     def __post_init__(self) -> None:
         self._seller = JobSeller(self.sales, self.purchases, self.funds, self.record)
 
     async def run(self, quote: Quote, results: str = "", *, detach: bool = False) -> JobResult:
-        """From draft to receipt, or with `detach` until a worker is bound. Raises LocalError and chain errors while
-        nothing is announced; later only those after which `resume` can go on."""
+        """Run the job to its end, or with `detach` only until a worker has started.
+
+        LocalError and chain errors can be raised before the announce. After it, only errors from which `resume` can
+        continue are raised.
+        """
         await self.place(quote, results)
         forget_plan(self.record.journal, max(0, self.record.told.number - limits.JOB_LOGS_MAX))
-        self._keep(JobPlan(quote))
-        self._patience = _patience_of(quote.request)
-        first = await self._offer(quote)
-        if detach and isinstance(first, Purchase):
+        self._save_plan(JobPlan(quote))
+        self._early_stopping = _early_stopping_for(quote.request)
+        first_outcome = await self._run_auction(quote)
+        if detach and isinstance(first_outcome, Purchase):
             return await self.funds.accounted(self.record, self.record.result())
-        return await self._lead(first)
+        return await self._run_to_end(first_outcome)
 
-    async def resume(self, told: JobLog) -> JobResult:
-        """Go on with a job that was detached or broken off, through all that is left of it."""
-        record = self.record
-        record.take_up(told)
-        told = record.told
-        plan = read_plan(record.journal, record.told.number)
+    async def resume(self, job_log: JobLog) -> JobResult:
+        """Resume a detached or interrupted job, and run it to its end."""
+        recorder = self.record
+        recorder.take_up(job_log)
+        job_log = recorder.told
+        plan = read_plan(recorder.journal, recorder.told.number)
         if plan is not None:
             self._plan = plan
-            record.metrics = plan.request.metrics
-            self._patience = _patience_of(plan.request)
-        if told.job is None or (plan is not None and plan.after == told.job):
-            return await self._lead(None)
+            recorder.metrics = plan.request.metrics
+            self._early_stopping = _early_stopping_for(plan.request)
+        if job_log.job is None or (plan is not None and plan.after == job_log.job):
+            return await self._run_to_end(None)
         order = encode_order(plan.request.order) if plan is not None else b""
-        contract = await self.purchases.find(told.job, told.evidence.get("award", b""), order)
+        contract = await self.purchases.find(job_log.job, job_log.evidence.get("award", b""), order)
         if contract is None:
-            self.funds.books.unsold(told.job)
-            return await self._lead(None)
-        if not told.ended and (told.bound is None or told.phase in (JobPhase.QUEUED, JobPhase.AWARDED)):
+            self.funds.books.unsold(job_log.job)
+            return await self._run_to_end(None)
+        if not job_log.ended and (job_log.bound is None or job_log.phase in (JobPhase.QUEUED, JobPhase.AWARDED)):
             self._seller.bind(contract)
-        return await self._lead(self._follow(contract))
+        return await self._run_to_end(self._follow(contract))
 
     async def cancel(self) -> None:
-        """Buy no more; what is done already is claimed and paid."""
-        self._waiting.cancel()
+        """Cancel the job. Work that is already done is still claimed and paid."""
+        self._wait_scope.cancel()
         self._seller.cancel()
         if not self._seller.is_selling and self.record.told.job is not None:
             await self.purchases.cancel(self.record.told.job)
 
     async def place(self, quote: Quote, results: str = "") -> None:
-        """Note the order, and have the money for it, and its data on disk."""
+        """Start the job's log, fund the escrow account, and store the job's data."""
         self.record.place(quote, results)
         try:
             await self._seller.prepare(quote)
@@ -122,30 +127,31 @@ class JobRun:
             raise
 
     async def sell(self, quote: Quote) -> Sold | Unsold:
-        """The only sale of a job that its caller leads."""
-        if isinstance(sold := await self._seller.sell(quote), Unsold):
+        """Run a single auction, for a caller that supervises the contract itself."""
+        outcome = await self._seller.sell(quote)
+        if isinstance(outcome, Unsold):
             self._seller.void()
-            self.record.stage("cancelled" if self._seller.cancelled else "unsold", sold.why)
-        return sold
+            self.record.stage("cancelled" if self._seller.cancelled else "unsold", outcome.why)
+        return outcome
 
-    def hear(self, job: JobId, news: JobEvent | Progress) -> None:
-        """What the buyer's side tells of a contract, perhaps of this job."""
+    def hear(self, job: JobId, event: JobEvent | Progress) -> None:
+        """Record an event if it belongs to this job's current contract, and apply early stopping."""
         if job != self.record.told.job:
             return
-        if not isinstance(news, Progress):
-            return self.record.tell(news)
-        measured = self.record.progressed(news)
-        for one in measured if self._patience.by_steps else ():
-            self.record.show_evaluation(one.step, one.validation)
-        over = [self._patience.is_over(one) for one in measured]
-        if any(over) and not self._learnt:
-            self._learnt = True
+        if not isinstance(event, Progress):
+            return self.record.tell(event)
+        measurements = self.record.progressed(event)
+        for measurement in measurements if self._early_stopping.by_steps else ():
+            self.record.show_evaluation(measurement.step, measurement.validation)
+        stop_signals = [self._early_stopping.is_over(measurement) for measurement in measurements]
+        if any(stop_signals) and not self._stopped_early:
+            self._stopped_early = True
             self.sales.party.nursery.start_soon(supervised, job, self._stop_early)
 
     # from contract to contract --------------------------------------------------------------------------------------
 
-    async def _lead(self, current: Purchase | Unsold | None) -> JobResult:
-        """To the job's end, from a contract, from a sale that failed, or (None) from before the next sale."""
+    async def _run_to_end(self, current: Purchase | Unsold | None) -> JobResult:
+        """Run the job to its end, starting from a contract, a failed auction, or (with None) the next auction."""
         try:
             while True:
                 if current is None:
@@ -158,41 +164,44 @@ class JobRun:
                 outcome = await current.result_or_rest()
                 if isinstance(outcome, Delivered):
                     return await self._ending.conclude(current, outcome.work)
-                if why := await self._go_past(current.contract, outcome):
+                if reason := await self._plan_failover(current.contract, outcome):
                     return await self._ending.end_early(
-                        self._plan, "cancelled" if self._seller.cancelled else "failed", why
+                        self._plan, "cancelled" if self._seller.cancelled else "failed", reason
                     )
                 current = None
         except ResultUnavailable as error:
             if self.record.clock.unix_ms() < (self.record.told.deadline_ms or 0) + 1_000 * RESULTS_KEPT_S:
                 raise
-            kept = f"a result is kept for {RESULTS_KEPT_S // 86_400} days after its claim"
-            return await self._ending.end_early(self._plan, "failed", f"{kept}: {error.message}")
-        except (ResultLost, _CannotGoOn) as error:
+            retention = f"a result is kept for {RESULTS_KEPT_S // 86_400} days after its claim"
+            return await self._ending.end_early(self._plan, "failed", f"{retention}: {error.message}")
+        except (ResultLost, _CannotResume) as error:
             if isinstance(current, Purchase) and current.work is not None:
-                await self._go_past(current.contract, Unfinished(current.work, str(error)))
+                await self._plan_failover(current.contract, Unfinished(current.work, str(error)))
             return await self._ending.end_early(self._plan, "failed", str(error))
 
-    async def _go_past(self, closed: Contract, outcome: Unfinished) -> str:
-        """Make the plan that of the rest; returns why the job ends here instead, if it does."""
+    async def _plan_failover(self, contract: Contract, outcome: Unfinished) -> str:
+        """Update the plan to the work that an unfinished contract left.
+
+        Returns the reason if the job must end instead, or else an empty string.
+        """
         plan = self._plan
         work = outcome.work
-        self.funds.books.see(closed)
+        self.funds.books.see(contract)
         if plan is None:
             return outcome.cause
-        quote = plan.quote.with_terms(sellers=after_leaving(plan.request.terms.sellers, closed, outcome))
+        quote = plan.quote.with_terms(sellers=after_leaving(plan.request.terms.sellers, contract, outcome))
         if work is not None and work.state:
             self._ending.receipts.add(work)
             self._ending.fill_curve(work)
             state = await self._store.view(work.state)
             if state is None:
-                raise _CannotGoOn("its last checkpoint is no longer in this machine's store (fix: submit it again)")
+                raise _CannotResume("its last checkpoint is no longer in this machine's store (fix: submit it again)")
             quote = quote.going_on(work.units, work.state, state, work.claim.reference_entries)
-        elif not self._seller.cancelled:  # or the cheapest liar would win every other job, too
-            self.sales.ignored.at_fault(closed.worker, self.record.clock.monotonic_ms())
+        elif not self._seller.cancelled:  # Otherwise a cheap worker that never delivers would win our other jobs too.
+            self.sales.ignored.at_fault(contract.worker, self.record.clock.monotonic_ms())
         inconclusive = (*plan.inconclusive, outcome.cause) if outcome.is_unverifiable else plan.inconclusive
-        self._keep(JobPlan(quote, closed.job, inconclusive, outcome.cause))
-        await self._ending.release(closed)
+        self._save_plan(JobPlan(quote, contract.job, inconclusive, outcome.cause))
+        await self._ending.release(contract)
         if self._seller.cancelled:
             return outcome.cause
         if len(inconclusive) >= limits.INCONCLUSIVE_MAX:
@@ -201,7 +210,7 @@ class JobRun:
         return ""
 
     def _reprice(self, unsold: Unsold) -> bool:
-        """Whether the job is offered again, with a higher default budget: once, and only while nothing is paid."""
+        """Raise the default budget and return whether to retry. This happens at most once, and before any payment."""
         plan = self._plan
         if (
             plan is None
@@ -214,75 +223,80 @@ class JobRun:
             return False
         self._is_repriced = True
         self.record.reprice(quote)
-        self._keep(replace(plan, quote=quote))
+        self._save_plan(replace(plan, quote=quote))
         cause = "the one node that announced a lower price did not do the job"
         self.record.trouble(f"{cause}, so the default budget rises to {format_cyx(quote.job_budget)} CYX")
         return True
 
     async def _buy_rest(self) -> Purchase | Unsold:
-        """The next contract. What is partly paid is offered for longer: its last worker may be back soon."""
+        """Auction the remaining work. A partly paid job is offered for longer, since its worker may return soon."""
         if self._plan is None:
-            raise _CannotGoOn("no worker had started it, or its records are gone")
-        bought: Purchase | Unsold = Unsold("cancelled")
+            raise _CannotResume("no worker had started it, or its records are gone")
+        outcome: Purchase | Unsold = Unsold("cancelled")
         quote = self._plan.quote
-        pause_s = 0.0
-        paid = self._ending.receipts.before(self._plan.request.order.before)
-        for _ in range(math.ceil(limits.REST_OFFERED_S / limits.REST_AGAIN_S) if paid else 1):
-            with trio.CancelScope() as self._waiting:
+        delay_s = 0.0
+        paid_stages = self._ending.receipts.before(self._plan.request.order.before)
+        for _ in range(math.ceil(limits.REST_OFFERED_S / limits.REST_AGAIN_S) if paid_stages else 1):
+            with trio.CancelScope() as self._wait_scope:
                 if not self._seller.cancelled:
-                    await trio.sleep(pause_s)
-                    quote = await self._afford(quote)
+                    await trio.sleep(delay_s)
+                    quote = await self._prepare_rest(quote)
             if self._seller.cancelled:
                 break
             began_s = trio.current_time()
-            if isinstance(bought := await self._offer(quote), Purchase):
-                return bought
-            quote = replace(quote, default_budget=False)  # from now on for all that is left of the budget
-            pause_s = max(0.0, limits.REST_AGAIN_S - (trio.current_time() - began_s))
-        return bought
+            outcome = await self._run_auction(quote)
+            if isinstance(outcome, Purchase):
+                return outcome
+            quote = replace(quote, default_budget=False)  # Later attempts may use the whole remaining budget.
+            delay_s = max(0.0, limits.REST_AGAIN_S - (trio.current_time() - began_s))
+        return outcome
 
-    async def _afford(self, rest: Quote) -> Quote:
-        """With its data and the price that the budget leaves, and with that much in the purse."""
+    async def _prepare_rest(self, rest: Quote) -> Quote:
+        """Prepare the next auction: reload the data, apply the remaining budget, and fund the escrow account."""
         store = self._store
         blobs = dict(rest.request.blobs)
         for cid in rest.request.order.blobs:
             if cid not in blobs:
                 if (blob := await store.view(cid)) is None:
-                    raise _CannotGoOn("its data is no longer in this machine's store (fix: submit it again)")
+                    raise _CannotResume("its data is no longer in this machine's store (fix: submit it again)")
                 blobs[cid] = blob
         rest = await self.with_jury(replace(rest, request=replace(rest.request, blobs=blobs)))
         try:
             quote = await self.funds.afford(self.record, rest)
         except LocalError as error:
-            raise _CannotGoOn(str(error)) from None
+            raise _CannotResume(str(error)) from None
         await self._seller.prepare(quote)
         return quote
 
-    async def _offer(self, quote: Quote) -> Purchase | Unsold:
-        """One sale. If the machine slept through it, a worker may have done all meanwhile, or nobody was asked."""
+    async def _run_auction(self, quote: Quote) -> Purchase | Unsold:
+        """Run one auction, and start supervising the resulting contract.
+
+        If this machine was suspended during the auction, a worker may have started unnoticed or no node may have seen
+        the announce. The chain is then checked, and the auction repeated if there is no contract.
+        """
         awake = AwakeClock(self.record.clock)
         async with plain_nursery() as nursery:
             nursery.start_soon(awake.run)
             while True:
                 began_s = trio.current_time()
-                sold = await self._seller.sell(quote)
-                contract = sold.contract if isinstance(sold, Sold) else None
-                slept = awake.awake_s < trio.current_time() - began_s
-                if contract is None and slept:
-                    told = self.record.told
-                    assert told.job is not None
-                    contract = await self.purchases.find(told.job, told.evidence.get("award", b""))
+                outcome = await self._seller.sell(quote)
+                contract = outcome.contract if isinstance(outcome, Sold) else None
+                was_suspended = awake.awake_s < trio.current_time() - began_s
+                if contract is None and was_suspended:
+                    job_log = self.record.told
+                    assert job_log.job is not None
+                    contract = await self.purchases.find(job_log.job, job_log.evidence.get("award", b""))
                     if contract is not None:
                         self._seller.bind(contract)
                 if contract is None:
                     self._seller.void()
-                if contract is not None or not slept or self._seller.cancelled:
+                if contract is not None or not was_suspended or self._seller.cancelled:
                     break
             nursery.cancel_scope.cancel()
         if contract is not None:
             return self._follow(contract)
-        assert isinstance(sold, Unsold)
-        return sold
+        assert isinstance(outcome, Unsold)
+        return outcome
 
     def _follow(self, contract: Contract) -> Purchase:
         async def has_other_worker() -> bool:
@@ -294,7 +308,7 @@ class JobRun:
         replace_after_s = self._plan.request.terms.replace_after_s if self._plan is not None else 0
         rules = JobRules(has_other_worker, replace_after_s, has_jurors, self.keep_checkpoint)
         purchase = self.purchases.follow(contract, self.save, rules)
-        if self._seller.cancelled:  # a worker was quicker than the end of the sale
+        if self._seller.cancelled:  # The worker started before the cancellation took effect.
             self.purchases.records.update(contract.job, cancelled=True)
         self._seller.cancelled = self.purchases.records.of(contract.job).cancelled
         return purchase
@@ -303,61 +317,61 @@ class JobRun:
     def _store(self) -> Store:
         return self.purchases.records.data.store
 
-    def _keep(self, plan: JobPlan) -> None:
+    def _save_plan(self, plan: JobPlan) -> None:
         write_plan(self.record.journal, self.record.told.number, plan)
         self._plan = plan
 
     async def _stop_early(self) -> None:
-        self.record.stage("stopped early", self._patience.reason)
+        self.record.stage("stopped early", self._early_stopping.reason)
         await self.cancel()
 
     # the end --------------------------------------------------------------------------------------------------------
 
     @property
     def _ending(self) -> JobEnding:
-        def why_learnt() -> str:
-            return self._patience.reason if self._learnt else ""
+        def early_stop_reason() -> str:
+            return self._early_stopping.reason if self._stopped_early else ""
 
-        return JobEnding(self.purchases, self.funds, self.record, self.save, lambda: self._seller.cancelled, why_learnt)
+        return JobEnding(
+            self.purchases, self.funds, self.record, self.save, lambda: self._seller.cancelled, early_stop_reason
+        )
 
-    async def _end_unsold(self, why: str) -> JobResult:
+    async def _end_unsold(self, reason: str) -> JobResult:
         plan = self._plan
         if plan is not None and plan.cause and not self._seller.cancelled:
-            why = (
-                f"{plan.inconclusive[-1] if plan.inconclusive else plan.cause}; no other worker accepts the job: {why}"
-            )
-        if (
-            plan is not None
-            and not self._seller.cancelled
-            and self._ending.receipts.before(done := plan.request.order.before)
-        ):
-            raise self._paused(f"{done} of {done + plan.request.units} units are done and paid: {why}")
+            reason = f"{plan.inconclusive[-1] if plan.inconclusive else plan.cause}; no other worker accepts the job: {reason}"
+        if plan is not None and not self._seller.cancelled and self._ending.receipts.before(plan.request.order.before):
+            done_units = plan.request.order.before
+            raise self._pause(f"{done_units} of {done_units + plan.request.units} units are done and paid: {reason}")
         if self.record.told.phase is JobPhase.DRAFT and not self._seller.cancelled:
             self.record.stage("announced", "to nobody")
-        return await self._ending.end_early(self._plan, "cancelled" if self._seller.cancelled else "unsold", why)
+        return await self._ending.end_early(self._plan, "cancelled" if self._seller.cancelled else "unsold", reason)
 
-    def _paused(self, why: str) -> JobPaused:
+    def _pause(self, reason: str) -> JobPaused:
         name = self.record.told.name
-        self.record.stage("paused", why)
+        self.record.stage("paused", reason)
         fix = f"cyxnode job result {name} resubmits the rest; cyxnode job cancel {name} keeps the partial result"
-        return JobPaused(why, field="job", fix=fix)
+        return JobPaused(reason, field="job", fix=fix)
 
 
-class _CannotGoOn(Exception):
-    """Why the rest of a job can never be bought."""
+class _CannotResume(Exception):
+    """The rest of a job can never be bought. The message gives the reason."""
 
 
-def after_leaving(sellers: Sellers, closed: Contract, outcome: Unfinished) -> Sellers:
-    """Whom a job buys from after a worker has left it unfinished. That worker ranks last, since it may only have been
-    paused. It is excluded once a claim of its has failed, or it has delivered nothing a second time."""
-    worker = frozenset({closed.worker})
+def after_leaving(sellers: Sellers, contract: Contract, outcome: Unfinished) -> Sellers:
+    """Return a job's seller preferences after a worker has left it unfinished.
+
+    That worker ranks last, since it may only have been paused. It is excluded if one of its claims failed, or if it has
+    delivered nothing for the second time.
+    """
+    worker = frozenset({contract.worker})
     has_delivered = outcome.work is not None and bool(outcome.work.state)
-    was_silent = bool(closed.notice_slot)
-    if (outcome.has_failed_claim and not was_silent) or (closed.worker in sellers.last and not has_delivered):
+    was_silent = bool(contract.notice_slot)
+    if (outcome.has_failed_claim and not was_silent) or (contract.worker in sellers.last and not has_delivered):
         return replace(sellers, but=sellers.but | worker, proven_first=True)
     return replace(sellers, last=sellers.last | worker, proven_first=sellers.proven_first or not has_delivered)
 
 
-def _patience_of(request: JobRequest) -> EarlyStopping:
+def _early_stopping_for(request: JobRequest) -> EarlyStopping:
     by_steps = isinstance(request.order, TrainOrder) and bool(request.order.eval_steps)
     return EarlyStopping(request.terms.patience or math.inf, by_steps)

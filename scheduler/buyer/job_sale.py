@@ -1,4 +1,4 @@
-"""Sells the contracts of one job, and keeps its escrow, its data and its log in step with each sale."""
+"""Auctions the contracts of one job, and updates its escrow funds, data grants and log for each auction."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from .upload_meter import UploadMeter
 
 @dataclass(slots=True)
 class JobSeller:
-    """One sale at a time. Once it is `cancelled`, each ends as soon as it has begun."""
+    """Runs a job's auctions, one at a time. Once `cancelled` is set, any new auction ends immediately."""
 
     sales: Sales
     purchases: Purchases
@@ -36,13 +36,13 @@ class JobSeller:
         return self._sale is not None
 
     def cancel(self) -> None:
-        """Buy no more."""
+        """Cancel the current auction and all later ones."""
         self.cancelled = True
         if self._sale is not None:
             self._sale.cancel()
 
     async def prepare(self, quote: Quote) -> None:
-        """Have the money in the escrow account, and the data in the store."""
+        """Fund the escrow account and put the job's data into the store."""
         store = self.purchases.records.data.store
         until_ms = self.record.clock.unix_ms() + round(1_000 * limits.ORDER_KEPT_S)
         async with plain_nursery() as nursery:
@@ -57,7 +57,7 @@ class JobSeller:
             self.record.stage("deposited", "the escrow balance now covers the price and fees")
 
     async def sell(self, quote: Quote) -> Sold | Unsold:
-        """Under a number of its own: each counts once."""
+        """Run one auction under a new contract number, and return its outcome."""
         party = self.sales.party
         data = self.purchases.records.data
         number = await self.sales.next_number()
@@ -76,31 +76,31 @@ class JobSeller:
         until_ms = self.record.clock.unix_ms() + round(1_000 * limits.ORDER_KEPT_S)
         for cid in quote.request.blobs:
             data.grant(cid, self._sale.admitted, job=job, until_ms=until_ms)
-        if quote.request.kind != "converse":  # nobody goes on with a conversation that was broken off
+        if quote.request.kind != "converse":  # An interrupted conversation is never resumed.
             self.purchases.offer(job, encoded)
         self.funds.books.offered(job, announce)
         if self.cancelled:
             self._sale.cancel()
         try:
-            sold = await self._sale.run()
+            outcome = await self._sale.run()
         finally:
             self._sale = None
-        if isinstance(sold, Sold):
-            if self.record.told.evidence.get("award") != sold.award:  # several were awarded, and not the last started
-                self.record.tell(Kept("award", sold.award))
-            self.bind(sold.contract)
-            if sold.transaction:
-                self.record.tell(Sent("start", sold.transaction))
-        return sold
+        if isinstance(outcome, Sold):
+            if self.record.told.evidence.get("award") != outcome.award:  # The winner of an earlier award started.
+                self.record.tell(Kept("award", outcome.award))
+            self.bind(outcome.contract)
+            if outcome.transaction:
+                self.record.tell(Sent("start", outcome.transaction))
+        return outcome
 
     def void(self) -> None:
-        """Nobody can start the last sale any more."""
+        """Record that the latest auction can no longer lead to a contract."""
         if (job := self.record.told.job) is not None:
             self.funds.books.unsold(job)
             self.purchases.offer(job, b"")
 
     def bind(self, contract: Contract) -> None:
-        """The job has a contract."""
+        """Record that a worker has started the job's contract."""
         slots = LATE_TIMES * contract.terms.work_slots + self.purchases.chain.config.waits.notice
         deadline_ms = self.record.clock.unix_ms() + slots * self.sales.party.ledger.slot_ms
         self.funds.release(self.record.told.number)

@@ -1,8 +1,8 @@
-"""Chooses the least jury that a buyer signs, on networks that allow fewer jurors than usual.
+"""Chooses a contract's minimum jury, on networks that allow fewer jurors than usual.
 
-The buyer reads the juror registry from the chain and asks each capable juror itself. So no worker's word makes a job
-unverified, and a node that was switched off a second ago does not count. Such a node is still drawn until its
-registration ends, so for a job whose first claim comes sooner, the buyer may sign a smaller quorum.
+The buyer reads the juror registry and contacts each capable juror itself. A worker therefore cannot make a job
+unverified, and a node that has just gone offline is not counted. Such a node can still be selected until its
+registration expires, so the buyer may sign a smaller quorum if the first claim is due before then.
 """
 
 from __future__ import annotations
@@ -28,32 +28,33 @@ from .request import JobRequest
 
 @dataclass(frozen=True, slots=True)
 class JuryChoice:
-    """The least jury of a job's next contract. `online` and `registered` count capable jurors other than its worker."""
+    """The minimum jury of a job's next contract. `online` and `registered` count capable jurors besides the worker."""
 
     min_jury: int
     online: int
     registered: int
-    workers: frozenset[NodeId] = frozenset()  # if any, only these may work unverified: they could judge anybody else
-    needs_majority: bool = False  # of the registered: the network allows no smaller quorum
+    workers: frozenset[NodeId] = frozenset()
+    """If not empty, only these nodes may work unverified, because they could verify any other worker."""
+    needs_majority: bool = False  # Whether the network requires a majority of the registered jurors.
 
     @property
     def missing(self) -> int:
-        """How many more must be online. Absent jurors are drawn too."""
-        least = max(1, self.min_jury)
-        for_majority = max(least, majority(self.registered)) - self.online
-        for_quorum = least - surely_drawn(self.online, self.registered)
+        """The number of additional jurors that must be online, given that offline jurors are selected too."""
+        min_jury = max(1, self.min_jury)
+        for_majority = max(min_jury, majority(self.registered)) - self.online
+        for_quorum = min_jury - surely_drawn(self.online, self.registered)
         return max(0, for_majority if self.needs_majority else min(for_majority, for_quorum))
 
     @property
     def quorum(self) -> int:
-        """The approvals to sign for, if too few are online for a majority of the registered; otherwise 0."""
+        """The reduced number of approvals to sign for, or 0 if the usual majority applies."""
         if self.missing or self.online >= majority(self.registered):
             return 0
         return majority(surely_drawn(self.online, self.registered))
 
     @property
     def cause(self) -> str:
-        """Why there is no jury, or a small one."""
+        """A message that explains why the jury is small or absent."""
         if self.online in (0, self.registered):
             online = f"only {self.online}" if self.online else "no"
             return f"{online} capable juror{'s are' if self.online > 1 else ' is'} online besides the worker"
@@ -62,42 +63,53 @@ class JuryChoice:
 
     @property
     def warning(self) -> str:
-        """For the buyer of an unverified job, or of one with a `quorum`."""
+        """The warning for the buyer of a job that is unverified or has a reduced `quorum`."""
         if quorum := self.quorum:
             return f"{self.cause}, so {f'{quorum} approvals pay' if quorum > 1 else 'one approval pays'} a claim"
         return f"{self.cause}, so nobody checks the work and no juror fee is charged (--min-jurors 1 refuses this)"
 
     def refusal(self) -> LocalError | None:
-        """Why the least jury cannot be had."""
+        """Return an error if too few jurors are online for the minimum jury, or else None."""
         if not (self.min_jury and self.missing):
             return None
-        more = f"{self.missing} more provider{'s' * (self.missing > 1)}"
+        providers_text = f"{self.missing} more provider{'s' * (self.missing > 1)}"
         text = f"{self.missing} missing for a jury of at least {self.min_jury}: {self.cause}"
-        return LocalError(text, field="min_jurors", fix=f"start {more} that can run this job, or lower min_jurors")
+        return LocalError(
+            text, field="min_jurors", fix=f"start {providers_text} that can run this job, or lower min_jurors"
+        )
 
     def restrict(self, sellers: Sellers) -> Sellers:
-        """Whom the contract may be awarded to."""
+        """Return `sellers` restricted to the nodes that may work under this choice."""
         return replace(sellers, only=self.workers) if self.workers else sellers
 
 
 def choose_jury(
-    least: int, registered: Set[NodeId], online: Set[NodeId], workers: Set[NodeId], *, needs_majority: bool = False
+    min_jury: int, registered: Set[NodeId], online: Set[NodeId], workers: Set[NodeId], *, needs_majority: bool = False
 ) -> JuryChoice:
-    """A jury if one can approve, or if `least` demands it. `workers` are the known nodes that fit the job.
+    """Require a jury if one could approve claims or if `min_jury` demands one, and otherwise go unverified.
 
-    It signs no more than it must: every capable juror is drawn anyway, and a higher number would stall a long job once
-    one of them has left."""
-    working = workers & online
-    is_juror = bool(working or (online and not workers))
-    jury = JuryChoice(max(1, least), len(online) - is_juror, len(registered) - is_juror, needs_majority=needs_majority)
-    if least or not jury.missing:
+    `workers` are the known nodes that fit the job. The minimum is kept as low as allowed: every capable juror is
+    selected anyway, and a higher minimum would stall a long job when one of them leaves.
+    """
+    online_workers = workers & online
+    worker_is_juror = bool(online_workers or (online and not workers))
+    jury = JuryChoice(
+        max(1, min_jury),
+        len(online) - worker_is_juror,
+        len(registered) - worker_is_juror,
+        needs_majority=needs_majority,
+    )
+    if min_jury or not jury.missing:
         return jury
     could_judge_others = not JuryChoice(1, len(online), len(registered)).missing
-    return replace(jury, min_jury=0, workers=frozenset((working or online) if could_judge_others else ()))
+    return replace(jury, min_jury=0, workers=frozenset((online_workers or online) if could_judge_others else ()))
 
 
 def _earliest_claim_ms(request: JobRequest, workers: Mapping[NodeId, Capability]) -> int:
-    """A quarter less than the fastest worker says, so that it counts no juror whom the buyer has left out."""
+    """Return a lower bound on the time until the first claim.
+
+    It is a quarter below the fastest worker's estimate, so that the worker counts no juror that the buyer left out.
+    """
     if not isinstance(request.order, ProgramOrder):
         return 0
     work_ms = min((request.times_ms(offer)[0] for offer in workers.values()), default=0)
@@ -106,40 +118,44 @@ def _earliest_claim_ms(request: JobRequest, workers: Mapping[NodeId, Capability]
 
 @dataclass(slots=True)
 class JuryFinder:
-    """`network_min` is the network's least jury, which a job can only raise."""
+    """Finds out which jurors are online. `network_min` is the network's minimum jury, which a job can only raise."""
 
     party: Party
     presence: PresenceService
     network_min: int = JURORS_MIN
-    _silent_until_s: dict[NodeId, float] = field(default_factory=dict)  # an estimate and its order wait only once
+    _silent_until_s: dict[NodeId, float] = field(default_factory=dict)
+    """Recently unresponsive jurors, cached so that an estimate and the order after it wait for them only once."""
 
     def least(self, request: JobRequest) -> int:
-        """The smallest jury with which a job may be sold."""
+        """Return the smallest jury with which a job may be sold."""
         return max(self.network_min, request.terms.min_jurors)
 
     async def find(self, request: JobRequest, workers: Mapping[NodeId, Capability]) -> JuryChoice | None:
-        """None where there is nothing to choose: for a conversation, and with the usual least jury."""
+        """Contact the capable jurors and choose the minimum jury.
+
+        Returns None if there is nothing to choose, as for a conversation or when the usual minimum applies.
+        """
         if request.kind == "converse" or (self.network_min >= JURORS_MIN and not request.terms.min_jurors):
             return None
         ledger = self.party.ledger
-        least = self.least(request)
+        min_jury = self.least(request)
         slot = await ledger.slot()
-        roll = await ledger.roll(request.pool)
-        capable = capable_jurors(roll, slot + 1, request.juror_memory_mb, self.party.me)
-        asked = set(self.presence.exchange.rotated(sorted(capable))[:JURORS_ASKED_MAX])
+        registry = await ledger.roll(request.pool)
+        capable = capable_jurors(registry, slot + 1, request.juror_memory_mb, self.party.me)
+        candidates = set(self.presence.exchange.rotated(sorted(capable))[:JURORS_ASKED_MAX])
         online = set[NodeId]()
         now_s = trio.current_time()
         fetch_mb = request.billed_size.fetch_mb(1)
         self._silent_until_s = {node: end_s for node, end_s in self._silent_until_s.items() if end_s > now_s}
-        silent = asked - self._silent_until_s.keys()
+        silent = candidates - self._silent_until_s.keys()
 
         async def ask(node: NodeId, scope: trio.CancelScope) -> None:
             await self._wait_for_answer(node)
             silent.discard(node)
             offer = self.presence.alive().get(node)
-            if offer is None or offer.disk_mb >= fetch_mb:  # as the worker counts
+            if offer is None or offer.disk_mb >= fetch_mb:  # The worker applies the same disk check.
                 online.add(node)
-            if not JuryChoice(least, len(online) - 1, len(asked) - 1, needs_majority=True).missing:
+            if not JuryChoice(min_jury, len(online) - 1, len(candidates) - 1, needs_majority=True).missing:
                 scope.cancel()
 
         with trio.move_on_after(JURORS_ASKED_S):
@@ -147,9 +163,9 @@ class JuryFinder:
                 for node in sorted(silent):
                     nursery.start_soon(ask, node, nursery.cancel_scope)
         claim_slot = slot + 1 + _earliest_claim_ms(request, workers) // ledger.slot_ms
-        drawn = asked & capable_jurors(roll, claim_slot, request.juror_memory_mb, self.party.me)
-        registered = drawn | (asked - silent - self._silent_until_s.keys())
-        choice = choose_jury(least, registered, online, workers.keys(), needs_majority=self.network_min > 0)
+        eligible_at_claim = candidates & capable_jurors(registry, claim_slot, request.juror_memory_mb, self.party.me)
+        registered = eligible_at_claim | (candidates - silent - self._silent_until_s.keys())
+        choice = choose_jury(min_jury, registered, online, workers.keys(), needs_majority=self.network_min > 0)
         if choice.missing or choice.quorum:
             self._silent_until_s |= dict.fromkeys(silent, trio.current_time() + JURORS_ASKED_S)
         return choice

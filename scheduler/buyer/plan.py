@@ -1,6 +1,7 @@
-"""What a job needs on disk to go on in another process: what is left to buy, and the evidence of its finished stages.
+"""Stores what another process needs to resume a job: its remaining work, and the evidence of finished contracts.
 
-Keys: `plan/` and the job log's number for the plan; the same and a stage's first unit for that stage.
+The plan's key is `plan/` and the job log's number. A finished contract, which receipts call a stage, has the same key
+followed by its first unit.
 """
 
 from __future__ import annotations
@@ -33,12 +34,15 @@ class _PlanRecord(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class JobPlan:
-    """`quote` is for what is not done yet; read from disk it has no blobs, which are in the store. `after` is the last
-    contract whose outcome it includes."""
+    """The remaining work of a job.
+
+    `quote` covers the unfinished units. When it is read from the journal it has no blobs, since those are in the store.
+    `after` is the last contract whose outcome the plan reflects.
+    """
 
     quote: Quote
     after: bytes = b""
-    inconclusive: tuple[str, ...] = ()  # what the buyer was told of each such verdict
+    inconclusive: tuple[str, ...] = ()  # The message for each contract that jurors could not verify.
     cause: str = ""  # why the last worker left
 
     @property
@@ -54,44 +58,46 @@ def write_plan(journal: Journal, number: int, plan: JobPlan) -> None:
 
 
 def read_plan(journal: Journal, number: int) -> JobPlan | None:
-    """None for a job that has ended, or that an earlier release placed. Raises DamagedRecord."""
+    """Return a job's plan, or None if the job has ended or predates plans. May raise DamagedRecord."""
     if not (value := journal.get(_key(number))):
         return None
-    what = "the journal's record of a job's remaining work"
+    description = "the journal's record of a job's remaining work"
     types = dict[str, Any]()
     for kind in (Quote, JobRequest, OrderSize, JobTerms):
         types |= get_type_hints(kind, include_extras=True)
-    record = stored.decode(value, _PlanRecord, what)
+    record = stored.decode(value, _PlanRecord, description)
     settings = {
-        name: stored.decode(bytes(raw), types[name], what) for name, raw in record.settings.items() if name in types
+        name: stored.decode(bytes(raw), types[name], description)
+        for name, raw in record.settings.items()
+        if name in types
     }
     settings.setdefault("price_limit", settings.get("budget", 0))  # release 0.3.0 stored it under that name
     prices = {name: settings.pop(name) for name in _PRICES if name in settings}
     try:
         quote = Quote(JobRequest.of_flat(decode_order(record.order), {}, **settings), **prices)
     except TypeError as error:
-        raise DamagedRecord(what, error) from None
+        raise DamagedRecord(description, error) from None
     return JobPlan(quote, record.after, record.inconclusive, record.cause)
 
 
 def end_plan(journal: Journal, number: int) -> None:
-    """Nothing more is bought. The stages stay, so that the receipt can be written again."""
+    """Delete an ended job's plan, but keep its stages so that the receipt can be rebuilt."""
     journal.note(_key(number), b"")
 
 
 def forget_plan(journal: Journal, number: int) -> None:
-    """With its stages."""
+    """Delete a job's plan together with its stages."""
     for key, _ in list(journal.items(_key(number))):
         journal.note(key, b"")
 
 
 def write_stage(journal: Journal, number: int, first_unit: int, entry: dict[str, Any]) -> None:
-    """`entry` is the stage as a receipt has it."""
+    """Store the evidence of a finished contract. `entry` has the format of a receipt's stage."""
     journal.put(_key(number) + first_unit.to_bytes(NUMBER_BYTES, "big"), msgspec.msgpack.encode(entry))
 
 
 def read_stages(journal: Journal, number: int, before_unit: int) -> list[dict[str, Any]]:
-    """Those that begin before this unit, in their order. Raises DamagedRecord."""
+    """Return the stages that begin before `before_unit`, in order. May raise DamagedRecord."""
     prefix = _key(number)
     return [
         stored.decode(value, dict[str, Any], "the journal's record of a job's stage")

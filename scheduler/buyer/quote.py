@@ -1,4 +1,4 @@
-"""The prices at which a job request is offered. They change from contract to contract, and its terms do not."""
+"""The prices at which a job request is auctioned. Unlike the job's terms, they change from contract to contract."""
 
 from __future__ import annotations
 
@@ -25,16 +25,16 @@ class Quote:
 
     request: JobRequest
     price_limit: MicroCyx  # the highest price of the next contract
-    job_budget: int = 0  # for the prices of all contracts: the user's budget, or one that follows from live prices
-    cost_left: int = 0  # what `max_cost` leaves for the next contract; 0: any
-    default_budget: bool = False  # the user named none
-    going_price: MicroCyx = MicroCyx(0)  # noqa: RUF009  what a typical node asks
-    slowest_mflop_per_s: int = 0  # of the live nodes that fit
-    jury: JuryChoice | None = None  # None: the request's least jury applies, whoever is online
+    job_budget: int = 0  # The limit on all contracts' prices: the user's budget, or one from live prices.
+    cost_left: int = 0  # What `max_cost` leaves for the next contract, or 0 for no limit.
+    default_budget: bool = False  # True if the user set no budget.
+    going_price: MicroCyx = MicroCyx(0)  # noqa: RUF009  # The median price of the live nodes.
+    slowest_mflop_per_s: int = 0  # The throughput of the slowest live node that could win.
+    jury: JuryChoice | None = None  # None if the request's minimum jury applies regardless of who is online.
 
     @staticmethod
     def of(job: JobRequest | Quote) -> Quote:
-        """Before any look at the market."""
+        """Return a quote unchanged, or wrap a request in a quote that has no market prices yet."""
         return job if isinstance(job, Quote) else Quote(job, job.terms.budget)
 
     def with_terms(self, **changes: Any) -> Quote:
@@ -49,7 +49,7 @@ class Quote:
 
     @property
     def fee(self) -> MicroCyx:
-        """Of one juror for one claim, at the going price."""
+        """One juror's fee for one claim, at the going price."""
         return self.request.fee(self.going_price)
 
     @property
@@ -57,32 +57,50 @@ class Quote:
         """The most that the next contract may cost: the highest price, with the fees of a slow worker's instalments."""
         request = self.request
         terms = self.request.terms
-        usual = LARGE_POOL_MIN_MFLOP_PER_S if is_large(request.pool) else REFERENCE_MFLOP_PER_S
-        slow_ms = 2 * request.held_ms(self.slowest_mflop_per_s or usual, terms.device)
+        default_throughput = LARGE_POOL_MIN_MFLOP_PER_S if is_large(request.pool) else REFERENCE_MFLOP_PER_S
+        slow_ms = 2 * request.held_ms(self.slowest_mflop_per_s or default_throughput, terms.device)
         cost = request.cost_of(self.price_limit, request.billed_size.instalments(slow_ms, 0, terms.instalment_s))
         return min(cost, self.cost_left or AMOUNT_MAX)
 
     def announce(self, number: int, job: JobId, judging_slots: int) -> Announce:
-        """For the sale of its next contract, which fills in repetition, date and addresses."""
+        """Return the announce for the next contract. The auction fills in the repetition, timestamp and addresses."""
         request = self.request
         order = request.order
         size = request.size
         terms = request.terms
         return Announce(
-            number=number, repetition=0, sent_at_ms=0, kind=request.kind, pool=request.pool,
-            spec_hash=order_hash(encode_order(order)), units=request.units, work_mflop=size.work_mflop,
-            data_mb=in_mb(request.data_bytes), state_mb=in_mb(size.state_bytes), judged_mb=in_mb(size.judged_bytes),
-            memory_mb=size.memory_mb, region=terms.region, device=terms.device, price_limit=self.price_limit,
-            cost_limit=self.cost_limit, juror_memory_mb=request.juror_memory_mb,
-            min_jury=terms.min_jury, instalment_s=terms.instalment_s, judging_slots=judging_slots,
-            worth_micro_per_s=terms.worth_micro_per_s, addresses=(), tokens=request.tokens,
-            hub_mb=in_mb(order.public_hub_bytes), gpus=getattr(order, "gpus", UNSET),
+            number=number,
+            repetition=0,
+            sent_at_ms=0,
+            kind=request.kind,
+            pool=request.pool,
+            spec_hash=order_hash(encode_order(order)),
+            units=request.units,
+            work_mflop=size.work_mflop,
+            data_mb=in_mb(request.data_bytes),
+            state_mb=in_mb(size.state_bytes),
+            judged_mb=in_mb(size.judged_bytes),
+            memory_mb=size.memory_mb,
+            region=terms.region,
+            device=terms.device,
+            price_limit=self.price_limit,
+            cost_limit=self.cost_limit,
+            juror_memory_mb=request.juror_memory_mb,
+            min_jury=terms.min_jury,
+            instalment_s=terms.instalment_s,
+            judging_slots=judging_slots,
+            worth_micro_per_s=terms.worth_micro_per_s,
+            addresses=(),
+            tokens=request.tokens,
+            hub_mb=in_mb(order.public_hub_bytes),
+            gpus=getattr(order, "gpus", UNSET),
             access=access_proof(request.access_key, job) if order.gated_files else UNSET,
-            saved_mb=in_mb(request.saved_bytes) or UNSET, quorum=terms.quorum or UNSET,
-        )  # fmt: skip
+            saved_mb=in_mb(request.saved_bytes) or UNSET,
+            quorum=terms.quorum or UNSET,
+        )
 
     def going_on(self, leaf: int, state: str, blob: bytes | memoryview, reference: int | UnsetType = UNSET) -> Quote:
-        """See `JobRequest.going_on`. The prices shrink with the units."""
+        """Return the quote for the work after `leaf`, with prices scaled to the remaining units."""
         rest = self.request.going_on(leaf, state, blob, reference)
         units = self.request.units
         limit, price = (MicroCyx(amount * rest.units // units) for amount in (self.price_limit, self.going_price))

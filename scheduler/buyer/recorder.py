@@ -1,4 +1,4 @@
-"""Writes what a buyer learns of one job to its log, and tells the user as it comes."""
+"""Writes a job's events to its log, and passes them on to the user's callback."""
 
 from __future__ import annotations
 
@@ -33,32 +33,32 @@ def evaluation_text(step: int, metrics: Mapping[str, float]) -> str:
 
 @dataclass(slots=True)
 class EarlyStopping:
-    """Early stopping: a training has learnt what it can when its held-out loss does not fall any more. `epochs` is how
-    many may go by without a better one.
+    """Stops a training job after `epochs` epochs without a better validation loss.
 
-    Workers tell twice a second, so a quick training may go on for a few epochs more. Where very many end in that time
-    some are left out, and do not count.
+    Workers report twice a second, so a fast job may run a few epochs longer. If very many epochs end between two
+    reports, some are omitted and not counted.
     """
 
     epochs: float
     by_steps: bool = False  # the order has `eval_steps`, so `epochs` counts evaluations
     best: float = math.inf
     best_epoch: int = -1  # counted from 0, as in the metrics
-    _heard: tuple[int, int] = (-1, 0)  # epoch and step
-    _without: int = 0
+    _last_evaluation: tuple[int, int] = (-1, 0)  # The epoch and step of the latest evaluation.
+    _stale_count: int = 0
 
-    def is_over(self, news: Measured) -> bool:
-        """Whether nothing more is to be hoped for, after this piece of news."""
-        moment = news.epoch, news.step if self.by_steps else 0
-        if "loss" in news.validation and moment > self._heard:
-            self._heard, loss = moment, news.validation["loss"]
+    def is_over(self, measurement: Measured) -> bool:
+        """Record a measurement, and return whether training should stop."""
+        moment = measurement.epoch, measurement.step if self.by_steps else 0
+        if "loss" in measurement.validation and moment > self._last_evaluation:
+            self._last_evaluation = moment
+            loss = measurement.validation["loss"]
             if loss < self.best:
                 self.best = loss
-                self.best_epoch = news.epoch
-                self._without = 0
+                self.best_epoch = measurement.epoch
+                self._stale_count = 0
             else:
-                self._without += 1
-        return self._without >= self.epochs
+                self._stale_count += 1
+        return self._stale_count >= self.epochs
 
     @property
     def reason(self) -> str:
@@ -70,7 +70,7 @@ class EarlyStopping:
 
 @dataclass(slots=True)
 class JobRecorder:
-    """`told` is what the journal has of the job; its number is 0 before it has anything."""
+    """Records one job's events and metrics. The number of `told` is 0 until the job is placed or resumed."""
 
     clock: Clock
     journal: Journal
@@ -78,61 +78,68 @@ class JobRecorder:
     metrics: tuple[str, ...] = ("loss",)
     programs: Programs = field(default_factory=SingleProgram)
     told: JobLog = field(init=False)
-    _worked_ms: int = -PROGRESS_KEPT_MS
+    _progress_written_ms: int = -PROGRESS_KEPT_MS
     _unwritten: Worked | None = None  # the newest progress, if it came too soon after the one before
-    _gathered: TrainingMetrics | None = None
-    _evaluated: dict[int, str] = field(default_factory=dict)  # what the user was told, by step
+    _collected_metrics: TrainingMetrics | None = None
+    _evaluated: dict[int, str] = field(default_factory=dict)  # The evaluation lines already shown, by step.
 
     def __post_init__(self) -> None:
         self.told = JobLog(self.journal, 0)
 
     def place(self, quote: Quote, results: str) -> None:
-        """The order is accepted here: its log begins."""
+        """Start the log of a newly submitted job."""
         request = quote.request
         limits = quote.limits
         self.told = begin_job_log(self.journal)
         self.metrics = request.metrics
         self.programs.follow(self.told.number)
-        what = clipped(request.what)
+        description = clipped(request.what)
         process = os.getpid()
         placed = Placed(
-            kind=request.kind, what=what, price_limit=quote.price_limit, results=results, process=process,
-            budget=limits.budget, max_cost=limits.max_cost, adapter=request.adapter, name=clipped(request.terms.name),
-        )  # fmt: skip
+            kind=request.kind,
+            what=description,
+            price_limit=quote.price_limit,
+            results=results,
+            process=process,
+            budget=limits.budget,
+            max_cost=limits.max_cost,
+            adapter=request.adapter,
+            name=clipped(request.terms.name),
+        )
         self.tell(placed)
 
     def reprice(self, quote: Quote) -> None:
-        """The default budget has changed."""
+        """Record a change of the default budget."""
         assert self.told.placed is not None
         self.tell(structs.replace(self.told.placed, price_limit=quote.price_limit, budget=quote.limits.budget))
 
-    def take_up(self, told: JobLog) -> None:
-        """Go on with a job that was placed earlier. LocalError while another program follows it."""
-        if not self.programs.follow(told.number):
-            fix = f"that process saves the result; see cyxnode job explain {told.name}"
+    def take_up(self, job_log: JobLog) -> None:
+        """Continue the log of an existing job. Raise LocalError if another process is following that job."""
+        if not self.programs.follow(job_log.number):
+            fix = f"that process saves the result; see cyxnode job explain {job_log.name}"
             raise LocalError("another process with this identity is following it", field="job", fix=fix)
-        # Another program may have added to it since `told` was read.
-        self.told = read_job_log(self.journal, told.number) or replace(told, journal=self.journal)
+        # Another process may have appended events since the caller read the log.
+        self.told = read_job_log(self.journal, job_log.number) or replace(job_log, journal=self.journal)
 
-    def tell(self, fact: JobEvent) -> None:
-        """The next fact. LocalError when the disk refuses one without which the job cannot go on."""
+    def tell(self, event: JobEvent) -> None:
+        """Log an event and notify the user. Raise LocalError if an event that must be durable cannot be written."""
         self._write_progress()
         now_ms = self.clock.unix_ms()
-        needed = self.told.needs(fact)
-        stage, detail = stage_of(fact)
+        must_persist = self.told.needs(event)
+        stage, detail = stage_of(event)
         # Successive claims may have the same jury.
-        if stage not in ("", "seated") and not needed and self.told.details.get(stage) == detail:
+        if stage not in ("", "seated") and not must_persist and self.told.details.get(stage) == detail:
             return  # nothing new
         try:
-            self.told.write(now_ms, fact)
+            self.told.write(now_ms, event)
         except LocalError as error:
-            if needed:
+            if must_persist:
                 raise
             log.warning("could not write a job event to the journal", job=self.told.name, cause=str(error))
-        self.told.add(now_ms, fact)
+        self.told.add(now_ms, event)
         if stage:
             log.info("stage", job=self.told.name, stage=stage, detail=detail)
-            self.observe(Stage(stage, now_ms, detail, unverified=isinstance(fact, Reached) and fact.unverified))
+            self.observe(Stage(stage, now_ms, detail, unverified=isinstance(event, Reached) and event.unverified))
 
     def stage(self, name: str, detail: str = "") -> None:
         self.tell(Reached(name, clipped(detail)))
@@ -140,65 +147,69 @@ class JobRecorder:
     def trouble(self, detail: str) -> None:
         self.tell(Troubled(clipped(detail)))
 
-    def progressed(self, news: Progress) -> list[Measured]:
-        measured = [self._measured(news, moment) for moment in news.moments]
-        for one in measured:
-            self.observe(one)
-        last = news.moments[-1]
+    def progressed(self, progress: Progress) -> list[Measured]:
+        """Record a worker's progress report, and return its measurements."""
+        measurements = [self._measure(progress, moment) for moment in progress.moments]
+        for measurement in measurements:
+            self.observe(measurement)
+        last = progress.moments[-1]
         loss_micro = last.batch_micro[0] if last.batch_micro else 0
         self._unwritten = Worked(
-            progress_ppm=last.progress_ppm, epoch=last.epoch, loss_micro=loss_micro, metrics=self._so_far
+            progress_ppm=last.progress_ppm, epoch=last.epoch, loss_micro=loss_micro, metrics=self._current_metrics
         )
-        is_due = self.clock.unix_ms() >= self._worked_ms + PROGRESS_KEPT_MS
-        if is_due or self.told.ended or any(moment.epoch_micro for moment in news.moments):
+        is_due = self.clock.unix_ms() >= self._progress_written_ms + PROGRESS_KEPT_MS
+        if is_due or self.told.ended or any(moment.epoch_micro for moment in progress.moments):
             self._write_progress()
-        return measured
+        return measurements
 
     def fill_curve(self, first_step: int, claims: Iterable[ClaimFile]) -> None:
-        """Add the losses of those paid instalments of which no progress was heard, as when the buyer was away."""
+        """Fill gaps in the loss curve from paid claims, for example for the time when the buyer was offline."""
         self._write_progress()
-        metrics = self._so_far
-        curve = self._so_far.curve
+        metrics = self._current_metrics
+        curve = self._current_metrics.curve
         for claim in claims:
             # the last report of an instalment may come long after its work
-            validation = {one[0]: one[1] for one in claim.evaluations if 0 < one[0] - first_step <= claim.units}
+            validation = {row[0]: row[1] for row in claim.evaluations if 0 < row[0] - first_step <= claim.units}
             if validation or not any(first_step < point[0] < first_step + claim.units for point in metrics.curve):
                 curve = with_claimed(curve, first_step, claim.units, claim.losses, validation)
-            evaluations = {one[0]: one[1:] for one in claim.evaluations if one[0] in validation}
+            evaluations = {row[0]: row[1:] for row in claim.evaluations if row[0] in validation}
             metrics = metrics.with_evaluations(evaluations, self.metrics)
             metrics = metrics.with_claimed_losses(first_step, claim.units, claim.losses)
             first_step += claim.units
-        if (metrics := structs.replace(metrics, curve=curve)) != self._so_far:
+        metrics = structs.replace(metrics, curve=curve)
+        if metrics != self._current_metrics:
             self._store(metrics)
 
     def show_evaluation(self, step: int, metrics: Mapping[str, float]) -> None:
-        """Of a job with `eval_steps`, as a line that stays. The log has it in the loss curve."""
+        """Show an evaluation as a permanent line of output. It is not logged, since the loss curve already has it."""
         detail = evaluation_text(step, metrics)
         if metrics and self._evaluated.get(step) != detail:
             self._evaluated[step] = detail
             self.observe(Stage("evaluated", self.clock.unix_ms(), detail))
 
     def note_saved(self, saved: SavedStates) -> None:
-        """Say which weights are the result and what is missing, and make their metrics the job's final ones."""
+        """Report the evaluations and any missing checkpoints, and record the result's metrics as the final ones."""
         for step, micro in saved.evaluations.items():
-            self.show_evaluation(step, self._named(micro))
+            self.show_evaluation(step, self._by_name(micro))
         if saved.missing:
             steps = ", ".join(map(str, saved.missing))
             cause = next(iter(saved.missing.values()))
             self.trouble(f"{len(saved.missing)} checkpoints are missing ({cause}), of the steps {steps}")
-        if saved.order.result and (unknown := len({*saved.checkpoints, saved.last_step} - saved.evaluations.keys())):
+        unevaluated = len({*saved.checkpoints, saved.last_step} - saved.evaluations.keys())
+        if saved.order.result and unevaluated:
             self.trouble(
-                f"the worker reported no validation loss for {unknown} checkpoints, so they cannot be the best"
+                f"the worker reported no validation loss for {unevaluated} checkpoints, so they cannot be the best"
             )
         step = saved.best_step or saved.last_step
         metrics = dict(zip(self.metrics, saved.evaluations.get(step, ()), strict=False))
-        if metrics and step != self._so_far.result_step:
+        if metrics and step != self._current_metrics.result_step:
             self._write_progress()
-            chosen = saved.best_step is not None
-            self._store(structs.replace(self._so_far, result_step=step, result_micro=metrics, is_best=chosen))
+            is_best = saved.best_step is not None
+            self._store(structs.replace(self._current_metrics, result_step=step, result_micro=metrics, is_best=is_best))
 
     def _store(self, metrics: TrainingMetrics) -> None:
-        self._gathered, loss_micro = metrics, metrics.curve[-1][1] if metrics.curve else 0
+        self._collected_metrics = metrics
+        loss_micro = metrics.curve[-1][1] if metrics.curve else 0
         last = self.told.worked[1] if self.told.worked else Worked(progress_ppm=0, epoch=0, loss_micro=loss_micro)
         self.tell(structs.replace(last, metrics=metrics))
 
@@ -206,36 +217,43 @@ class JobRecorder:
         worked = self._unwritten
         self._unwritten = None
         if worked is not None:
-            self._worked_ms = self.clock.unix_ms()
+            self._progress_written_ms = self.clock.unix_ms()
             self.tell(worked)
 
     @property
-    def _so_far(self) -> TrainingMetrics:
-        """A job that is taken up again goes on from those in its journal."""
-        return self._gathered or (TrainingMetrics() if self.told.worked is None else self.told.worked[1].metrics)
+    def _current_metrics(self) -> TrainingMetrics:
+        """The metrics collected so far. A resumed job starts from those in its log."""
+        return self._collected_metrics or (
+            TrainingMetrics() if self.told.worked is None else self.told.worked[1].metrics
+        )
 
-    def _measured(self, news: Progress, moment: Moment) -> Measured:
-        batch = self._named(moment.batch_micro)
-        held_out = self._named(moment.validation_micro)
-        step_s = news.step_time_us / MICRO
+    def _measure(self, progress: Progress, moment: Moment) -> Measured:
+        batch = self._by_name(moment.batch_micro)
+        validation = self._by_name(moment.validation_micro)
+        step_s = progress.step_time_us / MICRO
         rate = moment.learning_rate_nano / 1e9
-        self._gathered = self._so_far.after(news, moment, self.metrics)
+        self._collected_metrics = self._current_metrics.after(progress, moment, self.metrics)
         share = moment.progress_ppm / MICRO
-        means = self._named(moment.epoch_micro or ())
-        named = self._gathered.named(ended=share == 1 and bool(means))
-        return Measured(share, moment.step, moment.epoch, batch, held_out, step_s, rate, means, named)
+        means = self._by_name(moment.epoch_micro or ())
+        metrics = self._collected_metrics.named(ended=share == 1 and bool(means))
+        return Measured(share, moment.step, moment.epoch, batch, validation, step_s, rate, means, metrics)
 
-    def _named(self, micro: tuple[int, ...]) -> dict[str, float]:
+    def _by_name(self, micro: tuple[int, ...]) -> dict[str, float]:
         return {name: value / MICRO for name, value in zip(self.metrics, micro, strict=False)}
 
     def result(self, *last: str) -> JobResult:
-        """The end, without result and receipt; `last` is one more stage, and its detail."""
+        """Return the job's JobResult without its output and receipt. `last` is an optional final stage and detail."""
         if last:
             self.stage(*last)
         kind = self.told.placed.kind if self.told.placed is not None else "train"
         self.told.read_costs()
-        told = self.told
-        metrics = self._so_far.named(ended=True)
+        job_log = self.told
+        metrics = self._current_metrics.named(ended=True)
         return JobResult(
-            told.name, kind, told.phase, told.shortcoming, money=told.account.money, training_metrics=metrics
+            job_log.name,
+            kind,
+            job_log.phase,
+            job_log.shortcoming,
+            money=job_log.account.money,
+            training_metrics=metrics,
         )

@@ -1,4 +1,4 @@
-"""A job's limits applied to its orders, and what the user is told when they are in the way."""
+"""Applies a job's spending limits to its quotes, and builds the errors for limits that are too low."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from .quote import Quote
 
 
 def within_limits(quote: Quote) -> Quote:
-    """With the budget of the whole job, and a first price limit that keeps to `max_cost`."""
-    times = DEFAULT_BUDGET_PRICES if quote.default_budget and quote.request.kind != "converse" else 1
-    budget = quote.job_budget or min(AMOUNT_MAX, times * quote.price_limit)
+    """Return `quote` with the whole job's budget set, and its first price limit reduced to fit `max_cost`."""
+    multiplier = DEFAULT_BUDGET_PRICES if quote.default_budget and quote.request.kind != "converse" else 1
+    budget = quote.job_budget or min(AMOUNT_MAX, multiplier * quote.price_limit)
     max_cost = quote.request.terms.max_cost
-    highest = min(quote.price_limit, highest_price(max_cost, quote.fee)) if max_cost else quote.price_limit
-    return replace(quote, job_budget=budget, price_limit=MicroCyx(highest), cost_left=max_cost)
+    price_limit = min(quote.price_limit, highest_price(max_cost, quote.fee)) if max_cost else quote.price_limit
+    return replace(quote, job_budget=budget, price_limit=MicroCyx(price_limit), cost_left=max_cost)
 
 
 def check_max_cost(max_cost: int, cheapest: int, needed: int) -> None:
-    """LocalError if `max_cost` does not cover the cheapest contract, whose price is `needed` with the fees."""
+    """Raise LocalError if `max_cost` is below `needed`, which is the `cheapest` price plus jurors' fees."""
     if 0 < max_cost < needed:
         raise LocalError(
             f"{format_cyx(max_cost)} CYX is too little: the job costs at least {format_cyx(needed)} CYX, which is "
@@ -33,16 +33,22 @@ def check_max_cost(max_cost: int, cheapest: int, needed: int) -> None:
 
 
 def likely_price(rest: Quote, account: JobAccount) -> int:
-    """What the rest of a job should sell for: the median live price, or what the last worker asked for as much."""
-    last = next((one.contract.terms for one in reversed(account.started) if one.contract is not None), None)
-    return max(1, rest.going_price, last.work_price * rest.request.units // last.units if last is not None else 0)
+    """Estimate the price of a job's remaining work: the higher of the median live price and the last worker's."""
+    last_terms = next(
+        (record.contract.terms for record in reversed(account.started) if record.contract is not None), None
+    )
+    return max(
+        1,
+        rest.going_price,
+        last_terms.work_price * rest.request.units // last_terms.units if last_terms is not None else 0,
+    )
 
 
-def exhausted(account: JobAccount, limits: Limits, allowance: Allowance, likely: int) -> LocalError:
-    """Why the limits leave less than the rest should cost."""
+def exhausted(account: JobAccount, limits: Limits, allowance: Allowance, expected_price: int) -> LocalError:
+    """Return the error for limits that leave less than the expected price of the remaining work."""
     limit = limits.budget if allowance.limit == "budget" else limits.max_cost
     text = (
-        f"the rest costs about {format_cyx(likely)} CYX, and a {allowance.limit} of {format_cyx(limit)} leaves "
+        f"the rest costs about {format_cyx(expected_price)} CYX, and a {allowance.limit} of {format_cyx(limit)} leaves "
         f"{format_cyx(allowance.price)}: paid so far {account.money}"
     )
     return LocalError(text, field=allowance.limit, fix=f"submit it again with a higher {allowance.limit}")

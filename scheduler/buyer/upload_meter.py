@@ -1,4 +1,4 @@
-"""Tells the buyer how far a long upload of its job is. These events are not written to the job's log."""
+"""Reports the progress of a long upload to the user. These events are not written to the job log."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ REPORT_INTERVAL_MS = 15_000
 
 @dataclass(slots=True)
 class UploadMeter:
-    """Counts the bytes that each winner of one sale has taken."""
+    """Counts the bytes that each winner of one auction has downloaded."""
 
     record: JobRecorder
     total_bytes: int
@@ -23,7 +23,7 @@ class UploadMeter:
     _due_ms: int | None = None
 
     def add(self, node: NodeId, size: int) -> None:
-        """Count one chunk, and report if it is time to."""
+        """Count one chunk, and report the progress at most once per REPORT_INTERVAL_MS."""
         now_ms = self.record.clock.monotonic_ms()
         self._sent_bytes[node] += size
         if self._due_ms is None:

@@ -1,1 +1,1 @@
-"""What buyer, worker and juror share: the chain watcher, stored contracts, state transfer, market topics, events."""
+"""Code shared by buyer, worker and juror: chain access, stored contracts, state transfer, topics and events."""

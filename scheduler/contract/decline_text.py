@@ -1,6 +1,6 @@
-"""What people read when a node declines a job: the cause in words, and a step for its buyer and for the node's owner.
+"""User-facing explanations of why a node declined a job, with advice for the buyer and for the node's owner.
 
-The names of `Reason` are for programs. They stay in journals and JSON, and appear in no message.
+The names of `Reason` are meant for programs. They appear in journals and JSON, but never in a message.
 """
 
 from __future__ import annotations
@@ -10,18 +10,21 @@ from dataclasses import dataclass, replace
 
 from ...protocol.messages.trade import Reason
 
-PASSED_OVER = "PASSED OVER"  # in a job's log, for a winner that did not start
-BUYERS_MATTER = "Only the buyer can change this."
+PASSED_OVER = "PASSED OVER"  # The reason logged for an auction winner that did not start.
+NO_OWNER_ADVICE = "Only the buyer can change this."
 MORE_STAKE = "Run `cyxnode wallet stake AMOUNT --name {name}`, or raise --stake."
 
 
 @dataclass(frozen=True, slots=True)
 class DeclineText:
-    """`label` follows a count, as in "2 nodes busy". `owner` may have {name} for the name of the node's identity."""
+    """A cause for declining, with advice for each side.
+
+    `label` follows a count, as in "2 nodes busy". `owner` may contain {name}, the name of the node's identity.
+    """
 
     label: str
     buyer: str
-    owner: str = BUYERS_MATTER
+    owner: str = NO_OWNER_ADVICE
 
 
 DECLINES: Mapping[Reason, DeclineText] = {
@@ -140,20 +143,22 @@ SPECIAL_CASES: tuple[tuple[Reason, str, Mapping[str, str]], ...] = (
         {"label": "ignoring this buyer for a while", "buyer": "submit again after that time"},
     ),
 )
-"""One reason has several causes with different steps. The words in a node's hint tell which it is."""
+"""Overrides for reasons with several causes. Each applies if the node's hint contains the given phrase."""
 SILENT_WINNER = DeclineText("silent after the award", "check your connection with `cyxnode doctor`, and submit again")
 UNKNOWN = DeclineText("declining", "ask the node's owner what `cyxnode status` says")
 
 
 def decline_text(code: str, hint: str = "") -> DeclineText:
-    """For the name of a Reason. Journals may also hold names that only other releases know."""
+    """Return the explanation for the name of a Reason. Unknown names from other releases get a generic one."""
     if code not in Reason.__members__:
         return SILENT_WINNER if code == PASSED_OVER else UNKNOWN
     reason = Reason[code]
-    special = next((texts for one, words, texts in SPECIAL_CASES if one is reason and words in hint), {})
-    return replace(DECLINES[reason], **special)
+    overrides = next(
+        (texts for case_reason, phrase, texts in SPECIAL_CASES if case_reason is reason and phrase in hint), {}
+    )
+    return replace(DECLINES[reason], **overrides)
 
 
 def counted(count: int, label: str) -> str:
-    """As in "2 nodes busy"."""
+    """Format a node count with a label, as in "2 nodes busy"."""
     return f"{count} node{'s' * (count != 1)} {label}"

@@ -1,6 +1,6 @@
-"""The events of a job, as the services report them, the job log keeps them, and a user hears them.
+"""The events of a job, which services emit, the job log stores and users see.
 
-Details are one line for a person.
+Every `detail` field is a single human-readable line.
 """
 
 from __future__ import annotations
@@ -18,17 +18,20 @@ from ...protocol.messages.fields import Amount, Count, Micro, Ppm, Text, UInt53,
 from ...protocol.units import Bytes32, JobKind, base58, format_cyx
 from .training_metrics import TrainingMetrics
 
-PAID = "paid"  # the worker, for its approved or signed units; the rest came back to the buyer
-REFUNDED = "refunded"  # everything came back to the buyer
+PAID = "paid"  # The worker was paid for its approved or signed units, and the rest was refunded.
+REFUNDED = "refunded"  # The buyer got the whole price back.
 
 
 class Fact(msgspec.Struct, frozen=True, tag_field="fact"):
-    """Root of all events."""
+    """The base class of all job events."""
 
 
 class Placed(Fact, frozen=True, kw_only=True, tag="placed"):
-    """The order. `results` is the folder for what it brings, empty when the caller keeps it itself; `process` is the
-    one that waits for it. `price_limit` is of its first contract; `budget` and `max_cost` bound the whole job."""
+    """The job was submitted.
+
+    `results` is the output folder, or empty if the caller stores the result itself. `process` is the id of the process
+    that waits for the job. `price_limit` applies to the first contract, and `budget` and `max_cost` to the whole job.
+    """
 
     kind: JobKind
     what: Text
@@ -42,8 +45,10 @@ class Placed(Fact, frozen=True, kw_only=True, tag="placed"):
 
 
 class Named(Fact, frozen=True, kw_only=True, tag="named"):
-    """The job has an id; it is announced next. A job that goes on elsewhere gets another one, since a number of a purse
-    counts once."""
+    """A contract id was allocated, and is about to be announced.
+
+    A job that fails over gets a new id, because each contract number of a buyer can be used only once.
+    """
 
     genesis: Bytes32
     program: Bytes32
@@ -51,15 +56,15 @@ class Named(Fact, frozen=True, kw_only=True, tag="named"):
 
 
 class Bound(Fact, frozen=True, kw_only=True, tag="bound"):
-    """Somebody works under a contract on the chain."""
+    """A worker started the contract on the chain."""
 
     worker: Bytes32
     price: Amount
-    deadline_ms: UInt53  # by which the work should be done, by this machine's clock
+    deadline_ms: UInt53  # When the work should be done, by this machine's clock.
 
 
 class Reached(Fact, frozen=True, tag="reached"):
-    """A stage. Some lead to another phase (`phases.STAGES`)."""
+    """The job reached a stage. Some stages change its phase (see `phases.STAGES`)."""
 
     stage: Word
     detail: Text = ""
@@ -74,8 +79,11 @@ class Troubled(Fact, frozen=True, tag="troubled"):
 
 
 class Declined(Fact, frozen=True, tag="declined"):
-    """A node would not bid, or was passed over, and what would have changed its mind. `code` is the name of the
-    Reason of a winner that declined, whose `reason` only says that it was passed over."""
+    """A node declined to bid, or won the auction but did not start.
+
+    `hint` explains why. For a winner, `reason` is always PASSED_OVER, and `code` holds the name of the Reason that it
+    gave.
+    """
 
     node: Bytes32
     reason: Word
@@ -84,7 +92,7 @@ class Declined(Fact, frozen=True, tag="declined"):
 
 
 class Kept(Fact, frozen=True, tag="kept"):
-    """A signed envelope, as evidence; the newest of its kind counts, and of opinions the newest of each juror."""
+    """A signed envelope, stored as evidence. The latest of each kind is used, and the latest opinion of each juror."""
 
     what: Literal["award", "claim", "opinion", "order"]
     raw: Annotated[bytes, Meta(max_length=JOB_LOG_RECORD_MAX_BYTES)]
@@ -92,21 +100,21 @@ class Kept(Fact, frozen=True, tag="kept"):
 
 
 class Sent(Fact, frozen=True, tag="sent"):
-    """A transaction of ours, or the one that bound the worker, by the names of its instructions."""
+    """A transaction that we sent, or the worker's start transaction. `name` lists its instructions."""
 
     name: Word
     signature: Annotated[str, Meta(max_length=96)]
 
 
 class Paid(Fact, frozen=True, tag="paid"):
-    """How a contract has ended, and what it cost its buyer."""
+    """A contract ended, with this outcome and this cost to the buyer."""
 
     ending: Word
     cost: Amount
 
 
 class Worked(Fact, frozen=True, kw_only=True, tag="worked"):
-    """The newest progress of the work."""
+    """The worker's latest progress report."""
 
     progress_ppm: Ppm
     epoch: Count
@@ -118,38 +126,41 @@ JobEvent = Placed | Named | Bound | Reached | Troubled | Declined | Kept | Sent 
 
 
 class Record(msgspec.Struct, frozen=True):
-    """One record: when (Unix ms), and what."""
+    """One entry of the job log: an event and its time (Unix ms)."""
 
     at_ms: UInt53
     fact: JobEvent
 
 
 def clipped(text: str) -> str:
-    """`text` as long as a record may have it."""
+    """Truncate `text` to the maximum length of a text field in a record."""
     return shortened(text)
 
 
-def ending(closed: Contract) -> Paid:
-    """How a contract has ended."""
-    return Paid(PAID if closed.paid_units else REFUNDED, closed.spent)
+def ending(contract: Contract) -> Paid:
+    """Return the Paid event for a closed contract."""
+    return Paid(PAID if contract.paid_units else REFUNDED, contract.spent)
 
 
-def stage_of(fact: JobEvent) -> tuple[str, str]:
-    """What a fact is called, and its detail, for a person; '' where it is no stage."""
-    match fact:
+def stage_of(event: JobEvent) -> tuple[str, str]:
+    """Return an event's stage name and human-readable detail, or two empty strings if it is not a stage."""
+    match event:
         case Placed():
-            return "submitted", fact.what
+            return "submitted", event.what
         case Named():
-            return "named", base58(fact.job)
+            return "named", base58(event.job)
         case Bound():
-            return "started", f"worker {base58(fact.worker)[:8]} started its contract, for {format_cyx(fact.price)} CYX"
+            return (
+                "started",
+                f"worker {base58(event.worker)[:8]} started its contract, for {format_cyx(event.price)} CYX",
+            )
         case Reached():
-            return fact.stage, fact.detail
+            return event.stage, event.detail
         case Troubled():
-            return "trouble", fact.detail
-        case Declined(reason="PASSED OVER"):  # of those who do not even bid there may be hundreds
-            return "declined", f"{base58(fact.node)[:8]} {fact.reason.lower()}: {fact.hint}"
+            return "trouble", event.detail
+        case Declined(reason="PASSED OVER"):  # Only winners are shown, since hundreds of nodes may decline to bid.
+            return "declined", f"{base58(event.node)[:8]} {event.reason.lower()}: {event.hint}"
         case Paid():
-            return "paid", fact.ending
+            return "paid", event.ending
         case _:
             return "", ""

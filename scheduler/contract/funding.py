@@ -12,55 +12,57 @@ from ...protocol.limits.deal import REFILL_CHECK_S
 from ...protocol.ports.ledger import Faucet, Ledger
 from ...protocol.units import Lamports, MicroCyx, base58, format_cyx, format_sol
 
-FEES_KEPT_LAMPORTS = 1_000_000  # that stay in the wallet, for transactions
+FEES_KEPT_LAMPORTS = 1_000_000  # Left in the wallet for transaction fees.
 
 
 async def fill_purse(
     ledger: Ledger,
     field: str,
-    what: str,
+    error_prefix: str,
     *,
     balance: int = 0,
     stake: int = 0,
     rent: int = 0,
     faucet: Faucet | None = None,
 ) -> str:
-    """Have so much in our purse; what it lacks comes out of the wallet of the same key, which a `faucet` refills.
-    Returns the transaction, or nothing if there was enough. LocalError when the wallet does not have it: `field` names
-    whose fault that is."""
+    """Top up our escrow account from the wallet until it holds the given balance, stake and rent.
+
+    A `faucet` refills the wallet if necessary. Returns the transaction's signature, or an empty string if nothing was
+    missing. If the wallet has too little, raises a LocalError for `field` whose message begins with `error_prefix`.
+    """
     purse = await ledger.purse(ledger.signer)
     wallet = await ledger.wallet(ledger.signer)
-    held, staked, lamports = (0, 0, 0) if purse is None else (purse.balance, purse.stake, purse.lamports)
+    escrow_balance, staked, lamports = (0, 0, 0) if purse is None else (purse.balance, purse.stake, purse.lamports)
     stake = max(0, stake - staked)
     rent = max(0, rent - lamports)
     needed = balance + stake
-    if needed <= held and not stake and not rent:
+    if needed <= escrow_balance and not stake and not rent:
         return ""
     address = base58(ledger.signer)
-    more = f"ask the network's operator for %s (`cyxnode network grant {address}`)"
+    advice = f"ask the network's operator for %s (`cyxnode network grant {address}`)"
     if faucet is None:
-        more += "; on a local chain, add --faucet"
-    elif needed > held + wallet.micro_cyx or rent + FEES_KEPT_LAMPORTS > wallet.lamports:
-        if refusal := await faucet(needed - held):
-            more += f": {refusal.replace('%', '')}"
+        advice += "; on a local chain, add --faucet"
+    elif needed > escrow_balance + wallet.micro_cyx or rent + FEES_KEPT_LAMPORTS > wallet.lamports:
+        if refusal := await faucet(needed - escrow_balance):
+            advice += f": {refusal.replace('%', '')}"
         wallet = await ledger.wallet(ledger.signer)
-    if needed > held + wallet.micro_cyx:
-        there = f"the escrow balance and the wallet hold {format_cyx(held + wallet.micro_cyx)} CYX"
-        fix = f"use a smaller {field}, or {more % 'CYX'}"
-        raise LocalError(f"{what} {format_cyx(needed)} CYX, {there}", field=field, fix=fix)
+    if needed > escrow_balance + wallet.micro_cyx:
+        funds_text = f"the escrow balance and the wallet hold {format_cyx(escrow_balance + wallet.micro_cyx)} CYX"
+        fix = f"use a smaller {field}, or {advice % 'CYX'}"
+        raise LocalError(f"{error_prefix} {format_cyx(needed)} CYX, {funds_text}", field=field, fix=fix)
     if rent and rent + FEES_KEPT_LAMPORTS > wallet.lamports:
         raise LocalError(
             f"a contract needs {format_sol(rent)} SOL, most of which is refunded; the wallet holds "
             f"{format_sol(wallet.lamports)} SOL",
             field="wallet",
-            fix=more % "SOL",
+            fix=advice % "SOL",
         )
-    deposit = Deposit(MicroCyx(max(0, needed - held)), Lamports(rent))
+    deposit = Deposit(MicroCyx(max(0, needed - escrow_balance)), Lamports(rent))
     return await ledger.submit(deposit, *([Stake(stake)] if stake else []))
 
 
 async def keep_sol(faucet: Faucet) -> None:
-    """Until cancelled. Registrations and claims cost transaction fees."""
+    """Refill the wallet's SOL from the faucet until cancelled, because registrations and claims cost fees."""
     while True:
         await trio.sleep(REFILL_CHECK_S)
         with suppress(CyxError):  # the node reports an unreachable chain elsewhere

@@ -1,4 +1,4 @@
-"""How a contract's claims follow from one another: each instalment is the order, continued from the last paid state."""
+"""The rules that link a contract's claims. Each instalment continues the order from the last paid state."""
 
 from __future__ import annotations
 
@@ -34,42 +34,47 @@ ClaimedOrder = ProgramOrder | AnswerOrder
 
 
 def pool_of_order(order: AnyOrder, work_mflop: int) -> bytes:
-    """The one pool in which an order may be sold, given its work in all."""
+    """Return the only pool in which an order may be sold, given its total work."""
     if isinstance(order, ProgramOrder):
         return pool_for(order.precision, work_mflop, order.units).id
     return model_pool(order.model)
 
 
 def claimed_order(order: AnyOrder) -> ClaimedOrder:
-    """The order, if claims can pay it. Raises RemoteError."""
+    """Return `order` if it is of a kind that is paid by claims, and raise RemoteError otherwise."""
     if isinstance(order, ConversationOrder):
         raise RemoteError("a conversation is paid by its buyer's signature, never by a claim")
     return order
 
 
 def digest_of(file: bytes) -> bytes:
-    """What the chain stores of an encoded ClaimFile."""
+    """Return the digest under which the chain stores an encoded ClaimFile."""
     return sha256(file).digest()
 
 
 def read_claim(file: bytes) -> ClaimFile:
-    """Raises RemoteError."""
+    """Decode a ClaimFile. Raise RemoteError if it is malformed."""
     return codec.decode(file, ClaimFile, max_bytes=CLAIM_MAX_BYTES)
 
 
 def is_last(order: ClaimedOrder, done_before: int, claim: ClaimFile) -> bool:
-    """Whether nothing can follow this claim: the order is done, or its next unit fails."""
+    """Return whether this is the final claim, because the order is complete or its next unit fails."""
     return claim.fault is not UNSET or done_before + claim.units >= order.units
 
 
 def checkpoint_of(order: ClaimedOrder, claim: ClaimFile) -> str:
-    """The blob from which the work continues after a claim; empty if it cannot. Predictions continue their outputs."""
+    """Return the CID from which the work resumes after a claim, or an empty string if there is none.
+
+    A prediction job resumes from its outputs so far.
+    """
     return claim.result if isinstance(order, PredictOrder) else claim.state or ""
 
 
 def instalment_order(order: ClaimedOrder, done: int, previous: ClaimFile | None) -> ClaimedOrder:
-    """The order of the instalment after `previous`, with which `done` units are done. Raises RemoteError where nothing
-    can follow."""
+    """Return the order for the instalment that follows the claim `previous`, after `done` units in total.
+
+    Raises RemoteError if nothing can follow that claim.
+    """
     if previous is None:
         return order
     state = checkpoint_of(order, previous)
@@ -79,12 +84,12 @@ def instalment_order(order: ClaimedOrder, done: int, previous: ClaimFile | None)
 
 
 def needs_state(instalment: ClaimedOrder, units: int, *, fault: bool) -> bool:
-    """Whether a claim must come with its last state."""
+    """Return whether a claim must include its final training state."""
     return isinstance(instalment, TrainOrder) and units < instalment.units and not fault
 
 
 def saved_leaves(instalment: ClaimedOrder, units: int) -> list[int]:
-    """The leaves whose weights a claim of so many units must come with."""
+    """Return the Merkle leaves whose weights a claim of `units` units must include as checkpoints."""
     steps = instalment.saved_steps(units=units) if isinstance(instalment, TrainOrder) else ()
     return [step - instalment.before for step in steps]
 
@@ -92,17 +97,26 @@ def saved_leaves(instalment: ClaimedOrder, units: int) -> list[int]:
 def units_charged(
     terms: Terms, paid_units: int, instalment: ClaimedOrder, units: int, result: Buffer, *, fault: bool
 ) -> int:
-    """What the chain pays for `units` of an instalment: as many, or the weighed tokens of answers. A claim that ends
-    the order before the contract's last unit also carries the rest of its fees. Raises RemoteError."""
-    worked = billable_units(instalment, units, result)
+    """Return the units to bill for `units` of work, which for an inference job are its billable tokens.
+
+    A claim that ends the order before the contract's last unit also includes the rest of its jurors' fees. Raises
+    RemoteError if the result is malformed.
+    """
+    billable = billable_units(instalment, units, result)
     ends_early = fault or (isinstance(instalment, AnswerOrder) and units == instalment.units)
-    return closing_charge(terms, paid_units, worked) if ends_early else worked
+    return closing_charge(terms, paid_units, billable) if ends_early else billable
 
 
 def valid_approvals(network: tuple[bytes, bytes], contract: Contract, claim: ApprovedClaim) -> tuple[Approval, ...]:
-    """Those of a claim's approvals whose signatures hold, one for each juror. Raises RemoteError."""
+    """Return a claim's correctly signed approvals, one per juror. Raise RemoteError if its file is malformed."""
     message = approval_message(*network, contract, claim.number, read_claim(claim.file).charged, digest_of(claim.file))
-    return tuple({one.juror: one for one in claim.approvals if verify(one.juror, message, one.signature)}.values())
+    return tuple(
+        {
+            approval.juror: approval
+            for approval in claim.approvals
+            if verify(approval.juror, message, approval.signature)
+        }.values()
+    )
 
 
 def encode_history(claims: Sequence[ApprovedClaim]) -> bytes:
@@ -110,8 +124,10 @@ def encode_history(claims: Sequence[ApprovedClaim]) -> bytes:
 
 
 def read_history(data: Buffer, last_digest: bytes) -> tuple[ApprovedClaim, ...]:
-    """The claims in a history blob, if they form a chain from the contract's first claim to the one with this digest.
-    Raises RemoteError."""
+    """Decode a history blob into its claims.
+
+    Raises RemoteError unless they form an unbroken chain from the contract's first claim to the one with `last_digest`.
+    """
     try:
         claims = msgspec.msgpack.decode(data, type=tuple[ApprovedClaim, ...]) if len(data) else ()
     except (msgspec.MsgspecError, ValueError) as error:

@@ -1,4 +1,4 @@
-"""The trading floor: a pool's gossip topic, joined once for all who buy or sell there under one key."""
+"""Shares one subscription to each pool's market topic among all services of a key."""
 
 from __future__ import annotations
 
@@ -15,48 +15,51 @@ from ...protocol.envelope.gossip import TRADE_KINDS, trade_topic
 from ..wire.party import Party
 from ..wire.supervision import contained
 
-Hear = Callable[[Signed[msgspec.Struct]], None]
-"""Told of each Announce, NoBid, Bid and Award of others. Synchronous and quick."""
+MarketListener = Callable[[Signed[msgspec.Struct]], None]
+"""Receives each Announce, NoBid, Bid and Award of other peers. It is called synchronously and must not block."""
 
 
 @dataclass(slots=True, eq=False)
-class _Pool:
-    listeners: list[Hear] = field(default_factory=list)
+class _Subscription:
+    listeners: list[MarketListener] = field(default_factory=list)
     joined: trio.Event = field(default_factory=trio.Event)
-    left: trio.Event = field(default_factory=trio.Event)
+    listener_removed: trio.Event = field(default_factory=trio.Event)
 
 
 @dataclass(slots=True)
 class MarketTopics:
+    """The market topics that a key is subscribed to, with their listeners."""
+
     party: Party
-    _pools: dict[bytes, _Pool] = field(default_factory=dict)
+    _pools: dict[bytes, _Subscription] = field(default_factory=dict)
 
     @asynccontextmanager
-    async def attend(self, pool: bytes, hear: Hear) -> AsyncIterator[None]:
-        known = self._pools.get(pool)
-        if known is None:
-            known = self._pools[pool] = _Pool()
-            self.party.nursery.start_soon(self._join, pool, known)
-        known.listeners.append(hear)
+    async def attend(self, pool: bytes, listener: MarketListener) -> AsyncIterator[None]:
+        """Call `listener` with each message of a pool's market topic while the context is open."""
+        subscription = self._pools.get(pool)
+        if subscription is None:
+            subscription = self._pools[pool] = _Subscription()
+            self.party.nursery.start_soon(self._join, pool, subscription)
+        subscription.listeners.append(listener)
         try:
-            await known.joined.wait()
+            await subscription.joined.wait()
             yield
         finally:
-            known.listeners.remove(hear)
-            known.left.set()
+            subscription.listeners.remove(listener)
+            subscription.listener_removed.set()
 
-    async def _join(self, pool: bytes, known: _Pool) -> None:
-        """Stay as long as anybody listens; who comes while we leave is joined anew."""
-        while known.listeners:
-            async with self.party.wire.attend(trade_topic(pool), TRADE_KINDS, partial(_tell, known)):
-                known.joined.set()
-                while known.listeners:
-                    known.left = trio.Event()
-                    await known.left.wait()
-                known.joined = trio.Event()
+    async def _join(self, pool: bytes, subscription: _Subscription) -> None:
+        """Stay subscribed while there are listeners, and resubscribe if one arrives during the unsubscription."""
+        while subscription.listeners:
+            async with self.party.wire.attend(trade_topic(pool), TRADE_KINDS, partial(_dispatch, subscription)):
+                subscription.joined.set()
+                while subscription.listeners:
+                    subscription.listener_removed = trio.Event()
+                    await subscription.listener_removed.wait()
+                subscription.joined = trio.Event()
         del self._pools[pool]
 
 
-def _tell(pool: _Pool, signed: Signed[msgspec.Struct]) -> None:
-    for hear in tuple(pool.listeners):
-        contained(hear, signed)
+def _dispatch(subscription: _Subscription, signed: Signed[msgspec.Struct]) -> None:
+    for listener in tuple(subscription.listeners):
+        contained(listener, signed)

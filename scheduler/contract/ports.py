@@ -1,4 +1,4 @@
-"""The adapters of one key, and what every role builds from them first."""
+"""The adapters of one key, and the construction of the services that every role needs."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from .watcher import Tell, log_event, open_watcher
 
 @dataclass(frozen=True, slots=True)
 class Ports:
-    """The world as one key sees it."""
+    """A key with its adapters for the network, the chain, storage, time and randomness."""
 
     key: KeyPair
     transport: Transport
@@ -34,23 +34,23 @@ class Ports:
     journal: Journal
     clock: Clock
     randomness: Randomness
-    opener: Opener = open_any  # opens envelopes; simulated nodes share the work
-    hubs: tuple[WeightHub, ...] = ()  # from which frozen weights may be downloaded, in this order
+    opener: Opener = open_any  # Verifies envelopes. Simulated nodes share a cache here.
+    hubs: tuple[WeightHub, ...] = ()  # The allowed sources of frozen weights, in order of preference.
     programs: Programs = field(default_factory=SingleProgram)
-    faucet: Faucet | None = field(default=None, kw_only=True)  # on a network with test money
+    faucet: Faucet | None = field(default=None, kw_only=True)  # Only on a network with test money.
 
-    async def open_contracts(self, nursery: trio.Nursery, tell: Tell = log_event) -> ContractStore:
-        """The contract store, with its chain watcher and data service, on the network whose chain this is."""
+    async def open_contracts(self, nursery: trio.Nursery, on_event: Tell = log_event) -> ContractStore:
+        """Connect to the chain, and return a contract store with its chain watcher and data service."""
         await self.ledger.resume(self.journal)
         wire = Wire(self.transport, self.key, (await self.ledger.config()).genesis, self.clock, self.opener)
         party = Party(wire, self.ledger, self.journal, self.randomness, nursery, programs=self.programs)
-        return ContractStore(await open_watcher(party, tell), DataService(wire, self.store, HubFetcher(self.hubs)))
+        return ContractStore(await open_watcher(party, on_event), DataService(wire, self.store, HubFetcher(self.hubs)))
 
 
 async def registered_nodes(ledger: Ledger, pool: bytes) -> tuple[frozenset[NodeId], int]:
-    """Which nodes are in a pool's juror registry, and how many of them for CELL_LINGER_S at least."""
-    roll = await ledger.roll(pool)
+    """Return the nodes in a pool's juror registry, and how many have been there for at least CELL_LINGER_S."""
+    registry = await ledger.roll(pool)
     slot = await ledger.slot()
-    present = [place for place in roll.places if place.until >= slot]
-    settled = slot - round(1_000 * CELL_LINGER_S / ledger.slot_ms)
-    return frozenset(place.key for place in present), sum(place.since <= settled for place in present)
+    active_entries = [entry for entry in registry.places if entry.until >= slot]
+    cutoff_slot = slot - round(1_000 * CELL_LINGER_S / ledger.slot_ms)
+    return frozenset(entry.key for entry in active_entries), sum(entry.since <= cutoff_slot for entry in active_entries)

@@ -1,7 +1,7 @@
-"""Stores what a party or a juror knows of a contract, and serves it to those who are entitled to it.
+"""Stores each contract's order and claims, and serves them to authorized peers.
 
-A juror gets the order from either party, so neither can keep it from being judged. The buyer gets a claim and its
-result once the chain has paid it, from the worker or a signer, for a week.
+Jurors can fetch the order from either party, so neither can block verification. Once the chain has paid a claim, the
+buyer can fetch it and its result for a week, from the worker or from a juror that approved it.
 """
 
 from __future__ import annotations
@@ -45,17 +45,19 @@ from .watcher import NO_JOB, ContractWatcher
 
 PREFIX = retention.RECORDS
 UNFETCHED_KEPT_MS = 365 * 86_400_000
-IN_USE_S = 5 * 86_400.0  # of running time, which is longer than any contract waits for its next step
+IN_USE_S = 5 * 86_400.0
+"""How long a record counts as in use after an access, in running time. No contract waits longer for its next step."""
 
 
 class HeldClaim(msgspec.Struct, frozen=True, kw_only=True):
-    """A claim whose blobs are in our store. A worker also holds one that it has not submitted yet."""
+    """A claim whose blobs are in our store. A worker also stores claims that it has not submitted yet."""
 
     file: bytes
     history: str = ""  # the CID of the claims before it
-    number: int = 0  # under which `approvals` and `probes` were made
+    number: int = 0  # The on-chain claim number that `approvals` and `probes` belong to.
     approvals: tuple[Approval, ...] = ()
-    probes: tuple[bytes, ...] = ()  # a juror's own; the worker's for each juror, in the order of the draw
+    probes: tuple[bytes, ...] = ()
+    """A juror stores its own probe. The worker stores the expected probe of each juror, in jury order."""
 
     @property
     def digest(self) -> bytes:
@@ -76,7 +78,7 @@ class HeldClaim(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StoredState(msgspec.Struct, frozen=True):
-    """What proves the last state of a claim from before release 0.4.0."""
+    """The Merkle proof of a claim's final state, as stored before release 0.4.0."""
 
     cids: tuple[str, ...]
     hashes: PartHashes
@@ -88,66 +90,67 @@ class StoredContract(msgspec.Struct, frozen=True, kw_only=True):
 
     requester: bytes
     worker: bytes
-    until_ms: int  # when it may be forgotten
+    until_ms: int  # When the record expires.
     order: bytes = b""
-    blobs: tuple[str, ...] = ()  # that parties and jurors may fetch, beside the order's and the claims'
-    claims: tuple[HeldClaim, ...] = ()  # the last paid one, and those after it
-    saved: tuple[str, ...] = ()  # the checkpoints of all claims that it has held: no later claim supersedes them
-    evaluations: tuple[tuple[int, ...], ...] = ()  # the worker's, of its latest instalment: see `ClaimFile`
-    fingerprint: bytes = b""  # the worker's: of the device slot that computes it
-    slot_count: int = 1  # of the slots that compute it together
-    contract: Contract | None = None  # the buyer's: as it was last seen
+    blobs: tuple[str, ...] = ()  # Additional blobs that the parties and jurors may fetch.
+    claims: tuple[HeldClaim, ...] = ()  # The last paid claim and any later ones.
+    saved: tuple[str, ...] = ()  # The checkpoints of all claims so far. Later claims do not supersede them.
+    # Worker only: the latest instalment's validation results (see `ClaimFile`).
+    evaluations: tuple[tuple[int, ...], ...] = ()
+    fingerprint: bytes = b""  # Worker only: the hardware fingerprint of the job's device slot.
+    slot_count: int = 1  # The number of slots that compute the job together.
+    contract: Contract | None = None  # Buyer only: the last state read from the chain.
     cancelled: bool = False
-    closed: bool = False  # the buyer knows what has come of it
+    closed: bool = False  # Whether the buyer has processed the contract's outcome.
 
-    # The one claim of a contract from before release 0.4.0.
+    # Before release 0.4.0 a contract had a single claim, which these fields describe.
     file: bytes = b""
     fault: bool = False
-    withheld: bool = False  # it was not known to be approved
+    withheld: bool = False  # The claim was not known to be approved.
     accepted: bool = False
     opinions: tuple[bytes, ...] = ()
     first_proof: tuple[bytes, ...] = ()
     last_state: StoredState | None = None
-    state: str = ""  # its last state, at its buyer
+    state: str = ""  # Buyer only: the CID of the claim's final state.
 
     @property
     def held(self) -> tuple[HeldClaim, ...]:
-        """All claims, of whatever release."""
+        """All stored claims, including one in the format from before release 0.4.0."""
         return self.claims or ((HeldClaim(file=self.file),) if self.file else ())
 
     def find(self, digest: bytes) -> HeldClaim | None:
-        return next((one for one in self.held if one.digest == digest), None)
+        return next((entry for entry in self.held if entry.digest == digest), None)
 
     @property
     def order_blobs(self) -> tuple[str, ...]:
         order = decode_order(self.order) if self.order else None
-        named = (*order.blobs, *(file.cid for file in order.hub_files)) if order is not None else ()
-        former = self.held[0].blobs if self.file else ()
-        return *named, *(cid for cid in self.blobs if cid not in former)
+        referenced = (*order.blobs, *(file.cid for file in order.hub_files)) if order is not None else ()
+        legacy_blobs = self.held[0].blobs if self.file else ()
+        return *referenced, *(cid for cid in self.blobs if cid not in legacy_blobs)
 
     @property
     def needed_blobs(self) -> frozenset[str]:
-        return frozenset((*self.order_blobs, *self.saved, *(cid for one in self.claims for cid in one.blobs)))
+        return frozenset((*self.order_blobs, *self.saved, *(cid for entry in self.claims for cid in entry.blobs)))
 
 
 @dataclass(slots=True)
 class ContractStore:
-    """The records of all contracts that this key has a part in."""
+    """The records of all contracts in which this key is the buyer, the worker or a juror."""
 
     chain: ContractWatcher
     data: DataService
-    _used_s: BoundedDict[JobId, float] = field(default_factory=lambda: BoundedDict(CONTRACTS_KNOWN_MAX))
-    _needed: BoundedDict[JobId, frozenset[str]] = field(default_factory=lambda: BoundedDict(CONTRACTS_KNOWN_MAX))
+    _last_used_s: BoundedDict[JobId, float] = field(default_factory=lambda: BoundedDict(CONTRACTS_KNOWN_MAX))
+    _needed_blobs: BoundedDict[JobId, frozenset[str]] = field(default_factory=lambda: BoundedDict(CONTRACTS_KNOWN_MAX))
 
     def start(self) -> None:
-        """Begin to answer, also for what is left from before a restart."""
+        """Start serving orders, claims and blobs, including those stored before a restart."""
         self.prune()
-        self.data.by_contract = self._entitles
-        self.chain.party.wire.serve(JUDGED_ORDER, OrderRequest, self._give_order)
-        self.chain.party.wire.serve(CLAIM_FILE, ClaimRequest, self._give_claim)
+        self.data.by_contract = self._may_fetch_blob
+        self.chain.party.wire.serve(JUDGED_ORDER, OrderRequest, self._serve_order)
+        self.chain.party.wire.serve(CLAIM_FILE, ClaimRequest, self._serve_claim)
 
     def kept_until_ms(self) -> int:
-        """A week from now."""
+        """Return the expiry time for data that is stored now, one week ahead."""
         return self.chain.party.wire.clock.unix_ms() + round(1_000 * RESULTS_KEPT_S)
 
     # reading and writing --------------------------------------------------------------------------------------------
@@ -162,54 +165,57 @@ class ContractStore:
             yield job, _read(job, value)
 
     def of(self, job: JobId) -> StoredContract:
-        """The record of a contract that is being dealt with."""
+        """Return the record of an active contract, which must exist, and mark it as in use."""
         record = self.get(job)
-        assert record is not None, "nothing is dealt with before its record is on disk"
-        self._used_s[job] = trio.current_time()
+        assert record is not None, "a contract's record is stored before the contract is used"
+        self._last_used_s[job] = trio.current_time()
         return record
 
     def open(self, job: JobId, requester: NodeId, worker: NodeId, **fields: Any) -> None:
-        """Make sure that there is a record with these fields, and keep it with its blobs for a week."""
+        """Create or update a record with these fields, and keep it and its blobs for a week."""
         record = self.get(job) or StoredContract(requester=requester, worker=worker, until_ms=0)
-        self._keep(job, replace(record, **fields))
+        self._save(job, replace(record, **fields))
         self.prune()
 
     def update(self, job: JobId, **fields: Any) -> None:
-        """On disk when this returns. LocalError when the disk is full."""
+        """Change fields of a record durably. Raise LocalError if the disk is full."""
         self.chain.party.journal.put(PREFIX + job, stored.encode(replace(self.of(job), **fields)))
 
-    def hold(self, job: JobId, held: HeldClaim) -> None:
+    def hold(self, job: JobId, stored_claim: HeldClaim) -> None:
         """Add a claim, or replace the one with the same file, and keep everything for another week."""
         record = self.of(job)
-        claims = (*(one for one in record.claims if one.file != held.file), held)
-        saved = tuple(dict.fromkeys((*record.saved, *held.claim.saved)))
-        self._keep(job, replace(record, claims=claims, saved=saved))
+        claims = (*(entry for entry in record.claims if entry.file != stored_claim.file), stored_claim)
+        saved = tuple(dict.fromkeys((*record.saved, *stored_claim.claim.saved)))
+        self._save(job, replace(record, claims=claims, saved=saved))
 
-    def drop_superseded(self, job: JobId, *wanted: bytes) -> None:
-        """Delete all claims, with their blobs, but those with these digests and those that continue them. A blob
-        stays if another recent contract needs it: equal work gives equal blobs, and a checkpoint can start a job."""
+    def drop_superseded(self, job: JobId, *digests: bytes) -> None:
+        """Delete all claims and their blobs, except the claims with these digests and their direct successors.
+
+        A blob is kept if another recent contract needs it, since identical work produces identical blobs and a
+        checkpoint can be the start of another job.
+        """
         record = self.of(job)
-        kept = list[HeldClaim]()
-        for one in record.claims:
-            if one.digest in wanted or (one.claim.previous or NO_DIGEST) in wanted:
-                kept.append(one)
-        self._needed[job] = replace(record, claims=tuple(kept)).needed_blobs
-        if len(kept) < len(record.claims):
-            self.update(job, claims=tuple(kept))
-            for cid in record.needed_blobs.difference(*self._needed.values()):
+        remaining = list[HeldClaim]()
+        for entry in record.claims:
+            if entry.digest in digests or (entry.claim.previous or NO_DIGEST) in digests:
+                remaining.append(entry)
+        self._needed_blobs[job] = replace(record, claims=tuple(remaining)).needed_blobs
+        if len(remaining) < len(record.claims):
+            self.update(job, claims=tuple(remaining))
+            for cid in record.needed_blobs.difference(*self._needed_blobs.values()):
                 self.data.store.drop(cid)
 
-    def _keep(self, job: JobId, record: StoredContract) -> None:
+    def _save(self, job: JobId, record: StoredContract) -> None:
         until_ms = max(record.until_ms, self.kept_until_ms())
         store = self.data.store
         self.chain.party.journal.put(PREFIX + job, stored.encode(replace(record, until_ms=until_ms)))
-        self._needed[job] = record.needed_blobs
-        for cid in self._needed[job]:
-            self.data.revoke(cid, job)  # of the sale, whose other winners need it no more
+        self._needed_blobs[job] = record.needed_blobs
+        for cid in self._needed_blobs[job]:
+            self.data.revoke(cid, job)  # The auction's other winners no longer need access.
             store.keep(store.resolve(cid), until_ms)
 
     def prune(self) -> None:
-        """Have expired records removed in the background, once an hour at most."""
+        """Start removing expired records in the background, at most once an hour."""
         party = self.chain.party
         now_ms = self.chain.party.wire.clock.unix_ms()
         with suppress(LocalError):  # a full disk
@@ -218,49 +224,59 @@ class ContractStore:
                 party.nursery.start_soon(supervised, NO_JOB, retention.prune, party.journal, has_expired)
 
     def _has_expired(self, now_ms: int, job: JobId, value: bytes) -> bool:
-        """A buyer keeps the record of a job that it has yet to fetch. After a long suspend, a contract that is still
-        being followed may be past its time."""
+        """Return whether a record may be deleted.
+
+        A buyer keeps the record of an unfetched job for a year. A record in use is kept too, since it may have passed
+        its expiry time while the machine was suspended.
+        """
         record = _read(job, value)
         if record.requester == self.chain.party.me and not record.closed:
             return record.until_ms + UNFETCHED_KEPT_MS < now_ms
-        in_use = job in self._used_s and trio.current_time() - self._used_s[job] < IN_USE_S
+        in_use = job in self._last_used_s and trio.current_time() - self._last_used_s[job] < IN_USE_S
         return record.until_ms < now_ms and not in_use
 
     # serving --------------------------------------------------------------------------------------------------------
 
     async def is_juror(self, job: JobId, node: NodeId) -> bool:
-        """Whether a node is drawn for the contract's open claim."""
+        """Return whether a node is on the jury of the contract's open claim."""
         contract = await self.chain.recent(job)
         return contract is not None and contract.claim is not None and node in contract.claim.jury
 
-    async def _admits(self, job: JobId, record: StoredContract, node: NodeId) -> bool:
+    async def _is_participant(self, job: JobId, record: StoredContract, node: NodeId) -> bool:
         return node in (record.requester, record.worker) or await self.is_juror(job, node)
 
-    async def _may_have(self, job: JobId, record: StoredContract, held: HeldClaim, node: NodeId) -> bool:
-        """An unpaid claim costs its buyer nothing, so only its jurors get it."""
-        if held.file == record.file and not record.withheld:
+    async def _may_fetch_claim(self, job: JobId, record: StoredContract, stored_claim: HeldClaim, node: NodeId) -> bool:
+        """Return whether `node` may fetch a claim.
+
+        Until a claim is paid, its jurors may fetch it but its buyer may not.
+        """
+        if stored_claim.file == record.file and not record.withheld:
             return True
         if (contract := await self.chain.recent(job)) is None:
             return False
-        is_open = contract.claim is not None and contract.claim.digest == held.digest
-        return held.digest == contract.result or (is_open and node != record.requester)
+        is_open = contract.claim is not None and contract.claim.digest == stored_claim.digest
+        return stored_claim.digest == contract.result or (is_open and node != record.requester)
 
     async def _is_unpaid(self, job: JobId, record: StoredContract, checkpoint: str) -> bool:
-        """Whether it is of the claim after the last paid one, or of the next."""
+        """Return whether a checkpoint belongs to one of the two claims after the last paid one."""
         if (contract := await self.chain.recent(job)) is None:
             return False
-        previous = {held.digest: held.claim.previous or NO_DIGEST for held in record.claims}
+        previous = {stored_claim.digest: stored_claim.claim.previous or NO_DIGEST for stored_claim in record.claims}
         unpaid = (
-            one
-            for one in record.claims
-            if contract.result in (previous[one.digest], previous.get(previous[one.digest]))
+            entry
+            for entry in record.claims
+            if contract.result in (previous[entry.digest], previous.get(previous[entry.digest]))
         )
-        return any(checkpoint in one.claim.saved for one in unpaid)
+        return any(checkpoint in entry.claim.saved for entry in unpaid)
 
-    async def _entitles(self, cid: str, job: JobId, node: NodeId) -> bool:
-        """From the journal, so that finished jobs take no memory. Outsiders are refused before an order is decoded."""
+    async def _may_fetch_blob(self, cid: str, job: JobId, node: NodeId) -> bool:
+        """Return whether `node` may fetch a blob of a job.
+
+        The decision is read from the journal, so finished jobs use no memory. Unrelated peers are refused before the
+        order is decoded.
+        """
         record = self.get(job)
-        if record is None or not await self._admits(job, record, node):
+        if record is None or not await self._is_participant(job, record, node):
             return False
         if cid.startswith(GATED):
             # only the worker has seen the buyer's proof of access, and only for the files of the order
@@ -270,27 +286,29 @@ class ContractStore:
             return True
         if cid in record.saved:
             return node != record.requester or not await self._is_unpaid(job, record, cid)
-        for held in record.held:
-            if cid in held.blobs and await self._may_have(job, record, held, node):
+        for stored_claim in record.held:
+            if cid in stored_claim.blobs and await self._may_fetch_claim(job, record, stored_claim, node):
                 return True
         return False
 
-    async def _give_order(self, signed: Signed[OrderRequest]) -> OrderAnswer:
+    async def _serve_order(self, signed: Signed[OrderRequest]) -> OrderAnswer:
         job = JobId(signed.message.job)
         record = self.get(job)
-        if record is None or not record.order or not await self._admits(job, record, signed.sender):
+        if record is None or not record.order or not await self._is_participant(job, record, signed.sender):
             raise NotReady("only the worker and the selected jurors may fetch the order")
         return OrderAnswer(order=record.order)
 
-    async def _give_claim(self, signed: Signed[ClaimRequest]) -> Claimed:
+    async def _serve_claim(self, signed: Signed[ClaimRequest]) -> Claimed:
         job = JobId(signed.message.job)
         record = self.get(job)
-        held = record.find(signed.message.digest) if record and record.requester == signed.sender else None
-        if record is None or held is None:
+        stored_claim = record.find(signed.message.digest) if record and record.requester == signed.sender else None
+        if record is None or stored_claim is None:
             raise Refusal("this node holds no such claim", peer=signed.sender)
-        if not await self._may_have(job, record, held, signed.sender):
+        if not await self._may_fetch_claim(job, record, stored_claim, signed.sender):
             raise NotReady("the chain does not show that the claim is paid", peer=signed.sender)
-        return Claimed(job=job, claim=held.approved, history=held.history or UNSET, former_opinions=record.opinions)
+        return Claimed(
+            job=job, claim=stored_claim.approved, history=stored_claim.history or UNSET, former_opinions=record.opinions
+        )
 
 
 def _read(job: JobId, value: bytes) -> StoredContract:

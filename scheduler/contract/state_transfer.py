@@ -1,7 +1,7 @@
-"""Transfers states to jurors: a stream carries one ShowRequest, then a Shown and the bytes of each requested part.
+"""Transfers training states to jurors.
 
-While a state is being rebuilt the server sends empty frames, and the asker waits for as long as they come. Large parts
-are received into files, so no node holds a state in its memory.
+A stream carries one ShowRequest, followed by a Shown header and the bytes of each requested part. While the server
+recomputes a state it sends empty frames as keepalives. Large parts are received into files rather than into memory.
 """
 
 from __future__ import annotations
@@ -34,55 +34,58 @@ from ..wire.supervision import plain_nursery
 from ..wire.wire import Wire, next_frame, send_frame
 
 ABSENT = -1
-Find = Callable[[int, Part, bytes], Awaitable[ShownState | None]]
-"""One part of the state at a leaf, whole or as slices; None for what is not shown."""
-May = Callable[[NodeId, JobId], Awaitable[Find | None]]
-"""What shows somebody the states of a job; None for who may not see them."""
+StateLookup = Callable[[int, Part, bytes], Awaitable[ShownState | None]]
+"""Returns one part of the state at a Merkle leaf, whole or as slices, or None if it is unavailable."""
+StateAuthorizer = Callable[[NodeId, JobId], Awaitable[StateLookup | None]]
+"""Returns the state lookup for a peer and a job, or None if the peer may not see that job's states."""
 
 
 def state_most_bytes(terms: Terms) -> int:
-    """The bound on a state and on a result: both fit into the memory that the contract names."""
+    """Return the maximum size of a state or result, which must fit into the memory that the contract declares."""
     return max(limits.STATE_MAX_BYTES, terms.memory_mb * limits.MICRO)
 
 
 async def check_saved_blob(blob: Buffer, claim: ClaimFile, leaf: int) -> tuple[int, int]:
-    """See `check_saved`. A large one is hashed in a thread."""
+    """Verify a saved checkpoint against its claim with `check_saved`, in a thread if the checkpoint is large."""
     if len(blob) < SHARED_FROM_BYTES:
         return check_saved(blob, claim.root, claim.units, leaf)
     return await trio.to_thread.run_sync(check_saved, blob, claim.root, claim.units, leaf)
 
 
-def serve_states(wire: Wire, protocol: str, may: May) -> None:
-    """Show them to whoever asks and `may` see them."""
-    places = PeerLimiter(SHOWS_PER_PEER_MAX, SHOWS_AT_ONCE)
-    wire.transport.serve_stream(protocol, lambda stream: show(wire, stream, may, places))
+def serve_states(wire: Wire, protocol: str, authorize: StateAuthorizer) -> None:
+    """Serve training states on `protocol` to the peers that `authorize` admits."""
+    limiter = PeerLimiter(SHOWS_PER_PEER_MAX, SHOWS_AT_ONCE)
+    wire.transport.serve_stream(protocol, lambda stream: show(wire, stream, authorize, limiter))
 
 
-async def show(wire: Wire, stream: Stream, may: May, places: PeerLimiter) -> None:
-    """Answer the one request of a stream."""
-    asked = await wire.receive(stream, ShowRequest, within_s=limits.REQUEST_TIMEOUT_S, max_bytes=limits.FRAME_MAX_BYTES)
-    message = asked.message
+async def show(wire: Wire, stream: Stream, authorize: StateAuthorizer, limiter: PeerLimiter) -> None:
+    """Handle the single ShowRequest of a stream."""
+    signed = await wire.receive(
+        stream, ShowRequest, within_s=limits.REQUEST_TIMEOUT_S, max_bytes=limits.FRAME_MAX_BYTES
+    )
+    message = signed.message
     absent = wire.seal(Shown(size=ABSENT, parts=(), proof=()))
-    find = await may(asked.sender, JobId(message.job))
+    find = await authorize(signed.sender, JobId(message.job))
     if find is None:
         await stream.send(absent)
         return await stream.close()
-    # Not before: strangers who say nothing would keep the jurors waiting.
-    async with places.take(asked.sender):
+    # Take a slot only after authorization, or idle streams of untrusted peers could block the jurors.
+    async with limiter.take(signed.sender):
         for part in map(Part, dict.fromkeys(message.parts)):
-            found = None
+            state = None
             async with plain_nursery() as nursery:
-                nursery.start_soon(_keep_alive, stream, done := trio.Event())
+                done = trio.Event()
+                nursery.start_soon(_keep_alive, stream, done)
                 with trio.move_on_after(WAITING_MOST_S):
-                    found = await find(message.leaf, part, message.slices)
+                    state = await find(message.leaf, part, message.slices)
                 done.set()
-            if found is None or part not in found.parts:
+            if state is None or part not in state.parts:
                 await stream.send(absent)
                 break
-            data = found.parts[part]
-            hashes = found.hashes
-            head = Shown(len(data), hashes.state, found.proof, hashes.gradient, hashes.loss)
-            await stream.send(wire.seal(head))
+            data = state.parts[part]
+            hashes = state.hashes
+            header = Shown(len(data), hashes.state, state.proof, hashes.gradient, hashes.loss)
+            await stream.send(wire.seal(header))
             for start in range(0, len(data), limits.BLOB_CHUNK_BYTES):
                 chunk = bytes(data[start : start + limits.BLOB_CHUNK_BYTES])
                 await send_frame(stream, chunk, limits.BLOB_FRAME_TIMEOUT_S)
@@ -90,7 +93,10 @@ async def show(wire: Wire, stream: Stream, may: May, places: PeerLimiter) -> Non
 
 
 async def _keep_alive(stream: Stream, done: trio.Event) -> None:
-    """Raises PeerUnreachable once the asker has gone, which frees its place for the jurors of other claims."""
+    """Send keepalives until `done` is set.
+
+    Raises PeerUnreachable once the requester has gone, which frees its slot for the jurors of other claims.
+    """
     while True:
         with trio.move_on_after(KEEPALIVE_INTERVAL_S):
             return await done.wait()
@@ -98,69 +104,75 @@ async def _keep_alive(stream: Stream, done: trio.Event) -> None:
 
 
 async def fetch_state(
-    wire: Wire, store: Store, node: NodeId, protocol: str, asked: ShowRequest, claim: ClaimFile, most_bytes: int,
-) -> ShownState | None:  # fmt: skip
-    """Ask `node` for parts of `most_bytes` together at most; None when it does not show them.
+    wire: Wire,
+    store: Store,
+    node: NodeId,
+    protocol: str,
+    request: ShowRequest,
+    claim: ClaimFile,
+    most_bytes: int,
+) -> ShownState | None:
+    """Download and verify parts of a state, at most `most_bytes` in total.
 
-    The caller bounds the time. Raises RemoteError when what is shown is not the claim's, and LocalError when our disk
-    has no room for it.
+    Returns None if `node` does not provide them. Raises RemoteError if they do not match the claim, and LocalError if
+    our disk is full. The caller must apply a timeout.
     """
     stream = await wire.transport.open_stream(node, protocol)
     parts = dict[Part, Buffer]()
     try:
-        await stream.send(wire.seal(asked))
-        for part in map(Part, asked.parts):
-            head = await _head(wire, stream)
-            if head.size == ABSENT:
+        await stream.send(wire.seal(request))
+        for part in map(Part, request.parts):
+            header = await _receive_header(wire, stream)
+            if header.size == ABSENT:
                 return None
-            room = most_bytes - sum(map(len, parts.values())) if part in HASHED else SIDES_MAX_BYTES
-            hashes = _proven_hashes(claim, asked.leaf, head, room)
-            parts[part], digest = await _receive(stream, head.size, store)
-            if part in HASHED and asked.slices:
-                from ...protocol.evidence.slices import check_slices  # numpy: an idle node does without it
+            max_bytes = most_bytes - sum(map(len, parts.values())) if part in HASHED else SIDES_MAX_BYTES
+            hashes = _proven_hashes(claim, request.leaf, header, max_bytes)
+            parts[part], digest = await _receive(stream, header.size, store)
+            if part in HASHED and request.slices:
+                from ...protocol.evidence.slices import check_slices  # Imported late, since it loads numpy.
 
-                check_slices(parts[part], asked.slices, hashes.of(part))
+                check_slices(parts[part], request.slices, hashes.of(part))
             elif part in HASHED and digest != hashes.of(part):
                 raise RemoteError("the checkpoint part does not match the claimed hash", peer=node)
     finally:
         await stream.reset()
-    return ShownState(parts, hashes, head.proof)
+    return ShownState(parts, hashes, header.proof)
 
 
-async def _head(wire: Wire, stream: Stream) -> Shown:
-    """The next Shown, after any number of empty frames."""
-    heard_s = -math.inf
+async def _receive_header(wire: Wire, stream: Stream) -> Shown:
+    """Return the next Shown header, skipping keepalives."""
+    last_frame_s = -math.inf
     while not (frame := await next_frame(stream, limits.STREAM_IDLE_TIMEOUT_S)):
-        await trio.sleep_until(heard_s + 1)  # a flood of them costs us nothing
-        heard_s = trio.current_time()
+        await trio.sleep_until(last_frame_s + 1)  # Read at most one keepalive per second, so that a flood costs no CPU.
+        last_frame_s = trio.current_time()
     signed = open_as(frame, wire.genesis, Shown, max_bytes=16_384)
     if signed.sender != stream.peer:
         raise RemoteError("the message is signed by a different peer", peer=stream.peer)
     return signed.message
 
 
-def _proven_hashes(claim: ClaimFile, leaf: int, head: Shown, room: int) -> PartHashes:
-    """Before anything large is taken: are these the hashes of that leaf, and is there `room` for the part?"""
-    if head.size > room or len(head.parts) != len(STATE) or len(head.proof) > PROOF_MAX:
-        raise RemoteError(f"a checkpoint cannot have {head.size} bytes in {len(head.parts)} parts")
-    hashes = PartHashes._make((*head.parts, head.gradient, head.loss))
-    check_proof(claim.root, claim.units + 1, leaf, leaf_hash(hashes), head.proof)
+def _proven_hashes(claim: ClaimFile, leaf: int, header: Shown, max_bytes: int) -> PartHashes:
+    """Check a header's size and Merkle proof before the data is downloaded, and return its hashes."""
+    if header.size > max_bytes or len(header.parts) != len(STATE) or len(header.proof) > PROOF_MAX:
+        raise RemoteError(f"a checkpoint cannot have {header.size} bytes in {len(header.parts)} parts")
+    hashes = PartHashes._make((*header.parts, header.gradient, header.loss))
+    check_proof(claim.root, claim.units + 1, leaf, leaf_hash(hashes), header.proof)
     return hashes
 
 
 async def _receive(stream: Stream, size: int, store: Store) -> tuple[Buffer, bytes]:
-    """The next `size` bytes, and their hash."""
+    """Receive the next `size` bytes, and return them with their hash."""
     hasher = blake3()
 
     async def fill(write: Callable[[bytes], None]) -> None:
-        left = size
-        while left:
+        remaining = size
+        while remaining:
             chunk = await next_frame(stream, limits.STREAM_IDLE_TIMEOUT_S)
-            if not 0 < len(chunk) <= left:
+            if not 0 < len(chunk) <= remaining:
                 raise RemoteError("the data sent does not match the declared size", peer=stream.peer)
             hasher.update(chunk)
             write(chunk)
-            left -= len(chunk)
+            remaining -= len(chunk)
 
     if size > IN_MEMORY_MAX_BYTES:
         return await store.spool(size, fill), hasher.digest()

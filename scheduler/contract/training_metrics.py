@@ -1,6 +1,6 @@
-"""The batch, epoch and end metrics of a training, gathered from its progress messages.
+"""The batch, epoch and final metrics of a training job, collected from its progress messages.
 
-They are the worker's word: no juror checks them.
+The worker reports these values, and jurors do not verify them.
 """
 
 from __future__ import annotations
@@ -18,61 +18,64 @@ from ...protocol.messages.deal import Moment, Progress
 STANDARD = "loss", "accuracy"  # the metrics that have a batch_, an epoch_ and a final_ name
 LEARNING_RATE = "learning rate"
 STEP_TIME = "step time, ms"
-SCALES = {LEARNING_RATE: 10**9, STEP_TIME: 1_000}  # of these two curves; all others have 10^6
+SCALES = {LEARNING_RATE: 10**9, STEP_TIME: 1_000}  # Fixed-point scales. All other curves use 10^6.
 
 
 class TrainingMetrics(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The latest of each, over all contracts of a job. It is stored, so every field has a default. Scale 10^6."""
+    """A job's latest metrics, across all its contracts.
+
+    Fields ending in `_micro` are scaled by 10^6. The struct is stored, so every field needs a default.
+    """
 
     batch_micro: dict[str, int] = {}
     epoch_micro: dict[str, int] = {}  # means over the steps of the last epoch that has ended
-    validation_micro: dict[str, int] = {}  # at its end
+    validation_micro: dict[str, int] = {}  # Validation metrics at the end of that epoch.
     step_time_us: int = 0
     learning_rate_nano: int = 0
     best_epoch: int | None = None
     best_loss_micro: int = 0
-    job: bytes = b""  # the contract that was heard of last
-    earlier_ms: int = 0  # training time under the contracts before it
-    elapsed_ms: int = 0  # and under this one
+    job: bytes = b""  # The contract that reported most recently.
+    earlier_ms: int = 0  # Training time under earlier contracts.
+    elapsed_ms: int = 0  # Training time under the current contract.
     curve: LossCurve = ()
-    result_step: int = 0  # of the result's weights, where paid claims have their evaluation
-    result_micro: dict[str, int] = {}  # that evaluation
-    is_best: bool = False  # they were chosen for it
-    other_curves: dict[str, tuple[MetricPoint, ...]] = {}  # of every metric but the loss, by name
-    first_loss_micro: int | None = None  # of the job's first step, which sees the untrained weights
+    result_step: int = 0  # The step of the result's weights, if a paid claim has its evaluation.
+    result_micro: dict[str, int] = {}  # The validation metrics at `result_step`.
+    is_best: bool = False  # Whether the result is the best checkpoint rather than the last.
+    other_curves: dict[str, tuple[MetricPoint, ...]] = {}  # The curves of all metrics except the loss.
+    first_loss_micro: int | None = None  # The loss at the first step, with the untrained weights.
     last_loss_micro: int = 0  # the mean over the last `last_steps` paid steps
     last_steps: int = 0
 
-    def after(self, news: Progress, moment: Moment, names: Sequence[str]) -> TrainingMetrics:
-        """With one moment of `news`. `names` are those of the program's metrics."""
-        if not moment.batch_micro:  # predictions and answers
+    def after(self, progress: Progress, moment: Moment, names: Sequence[str]) -> TrainingMetrics:
+        """Return the metrics updated with one `moment` of a progress message. `names` are the job's metric names."""
+        if not moment.batch_micro:  # Prediction and inference jobs have no metrics.
             return self
         elapsed_ms = moment.elapsed_ms or 0
-        same_run = news.job == self.job and elapsed_ms >= self.elapsed_ms
+        same_run = progress.job == self.job and elapsed_ms >= self.elapsed_ms
         point = moment.step, moment.batch_micro[0], moment.validation_micro[0] if moment.validation_micro else None
-        now = replace(
+        updated = replace(
             self,
             curve=extended(self.curve, point),
-            other_curves=self._other_curves_after(news, moment, names),
+            other_curves=self._other_curves_after(progress, moment, names),
             batch_micro=dict(zip(names, moment.batch_micro, strict=False)),
-            step_time_us=news.step_time_us,
+            step_time_us=progress.step_time_us,
             learning_rate_nano=moment.learning_rate_nano,
-            job=news.job,
+            job=progress.job,
             earlier_ms=self.earlier_ms + (0 if same_run else self.elapsed_ms),
             elapsed_ms=elapsed_ms,
         )
         if not (losses := moment.validation_micro or moment.epoch_micro):
-            return now
+            return updated
         if self.best_epoch is None or losses[0] < self.best_loss_micro:
-            now = replace(now, best_epoch=moment.epoch, best_loss_micro=losses[0])
+            updated = replace(updated, best_epoch=moment.epoch, best_loss_micro=losses[0])
         return replace(
-            now,
+            updated,
             epoch_micro=dict(zip(names, moment.epoch_micro or (), strict=False)),
             validation_micro=dict(zip(names, moment.validation_micro, strict=False)),
         )
 
     def _other_curves_after(
-        self, news: Progress, moment: Moment, names: Sequence[str]
+        self, progress: Progress, moment: Moment, names: Sequence[str]
     ) -> dict[str, tuple[MetricPoint, ...]]:
         batch = dict(zip(names[1:], moment.batch_micro[1:], strict=False))
         validation = dict(zip(names[1:], moment.validation_micro[1:], strict=False))
@@ -80,22 +83,22 @@ class TrainingMetrics(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
             name: (moment.step, batch.get(name), validation.get(name)) for name in batch | validation
         }
         points[LEARNING_RATE] = moment.step, moment.learning_rate_nano, None
-        points[STEP_TIME] = moment.step, news.step_time_us, None
+        points[STEP_TIME] = moment.step, progress.step_time_us, None
         return self.other_curves | {name: extended(self.other_curves.get(name, ()), points[name]) for name in points}
 
     def with_evaluations(self, evaluations: Mapping[int, Sequence[int]], names: Sequence[str]) -> TrainingMetrics:
-        """With the validation metrics of paid claims, by step, in the curves of all metrics but the loss."""
+        """Return a copy whose `other_curves` include the validation metrics of paid claims, given by step."""
         curves = dict(self.other_curves)
         for step, values in evaluations.items():
             for name, value in zip(names[1:], values[1:], strict=False):
                 points = {point[0]: point for point in curves.get(name, ())}
                 points[step] = step, points[step][1] if step in points else None, value
-                *earlier, last = (points[at] for at in sorted(points))
+                *earlier, last = (points[key] for key in sorted(points))
                 curves[name] = extended(tuple(earlier), last)
         return replace(self, other_curves=curves)
 
     def with_claimed_losses(self, first_step: int, steps: int, losses: bytes) -> TrainingMetrics:
-        """Add the first and last losses of a paid claim, which has them as float32 at evenly spread steps."""
+        """Return a copy with a paid claim's first and last losses. `losses` are float32 at evenly spaced steps."""
         values = struct.unpack_from(f"<{len(losses) // 4}f", losses)
         tail = values[-max(1, len(values) // 10) :]
         if not values or not all(abs(value) < LOSS_MAX for value in (values[0], *tail)):
@@ -115,7 +118,7 @@ class TrainingMetrics(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
         return {"before": before, "after": self.last_loss_micro / MICRO, "after_steps": self.last_steps}
 
     def charts(self) -> dict[str, tuple[tuple[int, float | None, float | None], ...]]:
-        """The curves of all metrics but the loss, in the units that users see."""
+        """Return the curves of all metrics except the loss, in the units that users see."""
 
         def scaled(name: str, value: int | None) -> float | None:
             return None if value is None else value / SCALES.get(name, MICRO)
@@ -126,21 +129,24 @@ class TrainingMetrics(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
         }
 
     def named(self, *, ended: bool) -> dict[str, float]:
-        """Those that exist, as users see them. A job that has `ended` also has final_loss, final_accuracy and
-        best_epoch: on the validation data, or without any as means over an epoch. With `best` it has best_step."""
-        of_result = _prefixed("final", self.result_micro, STANDARD) if ended else {}
-        of_result |= {"best_step": self.result_step} if ended and self.is_best else {}
+        """Return the available metrics under their user-facing names.
+
+        A job that has `ended` also has final_loss, final_accuracy and best_epoch, taken from the validation set or else
+        from epoch means. A job that returns its best checkpoint also has best_step.
+        """
+        result_metrics = _prefixed("final", self.result_micro, STANDARD) if ended else {}
+        result_metrics |= {"best_step": self.result_step} if ended and self.is_best else {}
         if not self.batch_micro:
-            return of_result
-        found = _prefixed("batch", self.batch_micro, STANDARD)
-        found |= {"batch_time_ms": self.step_time_us / 1_000, "learning_rate": self.learning_rate_nano / 1e9}
-        found |= _prefixed("epoch", self.epoch_micro, STANDARD)
-        found |= _prefixed("validation", self.validation_micro, tuple(self.validation_micro))
-        found["total_time_ms"] = self.earlier_ms + self.elapsed_ms
+            return result_metrics
+        metrics = _prefixed("batch", self.batch_micro, STANDARD)
+        metrics |= {"batch_time_ms": self.step_time_us / 1_000, "learning_rate": self.learning_rate_nano / 1e9}
+        metrics |= _prefixed("epoch", self.epoch_micro, STANDARD)
+        metrics |= _prefixed("validation", self.validation_micro, tuple(self.validation_micro))
+        metrics["total_time_ms"] = self.earlier_ms + self.elapsed_ms
         if ended and self.best_epoch is not None:
-            found |= _prefixed("final", self.validation_micro or self.epoch_micro, STANDARD)
-            found["best_epoch"] = self.best_epoch
-        return found | of_result
+            metrics |= _prefixed("final", self.validation_micro or self.epoch_micro, STANDARD)
+            metrics["best_epoch"] = self.best_epoch
+        return metrics | result_metrics
 
 
 def _prefixed(prefix: str, micro: dict[str, int], names: Sequence[str]) -> dict[str, float]:

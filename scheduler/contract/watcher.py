@@ -1,7 +1,7 @@
 """Reads contracts from the chain and sends their transactions, for all roles.
 
-The chain decides what is done next, so a party that was away continues as if it had not been. A chain that does not
-answer is asked again for as long as it takes; deadlines are slots, which stand still with it.
+Each party's next step follows from the chain's state, so it can resume after any absence. Reads from an unreachable
+chain are retried indefinitely. Deadlines are measured in slots, so they do not advance while the chain is halted.
 """
 
 from __future__ import annotations
@@ -24,44 +24,49 @@ from ..wire.party import Party
 from .events import JobEvent, Reached, Sent, Troubled, clipped, stage_of
 
 T = TypeVar("T")
-_Reading = tuple[float, Contract | None]  # when, and how a contract stood
-Tell = Callable[[JobId, JobEvent | Progress], None]  # told of whatever happens to a contract
+_Reading = tuple[float, Contract | None]  # The time of a read, and its result.
+Tell = Callable[[JobId, JobEvent | Progress], None]  # Receives every event of a contract.
 
-LAST_SLOT_S = (0.1, 0.4)
-HALVED_FROM_S = 20.0  # a longer wait for a slot sleeps half of the time and looks again
+LAST_SLOT_POLL_S = (0.1, 0.4)
+"""The backoff range for polling during the last slot of a wait."""
+LONG_WAIT_S = 20.0
+"""A longer wait for a slot sleeps for half of the estimated time, and then reads the slot again."""
 NO_JOB = JobId(b"")
 
 log = structlog.get_logger()
 
 
-def backoff(first_and_last: tuple[float, float]) -> Iterator[float]:
-    """Seconds to wait before each further try: half as long again each time."""
-    pause, last = first_and_last
+def backoff(delay_range: tuple[float, float]) -> Iterator[float]:
+    """Yield retry delays in seconds, growing by a factor of 1.5 from the first value of the range up to the second."""
+    delay, max_delay = delay_range
     while True:
-        yield pause
-        pause = min(last, 1.5 * pause)
+        yield delay
+        delay = min(max_delay, 1.5 * delay)
 
 
 @dataclass(slots=True)
 class ContractWatcher:
-    """One key's view of the chain. `tell` hears of each transaction, and of outages. `released` gives a buyer the last
-    state of a contract whose rent it has taken back, perhaps by another of its programs."""
+    """One key's access to contracts on the chain, with retries and a short-lived cache.
+
+    `tell` receives an event for each transaction and outage. `released` returns the final state of a contract whose
+    account the buyer has already released, possibly from another process.
+    """
 
     party: Party
     config: Config
     tell: Tell
     released: Callable[[JobId], Contract | None] = lambda job: None
-    _unanswered: BoundedDict[JobId, None] = field(default_factory=lambda: BoundedDict(limits.CONTRACTS_KNOWN_MAX))
+    _jobs_in_outage: BoundedDict[JobId, None] = field(default_factory=lambda: BoundedDict(limits.CONTRACTS_KNOWN_MAX))
     _readings: BoundedDict[JobId, _Reading] = field(default_factory=lambda: BoundedDict(limits.CONTRACTS_KNOWN_MAX))
 
     @property
     def network(self) -> tuple[bytes, bytes]:
-        """Genesis and program: what each signed statement begins with."""
+        """The genesis hash and the program id, with which every signed statement begins."""
         return self.config.genesis, self.party.ledger.program
 
     @property
     def slot_s(self) -> float:
-        """How long a slot takes, as measured."""
+        """The measured duration of a slot, in seconds."""
         return self.party.ledger.slot_ms / 1_000
 
     def reached(self, job: JobId, stage: str, detail: str = "") -> None:
@@ -71,7 +76,11 @@ class ContractWatcher:
         self.tell(job, Troubled(clipped(detail)))
 
     async def read(self, job: JobId) -> Contract | None:
-        """The contract as it stands now; for all but its buyer, None once it is released. Raises ChainReset."""
+        """Read a contract's current state.
+
+        Once its account is released, the result is None for everyone but its buyer. Raises ChainReset if the genesis
+        hash has changed.
+        """
         contract = await self.ask(self.party.ledger.contract, job, job=job)
         if contract is None and await self.ask(self.party.ledger.genesis, job=job) != self.config.genesis:
             raise ChainReset
@@ -80,43 +89,46 @@ class ContractWatcher:
         return contract
 
     async def recent(self, job: JobId) -> Contract | None:
-        """For what peers ask: as it stood a moment ago at the latest."""
-        at, contract = self._readings.get(job, (-limits.STRANGERS_READ_S, None))
-        return contract if trio.current_time() - at < limits.STRANGERS_READ_S else await self.read(job)
+        """Return a contract's state from a short-lived cache, so that requests from peers cannot flood the chain."""
+        read_at, contract = self._readings.get(job, (-limits.STRANGERS_READ_S, None))
+        return contract if trio.current_time() - read_at < limits.STRANGERS_READ_S else await self.read(job)
 
-    async def ask(self, question: Callable[..., Awaitable[T]], *about: Any, job: JobId = NO_JOB) -> T:
-        """What the ledger answers, however long that takes."""
-        for pause_s in backoff(limits.CHAIN_AGAIN_S):
+    async def ask(self, method: Callable[..., Awaitable[T]], *arguments: Any, job: JobId = NO_JOB) -> T:
+        """Call a ledger method and return its result, retrying transient errors indefinitely."""
+        for delay_s in backoff(limits.CHAIN_AGAIN_S):
             try:
-                answer = await question(*about)
+                result = await method(*arguments)
             except TransientError as error:
-                if job not in self._unanswered:
-                    self._unanswered[job] = None
+                if job not in self._jobs_in_outage:
+                    self._jobs_in_outage[job] = None
                     self.trouble(job, f"the chain is unreachable: {error}")
-                await trio.sleep(pause_s)
+                await trio.sleep(delay_s)
             else:
-                if job in self._unanswered:
-                    del self._unanswered[job]
+                if job in self._jobs_in_outage:
+                    del self._jobs_in_outage[job]
                     self.reached(job, "chain back", "the chain is reachable again")
-                return answer
+                return result
         raise AssertionError("unreachable")
 
     async def slot(self, job: JobId = NO_JOB) -> int:
         return await self.ask(self.party.ledger.slot, job=job)
 
     async def wait_for_slot(self, job: JobId, slot: int) -> None:
-        """Nobody knows how much of the present slot is over, so the last wait begins short. A chain that stands still
-        is asked once in the time of a slot. Slots may get shorter during a long wait."""
-        for last_s in backoff(LAST_SLOT_S):
-            left = slot - await self.slot(job)
-            if left <= 0:
+        """Wait until the chain reaches `slot`.
+
+        The current slot may be almost over, so polling starts with a short delay. A halted chain is polled about once
+        per slot time. Long waits are split, because slots may become shorter in the meantime.
+        """
+        for poll_delay_s in backoff(LAST_SLOT_POLL_S):
+            remaining_slots = slot - await self.slot(job)
+            if remaining_slots <= 0:
                 return
-            wait_s = max((left - 1) * self.slot_s + last_s, self.party.ledger.poll_s)
-            await trio.sleep(wait_s / 2 if wait_s > HALVED_FROM_S else wait_s)
+            wait_s = max((remaining_slots - 1) * self.slot_s + poll_delay_s, self.party.ledger.poll_s)
+            await trio.sleep(wait_s / 2 if wait_s > LONG_WAIT_S else wait_s)
 
     async def send(self, job: JobId, *instructions: Instruction) -> bool:
-        """One transaction; whether it is known to have landed."""
-        name = " and ".join(type(one).__name__.lower() for one in instructions)
+        """Submit one transaction, and return whether it was confirmed."""
+        name = " and ".join(type(instruction).__name__.lower() for instruction in instructions)
         try:
             transaction = await self.party.ledger.submit(*instructions)
         except (ChainRejected, TransientError) as error:
@@ -128,37 +140,42 @@ class ContractWatcher:
 
 
 class FollowedContract:
-    """One contract of ours, as it stood at the last read. `on_change` is called with its old and its new state."""
+    """Tracks one of our contracts by polling. `on_change` is called with the old and the new state."""
 
     def __init__(
-        self, chain: ContractWatcher, contract: Contract,
+        self,
+        chain: ContractWatcher,
+        contract: Contract,
         on_change: Callable[[Contract, Contract], None] = lambda old, new: None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self.contract = contract
         self._chain = chain
         self._on_change = on_change
         self._changed = trio.Event()
         self._hinted = trio.Event()
-        self._reading = trio.Lock()
+        self._read_lock = trio.Lock()
 
     async def run(self) -> None:
-        """Poll until the contract is closed, less and less often unless there is a hint. Raises ChainReset."""
-        pauses = backoff(limits.CONTRACT_READ_S)
+        """Poll until the contract is closed, with a backoff that `hint` resets. May raise ChainReset."""
+        delays = backoff(limits.CONTRACT_READ_S)
         while not self.contract.closed:
-            with trio.move_on_after(next(pauses)):
+            with trio.move_on_after(next(delays)):
                 await self._hinted.wait()
-                pauses = backoff(limits.CONTRACT_READ_S)
+                delays = backoff(limits.CONTRACT_READ_S)
             self._hinted = trio.Event()
             await self.refresh()
             await trio.sleep(0 if self.contract.closed else self._chain.party.ledger.poll_s)
 
     def hint(self) -> None:
-        """The other party says that it has changed the contract."""
+        """Trigger a poll, because the other party reports that it has changed the contract."""
         self._hinted.set()
 
     async def refresh(self) -> Contract:
-        """Read it now. An account that is gone was closed and released, or finished by an earlier release."""
-        async with self._reading:
+        """Read the contract now and return it.
+
+        A missing account counts as closed: it was either released, or finished under an older release.
+        """
+        async with self._read_lock:
             chain = self._chain
             old = self.contract
             new = old if old.closed else await chain.read(old.job)
@@ -171,30 +188,33 @@ class FollowedContract:
                 self._on_change(old, new)
             return new
 
-    async def until(self, holds: Callable[[Contract], object]) -> Contract:
-        """Wait until `holds` is true of the contract, or it is closed."""
-        while not (self.contract.closed or holds(self.contract)):
+    async def until(self, predicate: Callable[[Contract], object]) -> Contract:
+        """Wait until `predicate` is true of the contract, or it is closed."""
+        while not (self.contract.closed or predicate(self.contract)):
             await self._changed.wait()
         return self.contract
 
     async def commit(self, *instructions: Instruction, done: Callable[[Contract], object]) -> Contract:
-        """Send a transaction again and again, until `done` is true of the contract or it is closed."""
-        for pause_s in backoff(limits.CHAIN_AGAIN_S):
+        """Resend a transaction until `done` is true of the contract, or the contract is closed."""
+        for delay_s in backoff(limits.CHAIN_AGAIN_S):
             if self.contract.closed or done(self.contract):
                 break
             await self._chain.send(self.contract.job, *instructions)
             if not ((await self.refresh()).closed or done(self.contract)):
-                await trio.sleep(pause_s)
+                await trio.sleep(delay_s)
                 await self.refresh()
         return self.contract
 
 
 def log_event(job: JobId, event: JobEvent | Progress) -> None:
-    """The `Tell` of a node, which keeps no job log."""
-    if not isinstance(event, Progress) and (said := stage_of(event))[0]:
-        log.info("contract", job=base58(job), stage=said[0], detail=said[1])
+    """Write a contract's event to the process log. Nodes use this callback, since they keep no job log."""
+    if isinstance(event, Progress):
+        return
+    stage, detail = stage_of(event)
+    if stage:
+        log.info("contract", job=base58(job), stage=stage, detail=detail)
 
 
-async def open_watcher(party: Party, tell: Tell = log_event) -> ContractWatcher:
-    """Reads the chain's Config. Raises ChainUnreachable."""
-    return ContractWatcher(party, await party.ledger.config(), tell)
+async def open_watcher(party: Party, on_event: Tell = log_event) -> ContractWatcher:
+    """Read the program's configuration and return a watcher. Raise ChainUnreachable if the read fails."""
+    return ContractWatcher(party, await party.ledger.config(), on_event)

@@ -1,7 +1,8 @@
-"""Answers workers that ask this node to verify their claims.
+"""Handles workers' requests to verify their claims.
 
-A juror acts only when the worker of an open claim asks, and only if the chain shows that it is drawn. So a stranger
-costs it one read of the chain, and every verification has cost its worker a deposit. Workers are served in turn.
+A juror acts only if the request comes from the worker of an open claim, and the chain lists this node in the jury. Any
+other request costs only a read of the chain, and every verification is backed by the worker's deposit. Each worker's
+claims are verified one at a time.
 """
 
 from __future__ import annotations
@@ -25,47 +26,49 @@ from ...protocol.ports.transport import Stream
 from ...protocol.units import JobId, NodeId, base58, format_cyx
 from ..contract.instalments import digest_of
 from ..contract.records import ContractStore
-from ..contract.state_transfer import Find, serve_states
+from ..contract.state_transfer import StateLookup, serve_states
 from ..contract.watcher import ContractWatcher, log
 from ..wire.protocols import SHOW_AGAIN, SUMMONS
 from ..wire.supervision import plain_nursery, supervised
 from .verification import Verification
 
-CHAIN_BEHIND_S = 5.0  # for which we wait until our view of the chain shows that we are drawn
+CHAIN_LAG_TIMEOUT_S = 5.0
+"""How long to wait for our RPC endpoint to show the jury, since it may lag behind the worker's."""
 ClaimId = tuple[JobId, int]
 
 
 @dataclass(slots=True)
 class Juror:
-    """`verifications` are those that are open."""
+    """The verification service of a node. `verifications` holds those that are queued or running."""
 
     chain: ContractWatcher
     records: ContractStore
     compute: Compute
-    rate_micro_per_s: int = REFERENCE_MICRO_PER_S  # what a second of our slot is worth
+    rate_micro_per_s: int = REFERENCE_MICRO_PER_S  # The price of one second on this node.
     verifications: dict[ClaimId, Verification] = field(default_factory=dict)
-    _ended: BoundedDict[ClaimId, tuple[Opinion, int]] = field(
+    _opinions: BoundedDict[ClaimId, tuple[Opinion, int]] = field(
         default_factory=lambda: BoundedDict(limits.VERIFICATIONS_MAX)
     )
     """The opinion on each claim, and how often it was verified."""
-    _passing_on: BoundedDict[JobId, Verification] = field(
+    _shared_verifications: BoundedDict[JobId, Verification] = field(
         default_factory=lambda: BoundedDict(2 * limits.JUDGED_AT_ONCE)
     )
-    _turns: WeakValueDictionary[NodeId, trio.Lock] = field(default_factory=WeakValueDictionary)  # by worker
-    _places: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(limits.JUDGED_AT_ONCE))
+    _worker_locks: WeakValueDictionary[NodeId, trio.Lock] = field(default_factory=WeakValueDictionary)  # by worker
+    _limiter: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(limits.JUDGED_AT_ONCE))
 
     def start(self) -> None:
         wire = self.chain.party.wire
-        wire.transport.serve_stream(SUMMONS, self._summoned)
-        serve_states(wire, SHOW_AGAIN, self._shown_to)
+        wire.transport.serve_stream(SUMMONS, self._handle_summons)
+        serve_states(wire, SHOW_AGAIN, self._state_lookup_for)
 
-    async def _summoned(self, stream: Stream) -> None:
+    async def _handle_summons(self, stream: Stream) -> None:
+        """Handle a Summons: send keepalives while the claim is verified, and then the opinion."""
         wire = self.chain.party.wire
         signed = await wire.receive(stream, Summons, within_s=REQUEST_TIMEOUT_S)
         summons = signed.message
-        contract = await self._drawn(signed.message, signed.sender)
+        contract = await self._validate_summons(signed.message, signed.sender)
         if (opinion := self._known_opinion(contract, summons)) is None:
-            verification = self._verification(contract, summons)
+            verification = self._ensure_verification(contract, summons)
             while not verification.done.is_set():
                 await stream.send(wire.seal(Looking(job=contract.job)))
                 with trio.move_on_after(limits.LOOKING_INTERVAL_S):
@@ -75,9 +78,9 @@ class Juror:
             await stream.send(wire.seal(opinion))
         await stream.close()
 
-    async def _drawn(self, summons: Summons, sender: NodeId) -> Contract:
-        """The contract, if its worker asks about its open claim and we are on the jury."""
-        with trio.move_on_after(CHAIN_BEHIND_S):
+    async def _validate_summons(self, summons: Summons, sender: NodeId) -> Contract:
+        """Return the contract, after checking that its worker sent the summons and that this node is on the jury."""
+        with trio.move_on_after(CHAIN_LAG_TIMEOUT_S):
             while True:
                 contract = await self.chain.recent(JobId(summons.job))
                 claim = contract.claim if contract is not None else None
@@ -87,11 +90,11 @@ class Juror:
                     if self.chain.party.me not in claim.jury:
                         break
                     return contract
-                await trio.sleep(CHAIN_BEHIND_S / 5)
+                await trio.sleep(CHAIN_LAG_TIMEOUT_S / 5)
         raise Refusal("this node was not selected as a juror for this claim")
 
     def _known_opinion(self, contract: Contract, summons: Summons) -> Opinion | None:
-        """The answer, if it takes no further verification."""
+        """Return the opinion on a claim if it needs no further verification, or else None."""
         job = contract.job
         number = summons.number
         terms = contract.terms
@@ -99,22 +102,31 @@ class Juror:
             reason = f"the fee is below the {format_cyx(min_fee(terms))} CYX that the terms call for"
             return Opinion(job=job, number=number, status="invalid", reason=reason)
         record = self.records.get(job)
-        held = record.find(digest_of(summons.file)) if record is not None else None
-        if held is not None and held.number == number and held.approvals and held.probes:
-            signature = held.approvals[0].signature
-            return Opinion(job=job, number=number, status="valid", signature=signature, probe=held.probes[0])
-        opinion, tries = self._ended.get((job, number), (None, 0))
+        stored_claim = record.find(digest_of(summons.file)) if record is not None else None
+        if (
+            stored_claim is not None
+            and stored_claim.number == number
+            and stored_claim.approvals
+            and stored_claim.probes
+        ):
+            signature = stored_claim.approvals[0].signature
+            return Opinion(job=job, number=number, status="valid", signature=signature, probe=stored_claim.probes[0])
+        opinion, tries = self._opinions.get((job, number), (None, 0))
         may_differ = opinion is not None and opinion.status == "unavailable" and tries < limits.VERIFICATION_TRIES
         return None if may_differ else opinion
 
-    def _verification(self, contract: Contract, summons: Summons) -> Verification:
+    def _ensure_verification(self, contract: Contract, summons: Summons) -> Verification:
+        """Return the running verification of a claim, starting one if necessary."""
         claim_id = contract.job, summons.number
         if claim_id not in self.verifications:
-            of_worker = sum(one.contract.worker == contract.worker for one in self.verifications.values())
-            if of_worker >= limits.VERIFICATIONS_PER_WORKER_MAX or len(self.verifications) >= limits.VERIFICATIONS_MAX:
+            worker_count = sum(other.contract.worker == contract.worker for other in self.verifications.values())
+            if (
+                worker_count >= limits.VERIFICATIONS_PER_WORKER_MAX
+                or len(self.verifications) >= limits.VERIFICATIONS_MAX
+            ):
                 raise Refusal("this juror has too many open verifications: ask other jurors")
             verification = Verification(
-                self.records, self.compute, self._places, contract, summons, self.rate_micro_per_s
+                self.records, self.compute, self._limiter, contract, summons, self.rate_micro_per_s
             )
             self.verifications[claim_id] = verification
             self.chain.party.nursery.start_soon(supervised, contract.job, self._run, claim_id, verification)
@@ -124,34 +136,34 @@ class Juror:
         job, number = claim_id
         try:
             async with plain_nursery() as nursery:
-                nursery.start_soon(self._cancel_when_needless, claim_id, nursery.cancel_scope)
-                async with self._turns.setdefault(verification.contract.worker, trio.Lock()):
-                    self._passing_on[job] = verification
+                nursery.start_soon(self._cancel_when_obsolete, claim_id, nursery.cancel_scope)
+                async with self._worker_locks.setdefault(verification.contract.worker, trio.Lock()):
+                    self._shared_verifications[job] = verification
                     await verification.run()
                 nursery.cancel_scope.cancel()
         finally:
             del self.verifications[claim_id]
             verification.done.set()
         if (opinion := verification.opinion) is not None:
-            self._ended[claim_id] = opinion, 1 + self._ended.get(claim_id, (None, 0))[1]
+            self._opinions[claim_id] = opinion, 1 + self._opinions.get(claim_id, (None, 0))[1]
             log.info("claim judged", job=base58(job), claim=number, status=opinion.status, cause=opinion.reason)
         if verification.states is not None and verification.states.shared:
             await trio.sleep(PASSED_ON_S)  # slower jurors may still ask for its states
-        if self._passing_on.get(job) is verification:
-            del self._passing_on[job]
+        if self._shared_verifications.get(job) is verification:
+            del self._shared_verifications[job]
 
-    async def _cancel_when_needless(self, claim_id: ClaimId, scope: trio.CancelScope) -> None:
-        """Once the claim is paid or replaced, an approval earns nothing."""
+    async def _cancel_when_obsolete(self, claim_id: ClaimId, scope: trio.CancelScope) -> None:
+        """Cancel `scope` once the claim is paid or replaced, since an approval then earns nothing."""
         while True:
             await trio.sleep(limits.CONTRACT_READ_S[1])
             contract = await self.chain.recent(claim_id[0])
             if contract is None or contract.claim is None or contract.claim.number != claim_id[1]:
                 return scope.cancel()
 
-    async def _shown_to(self, asker: NodeId, job: JobId) -> Find | None:
-        """The large states that we have verified, for the other jurors: that spares the worker's uplink."""
-        verification = self._passing_on.get(job)
+    async def _state_lookup_for(self, requester: NodeId, job: JobId) -> StateLookup | None:
+        """Let other jurors fetch the large states that we have verified, which spares the worker's uplink."""
+        verification = self._shared_verifications.get(job)
         states = verification.states if verification is not None else None
-        if states is None or not states.shared or not await self.records.is_juror(job, asker):
+        if states is None or not states.shared or not await self.records.is_juror(job, requester):
             return None
-        return lambda leaf, part, slices: states.pass_on(asker, leaf, part, slices)
+        return lambda leaf, part, slices: states.pass_on(requester, leaf, part, slices)

@@ -1,4 +1,4 @@
-"""Keeps a node registered as a juror in the pools that it can judge. One lock of stake covers them all."""
+"""Keeps a node registered as a juror in every pool that it can verify. A single stake lock covers all pools."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ from ..contract.watcher import NO_JOB, ContractWatcher, log
 from ..wire.supervision import supervised
 
 
-def is_dispensable(juror: NodeId, roll: JurorRegistry, slot: int, memory_mb: int) -> bool:
-    """Whether every job that a juror could judge finds a worker and a jury without it."""
-    return len(capable_jurors(roll, slot + 1, memory_mb, juror)) > JURORS_MIN
+def is_dispensable(juror: NodeId, registry: JurorRegistry, slot: int, memory_mb: int) -> bool:
+    """Return whether every job that this juror could verify would find a worker and a jury without it."""
+    return len(capable_jurors(registry, slot + 1, memory_mb, juror)) > JURORS_MIN
 
 
 @dataclass(slots=True)
 class JurorRegistrar:
-    """`pools` are those in which a registration is kept up."""
+    """Creates, renews and withdraws a node's juror registrations. `pools` holds each pool's renewal task."""
 
     chain: ContractWatcher
     compute: Compute
@@ -35,14 +35,14 @@ class JurorRegistrar:
     min_jurors: int = JURORS_MIN  # the network's setting
     pools: dict[bytes, trio.CancelScope] = field(default_factory=dict)
     retired: bool = False  # the node shuts down, and registers no more
-    _resting: bool = False
+    _is_paused: bool = False
     _changed: trio.Event = field(default_factory=trio.Event)
 
     def want(self, pools: Sequence[bytes]) -> None:
-        """Judge in these pools, and leave all others."""
-        for gone in self.pools.keys() - {*pools}:
-            self.pools.pop(gone).cancel()
-            self.chain.party.nursery.start_soon(supervised, NO_JOB, self._check_out, gone)
+        """Register in these pools, and leave all others."""
+        for old_pool in self.pools.keys() - {*pools}:
+            self.pools.pop(old_pool).cancel()
+            self.chain.party.nursery.start_soon(supervised, NO_JOB, self._deregister, old_pool)
         for pool in pools:
             self.join(pool)
 
@@ -52,67 +52,83 @@ class JurorRegistrar:
             self.pools[pool] = trio.CancelScope()
             self.chain.party.nursery.start_soon(self._renew, pool, self.pools[pool])
 
-    def rest(self, resting: bool) -> None:
+    def rest(self, is_paused: bool) -> None:
         """Leave the pools that can do without us while the node is paused, and come back afterwards."""
-        if resting != self._resting:
-            self._resting = resting
+        if is_paused != self._is_paused:
+            self._is_paused = is_paused
             self._changed.set()
             self._changed = trio.Event()
 
     async def retire(self) -> None:
-        """Register no more. A pool that needs us to seat a jury keeps us until the registration expires, as it would
-        after a power cut: the other jurors can still form a majority. Where smaller juries are allowed, an absent
-        juror only hinders them."""
-        self.retired, pools, self.pools = True, self.pools, {}
+        """Stop renewing registrations, and withdraw them where possible.
+
+        If a pool needs this node to fill a jury, the registration is left to expire as after a power cut, since the
+        other jurors can still form a majority. Where smaller juries are allowed, an absent juror is only a hindrance,
+        so the node always withdraws.
+        """
+        self.retired = True
+        pools = self.pools
+        self.pools = {}
         for scope in pools.values():
             scope.cancel()
         with trio.move_on_after(limits.CHECKING_OUT_S):
             for pool in pools:
-                await self._check_out(pool, if_dispensable=self.min_jurors >= JURORS_MIN)
+                await self._deregister(pool, if_dispensable=self.min_jurors >= JURORS_MIN)
 
     def memory_mb(self, pool: bytes) -> int:
-        """Of the largest job that we can judge in a pool right now; 0 if there is none."""
+        """Return the memory of the largest job that this node can verify in a pool now, or 0 if it cannot verify any."""
         has_disk = self.store.room() >= limits.JUROR_DISK_LEAST_BYTES
         return judging_mb(self.compute.slots, precision_of(pool)) if has_disk else 0
 
     async def _read(self, pool: bytes) -> tuple[JurorRegistry, int, Registration | None]:
-        """The registry, the slot, and our registration if it counts for later claims."""
-        roll = await self.chain.ask(self.chain.party.ledger.roll, pool)
+        """Return the registry, the current slot, and our registration if it is valid beyond that slot."""
+        registry = await self.chain.ask(self.chain.party.ledger.roll, pool)
         slot = await self.chain.slot()
         return (
-            roll,
+            registry,
             slot,
-            next((one for one in roll.places if one.key == self.chain.party.me and one.until > slot), None),
+            next((entry for entry in registry.places if entry.key == self.chain.party.me and entry.until > slot), None),
         )
 
-    async def _check_out(self, pool: bytes, *, if_dispensable: bool = False) -> None:
-        roll, slot, place = await self._read(pool)
-        if place is not None and (not if_dispensable or is_dispensable(place.key, roll, slot, place.memory_mb)):
+    async def _deregister(self, pool: bytes, *, if_dispensable: bool = False) -> None:
+        registry, slot, registration = await self._read(pool)
+        if registration is not None and (
+            not if_dispensable or is_dispensable(registration.key, registry, slot, registration.memory_mb)
+        ):
             await self.chain.send(NO_JOB, CheckIn(pool, 0))
 
     async def _renew(self, pool: bytes, scope: trio.CancelScope) -> None:
-        """The chain is read when the registration is half over, or when what the node can judge has changed."""
-        half = self.chain.config.waits.check_in // 2
+        """Renew a registration when half of its lifetime has passed, or when the node's capacity changes."""
+        renewal_slots = self.chain.config.waits.check_in // 2
         with scope:
             while True:
-                roll, slot, place = await self._read(pool)
-                able_mb = self.memory_mb(pool)
-                resting = self._resting
-                memory_mb = 0 if resting and is_dispensable(self.chain.party.me, roll, slot, able_mb) else able_mb
-                slots_left = place.until - slot - half if place is not None and memory_mb else half
-                pause_s = slots_left * self.chain.slot_s
-                if memory_mb != (place.memory_mb if place is not None else 0) or slots_left <= 0:
-                    if not able_mb:
+                registry, slot, registration = await self._read(pool)
+                capacity_mb = self.memory_mb(pool)
+                is_paused = self._is_paused
+                memory_mb = (
+                    0 if is_paused and is_dispensable(self.chain.party.me, registry, slot, capacity_mb) else capacity_mb
+                )
+                slots_left = (
+                    registration.until - slot - renewal_slots
+                    if registration is not None and memory_mb
+                    else renewal_slots
+                )
+                delay_s = slots_left * self.chain.slot_s
+                if memory_mb != (registration.memory_mb if registration is not None else 0) or slots_left <= 0:
+                    if not capacity_mb:
                         log.warning("leaving a juror pool: the disk is full, or no device has memory to verify")
                     has_landed = await self.chain.send(NO_JOB, CheckIn(pool, memory_mb))
-                    pause_s = half * self.chain.slot_s if has_landed else limits.CHECK_IN_AGAIN_S
-                await self._wait_for_change(pool, able_mb, resting, max(1.0, pause_s))
+                    delay_s = renewal_slots * self.chain.slot_s if has_landed else limits.CHECK_IN_AGAIN_S
+                await self._wait_for_change(pool, capacity_mb, is_paused, max(1.0, delay_s))
 
-    async def _wait_for_change(self, pool: bytes, able_mb: int, resting: bool, most_s: float) -> None:
-        """The wall clock counts too, since the monotonic one stands still while the machine sleeps."""
+    async def _wait_for_change(self, pool: bytes, capacity_mb: int, is_paused: bool, timeout_s: float) -> None:
+        """Wait until the node's capacity or paused state changes, for at most `timeout_s`.
+
+        The wall clock is checked too, because the monotonic clock stops while the machine is suspended.
+        """
         clock = self.chain.party.wire.clock
-        until_ms = clock.unix_ms() + round(1_000 * most_s)
-        with trio.move_on_after(most_s):
-            while (self.memory_mb(pool), self._resting) == (able_mb, resting) and clock.unix_ms() < until_ms:
+        until_ms = clock.unix_ms() + round(1_000 * timeout_s)
+        with trio.move_on_after(timeout_s):
+            while (self.memory_mb(pool), self._is_paused) == (capacity_mb, is_paused) and clock.unix_ms() < until_ms:
                 with trio.move_on_after(limits.CAPABILITY_CHECK_S):
                     await self._changed.wait()

@@ -1,7 +1,7 @@
-"""One juror's verification of one claim: it fetches the instalment and its result, judges it, and signs if it is valid.
+"""Verifies one claim: downloads the instalment and its result, recomputes sampled units, and signs an approval.
 
-A juror signs only a claim that starts from the last paid state, and whose result and checkpoints it holds. It
-computes for no longer than the fee pays.
+A juror signs only if the claim starts from the last paid state and the juror has stored its result and checkpoints. It
+computes no longer than the fee pays for.
 """
 
 from __future__ import annotations
@@ -39,8 +39,10 @@ from ..data.source import buyer_source, slow_source
 from .claim_states import ClaimStates
 from .turns import ComputingTurns
 
-FELLOWS_SHARE = 4  # of the judging time, for which a juror waits for other jurors' states
-BLOB_SLACK_BYTES = 16 * MICRO  # beyond twice the download that the fee pays for
+PEER_TIMEOUT_DIVISOR = 4
+"""The verification period, divided by this, is the time allowed for downloading states from other jurors."""
+BLOB_SLACK_BYTES = 16 * MICRO
+"""A blob may have twice the download size that the fee pays for, plus this margin."""
 
 
 class _Invalid(Exception):
@@ -49,14 +51,14 @@ class _Invalid(Exception):
 
 @dataclass(slots=True)
 class Verification:
-    """`places` is shared by all verifications of the node. `opinion` is set when `done` is."""
+    """One juror's verification of one claim. All verifications of a node share `limiter`."""
 
     records: ContractStore
     compute: Compute
-    places: trio.CapacityLimiter
+    limiter: trio.CapacityLimiter
     contract: Contract
     summons: Summons
-    rate_micro_per_s: int  # the juror's, by which the fee pays for its time
+    rate_micro_per_s: int  # The juror's rate, which converts the fee into compute time.
     opinion: Opinion | None = None
     done: trio.Event = field(default_factory=trio.Event)
     states: ClaimStates | None = None
@@ -66,23 +68,23 @@ class Verification:
         return self.contract.job
 
     @property
-    def _open(self) -> OpenClaim:
+    def _open_claim(self) -> OpenClaim:
         assert self.contract.claim is not None
         return self.contract.claim
 
     async def run(self) -> None:
-        """Sets `opinion`. Raises nothing but defects."""
+        """Verify the claim and set `opinion`. Expected errors become part of the opinion instead of being raised."""
         terms = self.contract.terms
         chain = self.records.chain
         judging_s = terms.judging_slots * chain.slot_s
-        most_s = min(VERIFICATION_MOST_S, 2 * judging_s)
-        finding = Finding(ClaimStatus.UNAVAILABLE, f"timeout: the claim was not provided within {most_s:.0f} s")
+        timeout_s = min(VERIFICATION_MOST_S, 2 * judging_s)
+        finding = Finding(ClaimStatus.UNAVAILABLE, f"timeout: the claim was not provided within {timeout_s:.0f} s")
         chain.party.counts["verifications_started"] += 1
         slow_source.set(self.contract.worker)
         buyer_source.set((self.contract.requester, BUYER_LEAST_BYTES_PER_S))
         signature = b""
         try:
-            with trio.move_on_after(most_s):
+            with trio.move_on_after(timeout_s):
                 finding = await self._verify(judging_s)
             if finding.status is ClaimStatus.VALID:
                 signature = self._approve(finding)
@@ -92,9 +94,13 @@ class Verification:
             finding = Finding(ClaimStatus.UNAVAILABLE, str(error))
         chain.party.counts[f"verdicts/{finding.status.value}"] += 1
         self.opinion = Opinion(
-            job=self.job, number=self._open.number, status=finding.status.value, signature=signature,
-            reason=shortened(finding.reason), probe=finding.probe if signature else b"",
-        )  # fmt: skip
+            job=self.job,
+            number=self._open_claim.number,
+            status=finding.status.value,
+            signature=signature,
+            reason=shortened(finding.reason),
+            probe=finding.probe if signature else b"",
+        )
 
     async def _verify(self, judging_s: float) -> Finding:
         contract = self.contract
@@ -102,23 +108,31 @@ class Verification:
         wire = self.records.chain.party.wire
         terms = contract.terms
         parties = (contract.worker, contract.requester)
-        turns = ComputingTurns(self.places, max_judging_s(terms.fee, self.rate_micro_per_s))
+        turns = ComputingTurns(self.limiter, max_judging_s(terms.fee, self.rate_micro_per_s))
         claim, instalment = await self._read_instalment()
         if instalment.hub_bytes > HUB_BYTES_PER_MEMORY_BYTE * terms.memory_mb * MICRO:
             raise _Invalid("the order references more bytes on a hub than the contract's memory allows")
         order = await gather_order(
-            data, self.job, encode_order(instalment), (*parties, *contract.signers), juror=turns.download,
+            data,
+            self.job,
+            encode_order(instalment),
+            (*parties, *contract.signers),
+            juror=turns.download,
             holders=(contract.worker, *contract.signers),
-        )  # fmt: skip
-        most = 2 * terms.fetch_mb * MICRO + BLOB_SLACK_BYTES
-        result = await data.view(claim.result, parties[:1], job=self.job, most_bytes=min(claim.result_bytes, most))
-        state = await data.view(claim.state, parties[:1], job=self.job, most_bytes=most) if claim.state else None
+        )
+        max_bytes = 2 * terms.fetch_mb * MICRO + BLOB_SLACK_BYTES
+        result = await data.view(claim.result, parties[:1], job=self.job, most_bytes=min(claim.result_bytes, max_bytes))
+        state = await data.view(claim.state, parties[:1], job=self.job, most_bytes=max_bytes) if claim.state else None
         self._check_amounts(claim, instalment, result)
-        states = self.states = ClaimStates(wire, data.store, contract, claim, judging_s / FELLOWS_SHARE)
+        states = self.states = ClaimStates(wire, data.store, contract, claim, judging_s / PEER_TIMEOUT_DIVISOR)
         task = JudgingTask(
-            claim, drawn_units(self._open.seed, self.job, claim.units), self._open.seed,
-            probe_key(self._open.seed, self._open.digest, wire.me), terms.pool, terms.memory_mb,
-        )  # fmt: skip
+            claim,
+            drawn_units(self._open_claim.seed, self.job, claim.units),
+            self._open_claim.seed,
+            probe_key(self._open_claim.seed, self._open_claim.digest, wire.me),
+            terms.pool,
+            terms.memory_mb,
+        )
 
         async def show(leaf: int, parts: Collection[Part], slices: bytes = b"") -> ShownState | None:
             return await turns.download(partial(states.get, leaf, parts, slices))
@@ -128,11 +142,11 @@ class Verification:
         if finding.status is ClaimStatus.VALID and state is not None:
             finding = await self._check_state(claim, state, finding)
         if finding.status is ClaimStatus.VALID and claim.saved:
-            await self._check_saved(claim, instalments.saved_leaves(instalment, claim.units), finding, most)
+            await self._check_saved(claim, instalments.saved_leaves(instalment, claim.units), finding, max_bytes)
         return finding
 
     async def _read_instalment(self) -> tuple[ClaimFile, instalments.ClaimedOrder]:
-        """The claim, and the order that follows from the contract's and the paid claims."""
+        """Validate the history of paid claims, and return the new claim with the order of its instalment."""
         contract = self.contract
         chain = self.records.chain
         history = self.summons.history
@@ -142,22 +156,23 @@ class Verification:
         if history is not UNSET:
             blob = await self.records.data.view(history, sources[:1], job=self.job, most_bytes=HISTORY_MAX_BYTES)
         try:
-            claim, paid = instalments.read_claim(self.summons.file), instalments.read_history(blob, contract.result)
-            earlier = [instalments.read_claim(one.file) for one in paid]
+            claim = instalments.read_claim(self.summons.file)
+            paid_claims = instalments.read_history(blob, contract.result)
+            earlier = [instalments.read_claim(entry.file) for entry in paid_claims]
             order = instalments.claimed_order(decode_order(encoded))
             instalment = instalments.instalment_order(order, contract.paid_units, earlier[-1] if earlier else None)
         except RemoteError as error:
             raise _Invalid(str(error)) from None
         if (claim.spec_hash, claim.previous or NO_DIGEST) != (contract.terms.spec_hash, contract.result):
             raise _Invalid("the claim does not continue the last paid claim of this order")
-        if sum(one.charged for one in earlier) != contract.paid_units:
+        if sum(entry.charged for entry in earlier) != contract.paid_units:
             raise _Invalid("the paid units have no claim that this one could continue")
-        for one in paid:  # the buyer's receipt needs them
-            approvals = instalments.valid_approvals(chain.network, contract, one)
+        for entry in paid_claims:  # The buyer's receipt needs the approvals of every earlier claim.
+            approvals = instalments.valid_approvals(chain.network, contract, entry)
             jurors = {approval.juror for approval in approvals}
-            is_short = 2 * len(jurors) <= contract.terms.min_jury or approvals != one.approvals
-            if is_short or (one is paid[-1] and jurors != set(contract.signers)):
-                raise _Invalid(f"the history lacks the approvals of claim {one.number}")
+            lacks_approvals = 2 * len(jurors) <= contract.terms.min_jury or approvals != entry.approvals
+            if lacks_approvals or (entry is paid_claims[-1] and jurors != set(contract.signers)):
+                raise _Invalid(f"the history lacks the approvals of claim {entry.number}")
             await trio.lowlevel.checkpoint()
         return claim, instalment
 
@@ -171,34 +186,34 @@ class Verification:
         if len(claim.saved) != len(instalments.saved_leaves(instalment, claim.units)):
             raise _Invalid("the claim does not have the checkpoints that were ordered")
         try:
-            due = instalments.units_charged(
+            expected_units = instalments.units_charged(
                 contract.terms, contract.paid_units, instalment, claim.units, result, fault=fault
             )
         except RemoteError as error:
             raise _Invalid(str(error)) from None
-        if not claim.charged == due == self._open.units:
+        if not claim.charged == expected_units == self._open_claim.units:
             raise _Invalid("the units charged do not match the work done")
 
-    async def _check_state(self, claim: ClaimFile, state: Buffer, valid: Finding) -> Finding:
-        """The blob from which the job continues must be the last leaf's state."""
+    async def _check_state(self, claim: ClaimFile, state: Buffer, finding: Finding) -> Finding:
+        """Check that the state from which the job will resume matches the claim's last Merkle leaf."""
         assert self.states is not None
-        if (last := await self.states.get(claim.units, (Part.BUFFERS,))) is None:
+        if (last_state := await self.states.get(claim.units, (Part.BUFFERS,))) is None:
             return Finding(ClaimStatus.UNAVAILABLE, "the last checkpoint was not provided")
-        ends = (0, *accumulate(valid.state_sizes))
+        offsets = (0, *accumulate(finding.state_sizes))
         view = memoryview(state)
-        if len(valid.state_sizes) != len(STATE) or ends[-1] != len(view):
+        if len(finding.state_sizes) != len(STATE) or offsets[-1] != len(view):
             raise _Invalid("the delivered checkpoint has the wrong size")
-        for (start, end), wanted in zip(pairwise(ends), last.hashes.state, strict=True):
+        for (start, end), expected_hash in zip(pairwise(offsets), last_state.hashes.state, strict=True):
             is_large = end - start > BLOB_SLACK_BYTES
             part = view[start:end]
-            if (await trio.to_thread.run_sync(part_hash, part) if is_large else part_hash(part)) != wanted:
+            if (await trio.to_thread.run_sync(part_hash, part) if is_large else part_hash(part)) != expected_hash:
                 raise _Invalid("the delivered checkpoint is not the claim's last state")
-        return valid
+        return finding
 
-    async def _check_saved(self, claim: ClaimFile, leaves: list[int], valid: Finding, most_bytes: int) -> None:
-        """Each checkpoint must be the weights and buffers of its leaf. It stays in our store, for the buyer."""
-        sizes = tuple(size for part, size in zip(STATE, valid.state_sizes, strict=False) if part in SAVED_PARTS)
-        if len(leaves) * sum(sizes) > most_bytes:
+    async def _check_saved(self, claim: ClaimFile, leaves: list[int], finding: Finding, max_bytes: int) -> None:
+        """Check each saved checkpoint against its Merkle leaf, and keep it in our store for the buyer."""
+        sizes = tuple(size for part, size in zip(STATE, finding.state_sizes, strict=False) if part in SAVED_PARTS)
+        if len(leaves) * sum(sizes) > max_bytes:
             raise _Invalid("its checkpoints are larger than the fee pays for")
         data = self.records.data
         worker = (self.contract.worker,)
@@ -212,17 +227,20 @@ class Verification:
                 raise _Invalid(f"the checkpoint of unit {leaf} is not the claim's: {error}") from None
 
     def _approve(self, finding: Finding) -> bytes:
-        """The result is held before anybody sees the signature. Raises LocalError."""
+        """Store the claim, and only then return our signature for it. Raise LocalError if it cannot be stored."""
         contract = self.contract
-        claim = self._open
+        claim = self._open_claim
         chain = self.records.chain
         message = approval_message(*chain.network, contract, claim.number, claim.units, claim.digest)
         approval = Approval(chain.party.me, chain.party.wire.key.sign(message))
         self.records.open(self.job, contract.requester, contract.worker)
-        held = HeldClaim(
-            file=self.summons.file, history=self.summons.history or "", number=claim.number, approvals=(approval,),
+        stored_claim = HeldClaim(
+            file=self.summons.file,
+            history=self.summons.history or "",
+            number=claim.number,
+            approvals=(approval,),
             probes=(finding.probe,),
-        )  # fmt: skip
-        self.records.hold(self.job, held)
+        )
+        self.records.hold(self.job, stored_claim)
         self.records.drop_superseded(self.job, contract.result, claim.digest)
         return approval.signature

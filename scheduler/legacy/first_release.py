@@ -1,4 +1,4 @@
-"""The records that release 0.1.0 wrote about a job, and what they say together."""
+"""Reads the job records of release 0.1.0, and derives a job's state, evidence and cost from them."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ STATE_AFTER_VERDICT = {1: "settled", 2: "failed", 3: "unsold", 4: "cancelled", 6
 
 
 class Fact(msgspec.Struct, frozen=True, tag_field="fact", tag=str.lower):
-    """Only the fields that are still read are declared."""
+    """The base class of release 0.1.0's job events. Subclasses declare only the fields that are still read."""
 
 
 class Placed(Fact, frozen=True):
@@ -97,7 +97,10 @@ class Worked(Fact, frozen=True):
 
 
 class Concluded(Fact, frozen=True):
-    """Not of release 0.1.0: how the chain says that an unfinished job ended. `known` is False if it has forgotten."""
+    """The on-chain outcome of a job that release 0.1.0 left unfinished.
+
+    Later releases append this event. `known` is False if the chain no longer has the outcome.
+    """
 
     outcome: Outcome | None = None
     known: bool = True
@@ -115,14 +118,18 @@ class Record(msgspec.Struct, frozen=True):
 
 @dataclass(slots=True)
 class OldJob:
-    """One job. `records` are encoded, by their place; `stages` are first times in Unix ms."""
+    """The state of one job, built by replaying its records.
+
+    `records` holds the encoded records by position, and `stages` the time at which each stage was first reached (Unix
+    ms).
+    """
 
     records: dict[int, bytes] = field(default_factory=dict)
     placed: Placed | None = None
     job: bytes | None = None
     funded: Funded | None = None
     members: tuple[bytes, ...] = ()
-    moves: list[tuple[int, int, Moved]] = field(default_factory=list)  # place, time, transition
+    moves: list[tuple[int, int, Moved]] = field(default_factory=list)  # position, time, transition
     stages: dict[str, int] = field(default_factory=dict)
     envelopes: dict[str, bytes] = field(default_factory=dict)
     transactions: dict[str, str] = field(default_factory=dict)
@@ -134,46 +141,46 @@ class OldJob:
     @classmethod
     def read(cls, records: Mapping[int, bytes]) -> OldJob:
         job = cls()
-        for place, raw in sorted(records.items()):
-            job._add(place, raw)
+        for position, raw in sorted(records.items()):
+            job._add(position, raw)
         return job
 
-    def append(self, at_ms: int, fact: AnyFact) -> None:
-        self._add(max(self.records, default=0) + 1, stored.encode(Record(at_ms, fact)))
+    def append(self, at_ms: int, event: AnyFact) -> None:
+        self._add(max(self.records, default=0) + 1, stored.encode(Record(at_ms, event)))
 
-    def _add(self, place: int, raw: bytes) -> None:
-        self.records[place] = raw
+    def _add(self, position: int, raw: bytes) -> None:
+        self.records[position] = raw
         try:
             record = stored.decode(raw, Record, "a record of a job")
         except DamagedRecord:
             self.damaged += 1
             return
-        fact = record.fact
+        event = record.fact
         at_ms = record.at_ms
         stage = _STAGES.get(type(record.fact))
         self.last_ms = max(self.last_ms, at_ms)
-        match fact:
+        match event:
             case Placed():
-                self.placed = fact
+                self.placed = event
             case Named():
-                self.job = fact.job
+                self.job = event.job
             case Funded():
-                self.funded = fact
+                self.funded = event
             case Seated():
-                self.members = fact.committee
+                self.members = event.committee
             case Moved():
-                self.moves.append((place, at_ms, fact))
-                stage = "queued" if fact.phase == "queued" else None
+                self.moves.append((position, at_ms, event))
+                stage = "queued" if event.phase == "queued" else None
             case Reached():
-                stage = fact.stage
+                stage = event.stage
             case Kept():
-                self.envelopes[fact.what] = fact.raw
+                self.envelopes[event.what] = event.raw
             case Sent():
-                self.transactions[fact.name] = fact.signature
+                self.transactions[event.name] = event.signature
             case Worked():
-                self.worked = (at_ms, fact)
+                self.worked = (at_ms, event)
             case Concluded():
-                self.concluded = fact
+                self.concluded = event
         if stage:
             self.stages.setdefault(stage, at_ms)
 
@@ -206,7 +213,7 @@ class OldJob:
 
 @dataclass(slots=True)
 class JobEvidence:
-    """The signed evidence of a job, each part checked by itself. `notes` name the parts that are invalid."""
+    """A job's signed evidence, with each part verified separately. `notes` describes the invalid parts."""
 
     job: OldJob
     committee: Committee | None = None
@@ -235,7 +242,8 @@ class JobEvidence:
                 self.worker = handover.successor
                 self.price = handover.price
         outcome = self._open("outcome", lambda raw: open_envelope(raw, funded.genesis, Outcome).message)
-        if outcome := outcome or job.landed:
+        outcome = outcome or job.landed
+        if outcome:
             try:
                 self.verified_by = committee.settled_by(outcome)
                 self.outcome = outcome
@@ -243,8 +251,8 @@ class JobEvidence:
                 self.notes.append(f"the settlement is invalid: {error}")
         claim = self._open("claim", committee.claim)
         if claim and self.outcome and self.outcome.verdict == OK and claim_hash(claim.body) == self.outcome.result_hash:
-            said = claim.message
-            self.result_uri = said.model_weights_uri if isinstance(said, ResultClaim) else said.result_uri
+            message = claim.message
+            self.result_uri = message.model_weights_uri if isinstance(message, ResultClaim) else message.result_uri
 
     def _open(self, name: str, opener: Callable[[bytes], T]) -> T | None:
         try:
@@ -255,11 +263,11 @@ class JobEvidence:
 
     @property
     def cost(self) -> int | None:
-        """In micro-CYX; None while an escrow may have paid something that the journal does not show."""
+        """The job's cost in micro-CYX, or None if its escrow may have paid something that the journal does not show."""
         job = self.job
         funded = self.job.funded
         outcome = self.outcome or job.landed
         if outcome and funded is not None and funded.units_total:
             return fee_split(outcome.price, outcome.units, funded.units_total, 0, 0)["amount"]
-        unknown = job.state == "settled" or (job.concluded is not None and not job.concluded.known)
-        return None if unknown or job.damaged or (job.job is not None and not job.ended) else 0
+        is_unknown = job.state == "settled" or (job.concluded is not None and not job.concluded.known)
+        return None if is_unknown or job.damaged or (job.job is not None and not job.ended) else 0

@@ -164,8 +164,12 @@ class Connections:
         self._last_lookup_s[node] = now_s
         was_known = exchange.knows(node)
         connected = self.presence.wire.transport.connected()
-        shard_peers = sorted(one for one in self.kin() - {node} if shard_of(one, shards) == shard_of(node, shards))
-        targets = sorted(exchange.rotated(shard_peers), key=lambda one: one not in connected)[: limits.LOCATE_ASKED_MAX]
+        shard_peers = sorted(
+            candidate for candidate in self.kin() - {node} if shard_of(candidate, shards) == shard_of(node, shards)
+        )
+        targets = sorted(exchange.rotated(shard_peers), key=lambda candidate: candidate not in connected)[
+            : limits.LOCATE_ASKED_MAX
+        ]
         with trio.move_on_after(limits.PROBE_TIMEOUT_S):
             async with trio.open_nursery() as nursery:
 

@@ -1,4 +1,4 @@
-"""What all services of one purse share: its key on one network, its chain, its journal."""
+"""The resources that all services of one key share."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from .wire import Wire
 
 @dataclass(slots=True)
 class Party:
-    """Somebody who buys, sells or judges. `nursery` lives as long as it does."""
+    """One key's network connection, chain client and journal. `nursery` lasts as long as its services run."""
 
     wire: Wire
     ledger: Ledger
     journal: Journal
     randomness: Randomness
     nursery: trio.Nursery
-    counts: Counter[str] = field(default_factory=Counter)  # what happened since the start, for the operator's metrics
+    counts: Counter[str] = field(default_factory=Counter)  # Event counts since startup, for metrics.
     programs: Programs = field(default_factory=SingleProgram)
 
     @property

@@ -1,18 +1,18 @@
-"""Names under which the parties and jurors of a contract answer one another (docs/protocol.md)."""
+"""The protocol ids that a contract's buyer, worker and jurors use with each other (docs/protocol.md)."""
 
-# the buyer answers those that it has awarded
+# Served by the buyer to nodes that received an award.
 ORDER = "/cyx/1/order"
 STARTED = "/cyx/1/started"
-# and its worker
+# Served by the buyer to its worker.
 PROGRESS = "/cyx/1/progress"
 UPDATE = "/cyx/1/update"
-# the worker answers
+# Served by the worker.
 SHOW = "/cyx/1/show"
 CANCEL = "/cyx/1/cancel"
 CONVERSATION = "/cyx/1/conversation"
-# both parties answer jurors, and the holders of a paid claim answer its buyer
+# Buyer and worker serve the order to jurors. Nodes that store a paid claim serve it to the buyer.
 JUDGED_ORDER = "/cyx/1/judged-order"
 CLAIM_FILE = "/cyx/1/claim-file"
-# jurors answer
+# Served by jurors.
 SUMMONS = "/cyx/1/summons"
 SHOW_AGAIN = "/cyx/1/show-again"

@@ -1,8 +1,7 @@
-"""Where failures end: an effect that fails costs its job at most, never the node.
+"""Error boundaries that limit the effect of a failure to one job or message, so that the node keeps running.
 
-An error of ours (CyxError) is expected now and then: it is logged with its cause, and timers decide what follows. Any
-other exception is a defect: it is logged with its traceback, and the job that it belongs to ends. This is the only
-place of the scheduler that catches `Exception`.
+A CyxError is expected occasionally: it is logged with its cause, and timeouts handle the consequences. Any other
+exception is a bug: it is logged with its traceback, and its job ends. No other scheduler module catches `Exception`.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ log = structlog.get_logger()
 
 @asynccontextmanager
 async def plain_nursery() -> AsyncIterator[trio.Nursery]:
-    """A nursery whose first error is raised as itself, so that `except CyxError` around it works."""
+    """Open a nursery that raises its first error without an exception group, so that `except CyxError` works."""
     try:
         async with trio.open_nursery() as nursery:
             yield nursery
@@ -39,27 +38,29 @@ async def supervised(
     *arguments: object,
     on_defect: Callable[[], None] | None = None,
 ) -> None:
-    """Await `action(*arguments)` for `job`; raises nothing but cancellation. `on_defect` ends the job; without it a
-    defect costs nothing but this action."""
+    """Await `action(*arguments)` for `job`, and log any exception instead of raising it.
+
+    `on_defect` is called after an unexpected exception, to end the job. Without it, only this action fails.
+    """
     try:
         await action(*arguments)
     except CyxError as error:
         log.warning("effect failed", job=base58(job), effect=_name(action), cause=str(error))
     except Exception:
-        # A defect of ours, perhaps provoked by a peer: it must cost this job, not the node.
+        # This is a bug, possibly triggered by a peer. It may end the job but must not crash the node.
         log.exception("effect raised", job=base58(job), effect=_name(action))
         if on_defect is not None:
             on_defect()
 
 
 def contained(action: Callable[..., object], *arguments: object) -> None:
-    """Call `action(*arguments)`, which handles something from outside; raises nothing."""
+    """Call a handler for external input, and log any exception instead of raising it."""
     try:
         action(*arguments)
     except CyxError as error:
         log.info("could not handle a message", handler=_name(action), cause=str(error))
     except Exception:
-        # A defect of ours that a message set off: the message is dropped, the node goes on.
+        # The message triggered a bug. Drop it and keep the node running.
         log.exception("handler raised", handler=_name(action))
 
 

@@ -1,8 +1,8 @@
-"""Signed messages over a transport: the one place where services seal, open, publish, ask and deliver.
+"""Sends and receives signed messages over a transport, for all services.
 
-A handler sees only opened envelopes of the kind that it asked for. A NotReady refusal means that the
-asker is early: `deliver` and `ask` try again within their time limit, so that parties that are a hop apart in what they
-have seen do not miss one another.
+Handlers receive only verified envelopes of the type that they registered for. A NotReady refusal means that the request
+came too early. `deliver` and `ask` retry it within their timeout, because two peers may learn of the same event at
+slightly different times.
 """
 
 from __future__ import annotations
@@ -35,10 +35,10 @@ from ...protocol.units import NodeId, base58
 from .supervision import contained
 
 M = TypeVar("M", bound=msgspec.Struct)
-RETRY_FIRST_S = 0.05
-RETRY_LAST_S = 1.0
-PEERS_PATIENCE_S = 1.0
-"""A peer exchange that has failed after longer is not tried again; one over a connection that had just ended is."""
+RETRY_DELAY_MIN_S = 0.05
+RETRY_DELAY_MAX_S = 1.0
+PEERS_RETRY_WINDOW_S = 1.0
+"""A peer exchange is retried only if it fails within this time, as it does on a connection that has just closed."""
 
 PEERS = "/cyx/1/peers"
 DATA = "/cyx/1/data"
@@ -48,7 +48,7 @@ log = structlog.get_logger()
 
 @dataclass(slots=True)
 class Wire:
-    """A transport with a key, bound to one network."""
+    """A transport that signs with one key and verifies messages for one network."""
 
     transport: Transport
     key: KeyPair
@@ -56,41 +56,44 @@ class Wire:
     clock: Clock
     opener: Opener = open_any
     seek: Callable[[NodeId], Awaitable[None]] | None = None
-    """Finds out where a node can be dialled; None for who knows nobody to ask."""
-    _posted: dict[str, list[bytes]] = field(default_factory=dict)  # records that wait for others of their topic
+    """Looks up a node's addresses. None if there is no peer exchange to query."""
+    _pending: dict[str, list[bytes]] = field(default_factory=dict)  # Records waiting to be batched, by topic.
 
     @property
     def me(self) -> NodeId:
         return self.key.node_id
 
     def seal(self, message: msgspec.Struct) -> bytes:
-        """Our signed envelope around `message`."""
+        """Return `message` in an envelope signed with our key."""
         return seal(self.key, self.genesis, message)
 
     async def publish(self, topic: str, message: msgspec.Struct) -> None:
         await self.post(topic, self.seal(message))
 
     async def post(self, topic: str, *records: bytes, window_s: float = 0.0) -> None:
-        """Gossip envelopes of ours, together with whatever else is posted to the topic within `window_s`: 0 is the same
-        turn of the scheduler. Returns when they are published; cancelled before, they are not."""
-        waiting = self._posted.setdefault(topic, [])
-        waiting += records
+        """Publish signed envelopes, batched with any others posted to the topic within `window_s`.
+
+        A window of 0 batches only within the same scheduler tick. If the call is cancelled while it waits, its records
+        are withdrawn.
+        """
+        batch = self._pending.setdefault(topic, [])
+        batch += records
         try:
-            # Others may come along: a message costs a step through every node, whatever it holds (docs/adr/0014).
+            # Batching pays because every node must process each gossip message, whatever its size (docs/adr/0014).
             await trio.sleep(window_s)
         except trio.Cancelled:
-            waiting[:] = [record for record in waiting if record not in records]
+            batch[:] = [record for record in batch if record not in records]
             raise
-        # Who wakes first takes everything along; a record in a hurry, those that still wait. They are not its own, so
-        # that whatever cancels it must not lose them.
+        # The first task to wake publishes the whole batch, including records with a longer window. It is shielded so
+        # that cancelling it does not lose the other tasks' records.
         with trio.CancelScope(shield=True, deadline=trio.current_time() + SHUTDOWN_TIMEOUT_S):
-            for bundle in bundles(self._posted.pop(topic, ())):
+            for bundle in bundles(self._pending.pop(topic, ())):
                 await self.transport.publish(topic, bundle)
 
     def serve(
         self, protocol: str, kind: type[M], handler: Callable[[Signed[M]], Awaitable[msgspec.Struct | None]]
     ) -> None:
-        """Answer requests that carry a `kind` signed by the peer that sends it."""
+        """Register a handler for requests that carry a message of type `kind`, signed by the requesting peer."""
 
         async def answer(peer: NodeId, payload: bytes) -> bytes:
             signed = open_as(payload, self.genesis, kind)
@@ -102,31 +105,34 @@ class Wire:
         self.transport.serve(protocol, answer)
 
     async def deliver(self, node: NodeId, protocol: str, raw: bytes, *, within_s: float = REQUEST_TIMEOUT_S) -> bytes:
-        """Hand an envelope to a peer, trying again while it is unreachable or not ready. Whoever cannot be reached the
-        second time, when it was not a connection that had just ended, is looked for once."""
+        """Send an envelope and return the raw response, retrying while the peer is unreachable or not ready.
+
+        The first connection failure may only mean that a connection had just closed. After the second, the peer's
+        addresses are looked up once.
+        """
         deadline = trio.current_time() + within_s
-        pause_s = RETRY_FIRST_S
+        delay_s = RETRY_DELAY_MIN_S
         failures = 0
         while True:
-            left = deadline - trio.current_time()
+            remaining_s = deadline - trio.current_time()
             try:
-                return await self.transport.request(node, protocol, raw, timeout_s=max(0.05, left))
+                return await self.transport.request(node, protocol, raw, timeout_s=max(0.05, remaining_s))
             except (Refusal, PeerUnreachable) as error:
-                early = isinstance(error, PeerUnreachable | NotReady)
-                if protocol == PEERS and deadline - trio.current_time() < within_s - PEERS_PATIENCE_S:
-                    early = False  # nobody is waited for who may be gone: exchanges come again
-                if not early or trio.current_time() + pause_s >= deadline:
+                should_retry = isinstance(error, PeerUnreachable | NotReady)
+                if protocol == PEERS and deadline - trio.current_time() < within_s - PEERS_RETRY_WINDOW_S:
+                    should_retry = False  # The peer may be gone, and another exchange will follow anyway.
+                if not should_retry or trio.current_time() + delay_s >= deadline:
                     raise
                 failures += isinstance(error, PeerUnreachable)
                 if failures == 2 and isinstance(error, PeerUnreachable) and protocol != PEERS:
                     with trio.move_on_at(deadline):
                         await self.find(node)
                 else:
-                    await trio.sleep(pause_s)
-                pause_s = min(RETRY_LAST_S, 2 * pause_s)
+                    await trio.sleep(delay_s)
+                delay_s = min(RETRY_DELAY_MAX_S, 2 * delay_s)
 
     async def find(self, *nodes: NodeId) -> None:
-        """Look for nodes that we shall have to talk to, at once."""
+        """Look up the addresses of several nodes concurrently."""
         if self.seek is not None:
             async with trio.open_nursery() as nursery:
                 for node in nodes:
@@ -141,7 +147,7 @@ class Wire:
         *,
         within_s: float = REQUEST_TIMEOUT_S,
     ) -> Signed[M]:
-        """Send a message, and open the answer, which must be a `kind` signed by the peer."""
+        """Send a request and return its verified response, which must be of type `kind` and signed by `node`."""
         answer = open_as(await self.deliver(node, protocol, self.seal(message), within_s=within_s), self.genesis, kind)
         if answer.sender != node:
             raise RemoteError("the response is signed by a different peer", peer=node)
@@ -150,19 +156,23 @@ class Wire:
     async def receive(
         self, stream: Stream, kind: type[M], *, within_s: float, max_bytes: int = RESPONSE_MAX_BYTES
     ) -> Signed[M]:
-        """The next message of a stream, which must be a `kind` signed by whoever is at its other end. Raises
-        PeerUnreachable when none comes in time."""
+        """Return a stream's next message, which must be of type `kind` and signed by the stream's peer.
+
+        Raises PeerUnreachable if none arrives in time.
+        """
         signed = open_as(await next_frame(stream, within_s), self.genesis, kind, max_bytes=max_bytes)
         if signed.sender != stream.peer:
             raise RemoteError("the message is signed by a different peer", peer=stream.peer)
         return signed
 
     def attend(
-        self, topic: str, kinds: tuple[type[Message], ...], hear: Callable[[Signed[msgspec.Struct]], None]
+        self, topic: str, kinds: tuple[type[Message], ...], on_message: Callable[[Signed[msgspec.Struct]], None]
     ) -> AbstractAsyncContextManager[object]:
-        """Join a topic while the context is open; `hear` is called once with each message that the gossip rules accept.
-        Nothing waits in a queue, and no task wakes."""
-        known = BoundedDict[bytes, None](GOSSIP_RECORDS_KNOWN_MAX)
+        """Subscribe to a gossip topic while the context is open.
+
+        `on_message` is called once for each valid message, directly from the validator, so no queue or extra task is needed.
+        """
+        seen_digests = BoundedDict[bytes, None](GOSSIP_RECORDS_KNOWN_MAX)
 
         def validate(message: GossipMessage) -> GossipVerdict:
             now_ms = self.clock.unix_ms()
@@ -170,16 +180,16 @@ class Wire:
             if reason:
                 log.info("gossip dropped", topic=topic, peer=base58(message.forwarder), cause=reason)
             for signed in records:
-                if (digest := sha256(signed.raw).digest()) not in known:
-                    known[digest] = None
-                    contained(hear, signed)
+                if (digest := sha256(signed.raw).digest()) not in seen_digests:
+                    seen_digests[digest] = None
+                    contained(on_message, signed)
             return verdict
 
         return self.transport.subscribe(topic, validate)
 
 
 async def next_frame(stream: Stream, within_s: float) -> bytes:
-    """Raises PeerUnreachable when the peer ends the stream or says nothing for so long."""
+    """Return a stream's next frame. Raise PeerUnreachable if the stream ends or `within_s` elapses."""
     with trio.move_on_after(within_s):
         if (frame := await stream.receive()) is None:
             raise PeerUnreachable("the peer closed the stream early")
@@ -188,7 +198,7 @@ async def next_frame(stream: Stream, within_s: float) -> bytes:
 
 
 async def send_frame(stream: Stream, frame: bytes, within_s: float) -> None:
-    """Raises PeerUnreachable when the peer does not take it in time."""
+    """Send a frame. Raise PeerUnreachable if the peer does not read it within `within_s`."""
     with trio.move_on_after(within_s):
         return await stream.send(frame)
     raise PeerUnreachable(f"write timeout: the peer read nothing for {within_s:.0f} s")

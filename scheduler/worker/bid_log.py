@@ -1,4 +1,4 @@
-"""What became of the latest announcements that a node heard. The dashboard explains from this why there is no work."""
+"""Records the outcome of recent announces, from which the dashboard explains why a node has no work."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ OUTCOMES_KEPT = 64
 
 @dataclass(frozen=True, slots=True)
 class BidOutcome:
-    """One announced job. `at_ms` is Unix time; prices are micro-CYX for the whole job, 0 where there is none."""
+    """The outcome of one announce. `at_ms` is Unix time. Prices are micro-CYX for the whole job, or 0 if unknown."""
 
     at_ms: int
     buyer: NodeId
@@ -32,40 +32,43 @@ class BidOutcome:
 
 @dataclass(slots=True)
 class BidLog:
-    """`counts` are since the start, by outcome."""
+    """The latest bid outcomes by job, and the `counts` of each outcome since startup."""
 
     latest: BoundedDict[JobId, BidOutcome] = field(default_factory=lambda: BoundedDict(OUTCOMES_KEPT))
     counts: Counter[str] = field(default_factory=Counter)
     announced: int = 0  # jobs that we have answered
 
-    def answered(self, job: JobId, buyer: NodeId, said: Bid | NoBid, now_ms: int) -> None:
-        """We have answered an announcement, or turned down an award."""
-        known = self.latest.get(job)
-        self.announced += known is None
-        if isinstance(said, NoBid):
-            self._put(job, BidOutcome(now_ms, buyer, "declined", reason=Reason(said.reason), hint=said.hint))
-        elif known is None or known.outcome == "declined":
-            self._put(job, BidOutcome(now_ms, buyer, "bid", said.price))
+    def answered(self, job: JobId, buyer: NodeId, response: Bid | NoBid, now_ms: int) -> None:
+        """Record our response to an announce, or our refusal of an award."""
+        previous = self.latest.get(job)
+        self.announced += previous is None
+        if isinstance(response, NoBid):
+            self._put(job, BidOutcome(now_ms, buyer, "declined", reason=Reason(response.reason), hint=response.hint))
+        elif previous is None or previous.outcome == "declined":
+            self._put(job, BidOutcome(now_ms, buyer, "bid", response.price))
 
     def awarded(self, signed: Signed[Award], me: NodeId, genesis: bytes) -> None:
-        """Only the buyer of a job that we bid for is believed, and its award costs us one signature check."""
+        """Record who won a job that we bid for.
+
+        Only its buyer's award counts, and costs at most one signature check.
+        """
         award = signed.message
         job = JobId(signed.message.job)
-        known = self.latest.get(job)
-        if known is None or known.buyer != signed.sender:
+        previous = self.latest.get(job)
+        if previous is None or previous.buyer != signed.sender:
             return
-        if award.worker == me and known.outcome in ("bid", "outbid"):
-            self._put(job, replace(known, outcome="won", winning_price=known.price))
-        elif known.outcome == "bid":
+        if award.worker == me and previous.outcome in ("bid", "outbid"):
+            self._put(job, replace(previous, outcome="won", winning_price=previous.price))
+        elif previous.outcome == "bid":
             price = 0
             raw = next((raw for raw in award.bids if bytes(award.worker) in raw), b"")
             with suppress(RemoteError):
                 bid = open_as(raw, genesis, Bid, max_bytes=BID_MAX_BYTES)
                 price = bid.message.price if (bid.sender, bid.message.job) == (award.worker, job) else 0
-            self._put(job, replace(known, outcome="outbid", winning_price=price))
+            self._put(job, replace(previous, outcome="outbid", winning_price=price))
 
     def _put(self, job: JobId, outcome: BidOutcome) -> None:
-        known = self.latest.get(job)
-        if known is None or known.outcome != outcome.outcome:
+        previous = self.latest.get(job)
+        if previous is None or previous.outcome != outcome.outcome:
             self.counts[outcome.outcome] += 1
         self.latest[job] = outcome

@@ -1,4 +1,4 @@
-"""Turns a computed instalment into a claim: result, checkpoints, last state and file, all on disk before it is sent."""
+"""Builds the claim for a computed instalment, and stores its result, checkpoints and final state before it is sent."""
 
 from __future__ import annotations
 
@@ -26,21 +26,29 @@ from .runner import Instalment, InstalmentRunner
 
 
 def note_evaluation(records: ContractStore, instalment: Instalment, event: BatchDone) -> None:
-    """Keep it for the claim, on disk: a restarted worker does not evaluate again what lies before its checkpoint."""
+    """Store a validation result for the claim, since a restarted worker does not repeat earlier evaluations."""
     order = instalment.order
     step = event.step
     if isinstance(order, TrainOrder) and order.eval_steps and event.validation_micro and step <= order.steps:
-        known = records.of(instalment.job).evaluations
-        earlier = (one for one in known if order.first_step < one[0] < step and one[0] % order.eval_steps == 0)
+        evaluations = records.of(instalment.job).evaluations
+        earlier = (row for row in evaluations if order.first_step < row[0] < step and row[0] % order.eval_steps == 0)
         with suppress(LocalError):  # a full disk
             records.update(instalment.job, evaluations=(*earlier, (step, *event.validation_micro)))
 
 
 async def write_claim(
-    records: ContractStore, runner: InstalmentRunner, terms: Terms, instalment: Instalment, previous: HeldClaim | None,
-    done: WorkDone, report: WorkReport,
-) -> HeldClaim:  # fmt: skip
-    """Raises LocalError when the disk is full, and ExecutionFailed when the device fails."""
+    records: ContractStore,
+    runner: InstalmentRunner,
+    terms: Terms,
+    instalment: Instalment,
+    previous: HeldClaim | None,
+    done: WorkDone,
+    report: WorkReport,
+) -> HeldClaim:
+    """Store an instalment's outputs, and return the claim that refers to them.
+
+    Raises LocalError if the disk is full, and ExecutionFailed if the device fails.
+    """
     job = instalment.job
     order = instalment.order
     chain = records.chain
@@ -49,30 +57,38 @@ async def write_claim(
     encoded = codec.encode(report)
     signature = chain.party.wire.key.sign(report_statement(chain.config.genesis, job, result, encoded))
 
-    evaluations = tuple(one for one in records.of(job).evaluations if 0 < one[0] - order.before <= done.units)
+    evaluations = tuple(row for row in records.of(job).evaluations if 0 < row[0] - order.before <= done.units)
 
-    def claim(state: str | UnsetType = UNSET, saved: tuple[str, ...] = ()) -> ClaimFile:
+    def build_claim(state: str | UnsetType = UNSET, saved: tuple[str, ...] = ()) -> ClaimFile:
         return ClaimFile(
-            spec_hash=terms.spec_hash, units=done.units, root=done.root, losses=done.losses, result=result,
+            spec_hash=terms.spec_hash,
+            units=done.units,
+            root=done.root,
+            losses=done.losses,
+            result=result,
             charged=units_charged(terms, instalment.done, order, done.units, done.result, fault=done.fault),
-            result_bytes=len(done.result), ended=shortened(done.ended), report=encoded,
-            report_signature=signature, previous=UNSET if previous is None else previous.digest, state=state,
+            result_bytes=len(done.result),
+            ended=shortened(done.ended),
+            report=encoded,
+            report_signature=signature,
+            previous=UNSET if previous is None else previous.digest,
+            state=state,
             reference_entries=done.reference_entries if isinstance(order, TrainOrder) else UNSET,
             fault="order" if done.fault else UNSET,
             by_step=ByStep(saved, evaluations) if saved or evaluations else UNSET,
-        )  # fmt: skip
+        )
 
     state: str | UnsetType = UNSET
     if needs_state(order, done.units, fault=done.fault):
-        parts = await runner.ask(instalment, claim(), partial(_last_state, done.units))
+        parts = await runner.ask(instalment, build_claim(), partial(_last_state, done.units))
         state = await store.put(_chunks(parts), until_ms=records.kept_until_ms())
     saved = []
     for leaf in saved_leaves(order, done.units):
-        parts = await runner.ask(instalment, claim(), partial(_saved_weights, leaf))
+        parts = await runner.ask(instalment, build_claim(), partial(_saved_weights, leaf))
         saved.append(await store.put(_chunks(parts), until_ms=records.kept_until_ms()))
-    held = HeldClaim(file=codec.encode(claim(state, tuple(saved))))
-    records.hold(job, held)
-    return held
+    stored_claim = HeldClaim(file=codec.encode(build_claim(state, tuple(saved))))
+    records.hold(job, stored_claim)
+    return stored_claim
 
 
 async def _last_state(leaf: int, session: WorkSession) -> list[Buffer]:

@@ -1,7 +1,7 @@
-"""Works through one contract: computes an instalment, claims it, has it approved, and so on to the end.
+"""Carries out one contract by computing, claiming and collecting payment for each instalment.
 
-The next instalment is computed while a claim is judged. What is done next follows from the chain and the contract's
-record, so a worker that was restarted continues by itself. The buyer is told everything, and needed for nothing.
+The next instalment is computed while a claim is being verified. Each step follows from the chain and the stored record,
+so a restarted worker resumes on its own. The buyer receives reports but does not have to be online.
 """
 
 from __future__ import annotations
@@ -41,23 +41,34 @@ from .throughput import serial_slowdown
 
 
 class ContractRun:
-    """`computed` is told how many units were computed, once no more will be. An `audit` hears all jurors of the first
-    claim, reports them to the buyer and is never paid. A worker that `starts_small` fits its first claim to its free
-    stake, and stakes what it earns until it can claim whole instalments."""
+    """The worker's side of one contract.
+
+    `on_computed` is called with a unit count once the device is no longer needed. An `audit` collects all jurors'
+    opinions on the first claim, reports them to the buyer and is never paid. With `starts_small`, the first claim is
+    sized to the free stake, and earnings are staked until whole instalments can be claimed.
+    """
 
     def __init__(
-        self, records: ContractStore, runner: InstalmentRunner, contract: Contract, is_live: IsLive,
-        computed: Callable[[int], None], free_stake: FreeStake, *, audit: bool = False, starts_small: bool = False,
-    ) -> None:  # fmt: skip
+        self,
+        records: ContractStore,
+        runner: InstalmentRunner,
+        contract: Contract,
+        is_live: IsLive,
+        on_computed: Callable[[int], None],
+        free_stake: FreeStake,
+        *,
+        audit: bool = False,
+        starts_small: bool = False,
+    ) -> None:
         self._chain = records.chain
         self._records = records
         self.runner = runner
-        self._computed = computed
+        self._on_computed = on_computed
         self._audit = audit
         self._starts_small = starts_small
         self._first_units = contract.terms.instalment
         self._order = instalments.claimed_order(decode_order(records.of(contract.job).order))
-        self.followed = FollowedContract(self._chain, contract, self._changed)
+        self.followed = FollowedContract(self._chain, contract, self._on_change)
         self.progress = ProgressReporter(self._chain, contract, self._order)
         self.claims = ClaimSender(
             records, runner, self.followed, self.progress, self._order, is_live, free_stake, audit=audit
@@ -67,7 +78,7 @@ class ContractRun:
 
     @property
     def contract(self) -> Contract:
-        """As it was last read."""
+        """The contract's state at the latest read."""
         return self.followed.contract
 
     @property
@@ -79,28 +90,31 @@ class ContractRun:
         return self._computing is not None
 
     def stop(self, reason: str, *, at_once: bool = False) -> None:
-        """Claim what is done, and close. Unless it is `at_once`, enough is first computed to pay the jurors."""
+        """Claim the finished work and close the contract.
+
+        Unless `at_once` is set, the work first continues until its price covers the jurors' fees.
+        """
         self._stop_reason = self._stop_reason or reason
         done = self.progress.reached() - self._computing.done if self._computing is not None else 0
         if at_once or done >= break_even_units(self.contract.terms):
             self.runner.stop()
 
     async def run(self) -> None:
-        """Until the contract is closed. Raises ChainReset."""
+        """Work until the contract is closed. Raise ChainReset if the chain was reset."""
         async with plain_nursery() as nursery:
             nursery.start_soon(self.followed.run)
             nursery.start_soon(self.progress.run)
             nursery.start_soon(self._work_and_close)
             await self.followed.until(lambda contract: False)
             nursery.cancel_scope.cancel()
-        self._computed(0)
+        self._on_computed(0)
         await self.runner.close()
-        self._tidy_up()
-        paid = ending(self.contract)
-        self._chain.party.counts[f"jobs_ended/{paid.ending}"] += 1
-        self._chain.tell(self.job, paid)
+        self._drop_superseded()
+        outcome = ending(self.contract)
+        self._chain.party.counts[f"jobs_ended/{outcome.ending}"] += 1
+        self._chain.tell(self.job, outcome)
 
-    def _changed(self, old: Contract, new: Contract) -> None:
+    def _on_change(self, old: Contract, new: Contract) -> None:
         if new.notice_slot and not old.notice_slot:
             self.stop("the buyer gave notice")
         if new.paid_units > old.paid_units:
@@ -123,33 +137,39 @@ class ContractRun:
         await self.followed.commit(Close(self.job), done=lambda contract: False)
 
     async def _work(self) -> None:
-        """Returns when all is paid. Raises why the contract must end before that."""
+        """Compute and claim instalments until all are paid.
+
+        Raise GiveUp or a CyxError if the contract must end early.
+        """
         if self._starts_small and self.contract.terms.min_jury and not self.contract.claims:
             party = self._chain.party
             if (purse := await self._chain.ask(party.ledger.purse, party.me, job=self.job)) is not None:
                 self._first_units = first_claim_units(self.contract.terms, purse.free_stake, self._chain.config)
         while not self.contract.closed:
-            paid = self._tidy_up()
-            if paid is not None and self._is_last(self.contract.paid_units - paid.claim.charged, paid):
-                return
-            instalment = self._instalment(self.contract.paid_units, paid)
-            if self.contract.claim is None:
-                held = await self._claimable(instalment, paid)
-                await self.claims.recheck(instalment, held, self._sample(held))
-                await self.claims.send(instalment, await self._with_history(held, paid))
-            while self.contract.claim is not None and (
-                failure := await self.claims.have_approved(instalment, self._work_ahead)
+            paid_claim = self._drop_superseded()
+            if paid_claim is not None and self._is_last(
+                self.contract.paid_units - paid_claim.claim.charged, paid_claim
             ):
-                failed = self.contract.claims - (0 if paid is None else paid.number)
-                if failed >= limits.FAILED_CLAIMS_MAX or not may_claim(self.contract) or self._audit:
+                return
+            instalment = self._instalment(self.contract.paid_units, paid_claim)
+            if self.contract.claim is None:
+                stored_claim = await self._next_claim(instalment, paid_claim)
+                await self.claims.recheck(instalment, stored_claim, self._sample_recheck_units(stored_claim))
+                await self.claims.send(instalment, await self._with_history(stored_claim, paid_claim))
+            while self.contract.claim is not None:
+                failure = await self.claims.have_approved(instalment, self._work_ahead)
+                if not failure:
+                    break
+                failed_claims = self.contract.claims - (0 if paid_claim is None else paid_claim.number)
+                if failed_claims >= limits.FAILED_CLAIMS_MAX or not may_claim(self.contract) or self._audit:
                     raise GiveUp(failure)
                 self._chain.trouble(self.job, f"replacing a failed claim: {failure}")
-                await self.claims.send(instalment, self.claims.held(self.contract.claim.digest))
+                await self.claims.send(instalment, self.claims.find_claim(self.contract.claim.digest))
 
     # instalments ----------------------------------------------------------------------------------------------------
 
-    def _tidy_up(self) -> HeldClaim | None:
-        """Delete what the last paid claim has made needless, and return that claim."""
+    def _drop_superseded(self) -> HeldClaim | None:
+        """Delete the data that the last paid claim supersedes, and return that claim while the contract is open."""
         contract = self.contract
         store = self._records.data.store
         if contract.claim is None:
@@ -162,46 +182,57 @@ class ContractRun:
         self._records.drop_superseded(self.job, contract.result, *([contract.claim.digest] if contract.claim else []))
         if contract.result == NO_DIGEST or contract.closed:
             return None
-        return self.claims.held(contract.result)
+        return self.claims.find_claim(contract.result)
 
     def _instalment(self, done: int, previous: HeldClaim | None) -> Instalment:
         order = instalments.instalment_order(self._order, done, None if previous is None else previous.claim)
         terms = self.contract.terms
         units = self._first_units
         if previous is not None:
-            grown = next_claim_units(terms, previous.claim.units, self._chain.config)
-            units = grown if self._starts_small and terms.min_jury else terms.instalment
+            next_units = next_claim_units(terms, previous.claim.units, self._chain.config)
+            units = next_units if self._starts_small and terms.min_jury else terms.instalment
         units = order.units if isinstance(order, AnswerOrder) else min(order.units, units)
         return Instalment(self.job, done, order, units)
 
-    def _is_last(self, done: int, held: HeldClaim) -> bool:
-        return instalments.is_last(self._order, done, held.claim)
+    def _is_last(self, done: int, stored_claim: HeldClaim) -> bool:
+        return instalments.is_last(self._order, done, stored_claim.claim)
 
-    def _following(self, previous: HeldClaim | None) -> HeldClaim | None:
-        """The instalment after a claim, if it is computed already."""
+    def _claim_after(self, previous: HeldClaim | None) -> HeldClaim | None:
+        """Return the stored claim that follows `previous`, if it has already been computed."""
         digest = NO_DIGEST if previous is None else previous.digest
         return next(
-            (one for one in self._records.of(self.job).claims if (one.claim.previous or NO_DIGEST) == digest), None
+            (
+                candidate
+                for candidate in self._records.of(self.job).claims
+                if (candidate.claim.previous or NO_DIGEST) == digest
+            ),
+            None,
         )
 
-    def _is_ending(self, previous: HeldClaim | None) -> str:
-        """Why no instalment is begun after this claim. The first one is, so that a job that is stopped has a result."""
+    def _end_reason(self, previous: HeldClaim | None) -> str:
+        """Return the reason not to start an instalment after `previous`, or an empty string.
+
+        The first instalment always starts, so that even a stopped job has a result.
+        """
         return "" if previous is None else self._stop_reason or previous.claim.ended
 
-    async def _claimable(self, instalment: Instalment, paid: HeldClaim | None) -> HeldClaim:
-        """The next claim, if it is allowed and pays its jurors."""
+    async def _next_claim(self, instalment: Instalment, paid_claim: HeldClaim | None) -> HeldClaim:
+        """Return the next claim, computing it if necessary.
+
+        Raise GiveUp if it is not allowed or would not cover the fees.
+        """
         if not may_claim(self.contract):
             raise GiveUp("the buyer gave notice")
-        if (held := self._following(paid)) is None:
-            if reason := self._is_ending(paid):
+        if (stored_claim := self._claim_after(paid_claim)) is None:
+            if reason := self._end_reason(paid_claim):
                 raise GiveUp(reason)
-            held = await self._compute(instalment, paid)
+            stored_claim = await self._compute(instalment, paid_claim)
         terms = self.contract.terms
-        claim = held.claim
-        if claim.charged < break_even_units(terms) and not self._is_last(instalment.done, held):
+        claim = stored_claim.claim
+        if claim.charged < break_even_units(terms) and not self._is_last(instalment.done, stored_claim):
             price = format_cyx(claim_price(terms, instalment.done, claim.charged))
             raise GiveUp(f"{self._stop_reason or claim.ended}; {price} CYX of finished work would not pay its jurors")
-        return held
+        return stored_claim
 
     async def _compute(self, instalment: Instalment, previous: HeldClaim | None) -> HeldClaim:
         terms = self.contract.terms
@@ -214,7 +245,7 @@ class ContractRun:
                 self.stop(self._stop_reason)
 
         async def stop_at_overrun() -> None:
-            def reached() -> int:  # a move is not the order's slowness
+            def reached() -> int:  # Moving to another machine does not count as an overrun.
                 return 0 if self.runner.is_moving else max(0, self.progress.reached() - instalment.done)
 
             unit_s = max(1.0, terms.work_slots * self._chain.slot_s) / terms.units
@@ -241,7 +272,7 @@ class ContractRun:
         self._chain.reached(self.job, "worked", f"{total} units; {done.ended or 'the instalment is done'}")
         log.info("computed", job=base58(self.job), units=total)
         if done.ended or total == self._order.units:
-            self._computed(0 if previous is not None else done.units)
+            self._on_computed(0 if previous is not None else done.units)
         if not done.units:
             raise GiveUp(self._stop_reason or done.ended)
         if self._records.of(self.job).fingerprint != self.runner.placement.fingerprint:  # the job has moved
@@ -249,51 +280,60 @@ class ContractRun:
         report = meter.report(self._order, done, self.progress.final_micro(done, total))
         return await write_claim(self._records, self.runner, terms, instalment, previous, done, report)
 
-    async def _with_history(self, held: HeldClaim, paid: HeldClaim | None) -> HeldClaim:
-        """Jurors and buyer get the earlier claims with it."""
-        if paid is None or held.history:
-            return held
+    async def _with_history(self, stored_claim: HeldClaim, paid_claim: HeldClaim | None) -> HeldClaim:
+        """Attach the history of paid claims, which the jurors and the buyer need, to a new claim."""
+        if paid_claim is None or stored_claim.history:
+            return stored_claim
         store = self._records.data.store
-        previous = paid.claim.previous or NO_DIGEST
-        earlier = instalments.read_history((paid.history and await store.view(paid.history)) or b"", previous)
-        approvals = tuple(one for one in paid.approvals if one.juror in self.contract.signers)
-        history = instalments.encode_history((*earlier, replace(paid, approvals=approvals).approved))
+        previous = paid_claim.claim.previous or NO_DIGEST
+        earlier = instalments.read_history(
+            (paid_claim.history and await store.view(paid_claim.history)) or b"", previous
+        )
+        approvals = tuple(approval for approval in paid_claim.approvals if approval.juror in self.contract.signers)
+        history = instalments.encode_history((*earlier, replace(paid_claim, approvals=approvals).approved))
         if len(history) > limits.HISTORY_MAX_BYTES:
             raise GiveUp("the contract has too many claims")
-        held = replace(held, history=await store.put(history, until_ms=self._records.kept_until_ms()))
-        self._records.hold(self.job, held)
-        return held
+        stored_claim = replace(stored_claim, history=await store.put(history, until_ms=self._records.kept_until_ms()))
+        self._records.hold(self.job, stored_claim)
+        return stored_claim
 
-    def _sample(self, held: HeldClaim) -> tuple[int, ...]:
-        count = self.claims.recheck_plan(held).before_claim
-        return drawn_units(self._chain.party.randomness.bytes(32), self.job, held.claim.units, count)
+    def _sample_recheck_units(self, stored_claim: HeldClaim) -> tuple[int, ...]:
+        count = self.claims.recheck_plan(stored_claim).before_claim
+        return drawn_units(self._chain.party.randomness.bytes(32), self.job, stored_claim.claim.units, count)
 
     # while a claim is judged ------------------------------------------------------------------------------------------
 
     async def _work_ahead(
-        self, evidence: ClaimEvidence, judged: Instalment, held: HeldClaim, unpaid: trio.CancelScope
+        self, evidence: ClaimEvidence, instalment: Instalment, stored_claim: HeldClaim, until_paid: trio.CancelScope
     ) -> None:
-        """Free the device from the claim that is being judged, and compute the next instalment. `unpaid` is cancelled
-        once that claim is paid."""
-        is_ending = self._is_last(judged.done, held) or self._is_ending(held)
-        with unpaid:
+        """Save the open claim's evidence to free the device, and then compute the next instalment.
+
+        `until_paid` is cancelled once the open claim is paid.
+        """
+        is_ending = self._is_last(instalment.done, stored_claim) or self._end_reason(stored_claim)
+        with until_paid:
             await evidence.probes()
             await trio.sleep(DRAWN_SAVED_AFTER_S if is_ending else 0)
             await self._save_evidence(evidence)
         await self.runner.close()
-        if is_ending or self._is_ending(held):
-            self._computed(0)
-        elif not (self._following(held) or self._audit):
+        if is_ending or self._end_reason(stored_claim):
+            self._on_computed(0)
+        elif not (self._claim_after(stored_claim) or self._audit):
             try:
-                await self._compute(self._instalment(judged.done + held.claim.units, held), held)
-            except (GiveUp, CyxError) as error:  # it must not keep the open claim from being paid
+                await self._compute(
+                    self._instalment(instalment.done + stored_claim.claim.units, stored_claim), stored_claim
+                )
+            except (GiveUp, CyxError) as error:  # This failure must not prevent payment of the open claim.
                 self._stop_reason = self._stop_reason or str(error)
 
     async def _save_evidence(self, evidence: ClaimEvidence) -> None:
-        """Returns only when the jury needs the device no more. With a full disk, a session serves it to the end."""
-        for pause_s in backoff(limits.JUROR_AGAIN_S):
+        """Copy the evidence to disk, retrying after device failures.
+
+        If the disk is full this waits until it is cancelled, and the session keeps serving the jury.
+        """
+        for delay_s in backoff(limits.JUROR_AGAIN_S):
             try:
                 return await evidence.save()
             except (ExecutionFailed, LocalError) as error:
                 self._chain.trouble(self.job, f"the checkpoints selected for verification are not stored: {error}")
-                await trio.sleep(math.inf if isinstance(error, LocalError) else pause_s)
+                await trio.sleep(math.inf if isinstance(error, LocalError) else delay_s)

@@ -1,9 +1,10 @@
-"""Serves prompts, one conversation for each contract, until its buyer leaves, stays silent, or does not sign.
+"""Serves prompts under conversation contracts.
 
-Then the last signature goes to the chain, and with it the contract ends: nobody else is needed for that.
+A conversation ends when its buyer leaves, goes idle or fails to sign. The worker then submits the buyer's last
+signature to the chain, which pays and closes the contract without a jury.
 
-The last signature is on disk before the next prompt is taken, and nothing else: an answer that a crash has interrupted
-is written again when the buyer asks again, and paid when it has signed for it meanwhile.
+The latest signature is stored before the next prompt is accepted. Responses are not stored: after a crash, a response
+is generated again if the buyer repeats the prompt, or paid if the buyer has already signed for it.
 """
 
 from __future__ import annotations
@@ -41,12 +42,12 @@ from ..wire.supervision import plain_nursery, supervised
 from .bidding import Bidder
 from .response import PendingResponse
 
-_SOLD = b"conversation/sold/"
+_RECORD_PREFIX = b"conversation/sold/"
 log = structlog.get_logger()
 
 
 class _Record(msgspec.Struct, frozen=True):
-    """As the journal has it."""
+    """A conversation's journal record: its order and the buyer's latest signed total."""
 
     order: bytes
     units: int = 0
@@ -56,7 +57,11 @@ class _Record(msgspec.Struct, frozen=True):
 
 @dataclass(slots=True)
 class ServedConversation:
-    """`signature` is the buyer's, for the units of `usage`. `bidder` is where it keeps others out, if it does."""
+    """The worker's side of one conversation.
+
+    `signature` is the buyer's signature for the total in `usage`. `growing` is the response that is being generated or
+    awaits a signature. If there is a `bidder`, the conversation leases a slot from it.
+    """
 
     chain: ContractWatcher
     models: Models
@@ -65,121 +70,131 @@ class ServedConversation:
     bidder: Bidder | None = None
     signature: bytes = b""
     growing: PendingResponse | None = None
-    over: trio.Event = field(default_factory=trio.Event)
+    ended: trio.Event = field(default_factory=trio.Event)
     paid: trio.Event = field(default_factory=trio.Event)  # the contract is finished
-    leaving: bool = False  # the answer that grows is the last one
-    _moved_s: float = field(default_factory=trio.current_time)
-    _moved: trio.Event = field(default_factory=trio.Event)
+    leaving: bool = False  # The current response is the last one.
+    _last_activity_s: float = field(default_factory=trio.current_time)
+    _activity: trio.Event = field(default_factory=trio.Event)
 
     @property
-    def _patience_s(self) -> float:
-        """For how long the buyer may let us wait, for a signature or for a prompt; infinite while it is our turn."""
+    def _buyer_timeout_s(self) -> float:
+        """How long to wait for the buyer's next signature or prompt.
+
+        It is infinite while a response is being generated.
+        """
         if self.growing is None:
             return limits.CONVERSATION_IDLE_S
         return limits.SIGNED_WITHIN_S if self.growing.answered is not None else math.inf
 
-    async def lasts(self) -> None:
-        """Return when it is over, or nobody waits for its buyer any more. Meanwhile a buyer that pays
-        nothing keeps nobody out."""
-        while not self.over.is_set():
-            due_s = self._moved_s + self._patience_s
+    async def wait_until_ended(self) -> None:
+        """Wait until the conversation ends or the buyer times out. The slot is released while the buyer is idle."""
+        while not self.ended.is_set():
+            deadline = self._last_activity_s + self._buyer_timeout_s
             now_s = trio.current_time()
-            if now_s >= due_s or (self.leaving and self.growing is None):
+            if now_s >= deadline or (self.leaving and self.growing is None):
                 return
-            if now_s < self._moved_s + limits.PLACE_HELD_S:
-                due_s = min(due_s, self._moved_s + limits.PLACE_HELD_S)
-            elif self.bidder is not None and self._patience_s < math.inf:
+            if now_s < self._last_activity_s + limits.PLACE_HELD_S:
+                deadline = min(deadline, self._last_activity_s + limits.PLACE_HELD_S)
+            elif self.bidder is not None and self._buyer_timeout_s < math.inf:
                 self.bidder.leave(self.contract.job)
-            with trio.move_on_at(due_s):
-                await self._moved.wait()
+            with trio.move_on_at(deadline):
+                await self._activity.wait()
 
     def end(self, *, now: bool = True) -> None:
-        """Take no further prompt. If not `now`, the answer that grows is still waited for, and its signature."""
+        """Stop accepting prompts. With `now=False`, the current response may still finish and be signed for."""
         self.leaving = True
         if now:
-            self.over.set()
-        self._move()
+            self.ended.set()
+        self._note_activity()
 
-    def _move(self) -> None:
-        self._moved_s = trio.current_time()
-        self._moved.set()
-        self._moved = trio.Event()
+    def _note_activity(self) -> None:
+        self._last_activity_s = trio.current_time()
+        self._activity.set()
+        self._activity = trio.Event()
 
-    async def attend(self, stream: Stream) -> None:
-        """Serve one stream of the buyer, until it says goodbye."""
+    async def serve_stream(self, stream: Stream) -> None:
+        """Serve one stream from the buyer, until the buyer closes it or the conversation ends."""
         wire = self.chain.party.wire
-        turn = trio.Semaphore(1)
+        delivery_slot = trio.Semaphore(1)
         async with plain_nursery() as nursery:
-            nursery.start_soon(self._hang_up, stream, nursery.cancel_scope)
-            while not self.over.is_set() and (frame := await stream.receive()) is not None:
+            nursery.start_soon(self._close_when_ended, stream, nursery.cancel_scope)
+            while not self.ended.is_set() and (frame := await stream.receive()) is not None:
                 signed = open_any(frame, wire.genesis, max_bytes=FRAME_MAX_BYTES)
                 if signed.sender != stream.peer:
                     raise Refusal("the envelope is not signed by the peer that sent it", peer=stream.peer)
                 match signed.message:
-                    case AcceptAnswer() as said:
-                        self.accept(said)
+                    case AcceptAnswer() as acceptance:
+                        self.accept(acceptance)
                     case Stop(number=number) if self.growing is not None and self.growing.prompt.number == number:
                         self.growing.stop()
                     case Prompt() as prompt:
-                        await turn.acquire()  # or what is asked, and never read, would fill our memory
-                        nursery.start_soon(self._deliver, self._answer(prompt), stream, turn)
+                        # Deliver one response at a time, or unread responses could fill our memory.
+                        await delivery_slot.acquire()
+                        nursery.start_soon(self._deliver, self._response_to(prompt), stream, delivery_slot)
             self.end()
 
-    async def _deliver(self, growing: PendingResponse, stream: Stream, turn: trio.Semaphore) -> None:
-        await growing.deliver(stream, self.chain.party.wire.seal)
-        turn.release()
+    async def _deliver(self, response: PendingResponse, stream: Stream, delivery_slot: trio.Semaphore) -> None:
+        await response.deliver(stream, self.chain.party.wire.seal)
+        delivery_slot.release()
 
-    async def _hang_up(self, stream: Stream, scope: trio.CancelScope) -> None:
-        await self.over.wait()
+    async def _close_when_ended(self, stream: Stream, scope: trio.CancelScope) -> None:
+        await self.ended.wait()
         await stream.close()
         scope.cancel()
 
-    def accept(self, said: AcceptAnswer) -> None:
-        """Take the buyer's signature. One that we have pays for nothing, and a wrong one ends the conversation."""
-        message = acceptance_message(*self.chain.network, self.contract, said.units)
-        signed = verify(self.contract.requester, message, said.signature)
-        if not signed or not (said.units == self.usage.units or self._due <= said.units <= self.usage.units_max):
-            log.warning("wrong signature", job=base58(self.contract.job), units=said.units, due=self._due)
+    def accept(self, acceptance: AcceptAnswer) -> None:
+        """Record the buyer's signature.
+
+        A repeated signature changes nothing, and an invalid one ends the conversation.
+        """
+        message = acceptance_message(*self.chain.network, self.contract, acceptance.units)
+        is_valid = verify(self.contract.requester, message, acceptance.signature)
+        if not is_valid or not (
+            acceptance.units == self.usage.units or self._units_due <= acceptance.units <= self.usage.units_max
+        ):
+            log.warning("wrong signature", job=base58(self.contract.job), units=acceptance.units, due=self._units_due)
             self.end()
-        elif said.units != self.usage.units or not self.signature:
-            if said.units != self.usage.units:
-                self.usage = self.usage.signed(said.units)
+        elif acceptance.units != self.usage.units or not self.signature:
+            if acceptance.units != self.usage.units:
+                self.usage = self.usage.signed(acceptance.units)
                 self.growing = None
-            self.signature = said.signature
-            self._move()
-            self.keep()
+            self.signature = acceptance.signature
+            self._note_activity()
+            self.save()
 
     @property
-    def _due(self) -> float:
-        """The least that the next signature is for. While an answer grows there is none. After a crash the buyer may
-        have signed for one that we do not know any more."""
+    def _units_due(self) -> float:
+        """The minimum total that the next signature must cover, which is infinite during generation.
+
+        The total may be higher, because the buyer may have signed for a response that we lost in a crash.
+        """
         if self.growing is None:
             return self.usage.units
         return self.growing.answered.units if self.growing.answered is not None else math.inf
 
-    def _answer(self, prompt: Prompt) -> PendingResponse:
-        """The answer to a prompt, begun now unless it was before. One that is not taken has ended at once."""
+    def _response_to(self, prompt: Prompt) -> PendingResponse:
+        """Return the response to a prompt, starting it unless it exists. An invalid prompt gets a failed response."""
         if self.growing is not None and self.growing.prompt.number == prompt.number:
             return self.growing
-        growing = PendingResponse(self.usage, self._salted(prompt))
+        response = PendingResponse(self.usage, self._salted(prompt))
         pool = model_pool(self.usage.order.model)
-        if reason := self._against_prompt(prompt):
-            growing.end("failed", reason=reason)
+        if reason := self._rejection_reason(prompt):
+            response.end("failed", reason=reason)
         elif self.bidder is not None and not self.bidder.take(self.contract.job, "converse", pool):
-            self.end()  # another buyer has our place by now
+            self.end()  # Another buyer has taken the slot in the meantime.
         else:
-            self.growing = growing
-            self._move()
-            # not in the stream's nursery: an answer is finished also when its buyer has to come back for it
-            self.chain.party.nursery.start_soon(supervised, self.contract.job, self._write, growing)
-        return growing
+            self.growing = response
+            self._note_activity()
+            # Use the node's nursery, so that generation continues while the buyer reconnects.
+            self.chain.party.nursery.start_soon(supervised, self.contract.job, self._generate, response)
+        return response
 
     def _salted(self, prompt: Prompt) -> Prompt:
-        """With a salt that nobody else can name: the one that a buyer sends is known to all its workers."""
+        """Return the prompt with a secret prefix-cache salt, since the buyer's own salt is known to all its workers."""
         secret = self.chain.party.wire.key.sign(b"cyx/salt" + self.contract.requester + prompt.task.salt.encode())
         return replace(prompt, task=replace(prompt.task, salt=sha256(secret).hexdigest()))
 
-    def _against_prompt(self, prompt: Prompt) -> str:
+    def _rejection_reason(self, prompt: Prompt) -> str:
         if self.leaving:
             return "the conversation has ended"
         if self.growing is not None:
@@ -189,25 +204,25 @@ class ServedConversation:
         covered = self.usage.covers(prompt.task, prompt.reply)
         return "" if covered else "the contract has too few units left for the maximum response length"
 
-    async def _write(self, growing: PendingResponse) -> None:
-        """Keep the answer until it is paid, if it costs anything."""
+    async def _generate(self, response: PendingResponse) -> None:
+        """Generate a response and, unless it is free, keep it until the buyer signs for it."""
         try:
-            await growing.write(self.models)
+            await response.write(self.models)
         finally:
-            if growing.answered is None:
-                growing.end("failed", reason="the worker has failed")
-            if self.growing is growing:
-                self._move()
-                if self.over.is_set() or self._due == self.usage.units:
+            if response.answered is None:
+                response.end("failed", reason="the worker has failed")
+            if self.growing is response:
+                self._note_activity()
+                if self.ended.is_set() or self._units_due == self.usage.units:
                     self.growing = None
 
-    def keep(self) -> None:
-        """Write down what is signed for; it is on disk when this returns."""
+    def save(self) -> None:
+        """Write the signed total to the journal durably."""
         record = _Record(encode_order(self.usage.order), self.usage.units, self.usage.number, self.signature)
-        self.chain.party.journal.put(_SOLD + self.contract.job, stored.encode(record))
+        self.chain.party.journal.put(_RECORD_PREFIX + self.contract.job, stored.encode(record))
 
     async def end_at_notice(self, followed: FollowedContract) -> None:
-        """A buyer may close the contract ten minutes after its notice, so what it has signed is collected now."""
+        """End the conversation when the buyer gives notice, so that we are paid before it can close ten minutes later."""
         async with plain_nursery() as nursery:
             nursery.start_soon(followed.run)
             await followed.until(lambda contract: contract.notice_slot)
@@ -215,24 +230,24 @@ class ServedConversation:
         self.end()
 
     async def settle(self, followed: FollowedContract) -> None:
-        """Be paid for what is signed, and close. A process that ends before this is done continues it at its start."""
+        """Collect the signed amount and close the contract. If the process stops first, its next start resumes this."""
         job = self.contract.job
         units = self.usage.units
         accept: list[Instruction] = [Accept(job, units, self.signature)] if units > followed.contract.paid_units else []
         await followed.commit(*accept, Close(job), done=lambda contract: False)
-        self.chain.party.journal.put(_SOLD + job, b"")
+        self.chain.party.journal.put(_RECORD_PREFIX + job, b"")
         self.paid.set()
         log.info("conversation settled", job=base58(job), units=self.usage.units, answers=self.usage.number)
 
 
 def stored_conversations(journal: Journal) -> tuple[JobId, ...]:
-    """Contracts of conversations that have not ended."""
-    return tuple(JobId(key.removeprefix(_SOLD)) for key, _ in journal.items(_SOLD))
+    """Return the contract ids of all unsettled conversations."""
+    return tuple(JobId(key.removeprefix(_RECORD_PREFIX)) for key, _ in journal.items(_RECORD_PREFIX))
 
 
 @dataclass(slots=True)
 class ConversationWorker:
-    """All conversations of one node. Get one from `open_worker`."""
+    """Serves all conversations of one node. Create it with `open_worker`."""
 
     chain: ContractWatcher
     models: Models
@@ -241,74 +256,78 @@ class ConversationWorker:
     async def serve(
         self, contract: Contract, order: ConversationOrder | None = None, bidder: Bidder | None = None
     ) -> bool:
-        """Answer the buyer of an open contract. Returns when it is closed on the chain, and paid as far as
-        the buyer has signed: whether that was for all that it asked. Without `order` it goes on as the journal has it.
-        Of a `bidder` it keeps others out only as long as the buyer has us work."""
+        """Serve a conversation until its contract is closed, and return whether the buyer signed for every response.
+
+        Without `order`, the conversation resumes from the journal. A slot of `bidder` is held only while the buyer is
+        active.
+        """
         if order is not None:
-            self.chain.party.journal.put(_SOLD + contract.job, stored.encode(_Record(encode_order(order))))
-        what = f"the journal's record of conversation {base58(contract.job)}"
-        record = stored.decode(self.chain.party.journal.get(_SOLD + contract.job) or b"", _Record, what)
-        known = decode_order(record.order)
-        assert isinstance(known, ConversationOrder)
-        usage = UsageMeter(known, contract.terms.units, record.units, record.number)
-        talk = self._talks[contract.job] = ServedConversation(
+            self.chain.party.journal.put(_RECORD_PREFIX + contract.job, stored.encode(_Record(encode_order(order))))
+        description = f"the journal's record of conversation {base58(contract.job)}"
+        record = stored.decode(self.chain.party.journal.get(_RECORD_PREFIX + contract.job) or b"", _Record, description)
+        stored_order = decode_order(record.order)
+        assert isinstance(stored_order, ConversationOrder)
+        usage = UsageMeter(stored_order, contract.terms.units, record.units, record.number)
+        conversation = self._talks[contract.job] = ServedConversation(
             self.chain, self.models, contract, usage, bidder, record.signature
         )
-        self.models.prepare(known.model)
+        self.models.prepare(stored_order.model)
         followed = FollowedContract(self.chain, contract)
         try:
             async with plain_nursery() as nursery:
-                nursery.start_soon(talk.end_at_notice, followed)
-                await talk.lasts()
+                nursery.start_soon(conversation.end_at_notice, followed)
+                await conversation.wait_until_ended()
                 nursery.cancel_scope.cancel()
-            is_fair = talk.growing is None
+            is_fully_signed = conversation.growing is None
         finally:
-            talk.end()
-            if talk.growing is not None:
-                talk.growing.stop()
+            conversation.end()
+            if conversation.growing is not None:
+                conversation.growing.stop()
             del self._talks[contract.job]
-        await talk.settle(followed)
-        return is_fair
+        await conversation.settle(followed)
+        return is_fully_signed
 
     async def resume(self) -> None:
-        """After a start: go on with what the last process left, in the background."""
+        """Resume the previous process's open conversations in the background."""
         for job in stored_conversations(self.chain.party.journal):
             contract = await self.chain.read(job)
             if contract is None or contract.closed:
-                self.chain.party.journal.put(_SOLD + job, b"")
+                self.chain.party.journal.put(_RECORD_PREFIX + job, b"")
             else:
                 self.chain.party.nursery.start_soon(supervised, job, self.serve, contract)
 
     async def leave(self) -> None:
-        """Take no further prompt: each conversation ends once its last answer is signed for, and is paid. What takes
-        longer than LEAVING_S can wait until we are back."""
-        talks = tuple(self._talks.values())
-        for talk in talks:
-            talk.end(now=False)
+        """Stop accepting prompts, and wait up to LEAVING_S for the last responses to be signed for and paid.
+
+        Conversations that take longer are settled after the next start.
+        """
+        conversations = tuple(self._talks.values())
+        for conversation in conversations:
+            conversation.end(now=False)
         with trio.move_on_after(LEAVING_S):
-            for talk in talks:
-                await talk.paid.wait()
+            for conversation in conversations:
+                await conversation.paid.wait()
 
     def interrupt(self, reason: str) -> None:
-        """As `leave`, but answers that still grow are given up, and nothing is waited for."""
-        for talk in self._talks.values():
-            if talk.growing is not None:
-                talk.growing.abort(reason)
-            if not talk.leaving:
-                talk.end(now=False)
+        """Stop accepting prompts and abort unfinished responses, without waiting."""
+        for conversation in self._talks.values():
+            if conversation.growing is not None:
+                conversation.growing.abort(reason)
+            if not conversation.leaving:
+                conversation.end(now=False)
 
     async def answer(self, stream: Stream) -> None:
-        """Serve one stream of a buyer, which begins with its last signature."""
-        first = await self.chain.party.wire.receive(stream, AcceptAnswer, within_s=limits.ATTACHED_WITHIN_S)
-        talk = self._talks.get(JobId(first.message.job))
-        if talk is None or first.sender != talk.contract.requester:
+        """Handle a stream from a buyer, whose first message is the buyer's latest signature."""
+        opening = await self.chain.party.wire.receive(stream, AcceptAnswer, within_s=limits.ATTACHED_WITHIN_S)
+        conversation = self._talks.get(JobId(opening.message.job))
+        if conversation is None or opening.sender != conversation.contract.requester:
             raise Refusal("this node has no such conversation", peer=stream.peer)
-        talk.accept(first.message)
-        await talk.attend(stream)
+        conversation.accept(opening.message)
+        await conversation.serve_stream(stream)
 
 
 async def open_worker(chain: ContractWatcher, models: Models) -> ConversationWorker:
-    """Begin to answer conversations, and go on with those that a crash has interrupted."""
+    """Start serving conversations, and resume those that a crash interrupted."""
     worker = ConversationWorker(chain, models)
     chain.party.wire.transport.serve_stream(CONVERSATION, worker.answer)
     await worker.resume()

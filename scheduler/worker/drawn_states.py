@@ -1,7 +1,7 @@
-"""Copies the states that jurors will ask for into the blob store, so that showing them needs no device.
+"""Copies the states that jurors will request into the blob store, so that serving them needs no device.
 
-All jurors check the same steps. Once these copies are complete the device computes the next instalment, and it may
-even fail for good. Each blob begins with the job's id: no other blob has its CID, so it can be deleted.
+All jurors check the same steps. Once the copies exist, the device can compute the next instalment or even fail. Each
+blob is prefixed with the job's id, so no other blob shares its CID and it is safe to delete.
 """
 
 from __future__ import annotations
@@ -21,28 +21,32 @@ from ...protocol.tree import HASHED, STATE, Part, PartHashes, ShownState
 from ...protocol.units import Buffer, JobId, base58
 
 PREFIX = b"drawn/"
-OPENINGS_KEPT = 32  # of slices: all jurors ask for the same ones, and each takes a pass over its part
+OPENINGS_KEPT = 32
+"""The number of cached slice proofs. All jurors request the same slices, and each proof needs a pass over its part."""
 
 
 class StoredPart(msgspec.Struct, frozen=True):
-    cid: str  # none of an empty part
+    cid: str  # Empty if the part has no data.
     hashes: PartHashes
     proof: tuple[bytes, ...]
 
 
 def drawn_parts(drawn: Sequence[int], units: int) -> list[tuple[int, Part]]:
-    """All that jurors may ask for, in their order: both ends of the claim, then both ends of each drawn step and of the
-    last one, which they check if the result looks dead."""
-    wanted = [(0, Part.BUFFERS), *((units, part) for part in STATE)]
+    """Return every (leaf, part) that jurors may request, in the order of their requests.
+
+    These are the claim's first and last state, and the states before and after each sampled step. The last step is
+    included too, because jurors check it if the model appears to have stopped learning.
+    """
+    parts = [(0, Part.BUFFERS), *((units, part) for part in STATE)]
     for unit in (*drawn, units):
-        wanted += [(leaf, part) for leaf in (unit - 1, unit) if leaf for part in STATE]
-        wanted += [(unit, Part.GRADIENT), (unit, Part.SIDES)]
-    return list(dict.fromkeys(wanted))
+        parts += [(leaf, part) for leaf in (unit - 1, unit) if leaf for part in STATE]
+        parts += [(unit, Part.GRADIENT), (unit, Part.SIDES)]
+    return list(dict.fromkeys(parts))
 
 
 @dataclass(slots=True)
 class DrawnStates:
-    """Of the claim with this digest. The journal names the blobs, so they outlive the process."""
+    """The stored states of the claim with `digest`. They are indexed in the journal, so they survive a restart."""
 
     journal: Journal
     store: Store
@@ -54,35 +58,40 @@ class DrawnStates:
         return self._find(leaf, part) is not None
 
     async def save(
-        self, wanted: Sequence[tuple[int, Part]], copy: Callable[[int, Part], Awaitable[ShownState]], until_ms: int
+        self, parts: Sequence[tuple[int, Part]], copy: Callable[[int, Part], Awaitable[ShownState]], until_ms: int
     ) -> None:
-        """Store what is missing. Raises what `copy` raises, and LocalError when the disk is full."""
-        for leaf, part in wanted:
+        """Store the parts that are not stored yet. Errors of `copy` propagate, and a full disk raises LocalError."""
+        for leaf, part in parts:
             if not self.has(leaf, part):
-                shown = await copy(leaf, part)
-                data = shown.parts.get(part, b"")
+                state = await copy(leaf, part)
+                data = state.parts.get(part, b"")
                 cid = await self.store.put(self._pieces(data), until_ms=until_ms) if len(data) else ""
-                self.journal.note(self._key(leaf, part), stored.encode(StoredPart(cid, shown.hashes, shown.proof)))
+                self.journal.note(self._key(leaf, part), stored.encode(StoredPart(cid, state.hashes, state.proof)))
 
     async def show(self, leaf: int, part: Part, slices: bytes = b"") -> ShownState | None:
-        """None when there is no copy. Raises RemoteError for slices that the part does not have."""
-        if (found := self._find(leaf, part)) is None:
+        """Return a stored part or its slices, or None if there is no copy. Raise RemoteError for invalid slices."""
+        if (stored_part := self._find(leaf, part)) is None:
             return None
-        if (blob := await self.store.view(found.cid) if found.cid else self.job) is None:
+        blob = await self.store.view(stored_part.cid) if stored_part.cid else self.job
+        if blob is None:
             return None
         data: Buffer = memoryview(blob)[len(self.job) :]
         if slices and part in HASHED:
             opening = self._openings.get((leaf, part, slices)) or await _open_slices(memoryview(data), slices)
             data = self._openings[leaf, part, slices] = opening
-        return ShownState({part: data}, found.hashes, found.proof)
+        return ShownState({part: data}, stored_part.hashes, stored_part.proof)
 
     def _key(self, leaf: int, part: Part) -> bytes:
         return PREFIX + self.job + self.digest[:8] + leaf.to_bytes(4, "big") + part.value.encode()
 
     def _find(self, leaf: int, part: Part) -> StoredPart | None:
         value = self.journal.get(self._key(leaf, part))
-        found = _read(self.job, value) if value else None
-        return found if found and (not found.cid or self.store.size(found.cid) is not None) else None
+        stored_part = _read(self.job, value) if value else None
+        return (
+            stored_part
+            if stored_part and (not stored_part.cid or self.store.size(stored_part.cid) is not None)
+            else None
+        )
 
     def _pieces(self, data: Buffer) -> Iterator[bytes]:
         yield self.job
@@ -91,7 +100,7 @@ class DrawnStates:
 
 
 def discard_drawn_states(journal: Journal, store: Store, job: bytes = b"", *, but: Container[JobId] = ()) -> None:
-    """Those of one job, or of all jobs `but` some."""
+    """Delete the stored states of one job, or by default of all jobs except those in `but`."""
     for key, value in list(journal.items(PREFIX + job)):
         if (owner := JobId(key[len(PREFIX) :][:ID_BYTES])) not in but:
             if cid := _read(owner, value).cid:
@@ -104,7 +113,7 @@ def _read(job: JobId, value: bytes) -> StoredPart:
 
 
 async def _open_slices(data: memoryview, slices: bytes) -> bytes:
-    from ...protocol.evidence.slices import open_slices  # numpy: an idle node does without it
+    from ...protocol.evidence.slices import open_slices  # Imported late, since it loads numpy.
 
     opening = open_slices(data, slices)
     while True:

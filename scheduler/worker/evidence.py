@@ -1,4 +1,4 @@
-"""What a worker holds ready for the jury of one claim: the drawn states, and its own probes."""
+"""The evidence that a worker provides to a claim's jury: the sampled training states and the expected probes."""
 
 from __future__ import annotations
 
@@ -23,59 +23,69 @@ from .runner import Instalment, InstalmentRunner
 
 
 class ClaimEvidence:
-    """For a seated claim. States come from the session until they are copied to disk. Jurors of predictions and answers
-    read the result alone."""
+    """Serves the evidence for a claim whose jury has been selected.
+
+    States come from the compute session until they are copied to disk. Jurors of prediction and inference jobs need
+    only the result.
+    """
 
     def __init__(
         self,
         records: ContractStore,
         runner: InstalmentRunner,
         instalment: Instalment,
-        held: HeldClaim,
+        stored_claim: HeldClaim,
         claim: OpenClaim,
     ) -> None:
         self._records = records
         self._runner = runner
         self._instalment = instalment
-        self._held = held
-        self._open = claim
-        self._claim = held.claim
+        self._stored_claim = stored_claim
+        self._open_claim = claim
+        self._claim = stored_claim.claim
         self.drawn = drawn_units(claim.seed, instalment.job, self._claim.units)
         self._parts = drawn_parts(self.drawn, self._claim.units) if isinstance(instalment.order, TrainOrder) else []
         self._copies = DrawnStates(records.chain.party.journal, records.data.store, instalment.job, claim.digest)
-        self._probes: Sequence[bytes] | None = held.probes if self.was_shown else None
-        self._probing = trio.Lock()
+        self._probes: Sequence[bytes] | None = stored_claim.probes if self.was_shown else None
+        self._probe_lock = trio.Lock()
         self.is_lost = False  # the device has failed before the states were copied
-        self._shows = Counter[NodeId]()
-        self._next_show_s = dict[NodeId, float]()
+        self._request_counts = Counter[NodeId]()
+        self._throttled_until_s = dict[NodeId, float]()
 
     @property
     def was_shown(self) -> bool:
-        """Whether an earlier process has rechecked this claim and begun to show it."""
-        return self._held.number == self._open.number
+        """Whether an earlier process already rechecked this claim and began serving its evidence."""
+        return self._stored_claim.number == self._open_claim.number
 
     async def probes(self) -> Sequence[bytes]:
-        """In the order of the jury; none if the device cannot give them."""
-        async with self._probing:
+        """Return each juror's expected probe in jury order, or an empty sequence if the device fails."""
+        async with self._probe_lock:
             if self._probes is None:
-                keys = [probe_key(self._open.seed, self._open.digest, one) for one in self._open.jury]
+                keys = [
+                    probe_key(self._open_claim.seed, self._open_claim.digest, juror) for juror in self._open_claim.jury
+                ]
                 unit = self.drawn[0]
                 self._probes = ()
                 with suppress(ExecutionFailed, LocalError):
                     self._probes = await self._runner.ask(
-                        self._instalment, self._claim, lambda it: it.probes(unit, keys)
+                        self._instalment, self._claim, lambda session: session.probes(unit, keys)
                     )
-                    held = replace(self._held, number=self._open.number, approvals=(), probes=tuple(self._probes))
-                    self._records.hold(self._instalment.job, held)
+                    stored_claim = replace(
+                        self._stored_claim, number=self._open_claim.number, approvals=(), probes=tuple(self._probes)
+                    )
+                    self._records.hold(self._instalment.job, stored_claim)
             return self._probes
 
     async def save(self) -> None:
-        """Afterwards the jury needs no device. Raises ExecutionFailed, or LocalError when the disk is full."""
+        """Copy the sampled states to disk, so that serving the jury no longer needs the device.
+
+        Raises ExecutionFailed, or LocalError if the disk is full.
+        """
 
         async def copy(leaf: int, part: Part) -> ShownState:
-            shown = await self._runner.ask(self._instalment, self._claim, lambda it: it.copy(leaf, part))
+            state = await self._runner.ask(self._instalment, self._claim, lambda session: session.copy(leaf, part))
             self.is_lost = False
-            return shown
+            return state
 
         await self.probes()
         try:
@@ -84,18 +94,23 @@ class ClaimEvidence:
             self.is_lost = True
             raise
 
-    async def show_to(self, asker: NodeId, leaf: int, part: Part, slices: bytes) -> ShownState | None:
-        """Each request costs a pass over a state. So a peer that has had SHOWS_UNTHROTTLED parts gets a quarter of our
-        time from then on."""
+    async def show_to(self, requester: NodeId, leaf: int, part: Part, slices: bytes) -> ShownState | None:
+        """Return part of a sampled state for a juror, or None if that part was not sampled.
+
+        Each request costs a pass over the state, so after SHOWS_UNTHROTTLED requests a peer is limited to a quarter of
+        our time.
+        """
         if (leaf, part) not in self._parts:
             return None
-        await trio.sleep_until(self._next_show_s.get(asker, 0.0))
-        self._shows[asker] += 1
+        await trio.sleep_until(self._throttled_until_s.get(requester, 0.0))
+        self._request_counts[requester] += 1
         began_s = trio.current_time()
         try:
             if self._copies.has(leaf, part):
                 return await self._copies.show(leaf, part, slices)
-            return await self._runner.ask(self._instalment, self._claim, lambda it: it.show(leaf, part, slices))
+            return await self._runner.ask(
+                self._instalment, self._claim, lambda session: session.show(leaf, part, slices)
+            )
         finally:
-            if self._shows[asker] > SHOWS_UNTHROTTLED:
-                self._next_show_s[asker] = trio.current_time() + 3 * (trio.current_time() - began_s)
+            if self._request_counts[requester] > SHOWS_UNTHROTTLED:
+                self._throttled_until_s[requester] = trio.current_time() + 3 * (trio.current_time() - began_s)

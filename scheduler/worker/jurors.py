@@ -1,4 +1,4 @@
-"""Counts the jurors that could approve a contract's claims. Pure."""
+"""Pure functions that count the jurors who could approve a contract's claims."""
 
 from __future__ import annotations
 
@@ -10,25 +10,31 @@ from ...protocol.contract.draw import capable_jurors, majority, surely_drawn
 from ...protocol.units import NodeId
 
 IsLive = Callable[[NodeId, int], bool]
-"""Whether a node is online, as far as we can know, and has so many MB of disk."""
+"""Returns whether a node is presumed online and has the given free disk space in MB."""
 LANDS_WITHIN_SLOTS = 150  # a registration that expires sooner may not count for the claim
 
 
 @dataclass(frozen=True, slots=True)
 class JurorCount:
-    """The capable jurors of a contract: all that could be drawn, those that surely stay so, and the live ones."""
+    """The number of jurors capable of verifying a contract.
+
+    `registered` counts all that could be selected, `lasting` those whose registration will outlast the claim's
+    confirmation, and `live` those that are online.
+    """
 
     registered: int
     lasting: int
     live: int
 
     def lacking(self, quorum: int) -> int:
-        """How many more must be online: a majority of the candidates, or enough for a signed `quorum` in any draw."""
+        """Return how many more jurors must be online to form a majority, or to guarantee the agreed `quorum` in any
+        jury.
+        """
         for_majority = majority(self.registered) - self.live
         return min(for_majority, quorum - surely_drawn(self.live, self.registered)) if quorum else for_majority
 
     def can_approve(self, terms: Terms) -> bool:
-        """Whether a jury can be seated, and enough of the candidates are alive."""
+        """Return whether a jury can be selected and enough of the candidates are online."""
         return not terms.min_jury or (self.lasting >= terms.min_jury and self.lacking(terms.quorum) <= 0)
 
     def __str__(self) -> str:
@@ -36,12 +42,14 @@ class JurorCount:
 
 
 def count_jurors(
-    roll: JurorRegistry, slot: int, terms: Terms, is_live: IsLive, *parties: NodeId, ahead: int = 0
+    registry: JurorRegistry, slot: int, terms: Terms, is_live: IsLive, *parties: NodeId, ahead: int = 0
 ) -> JurorCount:
-    """For a claim after `slot`. If that is some slots `ahead`, absent jurors whose registrations end sooner do not
-    count."""
-    later = capable_jurors(roll, slot + 1 + ahead, terms.memory_mb, *parties)
-    capable = capable_jurors(roll, slot + 1, terms.memory_mb, *parties)
-    capable = {key for key in capable if key in later or is_live(key, 0)}
-    lasting = {one.key for one in roll.places if one.until > slot + LANDS_WITHIN_SLOTS} & capable
+    """Count the jurors for a claim made `ahead` slots after `slot`, excluding the contract's `parties`.
+
+    Offline jurors whose registration expires before then are not counted.
+    """
+    capable_later = capable_jurors(registry, slot + 1 + ahead, terms.memory_mb, *parties)
+    capable = capable_jurors(registry, slot + 1, terms.memory_mb, *parties)
+    capable = {key for key in capable if key in capable_later or is_live(key, 0)}
+    lasting = {entry.key for entry in registry.places if entry.until > slot + LANDS_WITHIN_SLOTS} & capable
     return JurorCount(len(capable), len(lasting), sum(is_live(key, terms.fetch_mb) for key in capable))

@@ -19,13 +19,15 @@ from ...protocol.slots import DeviceSlot
 
 @dataclass(slots=True)
 class WorkMeter:
-    slots: Callable[[], Sequence[DeviceSlot]]  # reads those of the work
+    """Accumulates the compute time and GPU utilisation of one instalment."""
+
+    slots: Callable[[], Sequence[DeviceSlot]]  # Returns the current state of the job's slots.
     _seconds: float = 0.0
     _utilization_sum: float = 0.0
     _samples: int = 0
 
     async def run(self) -> None:
-        """Beside the work, until cancelled."""
+        """Measure until cancelled. Run this concurrently with the work."""
         began_s = trio.current_time()
         try:
             while any(slot.kind == "cuda" for slot in self.slots()):
@@ -38,11 +40,11 @@ class WorkMeter:
             self._seconds += trio.current_time() - began_s
 
     def report(self, order: AnyOrder, done: WorkDone, final_micro: Mapping[str, int]) -> WorkReport:
-        """What could not be measured is left out."""
+        """Return the work report for a claim, omitting the figures that could not be measured."""
         replies = open_replies(bytes(done.result)) if isinstance(order, AnswerOrder) else None
         return WorkReport(
             compute_time_ms=round(1_000 * self._seconds),
-            final_metrics_micro={name: one for name, one in final_micro.items() if re.match(METRIC_NAME, name)},
+            final_metrics_micro={name: value for name, value in final_micro.items() if re.match(METRIC_NAME, name)},
             gpu_utilization_ppm=round(MICRO * self._utilization_sum / self._samples) if self._samples else None,
             tokens_generated=None if replies is None else sum(len(reply.tokens) // 4 for reply in replies),
         )

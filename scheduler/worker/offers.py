@@ -24,106 +24,134 @@ from .quoting import Offer
 
 @dataclass(frozen=True, slots=True)
 class NodeSettings:
-    """What the operator chose. Money in micro-CYX."""
+    """The operator's settings for a node. Amounts are in micro-CYX."""
 
     bootstrap: tuple[str, ...] = ()
     region: str = ""
     display_name: str = ""
     rate_micro_per_s: int = 20_000
-    mflop_per_s: int = REFERENCE_MFLOP_PER_S  # at trainings, until the machine has measured itself
+    mflop_per_s: int = REFERENCE_MFLOP_PER_S  # The assumed training throughput until it has been measured.
     stake: int = 300 * MICRO  # registering as a juror locks 100 CYX; the rest covers the deposits of claims
-    stake_grows: bool = False  # the operator has not fixed it: test money and a contract's pay may be added
-    provider: bool = True  # it works for others, and does not only judge
+    stake_grows: bool = False  # Whether test money and earnings may be added to the stake.
+    provider: bool = True  # False for a node that only verifies.
     judges_least: int = ROLL_LEAST
-    uplink_bytes_per_s: int = 0  # 0: the operator has not said
-    checkpoints_bytes: int = 0  # of disk, for all slots together; 0: no limit
+    uplink_bytes_per_s: int = 0  # 0 if not configured.
+    checkpoints_bytes: int = 0  # The disk limit for all slots together, or 0 for no limit.
 
 
 @dataclass(slots=True)
 class OfferSource:
-    """`bidder` is set once it exists, since it asks this for its offers."""
+    """Builds a node's offers and capability record. `bidder` is assigned later, since it depends on this object."""
 
     settings: NodeSettings
     data: DataService
     serves_models: bool
     bidder: Bidder = field(init=False)
-    away: str = ""  # why the node takes no work; empty while it does
-    paused: Mapping[str, str] = field(default_factory=dict)  # the same for single slots, by name
+    away: str = ""  # The reason why the node accepts no work, or empty if it does.
+    paused: Mapping[str, str] = field(default_factory=dict)  # The reason for each paused slot, by slot name.
 
     @property
     def uplink_bytes_per_s(self) -> int:
-        """What bids go by: the operator's word, else the slot's measurement, else a cautious default."""
+        """The upload rate that bids assume: the configured one, else the measured one, else a cautious default."""
         measured = main_slot(self.bidder.compute.slots).uplink_bytes_per_s
         return self.settings.uplink_bytes_per_s or measured or UPLINK_DEFAULT_BYTES_PER_S
 
     def offer(self, pool: bytes, group: Group) -> Offer:
-        """What some slots sell in a pool."""
+        """Return what a group of slots currently offers in a pool."""
         slot = group[0]
         precision = precision_of(pool)
         hubs = self.data.hub.hubs
         offers = self.bidder.compute.offers() if self.serves_models else ()
-        model = next((one for one in offers if model_pool(one.model) == pool), None)
+        model = next((model_offer for model_offer in offers if model_pool(model_offer.model) == pool), None)
         return Offer(
             kinds=frozenset(("train", "predict") if precision else ("infer", *(("converse",) if model else ()))),
-            memory_mb=min(one.memory_mb for one in group) if precision else slot.judging_mb,
-            disk_mb=self._disk_for(group), away=self._why_away(group),
+            memory_mb=min(member.memory_mb for member in group) if precision else slot.judging_mb,
+            disk_mb=self._disk_for(group),
+            away=self._pause_reason(group),
             mflop_per_s=self.bidder.pace_of(slot).current(precision) if precision else REFERENCE_MFLOP_PER_S,
-            rate_micro_per_s=self.settings.rate_micro_per_s, region=self.settings.region, model=model,
-            host_memory_mb=slot.ram_mb, device=slot.kind, uplink_bytes_per_s=self.uplink_bytes_per_s,
-            uses_hub=bool(hubs), has_hub_token=any(hub.has_token for hub in hubs),
-        )  # fmt: skip
+            rate_micro_per_s=self.settings.rate_micro_per_s,
+            region=self.settings.region,
+            model=model,
+            host_memory_mb=slot.ram_mb,
+            device=slot.kind,
+            uplink_bytes_per_s=self.uplink_bytes_per_s,
+            uses_hub=bool(hubs),
+            has_hub_token=any(hub.has_token for hub in hubs),
+        )
 
     def capability(self, sequence: int, now_ms: int) -> Capability:
-        """The record that other nodes and buyers see."""
+        """Return the capability record that this node publishes."""
         bidder = self.bidder
         compute = self.bidder.compute
         working = (slot for slot in compute.slots if not slot.failure)
         slot = max(working, key=lambda slot: bidder.pace_of(slot).mflop_per_s, default=main_slot(compute.slots))
-        pace = bidder.pace_of(slot)
+        throughput = bidder.pace_of(slot)
         return Capability(
-            sequence=sequence, sent_at_ms=now_ms, execution_class=compute.pools[0], version=__version__,
-            device=slot.kind, free_at_ms=bidder.free_at_ms, sandbox=compute.description.get("sandbox", "none")[:64],
-            memory_mb=judging_mb(compute.slots), region=self.settings.region,
-            rate_micro_per_s=self.settings.rate_micro_per_s, mflop_per_s=pace.mflop_per_s,
-            bf16_mflop_per_s=pace.current("bf16") if "bf16" in slot.precisions else 0,
-            disk_mb=self._disk_mb, uplink_kb_per_s=self.uplink_bytes_per_s // 1_000,
-            addresses=bidder.party.wire.transport.addresses(), models=compute.offers()[:MODELS_OFFERED_MAX],
-            display_name=self.settings.display_name, hardware=self.hardware(), judge_only=not self.settings.provider,
-        )  # fmt: skip
+            sequence=sequence,
+            sent_at_ms=now_ms,
+            execution_class=compute.pools[0],
+            version=__version__,
+            device=slot.kind,
+            free_at_ms=bidder.free_at_ms,
+            sandbox=compute.description.get("sandbox", "none")[:64],
+            memory_mb=judging_mb(compute.slots),
+            region=self.settings.region,
+            rate_micro_per_s=self.settings.rate_micro_per_s,
+            mflop_per_s=throughput.mflop_per_s,
+            bf16_mflop_per_s=throughput.current("bf16") if "bf16" in slot.precisions else 0,
+            disk_mb=self._disk_mb,
+            uplink_kb_per_s=self.uplink_bytes_per_s // 1_000,
+            addresses=bidder.party.wire.transport.addresses(),
+            models=compute.offers()[:MODELS_OFFERED_MAX],
+            display_name=self.settings.display_name,
+            hardware=self.hardware(),
+            judge_only=not self.settings.provider,
+        )
 
     def hardware(self) -> tuple[SlotGroup, ...]:
-        """The slots as other members see them, GPUs first: without host names, jobs, or the reason for a pause."""
+        """Return a public summary of the slots, GPUs first, without host names, jobs or pause reasons."""
         groups: dict[tuple[SlotKind, str], list[DeviceSlot]] = {}
         for slot in sorted(self.bidder.compute.slots, key=lambda slot: slot.kind != "cuda"):
             groups.setdefault((slot.kind, slot.model[:64]), []).append(slot)
         return tuple(
             SlotGroup(
-                kind=kind, model=model, slots=len(slots), memory_mb=min(COUNT_MAX, max(map(_whole_memory_mb, slots))),
+                kind=kind,
+                model=model,
+                slots=len(slots),
+                memory_mb=min(COUNT_MAX, max(map(_total_memory_mb, slots))),
                 busy=sum(bool(self.bidder.leases.on(slot)) for slot in slots),
-                paused=sum(bool(slot.failure or self._why_away((slot,))) for slot in slots),
+                paused=sum(bool(slot.failure or self._pause_reason((slot,))) for slot in slots),
             )
             for (kind, model), slots in groups.items()
-        )[:SLOT_GROUPS_MAX]  # fmt: skip
+        )[:SLOT_GROUPS_MAX]
 
     def activity(self) -> object:
-        """Changes whenever a slot becomes busy, free or paused, and is cheap to read."""
+        """Return a cheap value that changes whenever a slot becomes busy, free or paused."""
         return frozenset(self.bidder.holders), bool(self.away), frozenset(self.paused)
 
     def slot_status(self) -> tuple[SlotStatus, ...]:
-        """Each slot as it is right now, for the node's owner."""
+        """Return the detailed status of each slot, for the node's owner."""
         return tuple(
             SlotStatus(
-                name=slot.name, kind=slot.kind, device=device_text(slot), gpu_id=slot.gpu_id, cores=slot.cores,
-                host=slot.host, ram_free_mb=slot.ram_mb, ram_reserved_mb=slot.reserved_ram_mb,
-                vram_free_mb=slot.vram_mb, vram_reserved_mb=slot.reserved_vram_mb,
+                name=slot.name,
+                kind=slot.kind,
+                device=device_text(slot),
+                gpu_id=slot.gpu_id,
+                cores=slot.cores,
+                host=slot.host,
+                ram_free_mb=slot.ram_mb,
+                ram_reserved_mb=slot.reserved_ram_mb,
+                vram_free_mb=slot.vram_mb,
+                vram_reserved_mb=slot.reserved_vram_mb,
                 mflop_per_s=0 if slot.failure else self.bidder.pace_of(slot).mflop_per_s,
-                jobs=tuple(map(base58, self.bidder.leases.on(slot))), utilization=slot.utilization,
-                paused=slot.failure or self._why_away((slot,)),
+                jobs=tuple(map(base58, self.bidder.leases.on(slot))),
+                utilization=slot.utilization,
+                paused=slot.failure or self._pause_reason((slot,)),
             )
             for slot in self.bidder.compute.slots
-        )  # fmt: skip
+        )
 
-    def _why_away(self, group: Group) -> str:
+    def _pause_reason(self, group: Group) -> str:
         return self.away or next((self.paused[slot.name] for slot in group if slot.name in self.paused), "")
 
     @property
@@ -131,14 +159,17 @@ class OfferSource:
         return min(COUNT_MAX, self.data.store.room() // MICRO)
 
     def _disk_for(self, group: Group) -> int:
-        """The bidder subtracts what other jobs have reserved, and that does not come out of these slots' share."""
+        """Return the disk space in MB that a group of slots may use.
+
+        Reservations on other slots are added to the group's share, because the bidder subtracts them again.
+        """
         if not self.settings.checkpoints_bytes:
             return self._disk_mb
         share_mb = self.settings.checkpoints_bytes * len(group) // max(1, len(self.bidder.compute.slots)) // MICRO
-        others = (lease for lease in self.bidder.holders.values() if group[0].name not in lease.slots)
-        return min(self._disk_mb, share_mb + sum(lease.disk_mb for lease in others))
+        other_leases = (lease for lease in self.bidder.holders.values() if group[0].name not in lease.slots)
+        return min(self._disk_mb, share_mb + sum(lease.disk_mb for lease in other_leases))
 
 
-def _whole_memory_mb(slot: DeviceSlot) -> int:
-    """What is free, and what this node's jobs have reserved."""
+def _total_memory_mb(slot: DeviceSlot) -> int:
+    """Return a slot's free memory plus the memory that this node's jobs have reserved."""
     return slot.memory_mb + (slot.reserved_vram_mb if slot.kind == "cuda" else slot.reserved_ram_mb)

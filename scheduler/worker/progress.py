@@ -1,6 +1,7 @@
-"""Reports a contract's progress to its buyer and to watchers. The reports are also the worker's sign of life.
+"""Reports a contract's progress to its buyer and to watchers.
 
-A buyer that cannot be reached costs the work nothing: only the newest state is sent, and the work never waits for it.
+The reports also serve as the worker's keepalive. An unreachable buyer does not slow the work, because only the latest
+state is sent and the work never waits for it.
 """
 
 from __future__ import annotations
@@ -29,119 +30,126 @@ from ..contract.watcher import ContractWatcher, log
 from ..wire.protocols import PROGRESS, UPDATE
 from ..wire.supervision import plain_nursery
 
-NOTHING = Moment(progress_ppm=0, step=0, epoch=0, batch_micro=(), validation_micro=(), learning_rate_nano=0)
+NO_PROGRESS = Moment(progress_ppm=0, step=0, epoch=0, batch_micro=(), validation_micro=(), learning_rate_nano=0)
 
 
-def _told(count: int, most: int = COUNT_MAX) -> int:
-    """As much of it as a message can say: one that nobody takes would tell nothing, and have us banned for gossip."""
-    return max(0, min(count, most))
+def _clamp(count: int, maximum: int = COUNT_MAX) -> int:
+    """Clamp a value to a message field's range. Peers would reject an invalid message and ban us from gossip."""
+    return max(0, min(count, maximum))
 
 
 @dataclass(slots=True)
 class ProgressReporter:
-    """For one contract, through all its instalments."""
+    """Sends the progress reports of one contract, across all its instalments."""
 
     chain: ContractWatcher
     contract: Contract
     order: ClaimedOrder
-    metric_names: tuple[str, ...] = ()  # of a training, once it has made a step
-    _now: Moment = NOTHING  # how the work stands: of one that went on elsewhere, the whole
-    _heard: Moment = NOTHING  # by the buyer
+    metric_names: tuple[str, ...] = ()  # Set after the first training step.
+    _latest: Moment = NO_PROGRESS  # The job's overall progress, including earlier contracts.
+    _delivered: Moment = NO_PROGRESS  # The latest progress that the buyer received.
     _step_time_us: int = 0
-    _earlier_ms: int = 0  # of training in the instalments before this one
-    _ended: list[Moment] = field(default_factory=list)  # ends of epochs that the buyer has not heard of
-    _evaluation: Moment | None = None  # the latest, until watchers have heard of it
-    _news: trio.Event = field(default_factory=trio.Event)
+    _earlier_ms: int = 0  # Training time of the previous instalments.
+    _epoch_ends: list[Moment] = field(default_factory=list)  # Epoch ends not yet delivered to the buyer.
+    _evaluation: Moment | None = None  # The latest evaluation, until it is published to watchers.
+    _progressed: trio.Event = field(default_factory=trio.Event)
     _changed: trio.Event = field(default_factory=trio.Event)
 
     def begin_instalment(self) -> None:
-        self._earlier_ms = self._now.elapsed_ms or 0
+        self._earlier_ms = self._latest.elapsed_ms or 0
 
     def emit(self, event: BatchDone) -> None:
-        """The work has got this far."""
+        """Record a finished batch, and wake the task that reports to the buyer."""
         units = self.order.before + self.order.units
-        step = _told(event.step)
-        if self._now is NOTHING:  # later than the first step where it goes on from a checkpoint
+        step = _clamp(event.step)
+        if self._latest is NO_PROGRESS:  # After resuming from a checkpoint, this is not step 1.
             log.info("first progress", job=base58(self.contract.job), step=step)
-        now = self._now = Moment(
-            progress_ppm=MICRO * min(step, units) // units, step=step, epoch=_told(event.epoch),
-            batch_micro=event.metrics_micro, validation_micro=event.validation_micro or (),
-            learning_rate_nano=_told(event.learning_rate_nano, LEARNING_RATE_NANO_MAX),
-            epoch_micro=event.epoch_micro or UNSET, elapsed_ms=_told(self._earlier_ms + event.elapsed_ms) or UNSET,
-        )  # fmt: skip
-        self._step_time_us, self.metric_names = _told(event.step_time_us), self.metric_names or event.metric_names
-        if event.validation_micro is not None:  # of one moment the last word counts
-            self._ended = [*(one for one in self._ended if one.step < step), now]
-            if len(self._ended) == MOMENTS_MAX:
-                del self._ended[::2]
+        latest = self._latest = Moment(
+            progress_ppm=MICRO * min(step, units) // units,
+            step=step,
+            epoch=_clamp(event.epoch),
+            batch_micro=event.metrics_micro,
+            validation_micro=event.validation_micro or (),
+            learning_rate_nano=_clamp(event.learning_rate_nano, LEARNING_RATE_NANO_MAX),
+            epoch_micro=event.epoch_micro or UNSET,
+            elapsed_ms=_clamp(self._earlier_ms + event.elapsed_ms) or UNSET,
+        )
+        self._step_time_us = _clamp(event.step_time_us)
+        self.metric_names = self.metric_names or event.metric_names
+        if event.validation_micro is not None:  # A later report for the same step replaces the earlier one.
+            self._epoch_ends = [*(moment for moment in self._epoch_ends if moment.step < step), latest]
+            if len(self._epoch_ends) == MOMENTS_MAX:
+                del self._epoch_ends[::2]
         if event.validation_micro:
-            self._evaluation = now
-        self._news.set()
+            self._evaluation = latest
+        self._progressed.set()
 
     def reached(self) -> int:
-        """Units of this contract that the work has told of."""
-        return max(0, self._now.step - self.order.before)
+        """Return the number of units completed under this contract."""
+        return max(0, self._latest.step - self.order.before)
 
     def evaluated_units(self) -> int:
-        """The order's `eval_steps` while it waits for one of those evaluations; else 0."""
-        every = self.order.eval_steps if isinstance(self.order, TrainOrder) else 0
-        return every if every and self._now.step % every == 0 and not self._now.validation_micro else 0
+        """Return the order's `eval_steps` while a periodic evaluation is pending, or else 0."""
+        interval = self.order.eval_steps if isinstance(self.order, TrainOrder) else 0
+        return interval if interval and self._latest.step % interval == 0 and not self._latest.validation_micro else 0
 
     def final_micro(self, done: WorkDone, total: int) -> dict[str, int]:
-        """A training's metrics at its last step: on the validation data, or without any as means over the epoch."""
-        values = self._now.validation_micro or self._now.epoch_micro or ()
+        """Return the metrics at the last step: those of the validation set, or else the epoch's means."""
+        values = self._latest.validation_micro or self._latest.epoch_micro or ()
         return dict(zip(done.metric_names, values, strict=False)) if self.reached() == total else {}
 
     async def run(self) -> None:
-        """Tell the buyer, and whoever watches the job; until cancelled."""
+        """Send reports to the buyer and to the job's watchers until cancelled."""
         async with plain_nursery() as nursery:
-            nursery.start_soon(self._tell_buyer)
-            nursery.start_soon(self._tell_watchers)
-            nursery.start_soon(self._tell_changes)
+            nursery.start_soon(self._report_to_buyer)
+            nursery.start_soon(self._report_to_watchers)
+            nursery.start_soon(self._report_changes)
 
-    async def _tell_watchers(self) -> None:
+    async def _report_to_watchers(self) -> None:
         wire = self.chain.party.wire
         job = self.contract.job
         while True:
             await trio.sleep(STATUS_DIGEST_INTERVAL_MS / 1_000)
             evaluation = self._evaluation
             self._evaluation = None
-            missed = () if evaluation is None or evaluation.step >= self._now.step else (evaluation,)
-            await wire.publish(job_topic(job), self._progress(*missed, self._now))
+            missed = () if evaluation is None or evaluation.step >= self._latest.step else (evaluation,)
+            await wire.publish(job_topic(job), self._progress(*missed, self._latest))
 
-    async def _tell_buyer(self) -> None:
+    async def _report_to_buyer(self) -> None:
         while True:
-            await self._tell_progress()
+            await self._send_progress()
             await trio.sleep(PROGRESS_LEAST_S)
             with trio.move_on_after(ALIVE_INTERVAL_S - PROGRESS_LEAST_S):
-                await self._news.wait()
-            self._news = trio.Event()
+                await self._progressed.wait()
+            self._progressed = trio.Event()
 
     def _progress(self, *moments: Moment) -> Progress:
         now_ms = self.chain.party.wire.clock.unix_ms()
         return Progress(job=self.contract.job, sent_at_ms=now_ms, step_time_us=self._step_time_us, moments=moments)
 
-    async def _tell_progress(self) -> None:
-        """The next report says it all again."""
+    async def _send_progress(self) -> None:
+        """Send one report to the buyer. It is not retried, since the next report includes whatever was lost."""
         wire = self.chain.party.wire
         buyer = self.contract.requester
-        ended = tuple(self._ended)
-        now = self._now
-        moments = ended if ended and ended[-1].step == now.step else (*ended, now)
-        raw = wire.seal(progress := self._progress(*moments))
+        epoch_ends = tuple(self._epoch_ends)
+        latest = self._latest
+        moments = epoch_ends if epoch_ends and epoch_ends[-1].step == latest.step else (*epoch_ends, latest)
+        progress = self._progress(*moments)
+        raw = wire.seal(progress)
         self.chain.tell(self.contract.job, progress)
         try:
             await wire.transport.request(buyer, PROGRESS, raw, timeout_s=REPORT_S)
         except CyxError as error:
             log.info("could not send a progress report to the buyer", job=base58(self.contract.job), cause=str(error))
         else:
-            self._heard, self._ended = now, [one for one in self._ended if one not in ended]
+            self._delivered = latest
+            self._epoch_ends = [moment for moment in self._epoch_ends if moment not in epoch_ends]
 
     def announce_change(self) -> None:
-        """The contract has changed on the chain, and the buyer should read it."""
+        """Notify the buyer in the background that the contract has changed on the chain."""
         self._changed.set()
 
-    async def _tell_changes(self) -> None:
+    async def _report_changes(self) -> None:
         while True:
             await self._changed.wait()
             self._changed = trio.Event()
@@ -156,8 +164,10 @@ class ProgressReporter:
             await wire.deliver(self.contract.requester, UPDATE, wire.seal(update), within_s=REPORT_S)
 
     async def report_end(self) -> None:
-        """Tell the buyer that the contract is closed. After the last retry the claim stays queued in the journal, and
-        the buyer asks for it when it is back."""
+        """Tell the buyer that the contract is closed.
+
+        If all retries fail, the claim stays in the journal, and the buyer fetches it when it is back online.
+        """
         try:
             await retry(lambda: self._send_update(Update(self.contract.job)), NODE_DELAYS_S, trio.sleep)
         except TransientError as error:
@@ -166,10 +176,13 @@ class ProgressReporter:
             self.chain.party.counts["reports_queued"] += 1
 
     async def _send_update(self, update: Update) -> None:
-        """With the last figures before it, which are those of the result. Raises TransientError."""
+        """Send an update, preceded by any undelivered progress so that the buyer has the result's metrics.
+
+        Raises TransientError if the update should be retried.
+        """
         wire = self.chain.party.wire
-        if self._now != self._heard:
-            await self._tell_progress()
+        if self._latest != self._delivered:
+            await self._send_progress()
         try:
             await wire.transport.request(self.contract.requester, UPDATE, wire.seal(update), timeout_s=REPORT_S)
         except CyxError as error:

@@ -1,7 +1,7 @@
-"""Decides which jurors a worker asks, and whose approvals it submits. Pure.
+"""A pure state machine that decides which jurors a worker summons and whose approvals it submits.
 
-It asks a majority, in the order of the draw, and another juror for each one that refuses, is silent or slow, or gives
-a wrong probe. A juror without a verdict is asked again later.
+The worker first summons a majority, in jury order. It adds another juror for each one that rejects the claim, is silent
+or slow, or returns a wrong probe. A juror that gave no verdict is retried later.
 """
 
 from __future__ import annotations
@@ -14,40 +14,48 @@ from ...protocol.contract.draw import approvals_needed
 from ...protocol.limits.deal import JUROR_AGAIN_S, JUROR_SILENT_S
 from ...protocol.units import NodeId
 
-SLOW_TIMES = 3  # that a juror may take longer than the fastest one
+SLOW_FACTOR = 3  # A juror is slow if it takes this many times as long as the fastest.
 Answer = Literal["approved", "wrong probe", "refused"]
 
 
 @dataclass(slots=True)
-class _Asked:
+class _JurorRequest:
+    """The state of the latest request to one juror."""
+
     since_s: float
     seen_s: float
-    times: int
-    is_over: bool = False  # it has answered, or cannot be reached
+    attempts: int
+    is_over: bool = False  # The juror has responded or is unreachable.
     answer: Answer | None = None
 
 
 @dataclass(slots=True)
 class QuorumTracker:
-    """The jury of one claim. The first answer may take `slow_s`. No juror is replaced within `paid_s` because another
-    one was faster: a GPU answers many times sooner than the others, and those would have worked for nothing."""
+    """Tracks the responses of one claim's jury.
+
+    The first approval may take `slow_s`. Within `paid_s`, no juror is replaced merely because another was faster: a GPU
+    responds many times sooner than a CPU, and the slower jurors would have worked unpaid.
+    """
 
     jury: tuple[NodeId, ...]
     slow_s: float
     paid_s: float = 0.0
-    asks_all: bool = False  # for an audit
-    quorum: int = 0  # of the contract's terms
-    _asked: dict[NodeId, _Asked] = field(default_factory=dict)
+    asks_all: bool = False  # An audit summons every juror.
+    quorum: int = 0  # The quorum in the contract's terms.
+    _requests: dict[NodeId, _JurorRequest] = field(default_factory=dict)
 
     @property
     def needed(self) -> int:
         return approvals_needed(len(self.jury), self.quorum)
 
     def answered(self, answer: Answer) -> tuple[NodeId, ...]:
-        return tuple(juror for juror in self.jury if juror in self._asked and self._asked[juror].answer == answer)
+        return tuple(juror for juror in self.jury if juror in self._requests and self._requests[juror].answer == answer)
 
     def signers(self, now_s: float) -> tuple[NodeId, ...]:
-        """The approvals to submit, or nobody yet. Wrong probes count only when no other juror can be expected."""
+        """Return the jurors whose approvals to submit, or an empty tuple if there are too few so far.
+
+        Approvals with a wrong probe are used only when no other response is expected.
+        """
         approved = self.answered("approved")
         needed = self.needed
         if len(approved) < needed and not self.awaited(now_s):
@@ -55,52 +63,59 @@ class QuorumTracker:
         return approved[:needed] if len(approved) >= needed else ()
 
     def is_refused(self) -> bool:
-        """Whether too many have refused, whatever the others will say."""
+        """Return whether so many jurors have rejected the claim that it can no longer be approved."""
         return len(self.jury) - len(self.answered("refused")) < self.needed
 
     def awaited(self, now_s: float) -> tuple[NodeId, ...]:
-        """Who may still answer soon: jurors at work, and those who were not asked yet."""
-        return tuple(juror for juror in self.jury if juror not in self._asked or self._is_at_work(juror, now_s))
+        """Return the jurors that may still respond soon: those that are verifying or have not been summoned yet."""
+        return tuple(juror for juror in self.jury if juror not in self._requests or self._is_at_work(juror, now_s))
 
     def is_anybody_verifying(self) -> bool:
-        """Slow jurors too."""
-        return any(not one.is_over for one in self._asked.values())
+        """Return whether any request is still open, including those to slow jurors."""
+        return any(not request.is_over for request in self._requests.values())
 
     def seen(self, juror: NodeId, now_s: float) -> None:
-        """It has given a sign of life."""
-        self._asked[juror].seen_s = now_s
+        """Record a keepalive from a juror."""
+        self._requests[juror].seen_s = now_s
 
     def hear(self, juror: NodeId, answer: Answer | None, now_s: float) -> None:
-        """None: it has no verdict, or cannot be reached."""
-        asked = self._asked[juror]
-        asked.is_over = True
-        asked.seen_s = now_s
-        asked.answer = answer
+        """Record a juror's response. `answer` is None if it gave no verdict or was unreachable."""
+        request = self._requests[juror]
+        request.is_over = True
+        request.seen_s = now_s
+        request.answer = answer
 
     def forget_absences(self) -> None:
-        """Ask all jurors without a verdict again now."""
-        self._asked = {juror: one for juror, one in self._asked.items() if one.answer or not one.is_over}
+        """Allow all jurors that gave no verdict to be summoned again immediately."""
+        self._requests = {
+            juror: request for juror, request in self._requests.items() if request.answer or not request.is_over
+        }
 
     def summon(self, now_s: float) -> tuple[NodeId, ...]:
-        """Whom to ask now."""
-        at_work = sum(self._is_at_work(juror, now_s) for juror in self._asked)
-        places = self.needed - len(self.answered("approved")) - at_work
-        fresh = [juror for juror in self.jury if juror not in self._asked]
-        again = [juror for juror, one in self._asked.items() if now_s >= _asked_again_s(one)]
-        summoned = tuple(fresh if self.asks_all else [*fresh, *again][: max(0, places)])
+        """Return the jurors to summon now, and mark them as summoned."""
+        active_count = sum(self._is_at_work(juror, now_s) for juror in self._requests)
+        vacancies = self.needed - len(self.answered("approved")) - active_count
+        new_jurors = [juror for juror in self.jury if juror not in self._requests]
+        retries = [juror for juror, request in self._requests.items() if now_s >= _retry_at_s(request)]
+        summoned = tuple(new_jurors if self.asks_all else [*new_jurors, *retries][: max(0, vacancies)])
         for juror in summoned:
-            self._asked[juror] = _Asked(now_s, now_s, 1 + (self._asked[juror].times if juror in self._asked else 0))
+            self._requests[juror] = _JurorRequest(
+                now_s, now_s, 1 + (self._requests[juror].attempts if juror in self._requests else 0)
+            )
         return summoned
 
     def _is_at_work(self, juror: NodeId, now_s: float) -> bool:
-        """Signs of life alone are not enough: who takes much longer than the fastest keeps nobody from being asked."""
-        asked = self._asked[juror]
-        took = [one.seen_s - one.since_s for one in self._asked.values() if one.answer == "approved"]
-        patience_s = max(JUROR_SILENT_S, self.paid_s, SLOW_TIMES * min(took)) if took else self.slow_s
-        return not asked.is_over and now_s - asked.seen_s < JUROR_SILENT_S and now_s - asked.since_s < patience_s
+        """Return whether a juror is verifying and on time.
+
+        Keepalives alone are not enough, so that a very slow juror cannot prevent others from being summoned.
+        """
+        request = self._requests[juror]
+        durations = [other.seen_s - other.since_s for other in self._requests.values() if other.answer == "approved"]
+        timeout_s = max(JUROR_SILENT_S, self.paid_s, SLOW_FACTOR * min(durations)) if durations else self.slow_s
+        return not request.is_over and now_s - request.seen_s < JUROR_SILENT_S and now_s - request.since_s < timeout_s
 
 
-def _asked_again_s(asked: _Asked) -> float:
-    if not asked.is_over or asked.answer is not None:
+def _retry_at_s(request: _JurorRequest) -> float:
+    if not request.is_over or request.answer is not None:
         return math.inf
-    return asked.seen_s + min(JUROR_AGAIN_S[1], JUROR_AGAIN_S[0] * 2.0 ** min(asked.times - 1, 16))
+    return request.seen_s + min(JUROR_AGAIN_S[1], JUROR_AGAIN_S[0] * 2.0 ** min(request.attempts - 1, 16))

@@ -1,7 +1,7 @@
-"""Whether a node bids, for how much, and how long either side waits while an order is tried. Pure.
+"""Pure rules for whether a node bids, at what price, and whether an order passes its trial.
 
-Strangers get what they could pay for: a bid only to whose purse covers price and fees, and time for fetching only as
-long as the work itself would be paid.
+An untrusted buyer gets only what it could pay for. It receives a bid only if its escrow balance covers the price and
+the fees, and its download time is limited by the duration of the paid work.
 """
 
 from __future__ import annotations
@@ -35,8 +35,11 @@ from .jurors import JurorCount
 
 @dataclass(frozen=True, slots=True)
 class Offer:
-    """What a node sells in one pool, right now. `mflop_per_s`, its throughput in the pool's precision, turns the
-    announced work into time. `memory_mb` is the free memory of the device that computes: RAM, or a GPU's VRAM."""
+    """What a node currently sells in one pool.
+
+    `mflop_per_s` is its throughput in the pool's precision, which converts announced work into time. `memory_mb` is the
+    free memory of the compute device: RAM, or a GPU's VRAM.
+    """
 
     kinds: frozenset[str]
     memory_mb: int
@@ -44,19 +47,21 @@ class Offer:
     region: str
     mflop_per_s: int
     rate_micro_per_s: int
-    model: ModelOffer | None = None  # whose pool it is
-    away: str = ""  # why nothing is, for now
+    model: ModelOffer | None = None  # The language model, if this is a model's pool.
+    away: str = ""  # The reason why the node accepts no work, or empty if it does.
     device: str = "cpu"
     uplink_bytes_per_s: int = UPLINK_DEFAULT_BYTES_PER_S
-    uses_hub: bool = True  # it fetches frozen weights from a hub
-    has_hub_token: bool = False  # also gated ones
-    host_memory_mb: int = 0  # free RAM beside a GPU, through which checkpoints go
+    uses_hub: bool = True  # Whether the node downloads frozen weights from a hub.
+    has_hub_token: bool = False  # Whether it can download gated models.
+    host_memory_mb: int = 0  # A GPU host's free RAM, which checkpoints pass through.
 
 
 @dataclass(frozen=True, slots=True)
 class Situation:
-    """What else decides: the money of both sides, who could judge, and whether there is room. `own` is None while the
-    chain shows no purse of ours."""
+    """The other inputs to a quote: both escrow accounts, the available jurors, and whether the node is busy.
+
+    `own` is None while this node has no escrow account on the chain.
+    """
 
     buyer: Purse
     own: Purse | None
@@ -64,13 +69,13 @@ class Situation:
     count_jurors: Callable[[Terms], JurorCount]
     judges_least: int
     busy: bool
-    ignored_s: int  # for which we leave this buyer alone
-    free_in_s: int = 0  # when what keeps us busy should end, if that is long
+    ignored_s: int  # How much longer this buyer is ignored.
+    free_in_s: int = 0  # The expected remaining time of the current job, if it is a long one.
     starts_small: bool = False  # the first claims may be shorter, until their pay covers a whole instalment's deposit
 
 
 class Unfit(CyxError):
-    """An award that we leave. `blamed`: the buyer has deceived or starved us."""
+    """This node declines an award. `blamed` means that the buyer lied or withheld data."""
 
     def __init__(self, reason: Reason, hint: str, *, blamed: bool = False) -> None:
         self.reason = reason
@@ -79,26 +84,30 @@ class Unfit(CyxError):
         super().__init__(hint)
 
 
-def quote(job: JobId, announce: Announce, offer: Offer, now: Situation) -> Bid | NoBid:
-    """The price is for the time in which the job holds its slots: fetching and computing; and for the upload of
-    saved checkpoints. The time that is bid also includes all uploads, during which the next job may already run."""
+def quote(job: JobId, announce: Announce, offer: Offer, situation: Situation) -> Bid | NoBid:
+    """Return a bid for an announced job, or the reason for declining it.
+
+    The price covers the time for which the job holds its slots (downloading and computing), plus the upload of saved
+    checkpoints. The bid's duration also includes all uploads, although the next job can run during them.
+    """
     compute_ms = footprint.computing_ms(
         announce.work_mflop, announce.units, offer.mflop_per_s, offer.device, announce.ranks
     )
-    held_ms = compute_ms + 1_000 * footprint.fetch_s(announce.data_mb + (announce.saved_mb or 0))
+    lease_ms = compute_ms + 1_000 * footprint.fetch_s(announce.data_mb + (announce.saved_mb or 0))
     upload_ms = _upload_ms(announce, offer, split=False)
-    if size_of(announce).instalments(held_ms, _upload_ms(announce, offer, split=True), announce.instalment_s) > 1:
+    if size_of(announce).instalments(lease_ms, _upload_ms(announce, offer, split=True), announce.instalment_s) > 1:
         upload_ms = _upload_ms(announce, offer, split=True)
-    price = max(1, held_ms * announce.ranks * offer.rate_micro_per_s // 1_000)
+    price = max(1, lease_ms * announce.ranks * offer.rate_micro_per_s // 1_000)
     price += footprint.saving_price(announce.saved_mb or 0)
-    if offer.model is not None:  # of a conversation each unit is paid, whatever else was said of it
+    if offer.model is not None:  # A conversation is priced by its units, whatever token count it declares.
         price = offer.model.cost(announce.units if announce.kind == "converse" else announce.tokens)
     starts_in_ms = GPU_STARTS_IN_MS if offer.device == "cuda" and offer.model is None else 0
     starts_in_ms += RANKS_START_MS if announce.ranks > 1 else 0
-    done, failed = (0, 0) if now.own is None else (now.own.done, now.own.failed)
-    bid = Bid(job, price, starts_in_ms, held_ms + upload_ms, done, failed, upload_ms)
-    if (against := _against(announce, offer, now, bid)) is not None or now.own is None:
-        reason, hint = against or (Reason.STAKE, "no escrow account")
+    done, failed = (0, 0) if situation.own is None else (situation.own.done, situation.own.failed)
+    bid = Bid(job, price, starts_in_ms, lease_ms + upload_ms, done, failed, upload_ms)
+    decline = _decline_reason(announce, offer, situation, bid)
+    if decline is not None or situation.own is None:
+        reason, hint = decline or (Reason.STAKE, "no escrow account")
         return NoBid(job=job, reason=reason, hint=shortened(hint, HINT_MAX_CHARS))
     return bid
 
@@ -107,43 +116,43 @@ def _upload_ms(announce: Announce, offer: Offer, *, split: bool) -> int:
     kind = announce.kind
     uplink = offer.uplink_bytes_per_s
     saved_mb = announce.saved_mb or 0
-    judged = bool(announce.min_jury)
-    return 1_000 * footprint.upload_s(kind, announce.state_mb, uplink, split=split, saved_mb=saved_mb, judged=judged)
+    has_jury = bool(announce.min_jury)
+    return 1_000 * footprint.upload_s(kind, announce.state_mb, uplink, split=split, saved_mb=saved_mb, judged=has_jury)
 
 
-def _against(announce: Announce, offer: Offer, now: Situation, bid: Bid) -> tuple[Reason, str] | None:
-    """The first reason not to bid, with what the buyer could do about it."""
+def _decline_reason(announce: Announce, offer: Offer, situation: Situation, bid: Bid) -> tuple[Reason, str] | None:
+    """Return the first reason not to bid with a hint for the buyer, or None if there is none."""
     terms = terms_of(announce, bid, 0)
     price = bid.price
     work_ms = bid.work_ms
     upload_s = bid.upload_ms // 1_000
-    jurors = now.count_jurors(terms)
-    needed = max(terms.min_jury, now.judges_least)
+    jurors = situation.count_jurors(terms)
+    needed = max(terms.min_jury, situation.judges_least)
     missing = max(needed - jurors.live, jurors.lacking(terms.quorum))
     memory = "GPU memory" if offer.device == "cuda" else "memory"
-    deposit = largest_deposit(terms, now.config)
-    if now.starts_small:
-        deposit = least_deposit(announce.kind, terms, now.config)
+    deposit = largest_deposit(terms, situation.config)
+    if situation.starts_small:
+        deposit = least_deposit(announce.kind, terms, situation.config)
     disk_mb = footprint.disk_mb(
         announce.kind, announce.data_mb, announce.state_mb, announce.units, announce.saved_mb or 0
     )
     uplink = f"this node's uplink of {footprint.mbit_text(offer.uplink_bytes_per_s)}"
-    stake = 0 if now.own is None else now.own.free_stake
-    for_minutes = f", for about {-(-now.free_in_s // 60)} minutes" if now.free_in_s else ""
+    stake = 0 if situation.own is None else situation.own.free_stake
+    for_minutes = f", for about {-(-situation.free_in_s // 60)} minutes" if situation.free_in_s else ""
     checks = (
         (bool(offer.away), Reason.DRAINING, offer.away),
         (
-            now.ignored_s > 0,
+            situation.ignored_s > 0,
             Reason.ORDER,
-            f"this buyer's earlier orders never started on this node; retry in {now.ignored_s} s",
+            f"this buyer's earlier orders never started on this node; retry in {situation.ignored_s} s",
         ),
         (announce.kind not in offer.kinds, Reason.MODEL, f"this node does not accept {announce.kind} jobs"),
         (announce.region not in ("", offer.region), Reason.REGION, f"this node is in {offer.region or 'no region'}"),
         (announce.device not in ("", offer.device), Reason.DEVICE, f"this node computes on {offer.device}"),
         (announce.hub_mb > 0 and not offer.uses_hub, Reason.MODEL, "this node does not download weights from a hub"),
-        # the price is told even by a busy node, so that a job which it would never take does not wait for it
-        (now.busy and price <= announce.price_limit, Reason.BUSY, f"another job is running{for_minutes}"),
-        (now.busy, Reason.PRICE, f"this node charges at least {format_cyx(price)} CYX"),
+        # A busy node that is also too expensive reports the price, so that the buyer does not wait for it.
+        (situation.busy and price <= announce.price_limit, Reason.BUSY, f"another job is running{for_minutes}"),
+        (situation.busy, Reason.PRICE, f"this node charges at least {format_cyx(price)} CYX"),
         (
             announce.memory_mb > offer.memory_mb,
             Reason.MEMORY,
@@ -172,12 +181,12 @@ def _against(announce: Announce, offer: Offer, now: Situation, bid: Bid) -> tupl
             f"this node charges at least {format_cyx(terms.price)} CYX with the jurors' fees",
         ),
         (
-            announce.judging_slots < now.config.waits.judging,
+            announce.judging_slots < situation.config.waits.judging,
             Reason.FEE,
-            f"the judging time must be at least the network's, {now.config.waits.judging} slots",
+            f"the judging time must be at least the network's, {situation.config.waits.judging} slots",
         ),
         (
-            now.buyer.balance < terms.price,
+            situation.buyer.balance < terms.price,
             Reason.PURSE,
             f"the buyer's escrow balance must be at least {format_cyx(terms.price)} CYX, including the jurors' fees",
         ),
@@ -191,60 +200,69 @@ def _against(announce: Announce, offer: Offer, now: Situation, bid: Bid) -> tupl
             Reason.ROLL,
             f"{jurors}, but {needed} and a majority are required" + f": {missing} missing" * (missing > 0),
         ),
-        # last, since it makes the buyer upload the weights
+        # This check comes last, because it makes the buyer upload the weights.
         (bool(announce.access) and not offer.has_hub_token, Reason.GATED, "this node does not download gated models"),
     )
     return next(((reason, hint) for applies, reason, hint in checks if applies), None)
 
 
-def objection(announce: Announce, attempt: TrialResult) -> str:
-    """Why the order is not what was announced, which is its buyer's fault; empty when it is."""
-    if attempt.objection:
-        return attempt.objection
-    if attempt.state_bytes > max(1, announce.state_mb) * MB:
-        return f"a checkpoint has {attempt.state_bytes / MB:.1f} MB, but {announce.state_mb} were announced"
-    if footprint.is_sliced(announce.kind, announce.state_mb) and attempt.state_bytes <= SLICED_FROM_BYTES:
+def objection(announce: Announce, trial: TrialResult) -> str:
+    """Return how the trial contradicts the announce, which is the buyer's fault, or an empty string."""
+    if trial.objection:
+        return trial.objection
+    if trial.state_bytes > max(1, announce.state_mb) * MB:
+        return f"a checkpoint has {trial.state_bytes / MB:.1f} MB, but {announce.state_mb} were announced"
+    if footprint.is_sliced(announce.kind, announce.state_mb) and trial.state_bytes <= SLICED_FROM_BYTES:
         # jurors would fetch whole states for the fee of slices
-        return f"a checkpoint has only {attempt.state_bytes / MB:.1f} MB, but {announce.state_mb} were announced"
-    if attempt.judged_bytes > max(1, announce.judged_mb) * MB:
-        needed_mb = attempt.judged_bytes / MB
+        return f"a checkpoint has only {trial.state_bytes / MB:.1f} MB, but {announce.state_mb} were announced"
+    if trial.judged_bytes > max(1, announce.judged_mb) * MB:
+        needed_mb = trial.judged_bytes / MB
         return f"a juror needs {needed_mb:.1f} MB of the data, but {announce.judged_mb} were announced"
-    if attempt.saved_bytes > (saved_mb := announce.saved_mb or 0) * MB:
-        return f"it saves {attempt.saved_bytes / MB:.1f} MB of checkpoints, but {saved_mb} were announced"
-    if attempt.tokens > announce.tokens:
-        return f"it may take {attempt.tokens} tokens, but {announce.tokens} were announced"
-    more, than = UNDERSTATED
-    if attempt.memory_bytes * than > max(1, announce.memory_mb) * MB * more:
-        return f"it needs {attempt.memory_bytes // MB} MB of memory, but {announce.memory_mb} were announced"
-    if attempt.work_mflop * than > announce.work_mflop * more + than:
-        return f"it needs {attempt.work_mflop} MFLOP, but {announce.work_mflop} were announced"
+    saved_mb = announce.saved_mb or 0
+    if trial.saved_bytes > saved_mb * MB:
+        return f"it saves {trial.saved_bytes / MB:.1f} MB of checkpoints, but {saved_mb} were announced"
+    if trial.tokens > announce.tokens:
+        return f"it may take {trial.tokens} tokens, but {announce.tokens} were announced"
+    numerator, denominator = UNDERSTATED
+    if trial.memory_bytes * denominator > max(1, announce.memory_mb) * MB * numerator:
+        return f"it needs {trial.memory_bytes // MB} MB of memory, but {announce.memory_mb} were announced"
+    if trial.work_mflop * denominator > announce.work_mflop * numerator + denominator:
+        return f"it needs {trial.work_mflop} MFLOP, but {announce.work_mflop} were announced"
     return ""
 
 
-def overstated(announce: Announce, terms: Terms, attempt: TrialResult) -> str:
-    """Why the terms put too much of our stake at risk; empty when they do not. An inflated fee raises the deposit, and
-    an inflated memory leaves only the buyer's own keys on the jury."""
+def overstated(announce: Announce, terms: Terms, trial: TrialResult) -> str:
+    """Return why the terms put too much of our stake at risk, or an empty string.
+
+    An inflated fee raises the deposit, and an inflated memory requirement can restrict the jury to the buyer's own
+    nodes.
+    """
     if not terms.min_jury:
         return ""
-    more, than = OVERSTATED
-    needed_mb = max(MEMORY_USUAL_MB, -(-attempt.memory_bytes // MB))
-    if (attempt.memory_bytes or announce.kind == "infer") and terms.memory_mb * than > needed_mb * more:
+    numerator, denominator = OVERSTATED
+    needed_mb = max(MEMORY_USUAL_MB, -(-trial.memory_bytes // MB))
+    if (trial.memory_bytes or announce.kind == "infer") and terms.memory_mb * denominator > needed_mb * numerator:
         return f"jurors need {needed_mb} MB of memory at most, but {terms.memory_mb} were announced"
     size = size_of(announce)
     measured = replace(
-        size, work_mflop=attempt.work_mflop or size.work_mflop, state_mb=max(1, -(-attempt.state_bytes // MB)),
-        judged_mb=max(size.hub_mb, 1, -(-attempt.judged_bytes // MB)), saved_mb=-(-attempt.saved_bytes // MB),
-    )  # fmt: skip
+        size,
+        work_mflop=trial.work_mflop or size.work_mflop,
+        state_mb=max(1, -(-trial.state_bytes // MB)),
+        judged_mb=max(size.hub_mb, 1, -(-trial.judged_bytes // MB)),
+        saved_mb=-(-trial.saved_bytes // MB),
+    )
     fee = measured.fee(terms.work_price, -(-terms.units // terms.instalment))
-    if terms.fee * than > fee * more:
+    if terms.fee * denominator > fee * numerator:
         return f"verifying it is worth a fee of {format_cyx(fee)} CYX, but its sizes give {format_cyx(terms.fee)}"
     return ""
 
 
-def too_slow(announce: Announce, bid: Bid, attempt: TrialResult, slowdown: float = 1.0) -> str:
-    """Why this machine should not do what it has bid for, whoever's fault that is; empty when it can. A machine that is
-    only somewhat slower than it thought does the work for its word. `slowdown` widens that tolerance."""
-    if attempt.unit_ms <= slowdown * unit_ms(announce, bid):
+def too_slow(announce: Announce, bid: Bid, trial: TrialResult, slowdown: float = 1.0) -> str:
+    """Return why the trial was too slow to honour the bid, whoever is at fault, or an empty string.
+
+    A node that is only somewhat slower than estimated still honours its bid. `slowdown` widens that tolerance.
+    """
+    if trial.unit_ms <= slowdown * unit_ms(announce, bid):
         return ""
-    whole_s = attempt.unit_ms * announce.units / 1_000
-    return f"the work would take {whole_s:.0f} s on this node, but the bid was for {bid.work_ms / 1000:.0f} s"
+    total_s = trial.unit_ms * announce.units / 1_000
+    return f"the work would take {total_s:.0f} s on this node, but the bid was for {bid.work_ms / 1000:.0f} s"

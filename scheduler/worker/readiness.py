@@ -13,20 +13,22 @@ from .jurors import IsLive, count_jurors
 
 
 async def why_no_jury(chain: ContractWatcher, contract: Contract, is_live: IsLive) -> str:
-    """Why a claim made now would probably fail; empty if it would not."""
+    """Return why a claim made now would probably lack jurors, or an empty string."""
     job = contract.job
     terms = contract.terms
-    roll = await chain.ask(chain.party.ledger.roll, terms.pool, job=job)
+    registry = await chain.ask(chain.party.ledger.roll, terms.pool, job=job)
     slot = await chain.slot(job)
-    count = count_jurors(roll, slot, terms, is_live, contract.requester, contract.worker)
+    count = count_jurors(registry, slot, terms, is_live, contract.requester, contract.worker)
     return "" if count.can_approve(terms) else f"{count}, and a jury needs {terms.min_jury}"
 
 
 async def funding(
     chain: ContractWatcher, contract: Contract, units: int, free_stake: FreeStake
 ) -> tuple[list[Instruction], str]:
-    """What must precede a claim in its transaction, or why the node cannot pay for it. Earnings make up for deposits
-    that were lost."""
+    """Return the instructions that must precede a claim, and the reason if the node cannot afford the claim.
+
+    Earnings are staked to replace lost deposits.
+    """
     ledger = chain.party.ledger
     me = chain.party.me
     job = contract.job
@@ -35,9 +37,9 @@ async def funding(
         return [], f"the wallet has too little SOL for the transactions (fix: send SOL to {base58(me)})"
     purse = await chain.ask(ledger.purse, me, job=job)
     needed = deposit(terms, claim_price(terms, contract.paid_units, units), chain.config)
-    lacking = needed - (0 if purse is None else purse.free_stake)
-    if purse is None or (needed and lacking > purse.balance):
+    shortfall = needed - (0 if purse is None else purse.free_stake)
+    if purse is None or (needed and shortfall > purse.balance):
         if await chain.ask(free_stake, needed, job=job):
             return [], ""
-        return [], f"the deposit needs {format_cyx(lacking)} CYX more of free stake (fix: raise --stake)"
-    return [Stake(lacking)] if needed and lacking > 0 else [], ""
+        return [], f"the deposit needs {format_cyx(shortfall)} CYX more of free stake (fix: raise --stake)"
+    return [Stake(shortfall)] if needed and shortfall > 0 else [], ""

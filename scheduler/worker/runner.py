@@ -1,7 +1,7 @@
 """Computes a contract's instalments, in one session at a time.
 
-A session that dies is replaced by another, which computes the same bits again from the checkpoints on disk, so a crash
-costs only time. An order can be built so that one of its last units ends every process, so what was reached is kept.
+A crashed session is replaced by one that reproduces the same bits from the checkpoints on disk, so a crash only costs
+time. A malicious order could crash every process at one of its last units, so the work before a crash is claimed.
 """
 
 from __future__ import annotations
@@ -28,8 +28,10 @@ SAME_HARDWARE = "restart with the GPU, driver, PyTorch, --device, --instructions
 
 @dataclass(frozen=True, slots=True)
 class Instalment:
-    """The part of a contract that follows its first `done` units. `order` goes on to the contract's end, and at most
-    `units` of it are computed."""
+    """The part of a contract after its first `done` units.
+
+    `order` extends to the end of the contract, but at most `units` of it are computed.
+    """
 
     job: JobId
     done: int
@@ -38,82 +40,92 @@ class Instalment:
 
     @property
     def checkpoints(self) -> bytes:
-        """The name of its checkpoint file."""
+        """The name of this instalment's checkpoint file."""
         return self.job + (self.done.to_bytes(4, "big") if self.done else b"")
 
 
 @dataclass(slots=True)
 class InstalmentRunner:
-    """`nursery` holds the sessions that are opened here. `load` gathers an instalment's blobs, and `place` says where
-    its session runs. `held` is at first the session of the trial."""
+    """Runs instalments in compute sessions, and replaces sessions that fail.
+
+    `nursery` owns the sessions. `load` gathers an instalment's blobs, and `place` chooses the slots for a session.
+    `held` is the current session, which is initially the trial's.
+    """
 
     compute: Compute
     nursery: trio.Nursery
     load: Callable[[Instalment], Awaitable[Order]]
     place: Callable[[], Placement]
-    placement: Placement = field(default_factory=Placement)  # of the latest session
+    placement: Placement = field(default_factory=Placement)  # The latest session's slots.
     held: HeldSession | None = None
     stopped: bool = False
-    is_moving: bool = False  # its machine is lost, and no other has taken over yet
-    _reached: int = 0  # units of the instalment that is being computed
-    _root: bytes = b""  # of the states that the session can show
-    _busy: trio.Lock = field(default_factory=trio.Lock)
+    is_moving: bool = False  # The job lost its machine, and no other has taken over yet.
+    _completed_units: int = 0  # Completed units of the current instalment.
+    _root: bytes = b""  # The Merkle root of the states that the session holds.
+    _session_lock: trio.Lock = field(default_factory=trio.Lock)
 
     def slots(self) -> list[DeviceSlot]:
-        """Those of the latest session, as they are right now."""
+        """Return the current state of the latest session's slots."""
         return [slot for slot in self.compute.slots if slot.name in self.placement.slots]
 
     def stop(self) -> None:
-        """End the computing after the unit that it is at, for good."""
+        """Stop computing permanently after the current unit."""
         self.stopped = True
         if self.held is not None:
             self.held.session.stop()
 
     async def work(self, instalment: Instalment, emit: Callable[[BatchDone], Awaitable[None]]) -> WorkDone:
-        """Compute an instalment, or as much of it as was reached before it died: from half of it on it is not tried
-        again. Raises LocalError when it is invalid, ExecutionFailed when there is nothing to claim."""
+        """Compute an instalment, or as much of it as succeeds.
+
+        A crash in the first half is retried. After a later crash, only the units before it are reproduced and returned.
+        Raises LocalError if the order is invalid, and ExecutionFailed if no unit was completed.
+        """
 
         async def compute(session: WorkSession) -> WorkDone:
             if self.stopped:
                 session.stop()
             try:
-                return await session.work(hear, instalment.units)
+                return await session.work(on_batch, instalment.units)
             except ExecutionFailed as error:
                 if not isinstance(error, SlotLost):
                     self.discard(instalment)  # a device that fails may have computed wrongly before
                 raise
 
-        async def hear(event: BatchDone) -> None:
+        async def on_batch(event: BatchDone) -> None:
             if self.is_moving:
                 self.is_moving = False
                 log.info("job moved", job=base58(instalment.job), slots=self.placement.slots, step=event.step)
-            self._reached = min(instalment.units, max(0, event.step - instalment.order.before))
+            self._completed_units = min(instalment.units, max(0, event.step - instalment.order.before))
             await emit(event)
 
-        async with self._busy:
-            self._reached = 0
+        async with self._session_lock:
+            self._completed_units = 0
             try:
-                return await self._try(instalment, compute, lambda: 2 * self._reached < instalment.units, waits=True)
+                return await self._run_with_retries(
+                    instalment, compute, lambda: 2 * self._completed_units < instalment.units, wait_for_slot=True
+                )
             except ExecutionFailed as error:
-                if not self._reached:
+                if not self._completed_units:
                     raise
-                done = await self._try(instalment, lambda session: session.repeat(self._reached))
+                done = await self._run_with_retries(instalment, lambda session: session.repeat(self._completed_units))
                 return replace(done, ended=str(error), fault=False)
 
     def has_states_of(self, claim: ClaimFile) -> bool:
-        """Whether the open session can show them."""
+        """Return whether the open session holds the states of `claim`."""
         return self._root == claim.root
 
-    async def ask(self, instalment: Instalment, claim: ClaimFile, question: Callable[[WorkSession], Awaitable[T]]) -> T:
-        """Put a question to a session that has the claim's states, if need be to a new one. Raises ExecutionFailed, or
-        LocalError when this machine does not reproduce them."""
-        async with self._busy:
+    async def ask(self, instalment: Instalment, claim: ClaimFile, query: Callable[[WorkSession], Awaitable[T]]) -> T:
+        """Call `query` with a session that holds the claim's states, restoring them in a new session if necessary.
+
+        Raises ExecutionFailed, or LocalError if this machine does not reproduce the states.
+        """
+        async with self._session_lock:
             for tries_left in reversed(range(WORK_TRIES)):
                 if not self.has_states_of(claim):
                     await self._restore(instalment, claim)
                 assert self.held is not None
                 try:
-                    return await question(self.held.session)
+                    return await query(self.held.session)
                 except ExecutionFailed:
                     await self._close()
                     if not tries_left:
@@ -121,8 +133,8 @@ class InstalmentRunner:
         raise AssertionError("unreachable")
 
     async def close(self) -> None:
-        """Free the device once the open questions are answered. The checkpoints stay on disk."""
-        async with self._busy:
+        """Free the device once pending calls have finished. The checkpoints stay on disk."""
+        async with self._session_lock:
             await self._close()
 
     def discard(self, instalment: Instalment) -> None:
@@ -130,19 +142,30 @@ class InstalmentRunner:
         self.compute.discard_checkpoints(lambda name: name == instalment.checkpoints)
 
     async def _restore(self, instalment: Instalment, claim: ClaimFile) -> None:
-        """Other hardware than the claim's is tried, too: it may give the same bits."""
+        """Recompute a claim's states in a new session.
+
+        Different hardware is tried too, since it may give the same bits.
+        """
         await self._close()
-        done = await self._try(instalment, lambda session: session.repeat(claim.units))
+        done = await self._run_with_retries(instalment, lambda session: session.repeat(claim.units))
         if done.root == claim.root:
             return
         await self._close()
         raise LocalError("this machine does not reproduce the claimed checkpoints", field="device", fix=SAME_HARDWARE)
 
-    async def _try(
-        self, instalment: Instalment, action: Callable[[WorkSession], Awaitable[WorkDone]],
-        again: Callable[[], bool] = lambda: True, *, waits: bool = False,
-    ) -> WorkDone:  # fmt: skip
-        """A lost machine counts as no try. With `waits`, a slot that can use the checkpoints has time to appear."""
+    async def _run_with_retries(
+        self,
+        instalment: Instalment,
+        action: Callable[[WorkSession], Awaitable[WorkDone]],
+        should_retry: Callable[[], bool] = lambda: True,
+        *,
+        wait_for_slot: bool = False,
+    ) -> WorkDone:
+        """Run `action` in a session, and retry in a new session after a failure while `should_retry` returns True.
+
+        Losing a machine does not count as an attempt. With `wait_for_slot`, the retry then waits for a slot that can use the
+        checkpoints.
+        """
         tries = 1
         moves = 0
         began_s = trio.current_time()
@@ -151,7 +174,8 @@ class InstalmentRunner:
         while True:
             try:
                 if self.held is None:
-                    order, self.placement = await self.load(instalment), self.place()
+                    order = await self.load(instalment)
+                    self.placement = self.place()
                     order = replace(order, job=instalment.checkpoints, placement=self.placement)
                     self.held = await open_session(self.nursery, self.compute, order)
                 self._root = b""
@@ -165,11 +189,11 @@ class InstalmentRunner:
                 moves = moves + 1
                 if moves > MOVES_MAX:
                     raise
-                if waits and not await self._wait_for_slot(trio.current_time() - began_s):
+                if wait_for_slot and not await self._wait_for_slot(trio.current_time() - began_s):
                     moves = MOVES_MAX
             except ExecutionFailed:
                 await self._close()
-                if tries == WORK_TRIES or not again():
+                if tries == WORK_TRIES or not should_retry():
                     raise
                 tries += 1
             except trio.Cancelled:  # the session is in the middle of a command
@@ -177,21 +201,26 @@ class InstalmentRunner:
                 raise
 
     async def _wait_for_slot(self, worked_s: float) -> bool:
-        """Whether one reproduces the job's fingerprint. Where the job could start over, it waits no longer than that
-        would cost."""
+        """Wait for a slot that reproduces the job's fingerprint, and return whether one appeared.
+
+        If the job could restart on other hardware, the wait is limited to `worked_s`, which is what a restart would
+        cost.
+        """
         began_s = trio.current_time()
         while True:
-            working = [slot for slot in self.compute.slots if not slot.failure]
-            if any(slot.reproduces(self.placement.fingerprint) for slot in working):
+            working_slots = [slot for slot in self.compute.slots if not slot.failure]
+            if any(slot.reproduces(self.placement.fingerprint) for slot in working_slots):
                 return True
-            if self.stopped or trio.current_time() - began_s >= min(SLOT_WAIT_S, worked_s if working else SLOT_WAIT_S):
+            if self.stopped or trio.current_time() - began_s >= min(
+                SLOT_WAIT_S, worked_s if working_slots else SLOT_WAIT_S
+            ):
                 return False
             await trio.sleep(PROGRESS_LEAST_S)
 
     async def _close(self) -> None:
-        held = self.held
+        handle = self.held
         self.held = None
         self._root = b""
-        if held is not None:
+        if handle is not None:
             with trio.CancelScope(shield=True):
-                await held.close()
+                await handle.close()

@@ -30,9 +30,9 @@ class RecheckPlan:
 
 
 def perturbed_runs(terms: Terms, config: Config) -> int:
-    """How often the trial repeats the first step with perturbed rounding, to find a numerically unstable order.
+    """Return how often the trial repeats its first step with perturbed rounding, to detect numerical instability.
 
-    The job's length bounds it too, so that the trial does not take longer than a short job itself.
+    The count is also limited by the job's length, so that the trial never takes longer than a short job itself.
     """
     if not terms.min_jury:
         return 0
@@ -41,17 +41,17 @@ def perturbed_runs(terms: Terms, config: Config) -> int:
 
 
 def plan_rechecks(terms: Terms, claimed_units: int, config: Config, slot_s: float) -> RecheckPlan:
-    """The rechecks of one claim. There are none without a jury, or for less than RECHECKED_FROM_S of work."""
+    """Return the rechecks for one claim. There are none without a jury, or for less than RECHECKED_FROM_S of work."""
     work_s = terms.work_slots * slot_s * claimed_units / terms.units
     if not terms.min_jury or work_s < RECHECKED_FROM_S:
         return RecheckPlan()
-    most = STEPS_RECHECKED + STEPS_CHECKED
-    total = max(1, min(most, _units_at_risk(terms, claimed_units, config) // UNITS_PER_RECHECK))
-    after_draw = total * STEPS_CHECKED // most
+    max_rechecks = STEPS_RECHECKED + STEPS_CHECKED
+    total = max(1, min(max_rechecks, _units_at_risk(terms, claimed_units, config) // UNITS_PER_RECHECK))
+    after_draw = total * STEPS_CHECKED // max_rechecks
     return RecheckPlan(total - after_draw, after_draw)
 
 
 def _units_at_risk(terms: Terms, claimed_units: int, config: Config) -> int:
-    """The work of a claim plus its deposit, counted in the units of work that would earn as much."""
+    """Return what a rejected claim would lose, its work plus its deposit, expressed in units of work."""
     claim_deposit = deposit(terms, claim_price(terms, 0, claimed_units), config)
     return claimed_units + claim_deposit * terms.units // max(1, terms.work_price)

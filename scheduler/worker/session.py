@@ -14,7 +14,7 @@ from ..wire.supervision import plain_nursery
 
 @dataclass(slots=True)
 class HeldSession:
-    """An open session. `job` is its order's, which names its checkpoints."""
+    """A handle to an open session. `job` is the id under which the session stores its checkpoints."""
 
     session: WorkSession
     job: bytes
@@ -22,27 +22,28 @@ class HeldSession:
     _closed: trio.Event = field(default_factory=trio.Event)
 
     async def close(self) -> None:
-        """Returns when the device's memory is free. The session also closes if this call is cancelled."""
+        """Close the session and wait until its device memory is free. It closes even if this call is cancelled."""
         self._scope.cancel()
         await self._closed.wait()
 
 
 async def open_session(nursery: trio.Nursery, compute: Compute, order: Order) -> HeldSession:
-    """It stays open until it is closed or the nursery is cancelled. Raises what opening it raises."""
-    held: HeldSession = await nursery.start(_hold, compute, order)
-    return held
+    """Open a session that lasts until it is closed or `nursery` is cancelled. Errors during opening propagate."""
+    handle: HeldSession = await nursery.start(_hold, compute, order)
+    return handle
 
 
 async def _hold(compute: Compute, order: Order, task_status: Any) -> None:
-    held: HeldSession | None = None
+    handle: HeldSession | None = None
     try:
         with trio.CancelScope() as scope:
             async with plain_nursery(), compute.work(order) as session:
-                task_status.started(held := HeldSession(session, order.job, scope))
+                handle = HeldSession(session, order.job, scope)
+                task_status.started(handle)
                 await trio.sleep_forever()
     except CyxError:
-        if held is None:  # afterwards whoever uses the session is told
+        if handle is None:  # Once the session is open, its users get the error from their own calls.
             raise
     finally:
-        if held is not None:
-            held._closed.set()
+        if handle is not None:
+            handle._closed.set()

@@ -24,27 +24,34 @@ from ..wire.protocols import SUMMONS
 from ..wire.supervision import plain_nursery
 from .quorum import Answer, QuorumTracker
 
-BUSY_POLL_S = 2.0  # between two checks whether a juror has fallen silent
-PAID_TIMES = 2  # a juror may be so much slower than the CPU core that its fee would pay
+BUSY_POLL_S = 2.0  # The interval between checks for silent jurors.
+PAID_TIME_FACTOR = 2  # A juror may take this many times the CPU time that its fee pays for.
 
 
 class SignatureCollector:
-    """For a contract whose open claim is seated. `probes` returns the worker's own, in the order of the jury.
-    `opinions` has the latest answer of each juror."""
+    """Collects the approvals for an open claim whose jury has been selected.
+
+    `probes` returns the expected probes in jury order. `opinions` holds each juror's latest response.
+    """
 
     def __init__(
-        self, chain: ContractWatcher, contract: Contract, held: HeldClaim,
-        probes: Callable[[], Awaitable[Sequence[bytes]]], *, asks_all: bool = False,
-    ) -> None:  # fmt: skip
+        self,
+        chain: ContractWatcher,
+        contract: Contract,
+        held: HeldClaim,
+        probes: Callable[[], Awaitable[Sequence[bytes]]],
+        *,
+        asks_all: bool = False,
+    ) -> None:
         assert contract.claim is not None
         self._chain = chain
         self._contract = contract
         self._claim = contract.claim
         self._probes = probes
         self._summons = Summons(contract.job, contract.claim.number, held.file, held.history or UNSET)
-        # Until one of a majority approves, the others could not replace it: they would only share our uplink.
+        # Before the first approval, summoning more jurors would not help: they would only share our uplink.
         slow_s = contract.terms.judging_slots * chain.slot_s
-        paid_s = min(slow_s / 2, PAID_TIMES * contract.terms.fee / REFERENCE_MICRO_PER_S)
+        paid_s = min(slow_s / 2, PAID_TIME_FACTOR * contract.terms.fee / REFERENCE_MICRO_PER_S)
         self._tracker = QuorumTracker(contract.claim.jury, slow_s, paid_s, asks_all, contract.terms.quorum)
         self._changed = trio.Event()
         self.opinions: dict[NodeId, Signed[Opinion]] = {}
@@ -52,21 +59,28 @@ class SignatureCollector:
     async def collect(
         self, is_time_over: Callable[[], Awaitable[bool]], can_show: Callable[[], bool]
     ) -> tuple[Approval, ...]:
-        """A majority's approvals; none if too many refuse, or if a last round after `is_time_over` brings none. An
-        audit hears every juror once, and returns none. Jurors try a claim only a few times, so nobody is asked unless
-        the worker `can_show` its states."""
+        """Summon jurors, and return enough approvals to get the claim paid.
+
+        The result is empty if too many jurors reject the claim, or if a final round after `is_time_over` fails. An
+        audit summons every juror once and returns nothing. Jurors attempt a claim only a few times, so none is summoned
+        while `can_show` reports that the states are unavailable.
+        """
         tracker = self._tracker
         signers = tuple[NodeId, ...]()
         is_last_round = False
         async with plain_nursery() as nursery:
             while True:
-                self._changed, now_s = trio.Event(), trio.current_time()
-                if not tracker.asks_all and ((signers := tracker.signers(now_s)) or tracker.is_refused()):
-                    break
+                self._changed = trio.Event()
+                now_s = trio.current_time()
+                if not tracker.asks_all:
+                    signers = tracker.signers(now_s)
+                    if signers or tracker.is_refused():
+                        break
                 if not tracker.awaited(now_s) or not (can_show() or tracker.is_anybody_verifying()):
                     if tracker.asks_all or is_last_round:
                         break
-                    if is_last_round := await is_time_over():
+                    is_last_round = await is_time_over()
+                    if is_last_round:
                         tracker.forget_absences()
                 for juror in tracker.summon(trio.current_time()) if can_show() else ():
                     nursery.start_soon(self._summon, juror)
@@ -77,26 +91,26 @@ class SignatureCollector:
 
     @property
     def failure(self) -> str:
-        """Why there is no majority."""
-        approved = sum(one.message.status == "valid" for one in self.opinions.values())
-        reason = next((one.message.reason for one in self.opinions.values() if one.message.reason), "")
+        """A message that explains why the claim was not approved."""
+        approved = sum(signed.message.status == "valid" for signed in self.opinions.values())
+        reason = next((signed.message.reason for signed in self.opinions.values() if signed.message.reason), "")
         return f"{approved} of {len(self._claim.jury)} jurors approved the claim: {reason or 'the others are absent'}"
 
     async def _summon(self, juror: NodeId) -> None:
         answer: Answer | None = None
         try:
-            signed = self.opinions[juror] = await self._ask(juror)
+            signed = self.opinions[juror] = await self._request_opinion(juror)
         except CyxError as error:
-            said = f"no valid response: {error}"
+            summary = f"no valid response: {error}"
         else:
             opinion = signed.message
-            said = f"{opinion.status}: {opinion.reason}" if opinion.reason else opinion.status
+            summary = f"{opinion.status}: {opinion.reason}" if opinion.reason else opinion.status
             if opinion.status == "valid":
                 answer = "approved" if await self._has_right_probe(juror, opinion) else "wrong probe"
-                said += "" if answer == "approved" else ", with a wrong probe"
+                summary += "" if answer == "approved" else ", with a wrong probe"
             elif opinion.status != "unavailable":
                 answer = "refused"
-        self._chain.reached(self._contract.job, f"juror {base58(juror)[:8]}", said)
+        self._chain.reached(self._contract.job, f"juror {base58(juror)[:8]}", summary)
         self._tracker.hear(juror, answer, trio.current_time())
         self._changed.set()
 
@@ -104,7 +118,7 @@ class SignatureCollector:
         expected = dict(zip(self._claim.jury, await self._probes(), strict=False))
         return probe_matches(expected.get(juror, b""), opinion.probe)
 
-    async def _ask(self, juror: NodeId) -> Signed[Opinion]:
+    async def _request_opinion(self, juror: NodeId) -> Signed[Opinion]:
         wire = self._chain.party.wire
         claim = self._claim
         try:
@@ -115,7 +129,7 @@ class SignatureCollector:
         try:
             await stream.send(wire.seal(self._summons))
             while True:
-                # whoever is silent for three times as long as it takes to be replaced is given up
+                # A silent juror is replaced after JUROR_SILENT_S, but may still respond for a while longer.
                 signed = await wire.receive(stream, Message, within_s=3 * JUROR_SILENT_S)
                 if not isinstance(signed.message, Looking):
                     break

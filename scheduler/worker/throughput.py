@@ -1,8 +1,8 @@
-"""The throughput of a node's slots, from which its prices follow.
+"""Estimates the throughput of a node's slots, which determines its prices.
 
-A node that overestimates itself wins jobs that it cannot finish, and one that underestimates itself is too expensive.
-An order can be built to run slower than announced, so what jobs show is believed only within bounds and for an hour:
-nobody can price a competitor out.
+A node that overestimates its throughput wins jobs that it cannot finish, and one that underestimates it is too
+expensive. An order can be crafted to run slowly, so observations from jobs are clamped and expire after an hour. This
+keeps a competitor from driving a node's prices up.
 """
 
 from __future__ import annotations
@@ -23,20 +23,23 @@ from ...protocol.precision import PRECISIONS
 from ...protocol.slots import DeviceSlot, SlotKind
 from ...protocol.units import Precision
 
-PACE = b"sale/pace"
-SHOWN_LEAST_MS = 10  # what took less is told too roughly to say anything
+THROUGHPUT_KEY = b"sale/pace"
+MIN_OBSERVATION_MS = 10  # Shorter timings are too coarse to use.
 
 
 def serial_slowdown(slots: Iterable[DeviceSlot]) -> float:
-    """The factor by which a job may be slower than bid because its operators are too small to use all CPU threads.
+    """Return how much slower than its bid a job may be if its operators are too small to use all CPU threads.
 
     Throughput is measured with large operators. The square root is a rough estimate of what threads gain there.
     """
     return math.sqrt(max((slot.threads for slot in slots if slot.kind == "cpu"), default=1))
 
 
-class Known(msgspec.Struct, frozen=True):
-    """In 10^6 operations a second; `shown` by jobs until `until_ms`, Unix time."""
+class ThroughputRecord(msgspec.Struct, frozen=True):
+    """A stored throughput in MFLOP/s.
+
+    `measured` comes from the benchmark. `shown` is corrected by recent jobs, and valid until the Unix time `until_ms`.
+    """
 
     measured: int
     shown: int
@@ -45,60 +48,70 @@ class Known(msgspec.Struct, frozen=True):
 
 @dataclass(slots=True)
 class Throughput:
-    """The throughput of a node's slot in each precision. `assumed` counts until the machine has measured itself, and a
-    precision that is not measured goes by float32. A journal remembers the figures for each kind of `device`."""
+    """A slot's throughput in each precision, stored in the journal by kind of `device`.
+
+    `assumed` applies until the first measurement. A precision that was not measured uses the float32 figure.
+    """
 
     journal: Journal
     clock: Clock
     assumed: int
     device: SlotKind = "cpu"
-    model: str = ""  # tells apart slots of one kind that differ from the node's first
-    _known: dict[Precision, Known] = field(init=False)
+    model: str = ""  # Distinguishes slots whose hardware differs from the main slot's.
+    _records: dict[Precision, ThroughputRecord] = field(init=False)
 
     def __post_init__(self) -> None:
-        kept = {precision: self.journal.get(self._key(precision)) for precision in PRECISIONS}
-        self._known = {
-            precision: stored.decode(raw, Known, "measured throughput") for precision, raw in kept.items() if raw
+        raw_records = {precision: self.journal.get(self._key(precision)) for precision in PRECISIONS}
+        self._records = {
+            precision: stored.decode(raw, ThroughputRecord, "measured throughput")
+            for precision, raw in raw_records.items()
+            if raw
         }
 
     @property
     def mflop_per_s(self) -> int:
-        """What bids in float32 go by."""
+        """The current float32 throughput."""
         return self.current("float32")
 
     def current(self, precision: Precision) -> int:
-        """What bids go by: the measurement, corrected by recent jobs."""
-        known = self._known.get(precision)
-        return known.shown if known is not None and self.clock.unix_ms() < known.until_ms else self.baseline(precision)
+        """Return the throughput that bids use: the measurement, corrected by recent jobs."""
+        record = self._records.get(precision)
+        return (
+            record.shown if record is not None and self.clock.unix_ms() < record.until_ms else self.baseline(precision)
+        )
 
     def baseline(self, precision: Precision) -> int:
-        """The measurement alone. Pools go by it, so that no order can push a node into one or out of it."""
-        known = self._known.get(precision) or self._known.get("float32")
-        return self.assumed if known is None else known.measured
+        """Return the uncorrected measurement. Pool membership uses this, so that no order can influence it."""
+        record = self._records.get(precision) or self._records.get("float32")
+        return self.assumed if record is None else record.measured
 
     def is_measured(self, precision: Precision) -> bool:
-        return precision in self._known
+        return precision in self._records
 
     def measured(self, mflop_per_s: int, precision: Precision = "float32") -> None:
-        self._keep(precision, Known(mflop_per_s, mflop_per_s))
+        self._save(precision, ThroughputRecord(mflop_per_s, mflop_per_s))
 
     def show(self, announce: Announce, units: int, took_ms: int, work_mflop: int = 0) -> None:
-        """So many units of a job took so long, whatever else this machine did meanwhile. `work_mflop` is that of all
-        units where it is known better than announced. Half of the way to what a training shows is believed."""
+        """Move the estimate halfway towards the rate of a training job whose `units` took `took_ms` of wall time.
+
+        `work_mflop` overrides the announced total work if a better figure is known.
+        """
         precision = precision_of(announce.pool)
-        if precision is not None and announce.kind == "train" and units and took_ms >= SHOWN_LEAST_MS:
-            seen = 1_000 * (work_mflop or announce.work_mflop) * units // (announce.units * took_ms)
+        if precision is not None and announce.kind == "train" and units and took_ms >= MIN_OBSERVATION_MS:
+            observed = 1_000 * (work_mflop or announce.work_mflop) * units // (announce.units * took_ms)
             measured = self.baseline(precision)
             if launches_ms(announce.work_mflop, announce.units, self.device) * measured > 1_000 * announce.work_mflop:
                 return  # a GPU that waits for kernel launches shows nothing of its throughput
-            seen = max(measured // limits.PACE_WRONG_MOST, min(measured * limits.PACE_WRONG_MOST, seen))
+            observed = max(measured // limits.PACE_WRONG_MOST, min(measured * limits.PACE_WRONG_MOST, observed))
             until_ms = self.clock.unix_ms() + round(1_000 * limits.PACE_SHOWN_S)
-            self._keep(precision, Known(measured, max(1, (self.current(precision) + seen) // 2), until_ms))
+            self._save(
+                precision, ThroughputRecord(measured, max(1, (self.current(precision) + observed) // 2), until_ms)
+            )
 
-    def _keep(self, precision: Precision, known: Known) -> None:
-        self._known[precision] = known
-        self.journal.note(self._key(precision), stored.encode(known))
+    def _save(self, precision: Precision, record: ThroughputRecord) -> None:
+        self._records[precision] = record
+        self.journal.note(self._key(precision), stored.encode(record))
 
     def _key(self, precision: Precision) -> bytes:
-        usual = (self.device, self.model, precision) == ("cpu", "", "float32")
-        return PACE if usual else PACE + f"/{self.device}{self.model}/{precision}".encode()
+        is_default = (self.device, self.model, precision) == ("cpu", "", "float32")
+        return THROUGHPUT_KEY if is_default else THROUGHPUT_KEY + f"/{self.device}{self.model}/{precision}".encode()

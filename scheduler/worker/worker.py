@@ -1,4 +1,4 @@
-"""Runs all contracts that this node works under, continues them after a restart, and answers for them."""
+"""Runs all contracts of a worker node, resumes them after a restart, and handles peers' requests about them."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from ...protocol.slots import Placement, main_slot
 from ...protocol.units import JobId, NodeId, base58
 from ..contract.records import ContractStore
 from ..contract.stake import FreeStake, fixed_stake
-from ..contract.state_transfer import Find, serve_states
+from ..contract.state_transfer import StateLookup, serve_states
 from ..contract.watcher import ContractWatcher, FollowedContract, log
 from ..data.service import ask_order, gather_order
 from ..wire.protocols import CANCEL, SHOW
@@ -35,8 +35,11 @@ from .session import HeldSession
 
 @dataclass(slots=True)
 class Worker:
-    """`runs` are the contracts that are open. `leases` are shared with the node's bidder, which `computed` tells that a
-    job needs its slots no more. `is_audit` says which encoded orders are the operator's decoys."""
+    """The service that runs a node's open contracts (`runs`).
+
+    `leases` is shared with the bidder, and `computed` notifies the bidder when a job no longer needs its slots.
+    `is_audit` returns whether an encoded order is one of the operator's decoys.
+    """
 
     chain: ContractWatcher
     records: ContractStore
@@ -52,43 +55,49 @@ class Worker:
 
     def start(self) -> None:
         wire = self.chain.party.wire
-        serve_states(wire, SHOW, self._shown_to)
-        wire.serve(CANCEL, Cancel, self._cancel)
+        serve_states(wire, SHOW, self._state_lookup_for)
+        wire.serve(CANCEL, Cancel, self._handle_cancel)
 
     async def fulfil(self, contract: Contract, order: Order, session: HeldSession | None = None) -> None:
-        """Work through a contract that we have just started, with the session of its trial."""
+        """Carry out a newly started contract, reusing the session of its trial."""
         self.records.open(contract.job, contract.requester, contract.worker, order=order.encoded)
         await self._run(contract, session)
 
     async def resume(self, but: Container[JobId] = ()) -> None:
-        """Continue the contracts that the chain shows for our key, `but` those that others here look after."""
+        """Resume our key's open contracts on the chain, except those in `but`, which other services handle."""
         party = self.chain.party
-        listed = await self.chain.ask(party.ledger.contracts, party.me)
-        contracts = [one for one in listed if one.worker == party.me and not one.closed]
+        all_contracts = await self.chain.ask(party.ledger.contracts, party.me)
+        contracts = [
+            contract_state
+            for contract_state in all_contracts
+            if contract_state.worker == party.me and not contract_state.closed
+        ]
         open_jobs = {contract.job for contract in contracts} | self.runs.keys()
         self.compute.discard_checkpoints(
             lambda name: name[:32] not in open_jobs and self.records.get(JobId(name[:32])) is not None
         )
         discard_drawn_states(party.journal, self.records.data.store, but=open_jobs)
         for contract in contracts:
-            if not any(contract.job in busy for busy in (self.runs, self._resuming, but)):
+            if not any(contract.job in jobs for jobs in (self.runs, self._resuming, but)):
                 self._resuming.add(contract.job)
                 party.nursery.start_soon(supervised, contract.job, self._resume, contract.job)
 
     def hand_over(self, reason: str, slots: Collection[str] | None = None) -> None:
-        """Claim the work on these slots, or on all, as far as it is, and close its contracts."""
+        """Stop the jobs on these slots (by default all), claim their finished work, and close their contracts."""
         for run in self.runs.values():
-            if slots is None or any(one in slots for one in run.runner.placement.slots):
+            if slots is None or any(name in slots for name in run.runner.placement.slots):
                 run.stop(reason, at_once=True)
 
     async def wait_until_idle(self) -> None:
         """Return when all contracts are closed."""
-        while waiting := [run for run in self.runs.values() if not run.contract.closed]:
-            await waiting[0].followed.until(lambda contract: False)
+        while open_runs := [run for run in self.runs.values() if not run.contract.closed]:
+            await open_runs[0].followed.until(lambda contract: False)
 
     async def suspend(self) -> None:
-        """For a shutdown: make no further claim, and give the jurors of open ones a moment. The contracts stay open and
-        continue from their checkpoints after a restart, as they would after a power cut."""
+        """Stop making claims before a shutdown, and wait up to LEAVING_S for open claims to be verified.
+
+        The contracts stay open and resume from their checkpoints after a restart, as they would after a power cut.
+        """
         runs = tuple(self.runs.values())
         for run in runs:
             run.claims.suspended = True
@@ -97,7 +106,7 @@ class Worker:
                 await run.followed.until(lambda contract: contract.claim is None)
 
     def ending_slots(self) -> set[str]:
-        """Those whose work was told to stop, and whose session is still needed for its claim."""
+        """Return the slots whose job was stopped but still needs its session for the claim."""
         runners = [run.runner for run in self.runs.values() if run.runner.held is not None]
         return {name for runner in runners if runner.stopped for name in runner.placement.slots}
 
@@ -117,7 +126,7 @@ class Worker:
             self._resuming.discard(job)
 
     async def _recover_order(self, contract: Contract) -> None:
-        """The node died between the start and its first record."""
+        """Fetch the order again, after a crash between starting the contract and storing its record."""
         order = await ask_order(self.chain.party.wire, contract.job, contract.terms.spec_hash, (contract.requester,))
         self.records.open(contract.job, contract.requester, contract.worker, order=order)
 
@@ -153,8 +162,10 @@ class Worker:
         await run.progress.report_end()
 
     def _place(self, job: JobId) -> Placement:
-        """Where a contract's next session runs. Its record keeps the fingerprint and the number of its slots. Where no
-        slot reproduces that fingerprint, the instalment starts over on other hardware."""
+        """Choose the slots for a contract's next session, using the fingerprint and slot count in its record.
+
+        If no slot reproduces the fingerprint, the instalment starts over on different hardware.
+        """
         record = self.records.of(job)
         lease = self.leases.held.get(job)
         slots = self.compute.slots
@@ -163,18 +174,18 @@ class Worker:
         slot = next((slot for slot in slots if slot.name in placement.slots), main_slot(slots))
         if record.fingerprint and slot.reproduces(record.fingerprint):
             return placement
-        if not record.claims:  # else its own hardware may come back
+        if not record.claims:  # Once there are claims, keep the fingerprint, since the original hardware may return.
             self.records.update(job, fingerprint=slot.fingerprint, slot_count=count)
         return Placement(placement.slots, slot.fingerprint)
 
-    async def _shown_to(self, asker: NodeId, job: JobId) -> Find | None:
+    async def _state_lookup_for(self, requester: NodeId, job: JobId) -> StateLookup | None:
         run = self.runs.get(job)
         claim = run.contract.claim if run is not None else None
-        if run is None or run.claims.evidence is None or claim is None or asker not in claim.jury:
+        if run is None or run.claims.evidence is None or claim is None or requester not in claim.jury:
             return None
-        return partial(run.claims.evidence.show_to, asker)
+        return partial(run.claims.evidence.show_to, requester)
 
-    async def _cancel(self, signed: Signed[Cancel]) -> None:
+    async def _handle_cancel(self, signed: Signed[Cancel]) -> None:
         run = self.runs.get(JobId(signed.message.job))
         if run is None or run.contract.requester != signed.sender:
             raise Refusal("this node is not the worker of this buyer's contract", peer=signed.sender)

@@ -64,7 +64,7 @@ class Treasury:
 
 
 def decoy_count(world: World) -> int:
-    """How many the plan has."""
+    """Return the number of decoys in the world's plan."""
     plan = world.plan
     return plan.jobs // plan.decoys if plan.decoys else 0
 

@@ -53,7 +53,7 @@ def gini(amounts: Sequence[float]) -> float:
 
 def report_of(run: SimulationRun) -> Report:
     """Return the full report of a run, including its details."""
-    jobs = [_job(record) for record in sorted(run.jobs, key=lambda one: one.number)]
+    jobs = [_job(record) for record in sorted(run.jobs, key=lambda market_job: market_job.number)]
     messages = sum(node.messages for node in run.nodes)
     volume = sum(node.volume for node in run.nodes)
     return {

@@ -31,23 +31,23 @@ class Members(RuleBasedStateMachine):
         self.newest: dict[tuple[str, NodeId], int] = {}
         self.spoke: dict[NodeId, int] = {}
 
-    def heard(self, kind: str, node: NodeId, sequence: int, told_ms: int) -> None:
-        known = node in self.spoke or told_ms < DEAD_AFTER_MS
+    def heard(self, kind: str, node: NodeId, sequence: int, reported_age_ms: int) -> None:
+        known = node in self.spoke or reported_age_ms < DEAD_AFTER_MS
         if known and sequence > self.newest.get((kind, node), -1):
             self.newest[kind, node] = sequence
-            self.spoke[node] = max(self.spoke.get(node, self.now - told_ms), self.now - told_ms)
+            self.spoke[node] = max(self.spoke.get(node, self.now - reported_age_ms), self.now - reported_age_ms)
 
-    @rule(node=nodes, sequence=sequences, told_ms=silences)
-    def beats(self, node: NodeId, sequence: int, told_ms: int) -> None:
-        self.heard("beat", node, sequence, told_ms)
+    @rule(node=nodes, sequence=sequences, reported_age_ms=silences)
+    def beats(self, node: NodeId, sequence: int, reported_age_ms: int) -> None:
+        self.heard("beat", node, sequence, reported_age_ms)
         beat = msgspec.structs.replace(BEAT, sequence=sequence)
-        self.state.hear(node, beat, b"raw", self.now, told_ms=told_ms)
+        self.state.hear(node, beat, b"raw", self.now, reported_age_ms=reported_age_ms)
 
-    @rule(node=nodes, sequence=sequences, told_ms=silences)
-    def offers(self, node: NodeId, sequence: int, told_ms: int) -> None:
-        self.heard("offer", node, sequence, told_ms)
+    @rule(node=nodes, sequence=sequences, reported_age_ms=silences)
+    def offers(self, node: NodeId, sequence: int, reported_age_ms: int) -> None:
+        self.heard("offer", node, sequence, reported_age_ms)
         record = msgspec.structs.replace(OFFER, sequence=sequence)
-        self.state.hear(node, record, b"raw", self.now, told_ms=told_ms)
+        self.state.hear(node, record, b"raw", self.now, reported_age_ms=reported_age_ms)
 
     @rule(after=st.integers(0, 40_000))
     def time(self, after: int) -> None:

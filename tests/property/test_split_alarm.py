@@ -67,15 +67,18 @@ def test_changes_that_all_notice_in_one_order_raise_nothing(
 
 
 @given(
-    cut=st.integers(2, 22), phase=st.integers(1, ROUND // BEAT), told=st.integers(2, 8), quiet_beats=st.integers(0, 9)
+    cut=st.integers(2, 22),
+    phase=st.integers(1, ROUND // BEAT),
+    is_forwarded=st.integers(2, 8),
+    quiet_beats=st.integers(0, 9),
 )
 @settings(max_examples=60, deadline=None)
 def test_both_parts_of_a_partition_notice_in_time_and_calm_down_after_it(
-    cut: int, phase: int, told: int, quiet_beats: int
+    cut: int, phase: int, is_forwarded: int, quiet_beats: int
 ) -> None:
     """Every ROUND each part is told of some of the other; every BEAT one hears one's own."""
     for part, other in ((NODES[:cut], NODES[cut:]), (NODES[cut:], NODES[:cut])):
-        spoken_of = min(told, len(other))
+        spoken_of = min(is_forwarded, len(other))
         if spoken_of * SPLIT_SHARE < len(part) - 1 + spoken_of:
             continue  # fewer than a SPLIT_SHARE-th are not missed
         state, said, raised_at = Split(part[0]), [""], 0
@@ -88,12 +91,12 @@ def test_both_parts_of_a_partition_notice_in_time_and_calm_down_after_it(
                 if node != part[0]:
                     state.hear(node, membership_digest(view), now)
             if not whole and beat >= 6 + quiet_beats and (beat + phase) % (ROUND // BEAT) == 0:
-                for node in other[:told]:
-                    state.hear(node, membership_digest(other), now, told=True)
+                for node in other[:is_forwarded]:
+                    state.hear(node, membership_digest(other), now, is_forwarded=True)
             state.review(now)
             if bool(state.alarm) != bool(said[-1]):
                 said.append(state.alarm)
                 raised_at = raised_at or now
         assert len(said) == 3 and not state.alarm, "raised once, and cleared"
         assert 0 < raised_at <= (6 + quiet_beats) * BEAT + NOTICED_MS
-        assert beats and not state.troubled
+        assert beats and not state.is_suspected

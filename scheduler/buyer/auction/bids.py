@@ -1,7 +1,7 @@
-"""All whose bids a buyer holds, ranked: what the chain says of them, and how far they are with an award. Pure.
+"""Pure bookkeeping of an auction's bids: their ranking, their validation and the state of their awards.
 
-Who bids claims a record and needs a stake; the chain is asked for both before an award. What it does not show is asked
-for again, LOOK_AGAIN_S later, since a server may be behind; meanwhile others go first.
+A bid states a track record and requires stake, and both are checked on the chain before an award. A failed check is
+repeated after LOOK_AGAIN_S, because the RPC endpoint may lag. Other bids go first in the meantime.
 """
 
 from __future__ import annotations
@@ -21,107 +21,115 @@ from ....protocol.messages.trade import Announce, Bid
 from ....protocol.units import JobId, NodeId
 from .sellers import ANYBODY, Sellers
 
-READ_PATIENCE_MS = int(1_000 * limits.SILENT_WINNER_S)
-LOOK_AGAIN_MS = int(1_000 * limits.LOOK_AGAIN_S)
+READ_TIMEOUT_MS = int(1_000 * limits.SILENT_WINNER_S)
+RECHECK_INTERVAL_MS = int(1_000 * limits.LOOK_AGAIN_S)
 
 
 @dataclass(slots=True, eq=False)
 class BidEntry:
-    """`against` says why its bid does not hold: empty when it does, None before the chain has answered."""
+    """A bid and its state. `rejection` is why the bid is invalid, empty if it is valid, or None until it is checked."""
 
     bid: Signed[Bid]
-    against: str | None = None
-    looked_ms: float = math.inf  # when we last asked for its purse, or saw it
-    due_ms: int = 0  # until when it may ask for the order, and then start; 0 while it has no award
-    asked: bool = False  # for the order
-    latest_ms: int = 0  # to which a slow upload may move `due_ms`
-    over: bool = False  # it has declined, or was idle: others are next
-    idle: bool = False  # it has let us wait until `due_ms`
+    rejection: str | None = None
+    checked_ms: float = math.inf  # When its escrow account was last requested or read.
+    due_ms: int = 0  # The deadline for fetching the order, and then for starting. 0 without an award.
+    has_order: bool = False
+    latest_ms: int = 0  # The limit to which a slow upload may extend `due_ms`.
+    is_passed_over: bool = False  # The winner declined or timed out.
+    timed_out: bool = False  # The winner missed `due_ms`.
 
 
 @dataclass(slots=True)
 class BidBook:
-    """At most BIDS_HEARD_MAX, with one bid each."""
+    """The ranked bids of one auction: one per node, and at most BIDS_HEARD_MAX."""
 
     job: JobId
     announce: Announce
     config: Config
-    sellers: Sellers = ANYBODY  # who may win, whatever others bid
+    sellers: Sellers = ANYBODY
     bids: dict[NodeId, BidEntry] = field(default_factory=dict)
     ranking: list[BidEntry] = field(default_factory=list)  # the best first
-    reading: set[NodeId] = field(default_factory=set)  # whose purses we have asked for
+    reading: set[NodeId] = field(default_factory=set)  # Bidders whose escrow account is being read.
 
     def add(self, bid: Signed[Bid]) -> bool:
-        """Whether it counts. The first one of each node does, as long as there is room: those that cannot win make
-        it."""
-        said = bid.message
-        in_time = said.starts_in_ms <= 1_000 * limits.STARTS_IN_MAX_S
-        if said.job != self.job or not counts(self.announce, said) or not in_time or bid.sender in self.bids:
+        """Add a node's first valid bid, and return whether it was added. A full book evicts a bid that cannot win."""
+        message = bid.message
+        in_time = message.starts_in_ms <= 1_000 * limits.STARTS_IN_MAX_S
+        if message.job != self.job or not counts(self.announce, message) or not in_time or bid.sender in self.bids:
             return False
         if len(self.bids) >= limits.BIDS_HEARD_MAX:
-            hopeless = (node for node, one in self.bids.items() if not one.due_ms and self._is_hopeless(one))
-            if (leaving := next(hopeless, None)) is None:
+            evictable = (node for node, entry in self.bids.items() if not entry.due_ms and self._cannot_win(entry))
+            if (evicted := next(evictable, None)) is None:
                 return False
-            self.remove(leaving)
+            self.remove(evicted)
         self.bids[bid.sender] = bidder = BidEntry(bid)
-        insort(self.ranking, bidder, key=lambda one: rank(self.job, self.announce, one.bid))
+        insort(self.ranking, bidder, key=lambda entry: rank(self.job, self.announce, entry.bid))
         return True
 
     def remove(self, node: NodeId) -> None:
-        if (gone := self.bids.pop(node, None)) is not None:
-            self.ranking.remove(gone)
+        if (entry := self.bids.pop(node, None)) is not None:
+            self.ranking.remove(entry)
 
-    def _is_hopeless(self, one: BidEntry) -> bool:
-        return bool(one.against) or not self.sellers.admit(one.bid.sender)
+    def _cannot_win(self, entry: BidEntry) -> bool:
+        return bool(entry.rejection) or not self.sellers.admit(entry.bid.sender)
 
-    def _may_win(self, one: BidEntry) -> bool:
-        return not one.due_ms and self.sellers.admit(one.bid.sender)
+    def _may_win(self, entry: BidEntry) -> bool:
+        return not entry.due_ms and self.sellers.admit(entry.bid.sender)
 
-    def _in_turn(self) -> list[BidEntry]:
-        """As they are to win."""
+    def _in_award_order(self) -> list[BidEntry]:
+        """Return the bids in award order, with the buyer's preferences applied."""
         if not self.sellers.has_preference:
             return self.ranking
         return sorted(
-            self.ranking, key=lambda one: self.sellers.turn(one.bid.sender, is_proven=one.bid.message.done > 0)
+            self.ranking, key=lambda entry: self.sellers.turn(entry.bid.sender, is_proven=entry.bid.message.done > 0)
         )
 
     @property
     def hopeful(self) -> bool:
-        """Whether anybody is left whose bid may hold."""
-        return any(self._may_win(one) and not one.against for one in self.ranking)
+        """Whether any bid remains that is valid or not checked yet."""
+        return any(self._may_win(entry) and not entry.rejection for entry in self.ranking)
 
     def best(self, now_ms: int) -> int | None:
-        """The place of the best bid that holds. A better one whose purse is still being read for the first time is
-        waited for, though not longer than for a silent winner."""
-        for one in self._in_turn():
-            if self._may_win(one) and one.against == "":
-                return self.ranking.index(one)
-            if self._may_win(one) and one.against is None and now_ms < one.looked_ms + READ_PATIENCE_MS:
+        """Return the rank of the best valid bid, or None if no award should be made now.
+
+        A better bid that is being checked for the first time is waited for, up to READ_TIMEOUT_MS.
+        """
+        for entry in self._in_award_order():
+            if self._may_win(entry) and entry.rejection == "":
+                return self.ranking.index(entry)
+            if self._may_win(entry) and entry.rejection is None and now_ms < entry.checked_ms + READ_TIMEOUT_MS:
                 return None
         return None
 
     def to_read(self, now_ms: int) -> list[NodeId]:
-        """Whose purse to read now, a few at a time: those who were never looked at, the best first; and if nobody else
-        is left, the doubted again. What was against them stays so until then."""
-        waiting = [one for one in self._in_turn() if not one.due_ms and one.bid.sender not in self.reading]
-        chosen = [one for one in waiting if one.against is None]
-        if not chosen and not self.hopeful:
-            due = (one for one in waiting if one.looked_ms + LOOK_AGAIN_MS <= now_ms)
-            chosen = sorted(due, key=lambda one: one.looked_ms)
-        chosen = chosen[: limits.PURSES_READ_AT_ONCE - len(self.reading)]
-        for one in chosen:
-            one.looked_ms = now_ms
-            self.reading.add(one.bid.sender)
-        return [one.bid.sender for one in chosen]
+        """Return the next few bidders whose escrow accounts should be read, and mark them as being read.
+
+        Unchecked bids come first, in award order. Rejected bids are checked again only when no viable bid is left, and
+        stay rejected until then.
+        """
+        candidates = [
+            entry for entry in self._in_award_order() if not entry.due_ms and entry.bid.sender not in self.reading
+        ]
+        batch = [entry for entry in candidates if entry.rejection is None]
+        if not batch and not self.hopeful:
+            due = (entry for entry in candidates if entry.checked_ms + RECHECK_INTERVAL_MS <= now_ms)
+            batch = sorted(due, key=lambda entry: entry.checked_ms)
+        batch = batch[: limits.PURSES_READ_AT_ONCE - len(self.reading)]
+        for entry in batch:
+            entry.checked_ms = now_ms
+            self.reading.add(entry.bid.sender)
+        return [entry.bid.sender for entry in batch]
 
     def read(self, node: NodeId, purse: Purse | None, now_ms: int) -> None:
+        """Validate a node's bid against its escrow account."""
         self.reading.discard(node)
-        if (one := self.bids.get(node)) is not None:
-            one.looked_ms, one.against = now_ms, _against(self.announce, one.bid.message, purse, self.config)
+        if (entry := self.bids.get(node)) is not None:
+            entry.checked_ms = now_ms
+            entry.rejection = _rejection_reason(self.announce, entry.bid.message, purse, self.config)
 
 
-def _against(announce: Announce, bid: Bid, purse: Purse | None, config: Config) -> str:
-    """Only lies that make a bid look better count."""
+def _rejection_reason(announce: Announce, bid: Bid, purse: Purse | None, config: Config) -> str:
+    """Return why the chain contradicts a bid, or an empty string. Only errors in the bidder's favour count."""
     if purse is None:
         return "it has no escrow account on the chain"
     true_cost = cost(announce, replace(bid, done=purse.done, failed=purse.failed))

@@ -1,7 +1,7 @@
-"""A sale at work: carries out what the buyer's machine decides, and tells it what is heard and what the chain shows.
+"""Runs an auction: feeds messages and chain state to its state machine, and carries out the resulting effects.
 
-The order is handed out only to who shows an award. Once there is a contract, the chain says who may have it
-(`contract/records.py`).
+During the auction, the order is served only to a node that presents an award. Once the contract exists,
+`contract/records.py` controls access.
 """
 
 from __future__ import annotations
@@ -41,45 +41,45 @@ from .bids import BidBook
 from .sellers import ANYBODY, Sellers
 
 NUMBER_KEY = b"sale/number"
-UNANSWERED_AFTER = 3  # announces
+UNANSWERED_AFTER = 3  # The number of announces after which a job counts as unanswered.
 log = structlog.get_logger()
 
 
 @dataclass(slots=True)
 class Sales:
-    """What all sales of one buyer share. `sales` are those that are open."""
+    """The open auctions of one buyer, and the request handlers that they share."""
 
     party: Party
     market: MarketTopics
     send: Callable[[JobId, Instruction], Awaitable[bool]] | None = None
-    """Sends a transaction and tells whether it has landed. Without it, awards are left to expire."""
+    """Sends a transaction and returns whether it was confirmed. Without it, awards are left to expire."""
     sales: dict[JobId, Sale] = field(default_factory=dict)
-    ignored: IgnoreList = field(default_factory=IgnoreList)  # workers that let us wait
+    ignored: IgnoreList = field(default_factory=IgnoreList)  # Workers that recently timed out or failed.
 
     def start(self) -> None:
-        self.party.wire.serve(ORDER, OrderRequest, self._hand_out)
-        self.party.wire.serve(STARTED, Started, self._hear_start)
+        self.party.wire.serve(ORDER, OrderRequest, self._serve_order)
+        self.party.wire.serve(STARTED, Started, self._on_started)
 
     def is_unanswered(self) -> bool:
-        """Whether a job has been announced several times, and no node has bid or declined."""
+        """Return whether any job has been announced several times without a bid or a decline."""
         return any(sale.is_unanswered for sale in self.sales.values())
 
     def see_upload(self, job: JobId, node: NodeId, size: int) -> None:
-        """A node has taken a chunk of a job's data."""
+        """Record that a node has downloaded a chunk of a job's data."""
         if (sale := self.sales.get(job)) is not None:
             sale.see_upload(node)
             sale.on_upload(node, size)
 
     async def next_number(self) -> int:
-        """A job number that was never given out: what this returns is on disk."""
+        """Allocate an unused contract number, and store it durably before returning it."""
         purse = await self.party.ledger.purse(self.party.me)
         with self.party.journal.exclusive():
-            kept = int.from_bytes(self.party.journal.get(NUMBER_KEY) or b"", "big")
-            number = 1 + max(kept, 0 if purse is None else purse.newest_number)
+            last_number = int.from_bytes(self.party.journal.get(NUMBER_KEY) or b"", "big")
+            number = 1 + max(last_number, 0 if purse is None else purse.newest_number)
             self.party.journal.put(NUMBER_KEY, number.to_bytes(8, "big"))
         return number
 
-    async def _hand_out(self, request: Signed[OrderRequest]) -> OrderAnswer:
+    async def _serve_order(self, request: Signed[OrderRequest]) -> OrderAnswer:
         job = JobId(request.message.job)
         node = request.sender
         sale = self.sales.get(job)
@@ -95,32 +95,32 @@ class Sales:
         log.info("order sent to worker", job=base58(job), peer=base58(node))
         return OrderAnswer(order=sale.order)
 
-    async def _hear_start(self, said: Signed[Started]) -> None:
-        """A reason to look at the chain at once."""
-        sale = self.sales.get(JobId(said.message.job))
-        if sale is not None and said.sender in sale.admitted:
-            sale.started[said.sender] = said.message.transaction
-            sale.look.set()
-            sale.told.set()
+    async def _on_started(self, signed: Signed[Started]) -> None:
+        """Handle a worker's report that it has started, by reading the chain immediately."""
+        sale = self.sales.get(JobId(signed.message.job))
+        if sale is not None and signed.sender in sale.admitted:
+            sale.started[signed.sender] = signed.message.transaction
+            sale.poll_requested.set()
+            sale.start_reported.set()
 
 
 @dataclass(slots=True)
 class Sale:
-    """One job that looks for a worker. Of `announce` the repetition, date and addresses are filled in here."""
+    """The auction of one contract. It fills in the repetition, timestamp and addresses of `announce`."""
 
     sales: Sales
     announce: Announce
     order: bytes
     tell: Callable[[JobEvent], None]
     sellers: Sellers = ANYBODY
-    on_upload: Callable[[NodeId, int], None] = lambda node, size: None  # gets the bytes of each chunk that is sent
-    admitted: set[NodeId] = field(default_factory=set)  # who has shown an award, and may have order and data
-    started: dict[NodeId, str] = field(default_factory=dict)  # who says so, and by which transaction
-    told: trio.Event = field(default_factory=trio.Event)  # set when somebody says so
-    look: trio.Event = field(default_factory=trio.Event)  # set when the chain should be looked at
-    _buyer: Auction = field(init=False)
+    on_upload: Callable[[NodeId, int], None] = lambda node, size: None  # Called with the size of each sent chunk.
+    admitted: set[NodeId] = field(default_factory=set)  # Winners that may fetch the order and its data.
+    started: dict[NodeId, str] = field(default_factory=dict)  # The start transaction that each winner reported.
+    start_reported: trio.Event = field(default_factory=trio.Event)
+    poll_requested: trio.Event = field(default_factory=trio.Event)
+    _auction: Auction = field(init=False)
     _changed: trio.Event = field(default_factory=trio.Event)
-    _announced: bytes = b""
+    _signed_announce: bytes = b""
     _cancelled: bool = False
     _awards: dict[tuple[NodeId, Terms], bytes] = field(default_factory=dict)  # a node that bids again has several
 
@@ -134,105 +134,109 @@ class Sale:
 
     @property
     def is_unanswered(self) -> bool:
-        buyer = self._buyer
-        return buyer.announced >= UNANSWERED_AFTER and not (buyer.hopeful or buyer.awarded or buyer.declines)
+        auction = self._auction
+        return auction.announced >= UNANSWERED_AFTER and not (auction.hopeful or auction.awarded or auction.declines)
 
     async def run(self) -> Sold | Unsold:
-        """Until somebody has started, or nobody can any more. The purse covers the job."""
+        """Run the auction until a worker starts or all awards are void.
+
+        The escrow balance must already cover the job.
+        """
         pool = self.announce.pool
-        ignored = self.sales.ignored
+        ignore_list = self.sales.ignored
         slot = await self.party.ledger.slot()
-        roll = await self.party.ledger.roll(pool)
+        registry = await self.party.ledger.roll(pool)
         config = await self.party.ledger.config()
         if (slot_ms := self.party.ledger.slot_ms) < SLOT_MS:
             self.announce = replace(self.announce, slot_ms=slot_ms)
-        first = first_asked(self.job, roll, slot)
-        bidders = BidBook(self.job, self.announce, config, self.sellers)
-        buyer = self._buyer = Auction(bidders, slot, self._now_ms(), asked=first - {self.party.me})
+        invited_nodes = first_asked(self.job, registry, slot)
+        bid_book = BidBook(self.job, self.announce, config, self.sellers)
+        auction = self._auction = Auction(bid_book, slot, self._now_ms(), asked=invited_nodes - {self.party.me})
         self.sales.sales[self.job] = self
         try:
-            async with self.sales.market.attend(pool, self._hear), plain_nursery() as nursery:
+            async with self.sales.market.attend(pool, self._on_message), plain_nursery() as nursery:
                 nursery.start_soon(self._watch_chain)
-                outcome = await self._go_on(buyer, nursery)
+                outcome = await self._drive(auction, nursery)
                 if isinstance(outcome, Contract) and self.announce.kind != "converse":
-                    await self._hear_of_start(outcome.worker)
+                    await self._wait_for_start_report(outcome.worker)
                 nursery.cancel_scope.cancel()
         finally:
             self.sales.sales.pop(self.job, None)
-        for idler in buyer.idlers:
-            ignored.came_to_nothing(idler, self._now_ms())
+        for node in auction.idlers:
+            ignore_list.came_to_nothing(node, self._now_ms())
         if isinstance(outcome, Unsold):
             return outcome
         if (award := self._awards.get((outcome.worker, outcome.terms))) is None:
             raise LocalError("another job already used this number", field="number", fix="use the next number")
-        ignored.went_well(outcome.worker)
+        ignore_list.went_well(outcome.worker)
         return Sold(outcome, award, self.started.get(outcome.worker, ""))
 
-    async def _hear_of_start(self, worker: NodeId) -> None:
-        """The chain may have told us first; the receipt names the transaction, too."""
+    async def _wait_for_start_report(self, worker: NodeId) -> None:
+        """Wait briefly for the worker to report its start transaction, which the receipt includes."""
         with trio.move_on_after(LOOK_AGAIN_S):
             while worker not in self.started:
-                self.told = trio.Event()
-                await self.told.wait()
+                self.start_reported = trio.Event()
+                await self.start_reported.wait()
 
     def cancel(self) -> None:
-        """Buy no more. `run` returns as soon as no award can lead to a start, or with a `Sold` when somebody was
-        quicker."""
+        """Cancel the auction. `run` returns once all awards are void, or with Sold if a worker started first."""
         self._cancelled = True
         self.sales.sales.pop(self.job, None)
         self._changed.set()
 
     def admit(self, node: NodeId) -> None:
-        """It has shown an award, and is served."""
+        """Grant a node that has presented its award access to the order and its data."""
         self.admitted.add(node)
-        self._buyer.hand_out(node, self._now_ms())
+        self._auction.hand_out(node, self._now_ms())
         self._changed.set()
 
     def see_upload(self, node: NodeId) -> None:
-        self._buyer.see_upload(node, self._now_ms())
+        self._auction.see_upload(node, self._now_ms())
 
-    # what is heard --------------------------------------------------------------------------------------------------
+    # inputs ---------------------------------------------------------------------------------------------------------
 
     def _now_ms(self) -> int:
         return self.party.wire.clock.monotonic_ms()
 
-    def _hear(self, signed: Signed[msgspec.Struct]) -> None:
+    def _on_message(self, signed: Signed[msgspec.Struct]) -> None:
         message = signed.message
         if isinstance(message, Bid) and message.job == self.job:
-            self._buyer.hear_bid(Signed(signed.sender, message, signed.raw), self._now_ms())
+            self._auction.hear_bid(Signed(signed.sender, message, signed.raw), self._now_ms())
         elif isinstance(message, NoBid) and message.job == self.job:
-            self._buyer.hear_no_bid(signed.sender, message)
+            self._auction.hear_no_bid(signed.sender, message)
         else:
             return
         self._changed.set()
 
     async def _watch_chain(self) -> None:
-        """Every second, and at once when a worker says that it has started."""
+        """Poll the chain every second, and immediately when a worker reports its start."""
         ledger = self.party.ledger
         while True:
             try:
-                # The purse shows a start too. The contract is read last, so that its absence holds for this slot.
-                purse, slot = await ledger.purse(self.party.me), await ledger.slot()
+                # The escrow account also reveals a start. Read the contract last, so that its absence holds for `slot`.
+                purse = await ledger.purse(self.party.me)
+                slot = await ledger.slot()
                 newest = 0 if purse is None else purse.newest_number
-                matters = newest >= self.announce.number or slot > self._buyer.last_slot
-                contract = await ledger.contract(self.job) if self._awards and matters else None
+                should_read = newest >= self.announce.number or slot > self._auction.last_slot
+                contract = await ledger.contract(self.job) if self._awards and should_read else None
             except CyxError as error:
                 self.tell(Troubled(clipped(f"the chain is unreachable: {error}")))
             else:
-                self._buyer.see_chain(slot, contract, newest)
+                self._auction.see_chain(slot, contract, newest)
                 self._changed.set()
             with trio.move_on_after(max(LOOK_AGAIN_S, ledger.poll_s)):
-                await self.look.wait()
-            self.look = trio.Event()
+                await self.poll_requested.wait()
+            self.poll_requested = trio.Event()
 
-    # what follows ---------------------------------------------------------------------------------------------------
+    # effects --------------------------------------------------------------------------------------------------------
 
-    async def _go_on(self, buyer: Auction, nursery: trio.Nursery) -> Contract | Unsold:
+    async def _drive(self, auction: Auction, nursery: trio.Nursery) -> Contract | Unsold:
         start = partial(nursery.start_soon, supervised, self.job)
         while True:
-            self._changed, buyer.cancelled = trio.Event(), self._cancelled
-            buyer.ignored = self.sales.ignored.nodes(self._now_ms()) - self.sellers.last  # they rank last instead
-            for effect in buyer.go_on(self._now_ms()):
+            self._changed = trio.Event()
+            auction.cancelled = self._cancelled
+            auction.ignored = self.sales.ignored.nodes(self._now_ms()) - self.sellers.last  # they rank last instead
+            for effect in auction.go_on(self._now_ms()):
                 match effect:
                     case PublishAnnounce(repetition):
                         start(self._publish_announce, repetition)
@@ -246,49 +250,54 @@ class Sale:
                         self.tell(effect)
                     case _:
                         assert_never(effect)
-            if buyer.outcome is not None:
-                return buyer.outcome
-            with trio.move_on_after((buyer.next_wake_ms(self._now_ms()) - self._now_ms()) / 1_000):
+            if auction.outcome is not None:
+                return auction.outcome
+            with trio.move_on_after((auction.next_wake_ms(self._now_ms()) - self._now_ms()) / 1_000):
                 await self._changed.wait()
 
     async def _publish_announce(self, repetition: int) -> None:
         wire = self.party.wire
         now_ms = wire.clock.unix_ms()
         addresses = wire.transport.addresses()
-        again = replace(self.announce, repetition=min(255, repetition), sent_at_ms=now_ms, addresses=addresses)
-        self._announced = wire.seal(again)
-        await wire.post(trade_topic(again.pool), self._announced)
+        announce = replace(self.announce, repetition=min(255, repetition), sent_at_ms=now_ms, addresses=addresses)
+        self._signed_announce = wire.seal(announce)
+        await wire.post(trade_topic(announce.pool), self._signed_announce)
         if not repetition:
             self.tell(Reached("announced", "to all nodes in the job's pool"))
-        elif not repetition & (repetition + 1):  # after 1, 3, 7, 15 …: nobody reads a line a second
-            declines = self._buyer.declines.values()
-            labels = Counter(decline_text(Reason(one.reason).name, one.hint).label for one in declines)
+        elif not repetition & (repetition + 1):  # Report only repetitions 1, 3, 7, 15 and so on.
+            declines = self._auction.declines.values()
+            labels = Counter(decline_text(Reason(decline.reason).name, decline.hint).label for decline in declines)
             declined = "".join(f"; {counted(count, label)}" for label, count in labels.most_common(3))
             self.tell(Reached("announced", f"{repetition + 1} times, to a growing set of nodes{declined}"))
 
     async def _void_awards(self) -> None:
-        """The chain refuses if a winner has started after all, and `_watch_chain` then finds its contract."""
+        """Cancel the awards on the chain. If a winner has started, this fails and `_watch_chain` finds the contract."""
         if self.sales.send is not None and await self.sales.send(self.job, CancelAwards(self.announce.number)):
-            self._buyer.voided()
+            self._auction.voided()
             self._changed.set()
-        self.look.set()
+        self.poll_requested.set()
 
     async def _read_purse(self, node: NodeId) -> None:
         purse: Purse | None = None
-        with suppress(CyxError):  # `_watch_chain` says why
+        with suppress(CyxError):  # `_watch_chain` reports an unreachable chain.
             purse = await self.party.ledger.purse(node)
-        self._buyer.see_purse(node, purse, self._now_ms())
+        self._auction.see_purse(node, purse, self._now_ms())
         self._changed.set()
 
     async def _publish_award(self, award: PublishAward) -> None:
         wire = self.party.wire
         terms = award.terms
         message = award_message(wire.genesis, self.party.ledger.program, wire.me, award.worker, terms)
-        said = Award(
-            job=self.job, announce=self._announced, worker=award.worker, turn=award.turn, last_slot=terms.last_slot,
-            signature=wire.key.sign(message), bids=tuple(bid.raw for bid in award.bids),
-        )  # fmt: skip
-        raw = wire.seal(said)
+        award_record = Award(
+            job=self.job,
+            announce=self._signed_announce,
+            worker=award.worker,
+            turn=award.turn,
+            last_slot=terms.last_slot,
+            signature=wire.key.sign(message),
+            bids=tuple(bid.raw for bid in award.bids),
+        )
+        raw = wire.seal(award_record)
         self._awards[award.worker, terms] = raw
         self.tell(Reached("awarded", clipped(f"{base58(award.worker)[:8]}: {award.why}")))
         self.tell(Kept("award", raw))

@@ -1,4 +1,4 @@
-"""From whom somebody buys, where that is not just whoever bids best."""
+"""A buyer's restrictions and preferences on which nodes may win its auction."""
 
 from __future__ import annotations
 
@@ -9,27 +9,27 @@ from ....protocol.units import NodeId
 
 @dataclass(frozen=True, slots=True)
 class Sellers:
-    """Empty: anybody."""
+    """Filters and reorders the bidders of an auction. By default every node is admitted, and the best bid wins."""
 
-    only: frozenset[NodeId] = frozenset()  # if there are any
-    but: frozenset[NodeId] = frozenset()
-    first: tuple[NodeId, ...] = ()  # whichever of them bids; everybody else comes after, the best bid first
-    last: frozenset[NodeId] = frozenset()  # who win only where nobody else bids
-    proven_first: bool = False  # workers that were paid before go before those that never were
+    only: frozenset[NodeId] = frozenset()  # If not empty, only these nodes are admitted.
+    but: frozenset[NodeId] = frozenset()  # These nodes are excluded.
+    first: tuple[NodeId, ...] = ()  # These nodes rank before all others, in this order.
+    last: frozenset[NodeId] = frozenset()  # These nodes win only if no other node bids.
+    proven_first: bool = False  # Whether workers with a paid claim rank before those without.
 
     def admit(self, node: NodeId) -> bool:
-        """Whether its bid counts."""
+        """Return whether bids from `node` are considered."""
         return node not in self.but and (not self.only or node in self.only)
 
     @property
     def has_preference(self) -> bool:
-        """Whether the ranking of bids alone does not decide."""
+        """Whether any preference can override the ranking of the bids."""
         return bool(self.first or self.last or self.proven_first)
 
     def turn(self, node: NodeId, *, is_proven: bool = True) -> tuple[int, bool, bool]:
-        """Its place in the order that was asked for."""
-        place = self.first.index(node) if node in self.first else len(self.first)
-        return place, node in self.last, self.proven_first and not is_proven
+        """Return the sort key that orders a node by the buyer's preferences."""
+        position = self.first.index(node) if node in self.first else len(self.first)
+        return position, node in self.last, self.proven_first and not is_proven
 
 
 ANYBODY = Sellers()

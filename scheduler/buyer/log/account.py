@@ -1,6 +1,6 @@
-"""The account of a job: its money over all of its contracts, and how much its limits leave for the next one.
+"""Adds up a job's costs over all its contracts, and computes what its limits leave for the next one.
 
-Amounts are micro-CYX. Every view of a job shows `Money`; nothing else adds up costs.
+Amounts are in micro-CYX. Every view of a job displays `Money`, so costs are summed only here.
 """
 
 from __future__ import annotations
@@ -14,14 +14,17 @@ from ....protocol.units import base58, format_cyx, format_sol
 from .costs import ContractRecord
 from .settlement import work_paid
 
-FORMER_FEES_LOCKED = 5  # beside the price, by a contract from before release 0.4.0
+FORMER_FEES_LOCKED = 5
+"""The number of juror fees that a contract locked on top of its price before release 0.4.0."""
 
 
 @dataclass(frozen=True, slots=True)
 class ContractMoney:
-    """One contract of a job. `status` is `open`, `unknown`, or how it ended: `paid`, `refunded`, or before
-    release 0.4.0 also `condemned` and `inconclusive`. The cost of an open contract is what it has paid so far, or what
-    the buyer of a finished conversation has signed for."""
+    """The cost of one contract of a job.
+
+    `status` is `open`, `unknown`, `paid` or `refunded`, and before release 0.4.0 also `condemned` or `inconclusive`. An
+    open contract's cost is what it has paid so far, or the signed total of a finished conversation.
+    """
 
     job_id: str
     worker: str
@@ -33,11 +36,11 @@ class ContractMoney:
 
 @dataclass(frozen=True, slots=True)
 class Money:
-    """What a job has cost its buyer. An amount that cannot be known is None, never 0.
+    """The cost of a job to its buyer.
 
-    `cost` has left the wallet for good, and is `prices + juror_fees + bonds_lost`. `locked` lies in open
-    contracts, and will be paid or returned. Once those have ended, the cost lies between `at_least` and `at_most`.
-    `lamports` are the SOL that the buyer spent on transactions.
+    An unknown amount is None, never 0. `cost` is the amount spent for good, and equals `prices + juror_fees +
+    bonds_lost`. `locked` is held in open contracts, and will be paid or refunded. The final cost will be between
+    `at_least` and `at_most`. `lamports` is the SOL spent on transactions.
     """
 
     cost_micro_cyx: int | None = 0
@@ -53,29 +56,29 @@ class Money:
 
     @classmethod
     def of_sum(cls, cost: int, *contracts: ContractMoney) -> Money:
-        """Where only the cost is known, and not its parts."""
+        """Return a Money whose total cost is known but whose breakdown is not."""
         return cls(cost, None, None, None, None, 0, cost, cost, None, contracts)
 
     def __add__(self, other: Money) -> Money:
-        def both(name: str) -> int | None:
+        def add_field(name: str) -> int | None:
             return _total((getattr(self, name), getattr(other, name)))
 
         return Money(
-            cost_micro_cyx=both("cost_micro_cyx"),
-            prices_micro_cyx=both("prices_micro_cyx"),
-            juror_fees_micro_cyx=both("juror_fees_micro_cyx"),
-            bonds_lost_micro_cyx=both("bonds_lost_micro_cyx"),
-            returned_micro_cyx=both("returned_micro_cyx"),
+            cost_micro_cyx=add_field("cost_micro_cyx"),
+            prices_micro_cyx=add_field("prices_micro_cyx"),
+            juror_fees_micro_cyx=add_field("juror_fees_micro_cyx"),
+            bonds_lost_micro_cyx=add_field("bonds_lost_micro_cyx"),
+            returned_micro_cyx=add_field("returned_micro_cyx"),
             locked_micro_cyx=self.locked_micro_cyx + other.locked_micro_cyx,
             at_least_micro_cyx=self.at_least_micro_cyx + other.at_least_micro_cyx,
-            at_most_micro_cyx=both("at_most_micro_cyx"),
-            lamports=both("lamports"),
+            at_most_micro_cyx=add_field("at_most_micro_cyx"),
+            lamports=add_field("lamports"),
             contracts=self.contracts + other.contracts,
         )
 
     @property
     def cost_text(self) -> str:
-        """The cost alone, with its unit."""
+        """The cost formatted with its unit, or its bounds if it is unknown."""
         if self.cost_micro_cyx is not None:
             return f"{format_cyx(self.cost_micro_cyx)} CYX"
         if self.at_most_micro_cyx is None:
@@ -84,11 +87,12 @@ class Money:
 
     @property
     def parts_text(self) -> str:
-        """What the cost consists of; empty where that is not known."""
+        """The formatted breakdown of the cost, or an empty string if it is unknown."""
         parts = {
-            "work": self.prices_micro_cyx, "verification": self.juror_fees_micro_cyx,
+            "work": self.prices_micro_cyx,
+            "verification": self.juror_fees_micro_cyx,
             "lost bonds": self.bonds_lost_micro_cyx,
-        }  # fmt: skip
+        }
         return ", ".join(f"{name} {format_cyx(amount)}" for name, amount in parts.items() if amount)
 
     def __str__(self) -> str:
@@ -97,15 +101,15 @@ class Money:
 
     @property
     def rows(self) -> list[tuple[str, str]]:
-        """For a person: the cost, and whatever else there is to say."""
-        ended = [one for one in self.contracts if one.status != "open"]
-        over = f", over {len(ended)} contracts" if len(ended) > 1 else ""
-        rows = [("cost", self.cost_text), ("paid for", self.parts_text and self.parts_text + over)]
+        """The (label, text) rows that display the cost and any refunds, locked funds and fees."""
+        ended_contracts = [contract for contract in self.contracts if contract.status != "open"]
+        suffix = f", over {len(ended_contracts)} contracts" if len(ended_contracts) > 1 else ""
+        rows = [("cost", self.cost_text), ("paid for", self.parts_text and self.parts_text + suffix)]
         if self.returned_micro_cyx:
             rows.append(("returned", f"{format_cyx(self.returned_micro_cyx)} CYX"))
         if self.locked_micro_cyx:
             rows.append(("locked", f"{format_cyx(self.locked_micro_cyx)} CYX; the unspent part is refunded"))
-        if unknown := sum(one.status == "unknown" for one in self.contracts):
+        if unknown := sum(contract.status == "unknown" for contract in self.contracts):
             rows.append(
                 (
                     "unknown",
@@ -118,7 +122,7 @@ class Money:
 
     @property
     def sol_text(self) -> str:
-        """Empty where the buyer paid no SOL."""
+        """The formatted transaction fees, or an empty string if the buyer paid none."""
         if self.lamports is None:
             return "unknown"
         return f"{format_sol(self.lamports)} SOL" if self.lamports else ""
@@ -129,7 +133,7 @@ UNKNOWN = Money(None, None, None, None, None, 0, 0, None, None)
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """Of a whole job. `budget` bounds its prices, `max_cost` all that it can cost; 0 means no such limit."""
+    """A job's spending limits. `budget` bounds the prices, and `max_cost` also includes fees. 0 means no limit."""
 
     budget: int = 0
     max_cost: int = 0
@@ -137,8 +141,10 @@ class Limits:
 
 @dataclass(frozen=True, slots=True)
 class Allowance:
-    """What a job's limits leave for its next contract: a `price` for the work, and a `cost` with the fees (0: any).
-    `limit` names the one that allows less."""
+    """The amounts that a job's limits leave for its next contract.
+
+    `price` bounds the work, and `cost` the work plus fees (0 for no bound). `limit` names the tighter limit.
+    """
 
     price: int
     cost: int
@@ -146,14 +152,16 @@ class Allowance:
 
 
 def highest_price(max_cost: int, fee: int, instalments: int = 1) -> int:
-    """The highest price for work whose `price_with_fees` stays within `max_cost`; 0 if there is none."""
+    """Return the highest price whose `price_with_fees` stays within `max_cost`, or 0 if there is none."""
     return max(0, min(max_cost, (99 * max_cost - 100 * instalments * SIGNERS_MAX * fee) // 90))
 
 
 @dataclass(frozen=True, slots=True)
 class JobAccount:
-    """The contracts of a job in their order, and the fees of the buyer's own transactions. `damaged`: some record
-    cannot be read, and it may have been a payment."""
+    """A job's contracts in order, and the fees of the buyer's own transactions.
+
+    `damaged` means that a record is unreadable and may have been a payment.
+    """
 
     contracts: tuple[ContractRecord, ...] = ()
     fees: tuple[int | None, ...] = ()
@@ -161,12 +169,12 @@ class JobAccount:
 
     @property
     def started(self) -> tuple[ContractRecord, ...]:
-        return tuple(one for one in self.contracts if one.status not in ("offered", "unsold"))
+        return tuple(record for record in self.contracts if record.status not in ("offered", "unsold"))
 
     @property
     def is_final(self) -> bool:
-        """Whether the chain can add nothing about its contracts."""
-        return all(one.status in ("ended", "unsold") for one in self.contracts)
+        """Whether the outcome of every contract is known."""
+        return all(record.status in ("ended", "unsold") for record in self.contracts)
 
     @property
     def money(self) -> Money:
@@ -174,13 +182,13 @@ class JobAccount:
         return total + UNKNOWN if self.damaged else total
 
     def allowance(self, limits: Limits, fee: int, instalments: int = 1) -> Allowance:
-        """For a contract with this juror's fee. One whose ending is unknown counts with the most that it can cost."""
-        bounds = [_bounds(one) for one in self.started]
-        within = [(max(0, limits.budget - sum(price for price, _ in bounds)), "budget")]
+        """Return what `limits` leave for a contract with this juror fee. Unsettled contracts count at their maximum."""
+        bounds = [_bounds(record) for record in self.started]
+        price_limits = [(max(0, limits.budget - sum(price for price, _ in bounds)), "budget")]
         cost = max(0, limits.max_cost - sum(cost for _, cost in bounds))
         if limits.max_cost:
-            within.append((highest_price(cost, fee, instalments), "max_cost"))
-        price, limit = min(within)
+            price_limits.append((highest_price(cost, fee, instalments), "max_cost"))
+        price, limit = min(price_limits)
         return Allowance(0 if self.damaged else price, cost, limit)
 
 
@@ -194,11 +202,11 @@ def _total(amounts: Iterable[int | None]) -> int | None:
 
 
 def _bounds(record: ContractRecord) -> tuple[int, int]:
-    """The most that a contract pays for its work, and the most that it costs."""
+    """Return the upper bounds on a contract's price for work and on its total cost."""
     contract = record.contract
-    settled = record.settlement
-    if settled is not None:
-        return settled.cost if settled.price is None else settled.price, settled.cost
+    settlement = record.settlement
+    if settlement is not None:
+        return settlement.cost if settlement.price is None else settlement.price, settlement.cost
     if contract is None:
         return record.price, record.price + FORMER_FEES_LOCKED * record.fee
     if record.signed_units is not None:
@@ -208,24 +216,24 @@ def _bounds(record: ContractRecord) -> tuple[int, int]:
 
 def _money(record: ContractRecord) -> Money:
     contract = record.contract
-    settled = record.settlement
+    settlement = record.settlement
     name = base58(record.job)
     worker = base58(record.worker) if record.worker else ""
-    if settled is not None:
-        line = ContractMoney(name, worker, settled.ending, settled.cost, 0, settled.cost)
-        cost = settled.cost
-        if settled.price is None:
-            return Money.of_sum(cost, line)
-        parts = settled.price, settled.fees, settled.bond, settled.returned
-        return Money(cost, *parts, 0, cost, cost, settled.lamports, (line,))
-    most = _bounds(record)[1] if contract is not None or record.fee else None  # an earlier release recorded no fee
+    if settlement is not None:
+        contract_money = ContractMoney(name, worker, settlement.ending, settlement.cost, 0, settlement.cost)
+        cost = settlement.cost
+        if settlement.price is None:
+            return Money.of_sum(cost, contract_money)
+        parts = settlement.price, settlement.fees, settlement.bond, settlement.returned
+        return Money(cost, *parts, 0, cost, cost, settlement.lamports, (contract_money,))
+    max_cost = _bounds(record)[1] if contract is not None or record.fee else None  # an earlier release recorded no fee
     spent, price = (0, 0) if contract is None else (contract.spent, work_paid(contract))
     if record.status == "unknown":
-        line = ContractMoney(name, worker, "unknown", None, 0, most)
-        return Money(None, None, None, None, None, 0, spent, most, None, (line,))
+        contract_money = ContractMoney(name, worker, "unknown", None, 0, max_cost)
+        return Money(None, None, None, None, None, 0, spent, max_cost, None, (contract_money,))
     cost = spent
     if contract is not None and record.signed_units is not None:  # the worker can collect it at any time
         cost = price = max(spent, earned(contract.terms, record.signed_units))
     locked = _bounds(record)[1] if contract is None else contract.terms.price - cost
-    line = ContractMoney(name, worker, "open", cost, locked, most)
-    return Money(cost, price, cost - price, 0, 0, locked, spent, most, 0, (line,))
+    contract_money = ContractMoney(name, worker, "open", cost, locked, max_cost)
+    return Money(cost, price, cost - price, 0, 0, locked, spent, max_cost, 0, (contract_money,))

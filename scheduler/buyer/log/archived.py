@@ -6,14 +6,14 @@ import msgspec
 
 from .phases import JobPhase
 
-ARCHIVED = b"job-archived/"  # and the job's number
+ARCHIVED = b"job-archived/"  # The key prefix, followed by the job's number.
 
 
 class ArchivedJob(msgspec.Struct, frozen=True, kw_only=True):
-    """`records` are that release's own, which `first_release.OldJob` reads. The other fields follow from them."""
+    """A migrated job. `records` are the original ones, which `OldJob` reads. The other fields derive from them."""
 
     phase: JobPhase
     since_ms: int
     cause: str
-    cost: int | None  # None until the chain has told how the escrow ended
+    cost: int | None  # None until the escrow's outcome has been read from the chain.
     records: dict[int, bytes]

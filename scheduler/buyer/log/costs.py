@@ -1,8 +1,10 @@
-"""What the journal keeps about a job's money: one record for each contract, and one for each transaction fee.
+"""The journal's records of a job's costs: one for each contract, and one for each transaction fee.
 
-Unlike the events of a job log, these records are overwritten. Any program of the wallet may update them at any time,
-also after the job has ended. Keys: `cost/`, the job's number, then `c` and the contract's id or `t` and a signature.
-`cost-pending/` lists the numbers of jobs about which the chain has more to say.
+Unlike job log events, these records are overwritten. Any process that shares the wallet may update them, even after the
+job has ended.
+
+A key is `cost/` and the job's number, followed by `c` and a contract id or by `t` and a transaction signature.
+`cost-pending/` lists the jobs whose costs are not final yet.
 """
 
 from __future__ import annotations
@@ -25,55 +27,57 @@ TRANSACTION = b"t"
 NUMBER_BYTES = 8
 
 Status = Literal["offered", "unsold", "open", "ended", "unknown"]
-"""`unknown`: the contract is no longer on the chain, and nothing shows how it ended."""
+"""The state of a contract. `unknown` means that it has left the chain and its outcome cannot be determined."""
 
 
 class Settlement(msgspec.Struct, frozen=True, kw_only=True):
-    """What a finished contract cost its buyer. `cost` is `price + fees + bond`; release 156f1690 recorded only
-    the sum, so `price` is None there."""
+    """The cost of a finished contract, where `cost` is `price + fees + bond`.
+
+    Release 156f1690 recorded only the sum, so `price` is None in its records.
+    """
 
     ending: str
     cost: int
-    price: int | None = None  # of the units that were paid
-    fees: int = 0  # of jurors, as far as their share of the price did not cover them
-    bond: int = 0  # lost with an objection, before release 0.4.0
+    price: int | None = None  # The price of the paid units.
+    fees: int = 0  # Jurors' fees beyond their share of the price.
+    bond: int = 0  # A bond lost with an objection, before release 0.4.0.
     returned: int = 0
-    lamports: int = 0  # for the worker's transactions
+    lamports: int = 0  # Paid for the worker's transactions.
 
 
 class FormerContractRecord(msgspec.Struct, frozen=True):
-    """What is still read of a contract that a release before 0.4.0 has stored."""
+    """The one field that is still read from a contract stored before release 0.4.0."""
 
     worker: bytes
 
 
 class ContractRecord(msgspec.Struct, frozen=True, kw_only=True):
-    """One contract of a job, from the moment before it is announced."""
+    """The cost record of one contract, created just before the contract is announced."""
 
     job: bytes
     status: Status
     requester: bytes = b""
-    number: int = 0  # in the buyer's purse; 0 where an earlier release did not record it
-    price: int = 0  # of the work; its limit, until the contract has been seen
+    number: int = 0  # The buyer's contract number, or 0 if an older release did not record it.
+    price: int = 0  # The price of the work, or its limit until the contract has been read.
     fee: int = 0
     offered_ms: int = 0
-    contract: Contract | None = None  # as it stood last
-    seen: FormerContractRecord | None = None
-    stays: bool = False  # its account stays on the chain until we release it, as from release 0.4.0 on
+    contract: Contract | None = None  # The last state read from the chain.
+    seen: FormerContractRecord | None = None  # Takes the place of `contract` before release 0.4.0.
+    stays: bool = False  # Whether the account stays on the chain until we release it (since 0.4.0).
     conversation: bool = False
-    signed_units: int | None = None  # of a conversation that was closed
-    gone_ms: int = 0  # when it was first missed on the chain, if its ending is unknown
+    signed_units: int | None = None  # The signed total of a closed conversation.
+    gone_ms: int = 0  # When a contract with an unknown outcome was first found missing.
     settlement: Settlement | None = None
 
     @property
     def worker(self) -> bytes:
-        """Empty if it was never seen."""
-        known = self.contract or self.seen
-        return b"" if known is None else known.worker
+        """The worker's key, or empty bytes if the contract was never read."""
+        contract = self.contract or self.seen
+        return b"" if contract is None else contract.worker
 
 
 class TransactionFee(msgspec.Struct, frozen=True):
-    """What the buyer paid for one of its transactions; None until that is known. Negative for a fee that came back."""
+    """The fee of one of the buyer's transactions. It is None until known, and negative for a refund."""
 
     lamports: int | None = None
 
@@ -88,19 +92,19 @@ class CostRecords:
 
 
 def read_costs(journal: Journal, number: int) -> CostRecords:
-    found = CostRecords()
+    costs = CostRecords()
     prefix = _prefix(number)
     for key, value in journal.items(prefix):
         kind = key[len(prefix) : len(prefix) + 1]
         name = key[len(prefix) + 1 :]
         try:
             if kind == CONTRACT:
-                found.contracts[name] = stored.decode(value, ContractRecord, "the cost of a contract")
+                costs.contracts[name] = stored.decode(value, ContractRecord, "the cost of a contract")
             else:
-                found.fees[name.decode(errors="replace")] = stored.decode(value, TransactionFee, "a fee").lamports
+                costs.fees[name.decode(errors="replace")] = stored.decode(value, TransactionFee, "a fee").lamports
         except DamagedRecord:
-            found.damaged += 1
-    return found
+            costs.damaged += 1
+    return costs
 
 
 def write_contract(journal: Journal, number: int, record: ContractRecord) -> None:
@@ -126,7 +130,7 @@ def pending_numbers(journal: Journal) -> list[int]:
 
 
 def note_endpoint(journal: Journal, rpc: str) -> None:
-    """Where commands that are given no endpoint read the identity's contracts."""
+    """Store the RPC endpoint that later commands use for this identity if they are given none."""
     journal.note(ENDPOINT, rpc.encode())
 
 

@@ -1,9 +1,11 @@
-"""A job log: what its buyer's journal holds of it, from the order to the end, and what follows from it.
+"""The event log of a job in its buyer's journal, and the job state derived from it.
 
-One record for each fact, so that whoever reads the journal later, or beside a running `submit`, knows as much as the
-buyer did: no record is lost by a kill, and none from before the last phase by a power cut. The id of a job is on disk
-before it is announced. Orders are numbered, since a job has no id before that. Keys: `job/` number place; place 0 is
-written over and holds the newest progress, all others are appended.
+Each event is one record, so another process can read the job's full state at any time. Killing the process loses no
+record, and a power cut loses none from before the latest phase change. A job's id is stored before it is announced.
+Logs are numbered, because a job has no id until then.
+
+A key is `job/`, the log's number and the record's position. Position 0 holds the latest progress and is overwritten.
+All other records are appended.
 """
 
 from __future__ import annotations
@@ -51,26 +53,29 @@ DRAFT = "draft-"
 
 @dataclass(slots=True)
 class JobLog:
-    """Of one job. `damaged` counts records that cannot be read; `stages` are first times in Unix ms."""
+    """The state of one job, built by replaying its events.
+
+    `damaged` counts unreadable records. `stages` holds the time at which each stage was first reached (Unix ms).
+    """
 
     journal: Journal
     number: int
-    place: int = 0  # of the last record
+    place: int = 0  # The position of the last record.
     damaged: int = 0
     placed: Placed | None = None
     last_ms: int = 0
     jobs: list[Named] = field(default_factory=list)
-    """Its names on the chain, one for each time that it was announced; the last one counts."""
+    """The job's contract ids, one for each auction. The last is the current one."""
     phase: JobPhase = JobPhase.DRAFT
     since_ms: int = 0
     cause: str = ""
     moves: list[tuple[int, int, JobPhase, str]] = field(default_factory=list)
-    """Each phase: place of its record, when, which, and why."""
+    """The phase transitions, each as (record position, time, new phase, cause)."""
     unverified_places: set[int] = field(default_factory=set)
-    """The places of the `moves` in which a claim was paid without a jury."""
+    """The record positions of the transitions in which a claim was paid without a jury."""
     complete: bool = False  # the job has ended and delivered everything that was ordered
     stages: dict[str, int] = field(default_factory=dict)
-    details: dict[str, str] = field(default_factory=dict)  # the latest of each stage under its present name
+    details: dict[str, str] = field(default_factory=dict)  # Each stage's latest detail under the current contract.
     bound: Bound | None = None
     paid: list[Paid] = field(default_factory=list)  # contracts that have ended, one for each worker
     declines: dict[bytes, Declined] = field(default_factory=dict)
@@ -83,12 +88,12 @@ class JobLog:
     costs: CostRecords = field(default_factory=CostRecords)  # as of the last `read_costs`
     archived: ArchivedJob | None = None
     _decline_codes: set[str] = field(default_factory=set)
-    _by_facts: dict[bytes, ContractRecord] = field(default_factory=dict)
-    """What the facts say of each contract. It stands in where an earlier release kept no record of the cost."""
+    _contracts_from_events: dict[bytes, ContractRecord] = field(default_factory=dict)
+    """The contract records derived from events, which are used if an older release stored no cost record."""
 
     @property
     def shortcoming(self) -> str:
-        """Why a job that has ended brought less than was ordered; empty when it did not."""
+        """The reason why an ended job delivered less than was ordered, or an empty string if it is complete."""
         return "" if self.complete else self.cause
 
     @property
@@ -105,12 +110,12 @@ class JobLog:
 
     @property
     def cost(self) -> int | None:
-        """Micro-CYX paid over all its contracts; None when that cannot be known."""
+        """The total paid over all contracts in micro-CYX, or None if it is unknown."""
         return self.account.money.cost_micro_cyx
 
     @property
     def account(self) -> JobAccount:
-        contracts = self._by_facts | self.costs.contracts
+        contracts = self._contracts_from_events | self.costs.contracts
         damaged = bool(self.damaged or self.costs.damaged)
         return JobAccount(tuple(contracts.values()), tuple(self.costs.fees.values()), damaged)
 
@@ -120,7 +125,7 @@ class JobLog:
         return Limits(placed.budget or placed.price_limit, placed.max_cost) if placed is not None else Limits()
 
     def read_costs(self) -> None:
-        """Any program of the wallet may have updated them."""
+        """Reload the cost records, which any process that shares the wallet may have updated."""
         self.costs = read_costs(self.journal, self.number)
 
     @property
@@ -142,7 +147,7 @@ class JobLog:
 
     @property
     def ended_at_ms(self) -> int:
-        """0 before the end."""
+        """The time at which the job ended, or 0 if it has not."""
         return self.since_ms if self.ended else 0
 
     @property
@@ -151,61 +156,65 @@ class JobLog:
 
     @property
     def shortened(self) -> bool:
-        """Whether notes may have been left out."""
+        """Whether problem and decline events have reached their limit, so that some may have been dropped."""
         return self.notes >= JOB_LOG_NOTES_MAX
 
-    def needs(self, fact: JobEvent) -> bool:
-        """Whether the job neither begins nor goes on before this is on disk, and all before it."""
-        return isinstance(fact, Placed | Named) or phase_after(self.phase, stage_of(fact)[0]) is not None
+    def needs(self, event: JobEvent) -> bool:
+        """Return whether an event must be written durably, with all earlier ones, before the job may continue."""
+        return isinstance(event, Placed | Named) or phase_after(self.phase, stage_of(event)[0]) is not None
 
-    def write(self, at_ms: int, fact: JobEvent) -> None:
-        """Append a record, or write over the last progress. Of what may come again and again JOB_LOG_NOTES_MAX are
-        kept, and the reader can tell. LocalError when the disk is full."""
-        if isinstance(fact, Troubled | Declined) and self.shortened and not self._has_new_code(fact):
+    def write(self, at_ms: int, event: JobEvent) -> None:
+        """Append an event to the journal, or overwrite the previous progress event.
+
+        Problem and decline events are limited to JOB_LOG_NOTES_MAX (see `shortened`). Raises LocalError if the disk is
+        full.
+        """
+        if isinstance(event, Troubled | Declined) and self.shortened and not self._has_new_code(event):
             return
-        if isinstance(fact, Named):
-            self.journal.note(BY_ID + fact.job, self.number.to_bytes(NUMBER_BYTES, "big"))
-        place = 0 if isinstance(fact, Worked) else self.place + 1
-        write = self.journal.put if self.needs(fact) else self.journal.note
-        write(_prefix(self.number) + place.to_bytes(PLACE_BYTES, "big"), stored.encode(Record(at_ms, fact)))
+        if isinstance(event, Named):
+            self.journal.note(BY_ID + event.job, self.number.to_bytes(NUMBER_BYTES, "big"))
+        position = 0 if isinstance(event, Worked) else self.place + 1
+        write = self.journal.put if self.needs(event) else self.journal.note
+        write(_prefix(self.number) + position.to_bytes(PLACE_BYTES, "big"), stored.encode(Record(at_ms, event)))
 
     def _has_new_code(self, event: JobEvent) -> bool:
         """Return whether this is the first decline with its code, which `unsold_reasons` must not miss."""
         return isinstance(event, Declined) and _code(event) not in self._decline_codes
 
-    def add(self, at_ms: int, fact: JobEvent, place: int | None = None) -> None:
-        self.place = max(self.place, place if place is not None else self.place + (not isinstance(fact, Worked)))
+    def add(self, at_ms: int, event: JobEvent, position: int | None = None) -> None:
+        """Apply an event to the state in memory."""
+        self.place = max(self.place, position if position is not None else self.place + (not isinstance(event, Worked)))
         self.last_ms = max(self.last_ms, at_ms)
-        self.notes += isinstance(fact, Troubled | Declined)
-        match fact:
+        self.notes += isinstance(event, Troubled | Declined)
+        match event:
             case Placed():
-                self.placed = fact
+                self.placed = event
                 self.since_ms = at_ms
             case Named():
-                self.jobs.append(fact)
+                self.jobs.append(event)
                 self.bound = None
                 self.evidence = {}
                 self.opinions = {}
                 self.details = {}
             case Bound():
-                self.bound = fact
+                self.bound = event
             case Troubled():
-                self.trouble = (at_ms, fact.detail)
+                self.trouble = (at_ms, event.detail)
                 return
             case Declined():
-                self.declines[fact.node] = fact
-                self._decline_codes.add(_code(fact))
+                self.declines[event.node] = event
+                self._decline_codes.add(_code(event))
             case Kept(what="opinion"):
-                self.opinions[fact.by] = fact.raw
+                self.opinions[event.by] = event.raw
             case Kept():
-                self.evidence[fact.what] = fact.raw
+                self.evidence[event.what] = event.raw
             case Sent():
-                self.transactions[fact.name] = fact.signature
+                self.transactions[event.name] = event.signature
             case Paid():
-                self.paid.append(fact)
+                self.paid.append(event)
             case Worked():
-                self.worked = (at_ms, fact)
-        stage, detail = stage_of(fact)
+                self.worked = (at_ms, event)
+        stage, detail = stage_of(event)
         if stage:
             self.stages.setdefault(stage, at_ms)
             self.details[stage] = detail
@@ -214,12 +223,12 @@ class JobLog:
             self.since_ms = at_ms
             self.cause = detail
             self.moves.append((self.place, at_ms, phase, detail))
-            if isinstance(fact, Reached):
-                self.complete = fact.complete
-                if fact.unverified:
+            if isinstance(event, Reached):
+                self.complete = event.complete
+                if event.unverified:
                     self.unverified_places.add(self.place)
         if self.jobs:
-            self._follow_contract(self.jobs[-1].job, fact)
+            self._follow_contract(self.jobs[-1].job, event)
 
     def add_archived(self, archived: ArchivedJob) -> None:
         self.archived = archived
@@ -227,97 +236,97 @@ class JobLog:
         self.since_ms = archived.since_ms
         self.cause = archived.cause
         self.complete = archived.cause == STORED_COMPLETE
-        for job in (named.job for named in self.jobs):
+        for job in (event.job for event in self.jobs):
             if archived.cost is None:
-                self._by_facts[job] = ContractRecord(job=job, status="unknown")
+                self._contracts_from_events[job] = ContractRecord(job=job, status="unknown")
             else:
-                settled = Settlement(ending=PAID if archived.cost else REFUNDED, cost=archived.cost)
-                self._by_facts[job] = ContractRecord(job=job, status="ended", settlement=settled)
+                settlement = Settlement(ending=PAID if archived.cost else REFUNDED, cost=archived.cost)
+                self._contracts_from_events[job] = ContractRecord(job=job, status="ended", settlement=settlement)
 
-    def _follow_contract(self, job: bytes, fact: JobEvent) -> None:
-        match fact:
+    def _follow_contract(self, job: bytes, event: JobEvent) -> None:
+        match event:
             case Named():
-                self._lose_track()
-                self._by_facts[job] = ContractRecord(job=job, status="offered")
+                self._mark_open_as_unknown()
+                self._contracts_from_events[job] = ContractRecord(job=job, status="offered")
             case Bound():
-                self._by_facts[job] = ContractRecord(job=job, status="open", price=fact.price)
+                self._contracts_from_events[job] = ContractRecord(job=job, status="open", price=event.price)
             case Reached(stage="unsold" | "cancelled") if self.bound is None:
-                self._by_facts[job] = ContractRecord(job=job, status="unsold")
+                self._contracts_from_events[job] = ContractRecord(job=job, status="unsold")
             case Paid():
-                settled = Settlement(ending=fact.ending, cost=fact.cost)
-                self._by_facts[job] = ContractRecord(job=job, status="ended", settlement=settled)
+                settlement = Settlement(ending=event.ending, cost=event.cost)
+                self._contracts_from_events[job] = ContractRecord(job=job, status="ended", settlement=settlement)
         if self.ended:
-            self._lose_track()
+            self._mark_open_as_unknown()
 
-    def _lose_track(self) -> None:
-        """No later fact tells how the contracts that are still open have ended."""
-        for job, record in self._by_facts.items():
+    def _mark_open_as_unknown(self) -> None:
+        """Mark contracts that are still open as unknown, because no later event will report their outcome."""
+        for job, record in self._contracts_from_events.items():
             if record.status == "open":
-                self._by_facts[job] = ContractRecord(job=job, status="unknown", price=record.price)
+                self._contracts_from_events[job] = ContractRecord(job=job, status="unknown", price=record.price)
 
 
 def begin_job_log(journal: Journal) -> JobLog:
-    """The next number; the job log that is JOB_LOGS_MAX older is emptied."""
+    """Create a job log with the next number, and delete the one that is JOB_LOGS_MAX numbers older."""
     with journal.exclusive():
         number = last_number(journal) + 1
         journal.note(LAST, number.to_bytes(NUMBER_BYTES, "big"))
-    if number > JOB_LOGS_MAX and (old := read_job_log(journal, number - JOB_LOGS_MAX)) is not None:
-        for named in old.jobs:
-            journal.note(BY_ID + named.job, b"")
-        for key, _ in list(journal.items(_prefix(old.number))):
+    if number > JOB_LOGS_MAX and (expired_log := read_job_log(journal, number - JOB_LOGS_MAX)) is not None:
+        for event in expired_log.jobs:
+            journal.note(BY_ID + event.job, b"")
+        for key, _ in list(journal.items(_prefix(expired_log.number))):
             journal.note(key, b"")
-        forget_costs(journal, old.number)
-        journal.note(archive_key(old.number), b"")
+        forget_costs(journal, expired_log.number)
+        journal.note(archive_key(expired_log.number), b"")
     return JobLog(journal, number)
 
 
 def last_number(journal: Journal) -> int:
-    """Of the newest job log; 0 when there is none."""
+    """Return the number of the newest job log, or 0 if there is none."""
     return _number(journal.get(LAST))
 
 
 def numbers_kept(journal: Journal) -> range:
-    """Of all job logs that are not emptied, newest first."""
+    """Return the numbers of all retained job logs, newest first."""
     last = last_number(journal)
     return range(last, max(0, last - JOB_LOGS_MAX), -1)
 
 
 def read_job_log(journal: Journal, number: int) -> JobLog | None:
-    """One job log; None when there is none, or when it was emptied. Damaged records are counted and passed over."""
-    log = JobLog(journal, number)
-    found = False
+    """Read a job log, or return None if it does not exist. Unreadable records are counted and skipped."""
+    job_log = JobLog(journal, number)
+    exists = False
     for key, value in journal.items(_prefix(number)):
-        found = True
-        place = int.from_bytes(key[-PLACE_BYTES:], "big")
+        exists = True
+        position = int.from_bytes(key[-PLACE_BYTES:], "big")
         try:
             record = stored.decode(value, Record, "a record of a job")
-            log.add(record.at_ms, with_stage_flags(record.fact), place)
+            job_log.add(record.at_ms, with_stage_flags(record.fact), position)
         except DamagedRecord:
-            log.damaged += 1
-            log.place = max(log.place, place)
+            job_log.damaged += 1
+            job_log.place = max(job_log.place, position)
     if archived := journal.get(archive_key(number)):
-        found = True
+        exists = True
         try:
-            log.add_archived(stored.decode(archived, ArchivedJob, "a job of release 0.1.0"))
+            job_log.add_archived(stored.decode(archived, ArchivedJob, "a job of release 0.1.0"))
         except DamagedRecord:
-            log.damaged += 1
-    log.read_costs()
-    return log if found else None
+            job_log.damaged += 1
+    job_log.read_costs()
+    return job_log if exists else None
 
 
 def number_of(journal: Journal, job: JobId) -> int:
-    """Of the job that has, or had, this id; 0 when there is none."""
+    """Return the number of the job that has or had this contract id, or 0 if there is none."""
     return _number(journal.get(BY_ID + job))
 
 
 def read_job_logs(journal: Journal, limit: int) -> Iterator[JobLog]:
-    """Up to `limit` job logs, newest first."""
-    found = (read_job_log(journal, number) for number in numbers_kept(journal))
-    return islice((told for told in found if told is not None), limit)
+    """Return up to `limit` job logs, newest first."""
+    job_logs = (read_job_log(journal, number) for number in numbers_kept(journal))
+    return islice((job_log for job_log in job_logs if job_log is not None), limit)
 
 
 def numbers_named(journal: Journal, prefix: str) -> dict[str, int]:
-    """Names that begin with `prefix` (a draft's must be whole), and their numbers."""
+    """Return the numbers of the jobs whose names start with `prefix`, by name. A draft's name must be complete."""
     if prefix.startswith(DRAFT):
         digits = prefix.removeprefix(DRAFT)
         number = int(digits) if digits.isascii() and digits.isdigit() and len(digits) < 2 * NUMBER_BYTES else 0
@@ -325,8 +334,8 @@ def numbers_named(journal: Journal, prefix: str) -> dict[str, int]:
     with suppress(LocalError):  # a whole id needs no search
         if value := journal.get(BY_ID + parse_id(prefix, field="job_id")):
             return {prefix: _number(value)}
-    named = ((base58(key.removeprefix(BY_ID)), value) for key, value in journal.items(BY_ID))
-    return {name: _number(value) for name, value in named if name.startswith(prefix)}
+    entries = ((base58(key.removeprefix(BY_ID)), value) for key, value in journal.items(BY_ID))
+    return {name: _number(value) for name, value in entries if name.startswith(prefix)}
 
 
 def archive_key(number: int) -> bytes:

@@ -1,4 +1,4 @@
-"""The life of a job as its buyer sees it: the phase to which each stage leads, and from where it may."""
+"""The phases of a job as its buyer sees them, and the stages that cause transitions between them."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from enum import Enum
 
 class JobPhase(Enum):
     DRAFT = "draft"
-    QUEUED = "queued"  # announced; somebody is looked for
+    QUEUED = "queued"  # announced, and waiting for a bid
     AWARDED = "awarded"
     RUNNING = "running"
     CLAIMED = "claimed"
@@ -19,24 +19,25 @@ class JobPhase(Enum):
     CANCELLED = "cancelled"
 
 
-_LOOKING = {JobPhase.QUEUED, JobPhase.AWARDED}
-_BOUND = {JobPhase.RUNNING, JobPhase.CLAIMED, JobPhase.CARRIED, JobPhase.OBJECTED}
-_OPEN = {JobPhase.DRAFT} | _LOOKING | _BOUND
+_IN_AUCTION = {JobPhase.QUEUED, JobPhase.AWARDED}
+_UNDER_CONTRACT = {JobPhase.RUNNING, JobPhase.CLAIMED, JobPhase.CARRIED, JobPhase.OBJECTED}
+_OPEN = {JobPhase.DRAFT} | _IN_AUCTION | _UNDER_CONTRACT
 FINAL = frozenset(JobPhase) - _OPEN
 STAGES: dict[str, tuple[JobPhase, set[JobPhase]]] = {
     "announced": (JobPhase.QUEUED, {JobPhase.DRAFT}),
-    "awarded": (JobPhase.AWARDED, _LOOKING),
-    "started": (JobPhase.RUNNING, _LOOKING),
+    "awarded": (JobPhase.AWARDED, _IN_AUCTION),
+    "started": (JobPhase.RUNNING, _IN_AUCTION),
     "claimed": (JobPhase.CLAIMED, {JobPhase.RUNNING, JobPhase.CARRIED}),
     "carried": (JobPhase.CARRIED, {JobPhase.RUNNING, JobPhase.CLAIMED}),
     "objected": (JobPhase.OBJECTED, {JobPhase.CARRIED}),
     "checkpoint": (JobPhase.RUNNING, {JobPhase.CARRIED}),
-    "left": (JobPhase.QUEUED, _BOUND),
-    "completed": (JobPhase.SETTLED, _BOUND),
-    "unsold": (JobPhase.UNSOLD, _LOOKING),
+    "left": (JobPhase.QUEUED, _UNDER_CONTRACT),
+    "completed": (JobPhase.SETTLED, _UNDER_CONTRACT),
+    "unsold": (JobPhase.UNSOLD, _IN_AUCTION),
     "failed": (JobPhase.FAILED, _OPEN),
     "cancelled": (JobPhase.CANCELLED, _OPEN),
 }
+"""Maps each stage to the phase that it leads to, and the phases from which that transition is allowed."""
 _LABELS = {
     "named": "job id",
     "seated": "jury selected",
@@ -47,15 +48,15 @@ _LABELS = {
     "trouble": "problem",
     "going on": "resuming",
 }
-"""What is shown for stages whose stored names are not standard terms."""
+"""Display names for the stages whose stored names are not standard terms."""
 
 
 def stage_label(stage: str, *, unverified: bool) -> str:
-    """What a stage is called for a person."""
+    """Return the display name of a stage."""
     return "paid" if unverified else _LABELS.get(stage, stage)
 
 
 def phase_after(phase: JobPhase, stage: str) -> JobPhase | None:
-    """The phase to which a stage leads from this one; None where it leads nowhere."""
-    following, sources = STAGES.get(stage, (phase, ()))
-    return following if phase in sources else None
+    """Return the phase that `stage` leads to from `phase`, or None if it causes no transition."""
+    target, sources = STAGES.get(stage, (phase, ()))
+    return target if phase in sources else None

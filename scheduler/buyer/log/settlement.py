@@ -1,4 +1,4 @@
-"""What a contract has cost its buyer."""
+"""Computes what a contract has cost its buyer."""
 
 from __future__ import annotations
 
@@ -9,14 +9,18 @@ from .costs import Settlement
 
 
 def work_paid(contract: Contract) -> int:
-    """The part of what is spent that pays for the work. The rest is what jurors' fees have added."""
+    """Return the part of a contract's spending that paid for work. The remainder went to jurors' fees."""
     return min(contract.spent, contract.terms.work_price * contract.paid_units // contract.terms.units)
 
 
-def settlement(closed: Contract) -> Settlement:
-    """Of a closed contract."""
-    price = work_paid(closed)
+def settlement(contract: Contract) -> Settlement:
+    """Return the cost breakdown of a closed contract."""
+    price = work_paid(contract)
     return Settlement(
-        ending=ending(closed).ending, cost=closed.spent, price=price, fees=closed.spent - price,
-        returned=closed.terms.price - closed.spent, lamports=WORKER_LAMPORTS if closed.paid_units else 0,
-    )  # fmt: skip
+        ending=ending(contract).ending,
+        cost=contract.spent,
+        price=price,
+        fees=contract.spent - price,
+        returned=contract.terms.price - contract.spent,
+        lamports=WORKER_LAMPORTS if contract.paid_units else 0,
+    )

@@ -1,6 +1,7 @@
-"""Tells for how long this process has run without a break, so that its own sleep is never taken for another's silence.
+"""Measures how long this process has run without being suspended, so that it never blames a peer for its own sleep.
 
-A stopped process sees its monotonic clock jump. Under a closed lid that may stand still, and the wall clock jumps.
+A stopped process sees its monotonic clock jump. When a laptop sleeps, that clock may stop while the wall clock jumps,
+so both are checked.
 """
 
 from __future__ import annotations
@@ -12,16 +13,16 @@ from ....protocol.ports.machine import Clock
 
 
 class AwakeClock:
-    """Right only while `run` is running."""
+    """A stopwatch that restarts after each suspension. It is accurate only while `run` is running."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._since_s = trio.current_time()
-        self._ticked = self._since_s, clock.unix_ms() / 1_000
+        self._last_tick = self._since_s, clock.unix_ms() / 1_000
         self.interruptions = 0
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Check for clock jumps periodically, until cancelled."""
         while True:
             await trio.sleep(ALIVE_INTERVAL_S)
             self._tick()
@@ -33,18 +34,21 @@ class AwakeClock:
         return trio.current_time() - self._since_s
 
     def interrupt(self) -> None:
-        """Count from now: the process was asleep, or offline."""
+        """Restart the stopwatch, because the process was suspended or offline."""
         self._since_s = trio.current_time()
         self.interruptions += 1
 
     async def sleep(self, seconds: float) -> None:
-        """Return after so many seconds without an interruption."""
+        """Sleep until `seconds` have passed without an interruption."""
         began_s = trio.current_time()
-        while (left_s := seconds - min(self.awake_s, trio.current_time() - began_s)) > 1e-3:  # noqa: ASYNC110
-            await trio.sleep(left_s)
+        while (remaining_s := seconds - min(self.awake_s, trio.current_time() - began_s)) > 1e-3:  # noqa: ASYNC110
+            await trio.sleep(remaining_s)
 
     def _tick(self) -> None:
-        before = self._ticked
-        self._ticked = (trio.current_time(), self._clock.unix_ms() / 1_000)
-        if max(now - then for now, then in zip(self._ticked, before, strict=True)) > ALIVE_INTERVAL_S + SUSPENDED_S:
+        previous_tick = self._last_tick
+        self._last_tick = (trio.current_time(), self._clock.unix_ms() / 1_000)
+        if (
+            max(now - then for now, then in zip(self._last_tick, previous_tick, strict=True))
+            > ALIVE_INTERVAL_S + SUSPENDED_S
+        ):
             self.interrupt()

@@ -1,6 +1,6 @@
-"""Fetches what a contract has paid for: the last paid claim, its evidence, its result, and the state to continue from.
+"""Downloads a contract's last paid claim with its evidence, its result and the state to resume from.
 
-Only paid claims count. A worker that only says how far it is could hand over anything, at no risk to itself.
+Only paid claims are used. Unclaimed progress is unverified, and a worker could fake it at no risk.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from ...wire.protocols import CLAIM_FILE
 from .saved_states import PaidClaims
 
 Save = Callable[[Buffer], Awaitable[None]]
-"""Puts a result where the user wants it. LocalError when that is impossible."""
+"""Saves a result where the user wants it, or raises LocalError."""
 
 
 class ResultUnavailable(LocalError):
-    """A contract has ended, and some of those who hold its result are offline."""
+    """A paid result cannot be downloaded now, because some of the nodes that store it are offline."""
 
     def __init__(self, message: str, job: JobId) -> None:
         fix = f"run cyxnode job result {base58(job)} when its worker or a juror is online"
@@ -35,12 +35,12 @@ class ResultUnavailable(LocalError):
 
 
 class ResultLost(CyxError):
-    """A paid result is held by nobody any more."""
+    """No node stores a paid result any more."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PaidWork:
-    """All that one contract has brought so far. `units` are those of its order."""
+    """Everything that one contract has delivered so far. `units` counts the completed units of its order."""
 
     contract: Contract
     stored: StoredContract
@@ -48,7 +48,7 @@ class PaidWork:
     claim: ClaimFile  # the last one
     units: int
     result: Buffer
-    state: str  # the blob in our store from which the order continues; empty if it cannot
+    state: str  # The CID of the state to resume from, or empty if the order cannot resume.
     is_last: bool  # the order is done, or its next unit fails
 
     @property
@@ -57,7 +57,7 @@ class PaidWork:
 
     @property
     def paid_claims(self) -> PaidClaims | None:
-        """Of a training that evaluates or saves by steps."""
+        """The claims of a training job with `eval_steps` or `save_steps`, or None for any other job."""
         order = decode_order(self.order)
         if isinstance(order, TrainOrder) and order.has_intervals:
             return PaidClaims(self.contract.job, self.contract.worker, order, self.claims)
@@ -65,89 +65,104 @@ class PaidWork:
 
     @property
     def former_opinions(self) -> tuple[bytes, ...]:
-        """The jurors' envelopes, unchecked, of a claim from before release 0.4.0."""
+        """The jurors' unverified envelopes for a claim from before release 0.4.0."""
         return self.stored.opinions
 
 
 def holders(contract: Contract) -> tuple[NodeId, ...]:
-    """Who has to hold the last paid claim."""
+    """Return the nodes that must store the last paid claim: the worker and the jurors that approved it."""
     return contract.worker, *contract.signers
 
 
 async def fetch_paid_work(records: ContractStore, contract: Contract) -> PaidWork:
-    """Of a contract that has a paid claim and a record. Raises TransientError, RemoteError, or LocalError when the disk
-    is full."""
+    """Download the paid work of a contract, which must have a paid claim and a stored record.
+
+    Raises TransientError or RemoteError if the download fails, and LocalError if the disk is full.
+    """
     job = contract.job
     data = records.data
-    most = state_most_bytes(contract.terms)
-    held, earlier = await _fetch_claim(records, contract)
-    claim = held.claim
+    max_bytes = state_most_bytes(contract.terms)
+    stored_claim, history = await _fetch_claim(records, contract)
+    claim = stored_claim.claim
     order = instalments.claimed_order(decode_order(records.of(job).order))
-    result = await data.view(claim.result, holders(contract), job=job, most_bytes=min(claim.result_bytes, most))
+    result = await data.view(claim.result, holders(contract), job=job, most_bytes=min(claim.result_bytes, max_bytes))
     if len(result) != claim.result_bytes:
         raise RemoteError(f"the result has {len(result)} bytes, but the claim declares {claim.result_bytes}")
-    done_before = sum(instalments.read_claim(one.file).units for one in earlier)
+    done_before = sum(instalments.read_claim(entry.file).units for entry in history)
     is_last = instalments.is_last(order, done_before, claim) or records.of(job).fault
     state = "" if is_last else instalments.checkpoint_of(order, claim) or records.of(job).state
     if state:  # jurors first: the worker's uplink is busy with the next claim
-        await data.view(state, holders(contract)[::-1], job=job, most_bytes=most)
-    records.hold(job, held)
-    records.drop_superseded(job, held.digest)
+        await data.view(state, holders(contract)[::-1], job=job, most_bytes=max_bytes)
+    records.hold(job, stored_claim)
+    records.drop_superseded(job, stored_claim.digest)
     return PaidWork(
-        contract=contract, stored=records.of(job), claims=(*earlier, held.approved), claim=claim,
-        units=done_before + claim.units, result=result, state=state, is_last=is_last,
-    )  # fmt: skip
+        contract=contract,
+        stored=records.of(job),
+        claims=(*history, stored_claim.approved),
+        claim=claim,
+        units=done_before + claim.units,
+        result=result,
+        state=state,
+        is_last=is_last,
+    )
 
 
 async def _fetch_claim(records: ContractStore, contract: Contract) -> tuple[HeldClaim, tuple[ApprovedClaim, ...]]:
-    """The last paid claim and those before it. Holders are asked until the receipt has every signer's approval."""
+    """Return the last paid claim and its history, querying holders until every signer's approval is collected."""
     job = contract.job
     wire = records.chain.party.wire
     cause = "nobody holds it"
-    held = records.of(job).find(contract.result)
-    earlier = None
-    if held is not None:
+    stored_claim = records.of(job).find(contract.result)
+    history = None
+    if stored_claim is not None:
         try:
-            earlier = await _fetch_history(records, contract, held)
+            history = await _fetch_history(records, contract, stored_claim)
         except (RemoteError, TransientError) as error:
             cause = str(error)
     for holder in holders(contract):
-        signed = 0 if held is None else len(held.approvals) or len(records.of(job).opinions)
-        if earlier is not None and signed >= len(contract.signers):
+        approval_count = 0 if stored_claim is None else len(stored_claim.approvals) or len(records.of(job).opinions)
+        if history is not None and approval_count >= len(contract.signers):
             break
         try:
-            asked = ClaimRequest(job=job, digest=contract.result)
-            claimed = (await wire.ask(holder, CLAIM_FILE, asked, Claimed, within_s=REPORT_S)).message
-            offered = _checked(records, contract, claimed)
-            if held is None or earlier is None:
-                held, earlier = offered, await _fetch_history(records, contract, offered)
-            elif offered.approvals:
-                approvals = {one.juror: one for one in (*held.approvals, *offered.approvals)}
-                held = replace(held, number=offered.number, approvals=tuple(approvals.values()))
+            request = ClaimRequest(job=job, digest=contract.result)
+            response = (await wire.ask(holder, CLAIM_FILE, request, Claimed, within_s=REPORT_S)).message
+            received_claim = _validate_claim(records, contract, response)
+            if stored_claim is None or history is None:
+                history = await _fetch_history(records, contract, received_claim)
+                stored_claim = received_claim
+            elif received_claim.approvals:
+                approvals = {
+                    approval.juror: approval for approval in (*stored_claim.approvals, *received_claim.approvals)
+                }
+                stored_claim = replace(stored_claim, number=received_claim.number, approvals=tuple(approvals.values()))
         except (RemoteError, TransientError) as error:
             cause = str(error)
-    if held is None or earlier is None:
+    if stored_claim is None or history is None:
         raise TransientError(f"the paid claim is unavailable: {cause}")
-    return held, earlier
+    return stored_claim, history
 
 
-def _checked(records: ContractStore, contract: Contract, claimed: Claimed) -> HeldClaim:
-    """With the approvals of its signers alone. Raises RemoteError."""
-    claim = claimed.claim
+def _validate_claim(records: ContractStore, contract: Contract, response: Claimed) -> HeldClaim:
+    """Validate a received claim and return it with only its signers' approvals. Raise RemoteError if it is invalid."""
+    claim = response.claim
     if instalments.digest_of(claim.file) != contract.result:
         raise RemoteError("the claim file does not match the claim on the chain")
     if instalments.read_claim(claim.file).spec_hash != contract.terms.spec_hash:
         raise RemoteError("the claim is for a different order", peer=contract.worker)
-    if claimed.former_opinions:
-        known = records.of(contract.job).opinions
-        records.update(contract.job, opinions=tuple(dict.fromkeys((*known, *claimed.former_opinions)))[:32])
+    if response.former_opinions:
+        stored_opinions = records.of(contract.job).opinions
+        records.update(contract.job, opinions=tuple(dict.fromkeys((*stored_opinions, *response.former_opinions)))[:32])
     valid = instalments.valid_approvals(records.chain.network, contract, claim)
-    approvals = tuple(one for one in valid if one.juror in contract.signers)
-    return HeldClaim(file=claim.file, history=claimed.history or "", number=claim.number, approvals=approvals)
+    approvals = tuple(approval for approval in valid if approval.juror in contract.signers)
+    return HeldClaim(file=claim.file, history=response.history or "", number=claim.number, approvals=approvals)
 
 
-async def _fetch_history(records: ContractStore, contract: Contract, held: HeldClaim) -> tuple[ApprovedClaim, ...]:
+async def _fetch_history(
+    records: ContractStore, contract: Contract, stored_claim: HeldClaim
+) -> tuple[ApprovedClaim, ...]:
     blob: Buffer = b""
-    if held.history:
-        blob = await records.data.view(held.history, holders(contract), job=contract.job, most_bytes=HISTORY_MAX_BYTES)
-    return instalments.read_history(blob, held.claim.previous or NO_DIGEST)
+    if stored_claim.history:
+        blob = await records.data.view(
+            stored_claim.history, holders(contract), job=contract.job, most_bytes=HISTORY_MAX_BYTES
+        )
+    return instalments.read_history(blob, stored_claim.claim.previous or NO_DIGEST)

@@ -1,6 +1,6 @@
-"""Notices that a worker is silent or late, and keeps a connection to it.
+"""Detects that a worker is silent or late, and keeps a connection to it.
 
-Only time counts in which the buyer itself was awake and online.
+Only time during which the buyer itself was running and online counts against the worker.
 """
 
 from __future__ import annotations
@@ -22,75 +22,88 @@ from ...contract.watcher import ContractWatcher
 from ...wire.protocols import CANCEL, CLAIM_FILE
 from .awake import AwakeClock
 
-WITNESSES = 4  # peers that are asked whether it is the buyer that is offline
+CONNECTIVITY_PEERS = 4  # How many other peers are tried to check whether the buyer itself is offline.
 
 
 @dataclass(slots=True)
 class WorkerMonitor:
-    """Of one contract's worker."""
+    """Monitors the worker of one contract."""
 
     chain: ContractWatcher
     job: JobId
     worker: NodeId
     awake: AwakeClock
-    _heard_s: float = -math.inf
+    _last_message_s: float = -math.inf
 
     def hear(self) -> None:
-        """It says every few seconds that it is there."""
-        self._heard_s = trio.current_time()
+        """Record a message from the worker, which reports every few seconds."""
+        self._last_message_s = trio.current_time()
 
     async def ask_to_stop(self) -> None:
-        """Quicker than a notice, which the worker sees when it next reads the chain."""
+        """Ask the worker directly to stop. This is faster than a notice, which it sees only at its next poll."""
         wire = self.chain.party.wire
         with suppress(CyxError):
             await wire.deliver(self.worker, CANCEL, wire.seal(Cancel(job=self.job)), within_s=limits.REPORT_S)
 
-    async def watch(self, read: Callable[[], Contract], silent_s: float, complain: Callable[[str, bool], None]) -> None:
-        """Until cancelled. `complain` is called again and again while the worker is silent or late, and told whether
-        it is online. By default a longer job allows a longer silence. Only half an instalment of paid units counts as
-        progress."""
-        terms = read().terms
+    async def watch(
+        self, get_contract: Callable[[], Contract], silent_s: float, on_timeout: Callable[[str, bool], None]
+    ) -> None:
+        """Check the worker periodically, until cancelled.
+
+        While the worker is silent or late, `on_timeout` is called repeatedly with the cause and whether the worker is
+        online. If `silent_s` is 0, the allowed silence grows with the job's length. Only payments that add up to half
+        an instalment count as progress.
+        """
+        terms = get_contract().terms
         slot_s = self.chain.slot_s
         began_s = trio.current_time()
         share_s = min(terms.work_slots * slot_s / limits.SILENT_SHARE, limits.SILENT_MOST_S)
         silent_s = silent_s or max(limits.WORKER_SILENT_S, share_s)
         working_slots = limits.LATE_TIMES * instalment_slots(terms) + self.chain.config.waits.notice
-        mark = read()
-        marked_s = began_s
+        last_progress = get_contract()
+        last_progress_s = began_s
         while True:
             await trio.sleep(limits.ALIVE_INTERVAL_S)
-            contract = read()
-            if 2 * (contract.paid_units - mark.paid_units) >= terms.instalment:
-                mark = contract
-                marked_s = trio.current_time()
-            if trio.current_time() - self._heard_s <= limits.REDIAL_S or await self.redial() or await self.is_online():
-                claims = min(limits.FAILED_CLAIMS_MAX, contract.claims - mark.claims + (mark.claim is not None))
+            contract = get_contract()
+            if 2 * (contract.paid_units - last_progress.paid_units) >= terms.instalment:
+                last_progress = contract
+                last_progress_s = trio.current_time()
+            if (
+                trio.current_time() - self._last_message_s <= limits.REDIAL_S
+                or await self.redial()
+                or await self.is_online()
+            ):
+                claims = min(
+                    limits.FAILED_CLAIMS_MAX, contract.claims - last_progress.claims + (last_progress.claim is not None)
+                )
                 late_s = (working_slots + claims * terms.judging_slots) * slot_s
                 now_s = trio.current_time()
                 watched_s = min(self.awake.awake_s, now_s - began_s)
-                if min(watched_s, now_s - self._heard_s) > silent_s:
-                    complain(f"the worker timed out: no message for {silent_s:.0f} s", False)
-                elif min(watched_s, now_s - marked_s) > late_s:
-                    complain(f"the worker is late: no instalment was approved for {late_s:.0f} s", True)
+                if min(watched_s, now_s - self._last_message_s) > silent_s:
+                    on_timeout(f"the worker timed out: no message for {silent_s:.0f} s", False)
+                elif min(watched_s, now_s - last_progress_s) > late_s:
+                    on_timeout(f"the worker is late: no instalment was approved for {late_s:.0f} s", True)
 
     async def redial(self) -> bool:
-        """Connect to the worker, wherever it is by now; whether it has answered. Its reports then come over that
-        connection, so it need not know our address after a restart of either side."""
+        """Reconnect to the worker, and return whether it responded.
+
+        Its reports then use this connection, so it does not need our address after either side has restarted.
+        """
         return await self.reaches(self.worker)
 
     async def reaches(self, node: NodeId) -> bool:
-        """Whether a node answers, if need be at a new address."""
-        if await self._answers(node):
+        """Return whether a node responds, looking up its current address if necessary."""
+        if await self._ping(node):
             return True
         await self.chain.party.wire.find(node)
-        return await self._answers(node)
+        return await self._ping(node)
 
     async def is_online(self) -> bool:
-        """Whether the chain and another peer answer. If not, the awake clock starts over."""
-        others = sorted(self.chain.party.wire.transport.connected() - {self.worker})
-        first = self.chain.party.randomness.bytes(1)[0] % max(1, len(others))
-        for node in (others[first:] + others[:first])[:WITNESSES]:
-            if await self._answers(node):
+        """Return whether the chain and another peer respond. If they do not, restart the awake clock."""
+        peers = sorted(self.chain.party.wire.transport.connected() - {self.worker})
+        offset = self.chain.party.randomness.bytes(1)[0] % max(1, len(peers))
+        for node in (peers[offset:] + peers[:offset])[:CONNECTIVITY_PEERS]:
+            if await self._ping(node):
                 with trio.move_on_after(limits.REDIAL_S), suppress(CyxError):
                     await self.chain.party.ledger.slot()
                     return True
@@ -98,12 +111,12 @@ class WorkerMonitor:
         self.awake.interrupt()
         return False
 
-    async def _answers(self, node: NodeId) -> bool:
-        """Every node answers this request, if only with a refusal."""
+    async def _ping(self, node: NodeId) -> bool:
+        """Return whether a node responds to a dummy request. A refusal counts as a response."""
         wire = self.chain.party.wire
         try:
-            asked = wire.seal(ClaimRequest(job=self.job, digest=NO_DIGEST))
-            await wire.transport.request(node, CLAIM_FILE, asked, timeout_s=limits.REPORT_S)
+            request = wire.seal(ClaimRequest(job=self.job, digest=NO_DIGEST))
+            await wire.transport.request(node, CLAIM_FILE, request, timeout_s=limits.REPORT_S)
         except CyxError as error:
             return isinstance(error, Refusal)
         return True

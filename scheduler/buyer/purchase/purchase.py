@@ -1,9 +1,10 @@
 """Supervises one contract for its buyer, from its start until it is closed.
 
-The buyer fetches each paid instalment. It gives notice when it cancels, when the worker is silent and another could
-take over, or when the worker is late though it could have a jury. It closes as soon as it may. Nothing that it fails to
-do keeps the worker from being paid.
-All of it follows from the chain and the contract's record, so a buyer that was away continues as if it had not been.
+The buyer downloads each paid instalment. It gives notice if the user cancels, if the worker is silent and another could
+take over, or if the worker is late although jurors are available. It then closes the contract as soon as it may.
+
+The worker's payment never depends on the buyer. Each step follows from the chain and the stored record, so the buyer
+can resume after any absence.
 """
 
 from __future__ import annotations
@@ -47,36 +48,41 @@ async def _always() -> bool:
 
 @dataclass(frozen=True, slots=True)
 class JobRules:
-    """What a purchase has to ask its job."""
+    """The job's settings and callbacks that a Purchase consults."""
 
-    has_other_worker: Callable[[], Awaitable[bool]] = _always  # without one, waiting costs less than a notice
+    has_other_worker: Callable[[], Awaitable[bool]] = _always
+    """Returns whether another worker could take over. If none could, waiting costs less than giving notice."""
     replace_after_s: int = 0  # see `JobTerms`
-    has_jurors: Callable[[], Awaitable[bool]] = _always  # with them, a worker that is online has no reason to be late
+    has_jurors: Callable[[], Awaitable[bool]] = _always
+    """Returns whether enough jurors are online. If so, a worker that is online has no excuse for being late."""
     keep_checkpoint: KeepCheckpoint | None = None  # gets each saved step once its instalment is paid
 
 
 @dataclass(frozen=True, slots=True)
 class Delivered:
-    """The result is saved. It ends early where the buyer cancelled, or the order could not go on."""
+    """The result was saved. It is partial if the buyer cancelled or the order could not continue."""
 
     work: PaidWork
 
 
 @dataclass(frozen=True, slots=True)
 class Unfinished:
-    """The contract is closed, and somebody else should do what follows `work`."""
+    """The contract closed early, and another worker should continue after `work`."""
 
     work: PaidWork | None
     cause: str
     has_failed_claim: bool = False  # its last claim was not paid
-    is_unverifiable: bool = False  # most jurors who answered found that claim neither valid nor invalid
+    is_unverifiable: bool = False  # at least half of the jury found that claim inconclusive
 
 
 Outcome = Delivered | Unfinished
 
 
 class Purchase:
-    """`opinions` are those of the jurors of the last claim that failed, as far as its worker has passed them on."""
+    """The buyer's side of one contract.
+
+    `opinions` holds the jurors' opinions on the last failed claim, as far as the worker has forwarded them.
+    """
 
     def __init__(self, records: ContractStore, contract: Contract, save: Save, rules: JobRules) -> None:
         self._chain = records.chain
@@ -84,26 +90,26 @@ class Purchase:
         self._save = save
         self._rules = rules
         self._kind = decode_order(records.of(contract.job).order).kind
-        self.followed = FollowedContract(self._chain, contract, self._changed)
+        self.followed = FollowedContract(self._chain, contract, self._on_change)
         self.monitor = WorkerMonitor(
             self._chain, contract.job, contract.worker, AwakeClock(self._chain.party.wire.clock)
         )
-        self.work: PaidWork | None = None  # the latest that was fetched
+        self.work: PaidWork | None = None  # The latest paid work that was downloaded.
         self.outcome: Outcome | None = None
         self.failure: CyxError | None = None
-        self.concluded = trio.Event()  # `outcome` is there, or never will be
+        self.concluded = trio.Event()  # Set once `outcome` is known, or the purchase has failed.
         self.ended = trio.Event()  # the contract is closed
         self.opinions: dict[NodeId, Opinion] = {}
         self.scope = trio.CancelScope()
-        self._cause = ""
-        self._said = ""
-        self._complaint = ""
+        self._notice_cause = ""
+        self._worker_reason = ""
+        self._timeout_cause = ""
         self._may_replace = rules.has_other_worker
         self._jury: tuple[NodeId, ...] = contract.claim.jury if contract.claim is not None else ()
 
     @property
     def contract(self) -> Contract:
-        """As it was last read."""
+        """The contract's state at the latest read."""
         return self.followed.contract
 
     @property
@@ -111,16 +117,19 @@ class Purchase:
         return self.contract.job
 
     async def result_or_rest(self) -> Outcome:
-        """Raises ResultUnavailable, ResultLost, ChainReset, or LocalError when the result cannot be saved."""
+        """Wait for the contract's outcome and return it.
+
+        Raises ResultUnavailable, ResultLost, ChainReset, or LocalError if the result cannot be saved.
+        """
         await self.concluded.wait()
         if self.outcome is None:
             raise self.failure or LocalError("the purchase was aborted", field="job", fix="see the log for the cause")
         return self.outcome
 
     async def hear(self, update: Update) -> None:
-        """The worker has changed the contract, or says why it is about to close it."""
-        if update.opinions or update.reason not in ("", self._said):
-            await self.followed.refresh()  # a payment that we saw only later would seem to outdate them
+        """Handle a worker's report that it has changed the contract, or is waiting or about to close it."""
+        if update.opinions or update.reason not in ("", self._worker_reason):
+            await self.followed.refresh()  # Read first, or an earlier payment noticed later would clear this update.
         if update.opinions:
             self.opinions = {}
         for raw in update.opinions:
@@ -128,22 +137,22 @@ class Purchase:
                 signed = open_as(raw, self._chain.config.genesis, Opinion)
                 if signed.sender in self._jury and signed.message.job == self.job:
                     self.opinions[signed.sender] = signed.message
-        if update.reason and update.reason != self._said:
-            self._said = update.reason
-            if update.opinions or not self._cause:  # else it only answers our notice
+        if update.reason and update.reason != self._worker_reason:
+            self._worker_reason = update.reason
+            if update.opinions or not self._notice_cause:  # Otherwise the worker is only acknowledging our notice.
                 self._chain.trouble(self.job, f"worker {base58(self.contract.worker)[:8]}: {update.reason}")
         self.monitor.hear()
         self.followed.hint()
 
     async def give_notice(self, cause: str) -> None:
-        """Have the worker claim what it has done. Returns when the chain has the notice, or the contract is closed."""
-        self._cause = self._cause or cause
+        """Make the worker claim its finished work. Return once the notice is on the chain or the contract is closed."""
+        self._notice_cause = self._notice_cause or cause
         async with plain_nursery() as nursery:
             nursery.start_soon(self.monitor.ask_to_stop)
             await self.followed.commit(Notice(self.job), done=lambda contract: contract.notice_slot)
 
     async def run(self) -> None:
-        """Until the contract is closed, and we have its result if there is one."""
+        """Supervise the contract until it is closed and any result has been saved."""
         try:
             with self.scope:
                 async with plain_nursery() as nursery:
@@ -163,17 +172,17 @@ class Purchase:
         finally:
             self.concluded.set()
 
-    def _changed(self, old: Contract, new: Contract) -> None:
+    def _on_change(self, old: Contract, new: Contract) -> None:
         chain = self._chain
         job = self.job
         claim = new.claim
         self._records.update(job, contract=new)
         if new.result != old.result:
             jurors = "1 juror" if len(new.signers) == 1 else f"{len(new.signers)} jurors"
-            said = f"{jurors} approved the claim" if new.signers else "the claim was paid unverified"
-            detail = f"{said}: {units_text(self._kind, new.paid_units, new.terms)}"
+            summary = f"{jurors} approved the claim" if new.signers else "the claim was paid unverified"
+            detail = f"{summary}: {units_text(self._kind, new.paid_units, new.terms)}"
             chain.tell(job, Reached("carried", detail, unverified=not new.signers))
-            self._said = ""
+            self._worker_reason = ""
             self.opinions = {}
         if claim is not None and new.claims != old.claims:
             chain.reached(job, "claimed", units_text(self._kind, new.paid_units + claim.units, new.terms))
@@ -181,14 +190,14 @@ class Purchase:
             self._jury = claim.jury
             chain.reached(job, "seated", ", ".join(base58(juror)[:8] for juror in claim.jury))
         if new.notice_slot and not old.notice_slot:
-            chain.reached(job, "notice", self._cause)
+            chain.reached(job, "notice", self._notice_cause)
 
     # notice and close -----------------------------------------------------------------------------------------------
 
     async def _supervise(self) -> None:
         async with plain_nursery() as nursery:
             nursery.start_soon(self.followed.run)
-            nursery.start_soon(self.monitor.watch, lambda: self.contract, self._rules.replace_after_s, self._complain)
+            nursery.start_soon(self.monitor.watch, lambda: self.contract, self._rules.replace_after_s, self._on_timeout)
             nursery.start_soon(self._give_notice_when_due)
             nursery.start_soon(self._close_when_allowed)
             await self.followed.until(lambda contract: False)
@@ -196,26 +205,29 @@ class Purchase:
         self._chain.tell(self.job, ending(self.contract))
         self.ended.set()
 
-    def _complain(self, cause: str, is_online: bool) -> None:
-        self._complaint = cause
+    def _on_timeout(self, cause: str, is_online: bool) -> None:
+        self._timeout_cause = cause
         self._may_replace = self._rules.has_jurors if is_online else self._rules.has_other_worker
 
     async def _give_notice_when_due(self) -> None:
         cause = "cancelled" if self._records.of(self.job).cancelled else ""
         while not cause:
-            self._complaint = ""
+            self._timeout_cause = ""
             await trio.sleep(limits.ALIVE_INTERVAL_S)
-            if complaint := self._complaint:
+            if timeout_cause := self._timeout_cause:
                 if self.contract.paid_units == self.contract.terms.units or await self._may_replace():
-                    cause = complaint
+                    cause = timeout_cause
                 else:
-                    waits = "no other worker could take the job, so it waits for this one"
-                    self._chain.reached(self.job, "waiting for worker", f"{complaint}; {waits}")
+                    explanation = "no other worker could take the job, so it waits for this one"
+                    self._chain.reached(self.job, "waiting for worker", f"{timeout_cause}; {explanation}")
                     await trio.sleep(REST_AGAIN_S)
         await self.give_notice(cause)
 
     async def _close_when_allowed(self) -> None:
-        while not (contract := await self.followed.until(lambda contract: contract.notice_slot)).closed:
+        while True:
+            contract = await self.followed.until(lambda contract: contract.notice_slot)
+            if contract.closed:
+                return
             async with plain_nursery() as nursery:
                 nursery.start_soon(self._close, contract)
                 await self.followed.until(contract.__ne__)
@@ -228,12 +240,12 @@ class Purchase:
     # results --------------------------------------------------------------------------------------------------------
 
     async def _fetch_checkpoints(self) -> PaidWork | None:
-        """Each paid instalment as it comes. Returns the last one that there will be."""
-        kept_steps = set[int]()
+        """Download each instalment when it is paid, and return the final one, or None if none was paid."""
+        delivered_steps = set[int]()
         while True:
-            known = NO_DIGEST if self.work is None else self.work.contract.result
-            contract = await self.followed.until(lambda now, known=known: now.result != known)  # type: ignore[misc]
-            if contract.result == known:
+            last_digest = NO_DIGEST if self.work is None else self.work.contract.result
+            contract = await self.followed.until(lambda current, last_digest=last_digest: current.result != last_digest)  # type: ignore[misc]
+            if contract.result == last_digest:
                 return self.work
             if (work := await self._fetch(contract.result)) is not None:
                 self.work = work
@@ -241,30 +253,34 @@ class Purchase:
                 if work.is_last:
                     return work
                 self._chain.reached(self.job, "checkpoint", units_text(self._kind, work.units, contract.terms))
-                if (paid := work.paid_claims) is not None:
-                    await prefetch_saved(self._records.data, paid, kept_steps, self._rules.keep_checkpoint)
+                if (paid_claims := work.paid_claims) is not None:
+                    await prefetch_saved(self._records.data, paid_claims, delivered_steps, self._rules.keep_checkpoint)
 
     async def _fetch(self, digest: bytes) -> PaidWork | None:
-        """None when a later claim is paid first. For as long as the contract is open, its worker is there to ask."""
-        told = ""
-        sought_from_s = trio.current_time()
-        for pause_s in backoff(limits.FETCH_AGAIN_S):
+        """Download the paid claim with this digest, or return None if a later claim is paid first.
+
+        The download is retried for as long as the contract is open, since its worker should then be reachable.
+        """
+        last_error = ""
+        started_s = trio.current_time()
+        for delay_s in backoff(limits.FETCH_AGAIN_S):
             if (contract := self.contract).result != digest:
                 break
             try:
                 return await fetch_paid_work(self._records, contract)
             except (RemoteError, TransientError) as error:
-                if str(error) != told:
-                    self._chain.trouble(self.job, told := str(error))
-            sought_s = min(self.monitor.awake.awake_s, trio.current_time() - sought_from_s)
-            if contract.closed and sought_s >= limits.RESULT_SOUGHT_S and await self.monitor.is_online():
-                raise await self._why_no_result(told)
-            await trio.sleep(min(pause_s, limits.REDIAL_S))
-            with trio.move_on_after(max(0.0, pause_s - limits.REDIAL_S)):
+                if str(error) != last_error:
+                    last_error = str(error)
+                    self._chain.trouble(self.job, last_error)
+            elapsed_s = min(self.monitor.awake.awake_s, trio.current_time() - started_s)
+            if contract.closed and elapsed_s >= limits.RESULT_SOUGHT_S and await self.monitor.is_online():
+                raise await self._missing_result_error(last_error)
+            await trio.sleep(min(delay_s, limits.REDIAL_S))
+            with trio.move_on_after(max(0.0, delay_s - limits.REDIAL_S)):
                 await self.followed.until(contract.__ne__)
         return None
 
-    async def _why_no_result(self, cause: str) -> CyxError:
+    async def _missing_result_error(self, cause: str) -> CyxError:
         contract = self.contract
         days = limits.RESULTS_KEPT_S // 86_400
         age_s = (await self._chain.slot(self.job) - contract.paid_slot) * self._chain.slot_s
@@ -288,11 +304,18 @@ class Purchase:
         self.concluded.set()
 
     def _unfinished(self, work: PaidWork | None) -> Unfinished:
-        cause = self._cause or self._said or (work and work.claim.ended) or "the worker closed the contract"
+        cause = (
+            self._notice_cause or self._worker_reason or (work and work.claim.ended) or "the worker closed the contract"
+        )
         has_failed = self.contract.claims > (0 if work is None else max(1, work.claims[-1].number))
-        unclear = [one.reason for one in self.opinions.values() if one.status == "inconclusive"]
-        if has_failed and 2 * len(unclear) >= len(self._jury) > 0:
+        inconclusive_reasons = [
+            opinion.reason for opinion in self.opinions.values() if opinion.status == "inconclusive"
+        ]
+        if has_failed and 2 * len(inconclusive_reasons) >= len(self._jury) > 0:
             return Unfinished(
-                work, UNVERIFIABLE.format(reason=shortened(unclear[0], 200)), has_failed, is_unverifiable=True
+                work,
+                UNVERIFIABLE.format(reason=shortened(inconclusive_reasons[0], 200)),
+                has_failed,
+                is_unverifiable=True,
             )
         return Unfinished(work, cause, has_failed)

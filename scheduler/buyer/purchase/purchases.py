@@ -1,4 +1,4 @@
-"""Follows all contracts that this key has bought, hears their workers, and finds them again after a crash."""
+"""Tracks all contracts that this key has bought, routes their workers' messages, and recovers them after a crash."""
 
 from __future__ import annotations
 
@@ -28,22 +28,25 @@ NO_RULES = JobRules()
 
 @dataclass(slots=True)
 class Purchases:
-    """`running` are those that have not ended."""
+    """The buyer's supervised contracts. `running` holds those that have not ended."""
 
     chain: ContractWatcher
     records: ContractStore
     running: dict[JobId, Purchase] = field(default_factory=dict)
 
     def start(self) -> None:
-        self.chain.party.wire.serve(PROGRESS, Progress, self._hear_progress)
-        self.chain.party.wire.serve(UPDATE, Update, self._hear_update)
+        self.chain.party.wire.serve(PROGRESS, Progress, self._on_progress)
+        self.chain.party.wire.serve(UPDATE, Update, self._on_update)
 
     def offer(self, job: JobId, order: bytes) -> None:
-        """Note what is for sale, so that a kill loses no contract; an empty `order` says that it is so no more."""
+        """Store an order that is being auctioned, so that a crash cannot lose its contract.
+
+        An empty `order` removes it.
+        """
         self.chain.party.journal.note(FOR_SALE + job, order)
 
     def keep(self, contract: Contract) -> None:
-        """Have a record of a contract that an order of ours has become."""
+        """Store the record of a contract that has started from one of our orders."""
         job = contract.job
         order = self.chain.party.journal.get(FOR_SALE + contract.job)
         fields = {"order": order} if order else {}
@@ -51,7 +54,7 @@ class Purchases:
         self.offer(job, b"")
 
     def follow(self, contract: Contract, save: Save, rules: JobRules = NO_RULES) -> Purchase:
-        """Supervise such a contract, or begin anew with that."""
+        """Start supervising a contract, replacing any earlier Purchase of it."""
         if (earlier := self.running.get(contract.job)) is not None:
             earlier.scope.cancel()
         self.keep(contract)
@@ -60,23 +63,26 @@ class Purchases:
         return purchase
 
     async def find(self, job: JobId, award: bytes = b"", order: bytes = b"") -> Contract | None:
-        """The contract of a sale that was broken off, ready to `follow`; None once nobody can have started it
-        any more. `award` is the sale's last one, and `order` stands in where the journal has no record."""
+        """Return the contract of an interrupted auction, or None once no worker can start it any more.
+
+        `award` is the auction's last award. `order` is used if the journal has no copy of the order.
+        """
         record = self.records.get(job)
         if record is not None and record.contract is not None:
             return record.contract
         order = self.chain.party.journal.get(FOR_SALE + job) or (record and record.order) or order
-        contract = await self._started(job, award) if order else None
+        contract = await self._wait_for_start(job, award) if order else None
         self.offer(job, order if contract is not None else b"")
         return contract
 
-    async def _started(self, job: JobId, award: bytes) -> Contract | None:
-        """The award may be of an earlier protocol version."""
+    async def _wait_for_start(self, job: JobId, award: bytes) -> Contract | None:
+        """Poll until the contract appears or `award` expires. The award may have an earlier protocol version."""
         chain = self.chain
         ledger = self.chain.party.ledger
         terms = NEWEST.rules_of(award).audit(award, *chain.network).terms if award else None
         while True:
-            slot = await chain.slot(job)  # first, so that what is not there afterwards was not there by this slot
+            # Read the slot first, so that a missing contract was also missing at this slot.
+            slot = await chain.slot(job)
             purse = await chain.ask(ledger.purse, chain.party.me, job=job)
             if (contract := await chain.read(job)) is not None:
                 return contract
@@ -88,7 +94,7 @@ class Purchases:
 
     async def cancel(self, job: JobId) -> None:
         """Give notice: the worker claims what it has done, which is paid if jurors approve it."""
-        if (purchase := self.running.get(job)) is not None:  # else it has just ended
+        if (purchase := self.running.get(job)) is not None:  # Otherwise the contract has just ended.
             self.records.update(job, cancelled=True)
             await purchase.give_notice("cancelled")
 
@@ -100,7 +106,7 @@ class Purchases:
                 del self.running[purchase.job]
             self.records.prune()
 
-    def _of_worker(self, signed: Signed[Message], job: bytes) -> Purchase:
+    def _purchase_for(self, signed: Signed[Message], job: bytes) -> Purchase:
         purchase = self.running.get(JobId(job))
         if purchase is None and self.chain.party.journal.get(FOR_SALE + job):
             raise NotReady("this node has not seen the contract start", peer=signed.sender)
@@ -108,10 +114,10 @@ class Purchases:
             raise Refusal("the sender is not the worker of this contract", peer=signed.sender)
         return purchase
 
-    async def _hear_progress(self, signed: Signed[Progress]) -> None:
-        purchase = self._of_worker(signed, signed.message.job)
+    async def _on_progress(self, signed: Signed[Progress]) -> None:
+        purchase = self._purchase_for(signed, signed.message.job)
         purchase.monitor.hear()
         self.chain.tell(purchase.job, signed.message)
 
-    async def _hear_update(self, signed: Signed[Update]) -> None:
-        await self._of_worker(signed, signed.message.job).hear(signed.message)
+    async def _on_update(self, signed: Signed[Update]) -> None:
+        await self._purchase_for(signed, signed.message.job).hear(signed.message)

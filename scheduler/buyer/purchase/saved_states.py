@@ -1,6 +1,6 @@
-"""Fetches and checks the checkpoints that paid claims have saved, and gathers their evaluations.
+"""Downloads and verifies the checkpoints of paid claims, and collects their validation metrics.
 
-Each claim's checkpoints are held by its worker and by the jurors that approved it, whatever became of the contract.
+A claim's worker and approving jurors store its checkpoints, however the contract ends.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from ...contract.state_transfer import check_saved_blob
 from ...data.service import DataService
 
 KeepCheckpoint = Callable[[int, Blob, Blob], Awaitable[None]]
-"""Takes a step, the order's program, and the checked checkpoint of that step."""
+"""Receives a step, the order's captured graph, and the verified checkpoint of that step."""
 
 
 @dataclass(frozen=True, slots=True)
 class PaidClaims:
-    """Those of one contract for a training, the oldest first."""
+    """The paid claims of one training contract, oldest first."""
 
     job: JobId
     worker: NodeId
@@ -34,67 +34,72 @@ class PaidClaims:
     claims: Sequence[ApprovedClaim]
 
     def instalments(self) -> Iterator[tuple[int, ClaimFile, tuple[NodeId, ...]]]:
-        """Each claim, with the steps that were done before it and the nodes that hold it."""
-        first = self.order.first_step
+        """Yield (steps done before it, claim, nodes that store it) for each claim."""
+        first_step = self.order.first_step
         for approved in self.claims:
             claim = read_claim(approved.file)
-            yield first, claim, (self.worker, *(NodeId(one.juror) for one in approved.approvals))
-            first += claim.units
+            yield first_step, claim, (self.worker, *(NodeId(approval.juror) for approval in approved.approvals))
+            first_step += claim.units
 
 
 @dataclass(frozen=True, slots=True)
 class SavedStates:
-    """What a training with `eval_steps` or `save_steps` has brought beside the weights of its `last_step`."""
+    """The evaluations and intermediate checkpoints of a training job with `eval_steps` or `save_steps`."""
 
     order: TrainOrder
     last_step: int
-    evaluations: Mapping[int, tuple[int, ...]]  # by step; scale 10^6, the loss first. They are the workers' word.
-    checkpoints: Mapping[int, Blob]  # by step: see `protocol/saved_weights.py`. Each is checked.
-    missing: Mapping[int, str]  # the steps of the others, each with the cause
-    program: Blob = b""  # the order's, which names the tensors of the checkpoints
+    evaluations: Mapping[int, tuple[int, ...]]
+    """The validation metrics by step, loss first and scaled by 10^6. Workers report them, and they are not verified."""
+    checkpoints: Mapping[int, Blob]  # Verified checkpoints by step (see `protocol/saved_weights.py`).
+    missing: Mapping[int, str]  # The reason for each missing checkpoint, by step.
+    program: Blob = b""  # The order's captured graph, which names the checkpoints' tensors.
 
     @property
     def best_step(self) -> int | None:
-        """If the order asks for it: the earliest step with the lowest validation loss whose weights are here."""
+        """The earliest available step with the lowest validation loss, if the order asks for the best checkpoint."""
         steps = [step for step in (*self.checkpoints, self.last_step) if step in self.evaluations]
         return min(steps, key=lambda step: (self.evaluations[step][0], step)) if self.order.result and steps else None
 
 
-async def prefetch_saved(data: DataService, contract: PaidClaims, known: set[int], keep: KeepCheckpoint | None) -> None:
-    """While the job goes on, since holders may leave. `known` has the steps of earlier calls, and gets the new ones.
-    `gather_saved` asks again for what is missing."""
+async def prefetch_saved(
+    data: DataService, contract: PaidClaims, delivered_steps: set[int], on_checkpoint: KeepCheckpoint | None
+) -> None:
+    """Download checkpoints while the job is still running, since their holders may leave later.
+
+    Each step not yet in `delivered_steps` is passed to `on_checkpoint` and added to the set. `gather_saved` retries any failures.
+    """
     job = contract.job
     order = contract.order
-    for first, claim, holders in contract.instalments():
+    for first_step, claim, holders in contract.instalments():
         with suppress(CyxError):
-            for step, cid in zip(order.saved_steps(first, claim.units), claim.saved, strict=False):
-                await _bring(data, job, cid, holders, claim)
-                if keep is not None and step not in known:
-                    blob = await _checked(data, cid, claim, step - first)
-                    await keep(
+            for step, cid in zip(order.saved_steps(first_step, claim.units), claim.saved, strict=False):
+                await _download(data, job, cid, holders, claim)
+                if on_checkpoint is not None and step not in delivered_steps:
+                    blob = await _verify_checkpoint(data, cid, claim, step - first_step)
+                    await on_checkpoint(
                         step, await data.lend(order.program, holders, job=job, most_bytes=STORED_MAX_BYTES), blob
                     )
-                    known.add(step)
+                    delivered_steps.add(step)
 
 
 async def gather_saved(data: DataService, contracts: Sequence[PaidClaims]) -> SavedStates:
-    """Of all contracts of a job. A checkpoint that nobody gives is reported, and never costs the result."""
+    """Collect the checkpoints and evaluations of all contracts. A missing checkpoint is reported, not raised."""
     evaluations = dict[int, tuple[int, ...]]()
     checkpoints = dict[int, Blob]()
     missing = dict[int, str]()
     last_step = 0
     program = None
     for contract in contracts:
-        for first, claim, holders in contract.instalments():
-            last_step = first + claim.units
+        for first_step, claim, holders in contract.instalments():
+            last_step = first_step + claim.units
             cause = ""
-            evaluations |= {one[0]: one[1:] for one in claim.evaluations if first < one[0] <= last_step}
-            for step, cid in zip(contract.order.saved_steps(first, claim.units), claim.saved, strict=False):
+            evaluations |= {row[0]: row[1:] for row in claim.evaluations if first_step < row[0] <= last_step}
+            for step, cid in zip(contract.order.saved_steps(first_step, claim.units), claim.saved, strict=False):
                 try:
                     if cause and data.store.size(cid) is None:  # the same holders would fail as slowly again
                         raise TransientError(cause)
-                    await _bring(data, contract.job, cid, holders, claim)
-                    blob = await _checked(data, cid, claim, step - first)
+                    await _download(data, contract.job, cid, holders, claim)
+                    blob = await _verify_checkpoint(data, cid, claim, step - first_step)
                     program = program or await data.lend(
                         contract.order.program, holders, job=contract.job, most_bytes=STORED_MAX_BYTES
                     )
@@ -102,20 +107,20 @@ async def gather_saved(data: DataService, contracts: Sequence[PaidClaims]) -> Sa
                 except CyxError as error:
                     missing[step] = cause = str(error)
     order = contracts[-1].order
-    ordered = range(order.save_steps, last_step, order.save_steps) if order.save_steps else ()
-    missing = {step: missing.get(step, "no paid claim has it") for step in ordered if step not in checkpoints}
+    expected_steps = range(order.save_steps, last_step, order.save_steps) if order.save_steps else ()
+    missing = {step: missing.get(step, "no paid claim has it") for step in expected_steps if step not in checkpoints}
     return SavedStates(order, last_step, evaluations, checkpoints, missing, program or b"")
 
 
-async def _bring(data: DataService, job: JobId, cid: str, holders: Sequence[NodeId], claim: ClaimFile) -> None:
-    """The store keeps it for as long as it has room."""
-    most = claim.result_bytes + HEAD_MAX_BYTES
-    await data.bring(cid, holders, job=job, most_bytes=most, least_bytes_per_s=RESULT_LEAST_BYTES_PER_S)
+async def _download(data: DataService, job: JobId, cid: str, holders: Sequence[NodeId], claim: ClaimFile) -> None:
+    """Download a checkpoint, which the store then caches for as long as it has space."""
+    max_bytes = claim.result_bytes + HEAD_MAX_BYTES
+    await data.bring(cid, holders, job=job, most_bytes=max_bytes, least_bytes_per_s=RESULT_LEAST_BYTES_PER_S)
     data.store.spare(cid, data.wire.clock.unix_ms() + round(1_000 * FROZEN_KEPT_S))
 
 
-async def _checked(data: DataService, cid: str, claim: ClaimFile, leaf: int) -> Blob:
-    """Where it lies, so that a job's checkpoints take neither memory nor open files."""
+async def _verify_checkpoint(data: DataService, cid: str, claim: ClaimFile, leaf: int) -> Blob:
+    """Verify a stored checkpoint, and return a reference to it that holds neither memory nor an open file."""
     view = await data.store.view(cid)
     blob = await data.store.lend(cid)
     if view is None or blob is None:

@@ -7,20 +7,20 @@ from dataclasses import replace
 
 from cyxnode.simulation.plan import (
     WARM_UP_S,
-    Happening,
     JobArrives,
     NetworkSplits,
     NodeCrashes,
     NodeLeaves,
     NodePauses,
     Plan,
+    ScheduledEvent,
     schedule,
 )
 
 HARSH = Plan(seed=7, peers=8, minutes=60.0, jobs=5, faults="harsh")
 
 
-def what(happenings: list[Happening], *kinds: type) -> list[tuple[float, object]]:
+def what(happenings: list[ScheduledEvent], *kinds: type) -> list[tuple[float, object]]:
     return [(one.at_s, one.what) for one in happenings if not kinds or isinstance(one.what, kinds)]
 
 
