@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import starmap
 from typing import TYPE_CHECKING, Any
@@ -12,7 +11,7 @@ from ...protocol.contract.draw import SIGNERS_MAX
 from ...protocol.envelope.identity import KeyPair, verify
 from ...protocol.errors import RemoteError
 from ...protocol.evidence.frozen import receipt3, receipt5
-from ...protocol.evidence.frozen.protocol1 import Answered, AuditedAward, Opinion
+from ...protocol.evidence.frozen.protocol1 import Answered, AuditedAward
 from ...protocol.evidence.frozen.receipt2 import Evidence, Network, Settled
 from ...protocol.evidence.frozen.receipt4 import ProvenStage, is_leaf
 from ...protocol.evidence.frozen.receipt5 import VERSION_4, ClaimEvidence
@@ -20,8 +19,8 @@ from ...protocol.evidence.receipt import NEWEST, format_for
 from ...protocol.messages.deal import Approval, ApprovedClaim
 from ...protocol.order import TrainOrder, decode_order
 from ...protocol.ports.machine import Store
-from ...protocol.tree import state_hash
 from ...protocol.units import Buffer, JobId, NodeId
+from ..legacy.receipts import prove_former_stage
 from .log.job_log import JobLog
 from .plan import read_stages, write_stage
 from .purchase.saved_states import PaidClaims
@@ -94,7 +93,10 @@ class ReceiptLog:
         award = job_log.evidence.get("award", b"")
         try:
             if format_for(Evidence(award)) is not NEWEST:
-                return _former_stage(work, job_log, network, self.chain.party.wire.key)
+                file = work.claims[-1].file if work.claims else job_log.evidence.get("claim", b"")
+                opinions = (*work.former_opinions, *job_log.opinions.values())
+                evidence = Evidence(job_log.evidence["award"], file, opinions=opinions)
+                return prove_former_stage(work.contract, work.stored, evidence, network, self.chain.party.wire.key)
             audited = receipt5.audit_award(network, award)
             claims = [_claim_evidence(claim, network, audited) for claim in work.claims[:-1]]
             claims += [_claim_evidence(claim, network, audited, work.contract.signers) for claim in work.claims[-1:]]
@@ -167,44 +169,6 @@ def _claim_evidence(
     }
     approvals = sorted(list(valid.items())[:SIGNERS_MAX]) if award.terms.fee else []
     return ClaimEvidence(claim.file, claim.number, tuple(approvals))
-
-
-def _former_stage(work: PaidWork, job_log: JobLog, network: Network, key: KeyPair) -> ProvenStage:
-    """Build the stage for a contract from before release 0.4.0.
-
-    The chain no longer has its draw number and fault flag, so they are recovered from the jurors' opinions.
-    """
-    stored = work.stored
-    approvals = dict[bytes, bytes]()
-    file = work.claims[-1].file if work.claims else job_log.evidence.get("claim", b"")
-    evidence = Evidence(job_log.evidence["award"], file)
-    draw = 0
-    fault = stored.fault
-    for raw in (*work.former_opinions, *job_log.opinions.values()):
-        for faulty in (False, True):
-            with suppress(RemoteError):
-                opinion = VERSION_4.open_envelope(raw, network.genesis, Opinion)
-                single_opinion = replace(evidence, opinions=(raw,))
-                is_approved = VERSION_4.settle(
-                    network, single_opinion, draw=opinion.message.draw, fault=faulty
-                ).contract.right
-                if is_approved and opinion.sender in work.contract.signers and opinion.message.draw >= draw:
-                    approvals = (approvals if opinion.message.draw == draw else {}) | {opinion.sender: raw}
-                    draw = opinion.message.draw
-                    fault = faulty
-    if not approvals and not stored.accepted:
-        raise RemoteError("no juror's approval of the claim is available")
-    evidence = replace(evidence, opinions=tuple(raw for _, raw in sorted(approvals.items())))
-    writer = format_for(evidence)
-    settled = writer.settle(network, evidence, draw=draw, fault=fault)
-    settled = writer.accept(settled, key, work.contract.paid_units) if stored.accepted else settled
-    stage = ProvenStage(settled, work.order, stored.first_proof)
-    last_state = stored.last_state
-    return (
-        stage
-        if last_state is None
-        else replace(stage, last_leaf=state_hash(last_state.hashes), last_proof=last_state.proof)
-    )
 
 
 def _encode_stage(stage: ProvenStage) -> dict[str, Any]:
