@@ -40,7 +40,7 @@ from .worker.awards import AwardHandler
 from .worker.bidding import Bidder
 from .worker.conversation import ConversationWorker, open_worker, stored_conversations
 from .worker.offers import NodeSettings, OfferSource
-from .worker.session import HeldSession
+from .worker.session import SessionHandle
 from .worker.throughput import Throughput
 from .worker.worker import Worker
 
@@ -113,7 +113,7 @@ class Node:
         for service in (data, records, self.worker, self.juror):
             service.start()
 
-    def attend(self) -> None:
+    def update_pools(self) -> None:
         """Join the pools that this node's slots and models currently qualify for, and leave all others.
 
         The set changes when models are added or removed, and when a slot's measured throughput qualifies it for the
@@ -127,7 +127,7 @@ class Node:
                 self._selling[pool] = trio.CancelScope()
                 self.party.nursery.start_soon(self._sell, pool, self._selling[pool])
         unverified_pools = {model_pool(offer.model) for offer in self.compute.offers() if not offer.judged}
-        self.registrar.want([pool for pool in pools if pool not in unverified_pools])
+        self.registrar.set_pools([pool for pool in pools if pool not in unverified_pools])
 
     async def _sell(self, pool: bytes, scope: trio.CancelScope) -> None:
         with scope:
@@ -140,9 +140,9 @@ class Node:
         """
         if (capability := self.presence.alive().get(node)) is not None:
             return capability.disk_mb >= disk_mb
-        return not self.presence.in_sight(node, self.compute.pools[0])
+        return not self.presence.is_tracked(node, self.compute.pools[0])
 
-    async def _run_contract(self, contract: Contract, order: Order, session: HeldSession) -> None:
+    async def _run_contract(self, contract: Contract, order: Order, session: SessionHandle) -> None:
         """Carry out a contract that this node has started on the chain."""
         self.party.counts["jobs_started"] += 1
         decoded = decode_order(order.encoded)
@@ -152,17 +152,17 @@ class Node:
             return await self.worker.fulfil(contract, order, session)
         assert self.conversations is not None, "a conversation was sold without models"
         if await self.conversations.serve(contract, decoded, self.bidder):
-            return ignore_list.went_well(contract.requester)
-        ignore_list.came_to_nothing(contract.requester, self.bidder.now_ms(), began_ms)
+            return ignore_list.record_success(contract.requester)
+        ignore_list.record_failure(contract.requester, self.bidder.now_ms(), began_ms)
 
     async def resume_contracts(self) -> None:
         """Resume this key's open contracts whenever no other process is running with the key."""
         while True:
-            await self.presence.life.alone.wait()
+            await self.presence.duplicate_guard.alone.wait()
             served = dict.fromkeys(stored_conversations(self.party.journal))
             # Pass a live view: before a slow endpoint responds, we may start a new contract that its response lists.
             await self.worker.resume(but=ChainMap[JobId, Any](self.bidder.holders, served))
-            await self.presence.life.disturbed.wait()
+            await self.presence.duplicate_guard.duplicate_detected.wait()
 
     # pausing and leaving --------------------------------------------------------------------------------------------
 
@@ -191,7 +191,7 @@ class Node:
         self.worker.hand_over("the worker's owner paused it", hand_over)
         if self.conversations is not None and main_slot(slots).name in paused:
             self.conversations.interrupt("the worker's owner paused it")
-        self.registrar.rest(bool(hand_over) and all(slot.failure or slot.name in hand_over for slot in slots))
+        self.registrar.set_paused(bool(hand_over) and all(slot.failure or slot.name in hand_over for slot in slots))
 
     async def leave(self, *, drain: bool = False) -> None:
         """Prepare for shutdown.
@@ -229,16 +229,16 @@ class Node:
         snapshot = None
         while True:
             addresses = self.party.wire.transport.addresses()
-            throughput = self.bidder.pace
+            throughput = self.bidder.throughput
             speeds = [
                 (f"{throughput.current(precision):.1e}", throughput.is_measured(precision)) for precision in PRECISIONS
             ]
             previous = snapshot
             snapshot = (addresses, self.compute.offers(), speeds, self.bidder.free_at_ms, self.bidder.pools)
             if previous not in (None, snapshot):
-                self.attend()
+                self.update_pools()
                 await self.presence.announce_capability()
-                self.presence.connections.hurry.set()
+                self.presence.connections.wake.set()
             await trio.sleep(OFFERS_LOOK_S)
 
 
@@ -261,7 +261,7 @@ async def open_node(
         conversations = None if models is None else await open_worker(records.chain, models)
         node = Node(records, compute, settings, conversations, ports.faucet)
         node.worker.is_audit = is_audit
-        node.attend()
+        node.update_pools()
         await nursery.start(node.presence.run)
         nursery.start_soon(node.resume_contracts)
         nursery.start_soon(supervised, NO_JOB, Bookkeeper(ports.ledger, ports.journal, ports.clock).run)

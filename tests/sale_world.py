@@ -113,12 +113,12 @@ class ModelData:
     drips: bool = False
 
     async def lend(
-        self, cid: str, sources: Sequence[NodeId], *, job: JobId, most_bytes: int, again: bool = False
+        self, cid: str, sources: Sequence[NodeId], *, job: JobId, max_bytes: int, keep_cached: bool = False
     ) -> bytes:
         await trio.sleep(self.delay_s)
         if self.drips:
             raise TransientError("it comes at 90 bytes a second")
-        if len(self.blobs[cid]) > most_bytes:
+        if len(self.blobs[cid]) > max_bytes:
             raise Refusal("it is larger than was announced")
         return self.blobs[cid]
 
@@ -197,7 +197,7 @@ class World:
     async def _only_bid(self, market: MarketTopics, bidder: Bidder) -> None:
         def hear(signed: Signed[msgspec.Struct]) -> None:
             if isinstance(signed.message, Announce):
-                bidder.hear(Signed(signed.sender, signed.message, signed.raw))
+                bidder.on_announce(Signed(signed.sender, signed.message, signed.raw))
 
         async with market.attend(POOL, hear):
             await trio.sleep_forever()

@@ -110,7 +110,7 @@ class Bookkeeper:
         write_fee(self.journal, number, signature, None)
         self._read_soon(number)  # Other processes would need the chain's history to learn the fee.
 
-    def hear(self, job: JobId, event: JobEvent | Progress) -> None:
+    def on_event(self, job: JobId, event: JobEvent | Progress) -> None:
         """Update the cost records for an event of any of the buyer's contracts."""
         if isinstance(event, Sent) and (number := number_of(self.journal, job)):
             self.sent(number, event.signature)
@@ -211,7 +211,7 @@ class Bookkeeper:
         except ChainRejected as error:  # Another process with this key was faster, or the worker has just claimed.
             log.info("could not settle a contract", job=base58(job), instruction=name, cause=str(error))
             return False
-        self.hear(job, Sent(name, signature))
+        self.on_event(job, Sent(name, signature))
         return True
 
     def pending(self) -> list[JobLog]:

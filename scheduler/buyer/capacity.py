@@ -53,7 +53,7 @@ def requirements(
     judged: bool = True,
     frozen_mb: int = 0,
     trained_mb: int = 0,
-    asked_mb: int = 0,
+    requested_mb: int = 0,
 ) -> Iterator[Requirement]:
     """Yield the requirements that a node's capability must meet for it to bid.
 
@@ -68,7 +68,7 @@ def requirements(
     smaller_result = save_less + FEWER_WEIGHTS if kind == "train" else "predict fewer examples in one job"
 
     def memory_fix(offered_mb: int) -> str:
-        if asked_mb > offered_mb:
+        if requested_mb > offered_mb:
             return f"lower memory_mb to {offered_mb}, or leave it out"
         if frozen_mb >= offered_mb:
             return f"use a smaller model: its frozen weights alone take {frozen_mb:,} MB"

@@ -27,7 +27,7 @@ from ...protocol.messages.deal import AcceptAnswer
 from ...protocol.order import ConversationOrder
 from ...protocol.ports.transport import Stream
 from ...protocol.units import base58
-from ..contract.usage import Hear, MeteredResponse, UsageMeter, Weigh, overcharged
+from ..contract.usage import LogprobsCallback, MeteredResponse, TextCallback, UsageMeter, overcharged
 from ..contract.watcher import ContractWatcher
 from ..wire.protocols import CONVERSATION
 
@@ -55,7 +55,7 @@ class Conversation:
     _lock: trio.Lock = field(default_factory=trio.Lock)
 
     async def ask(
-        self, task: InferTask, on_text: Hear = lambda _: None, on_logprobs: Weigh = lambda _: None
+        self, task: InferTask, on_text: TextCallback = lambda _: None, on_logprobs: LogprobsCallback = lambda _: None
     ) -> MeteredResponse:
         """Send the prompt of `task`, sign for the response, and return it.
 
@@ -125,7 +125,7 @@ class Conversation:
     async def _receive_response(self, prompt: Prompt, response: MeteredResponse, *, stop: bool) -> Answered:
         """Send a prompt and receive its whole response on a single stream."""
         stream = await self._ensure_stream()
-        response.again()
+        response.reset()
         try:
             await self._send(stream, prompt)
             if stop:

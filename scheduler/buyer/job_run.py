@@ -92,7 +92,7 @@ class JobRun:
     async def resume(self, job_log: JobLog) -> JobResult:
         """Resume a detached or interrupted job, and run it to its end."""
         recorder = self.record
-        recorder.take_up(job_log)
+        recorder.resume(job_log)
         job_log = recorder.told
         plan = read_plan(recorder.journal, recorder.told.number)
         if plan is not None:
@@ -134,7 +134,7 @@ class JobRun:
             self.record.stage("cancelled" if self._seller.cancelled else "unsold", outcome.why)
         return outcome
 
-    def hear(self, job: JobId, event: JobEvent | Progress) -> None:
+    def on_event(self, job: JobId, event: JobEvent | Progress) -> None:
         """Record an event if it belongs to this job's current contract, and apply early stopping."""
         if job != self.record.told.job:
             return
@@ -196,9 +196,9 @@ class JobRun:
             state = await self._store.view(work.state)
             if state is None:
                 raise _CannotResume("its last checkpoint is no longer in this machine's store (fix: submit it again)")
-            quote = quote.going_on(work.units, work.state, state, work.claim.reference_entries)
+            quote = quote.remaining_after(work.units, work.state, state, work.claim.reference_entries)
         elif not self._seller.cancelled:  # Otherwise a cheap worker that never delivers would win our other jobs too.
-            self.sales.ignored.at_fault(contract.worker, self.record.clock.monotonic_ms())
+            self.sales.ignored.ignore(contract.worker, self.record.clock.monotonic_ms())
         inconclusive = (*plan.inconclusive, outcome.cause) if outcome.is_unverifiable else plan.inconclusive
         self._save_plan(JobPlan(quote, contract.job, inconclusive, outcome.cause))
         await self._ending.release(contract)
@@ -339,7 +339,8 @@ class JobRun:
     async def _end_unsold(self, reason: str) -> JobResult:
         plan = self._plan
         if plan is not None and plan.cause and not self._seller.cancelled:
-            reason = f"{plan.inconclusive[-1] if plan.inconclusive else plan.cause}; no other worker accepts the job: {reason}"
+            cause = plan.inconclusive[-1] if plan.inconclusive else plan.cause
+            reason = f"{cause}; no other worker accepts the job: {reason}"
         if plan is not None and not self._seller.cancelled and self._ending.receipts.before(plan.request.order.before):
             done_units = plan.request.order.before
             raise self._pause(f"{done_units} of {done_units + plan.request.units} units are done and paid: {reason}")

@@ -99,9 +99,11 @@ class Quote:
             quorum=terms.quorum or UNSET,
         )
 
-    def going_on(self, leaf: int, state: str, blob: bytes | memoryview, reference: int | UnsetType = UNSET) -> Quote:
+    def remaining_after(
+        self, leaf: int, state: str, blob: bytes | memoryview, reference: int | UnsetType = UNSET
+    ) -> Quote:
         """Return the quote for the work after `leaf`, with prices scaled to the remaining units."""
-        rest = self.request.going_on(leaf, state, blob, reference)
+        rest = self.request.remaining_after(leaf, state, blob, reference)
         units = self.request.units
         limit, price = (MicroCyx(amount * rest.units // units) for amount in (self.price_limit, self.going_price))
         return replace(self, request=rest, price_limit=limit, going_price=price)

@@ -113,7 +113,7 @@ class JobRecorder:
         assert self.told.placed is not None
         self.tell(structs.replace(self.told.placed, price_limit=quote.price_limit, budget=quote.limits.budget))
 
-    def take_up(self, job_log: JobLog) -> None:
+    def resume(self, job_log: JobLog) -> None:
         """Continue the log of an existing job. Raise LocalError if another process is following that job."""
         if not self.programs.follow(job_log.number):
             fix = f"that process saves the result; see cyxnode job explain {job_log.name}"

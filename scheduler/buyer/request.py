@@ -195,7 +195,7 @@ class JobRequest:
             judged=bool(self.terms.min_jury),
             frozen_mb=in_mb(self.hub_bytes + len(self.blobs.get(self.order.fixed or "", b""))),
             trained_mb=self.trained_memory_mb,
-            asked_mb=self.terms.min_memory_mb,
+            requested_mb=self.terms.min_memory_mb,
         )
         return tuple(needs)
 
@@ -235,7 +235,7 @@ class JobRequest:
         upload_ms = 1_000 * upload_s(self.kind, state_mb, uplink, saved_mb=saved_mb, judged=has_jury)
         return self.held_ms(offer.throughput(self.order.precision), offer.device), upload_ms
 
-    def going_on(
+    def remaining_after(
         self, leaf: int, state: str, blob: bytes | memoryview, reference: int | UnsetType = UNSET
     ) -> JobRequest:
         """Return the request for the work that remains after `leaf` units.

@@ -174,7 +174,7 @@ class BuyerService:
 
     def avoid(self, worker: NodeId, for_s: float = IGNORED_S) -> None:
         """Ignore a failed worker's bids for `for_s` seconds."""
-        self.sales.ignored.at_fault(worker, self.party.wire.clock.monotonic_ms(), for_s)
+        self.sales.ignored.ignore(worker, self.party.wire.clock.monotonic_ms(), for_s)
 
     @contextmanager
     def running(self, save: Save, observe: Callable[[News], None] | None = None) -> Iterator[JobRun]:
@@ -400,9 +400,9 @@ async def open_requester(
     bookkeeper = Bookkeeper(ports.ledger, ports.journal, ports.clock)
 
     def dispatch(job: JobId, event: JobEvent | Progress) -> None:
-        contained(bookkeeper.hear, job, event)
+        contained(bookkeeper.on_event, job, event)
         for run in tuple(runs):
-            run.hear(job, event)
+            run.on_event(job, event)
 
     async with plain_nursery() as nursery:
         records = await ports.open_contracts(nursery, dispatch)
@@ -415,8 +415,8 @@ async def open_requester(
         await nursery.start(presence.run)
         purchases = Purchases(chain, records)
         sales = Sales(party, MarketTopics(party), chain.send)
-        records.data.on_sent = sales.see_upload
-        presence.connections.seeking = sales.is_unanswered
+        records.data.on_sent = sales.record_upload
+        presence.connections.is_waiting_for_nodes = sales.is_unanswered
         for service in (records.data, records, purchases, sales):
             service.start()
         nursery.start_soon(supervised, NO_JOB, bookkeeper.run)

@@ -22,11 +22,11 @@ PAID = "paid"  # The worker was paid for its approved or signed units, and the r
 REFUNDED = "refunded"  # The buyer got the whole price back.
 
 
-class Fact(msgspec.Struct, frozen=True, tag_field="fact"):
+class BaseEvent(msgspec.Struct, frozen=True, tag_field="fact"):
     """The base class of all job events."""
 
 
-class Placed(Fact, frozen=True, kw_only=True, tag="placed"):
+class Placed(BaseEvent, frozen=True, kw_only=True, tag="placed"):
     """The job was submitted.
 
     `results` is the output folder, or empty if the caller stores the result itself. `process` is the id of the process
@@ -44,7 +44,7 @@ class Placed(Fact, frozen=True, kw_only=True, tag="placed"):
     name: Text = ""
 
 
-class Named(Fact, frozen=True, kw_only=True, tag="named"):
+class Named(BaseEvent, frozen=True, kw_only=True, tag="named"):
     """A contract id was allocated, and is about to be announced.
 
     A job that fails over gets a new id, because each contract number of a buyer can be used only once.
@@ -55,7 +55,7 @@ class Named(Fact, frozen=True, kw_only=True, tag="named"):
     job: Bytes32
 
 
-class Bound(Fact, frozen=True, kw_only=True, tag="bound"):
+class Bound(BaseEvent, frozen=True, kw_only=True, tag="bound"):
     """A worker started the contract on the chain."""
 
     worker: Bytes32
@@ -63,7 +63,7 @@ class Bound(Fact, frozen=True, kw_only=True, tag="bound"):
     deadline_ms: UInt53  # When the work should be done, by this machine's clock.
 
 
-class Reached(Fact, frozen=True, tag="reached"):
+class Reached(BaseEvent, frozen=True, tag="reached"):
     """The job reached a stage. Some stages change its phase (see `phases.STAGES`)."""
 
     stage: Word
@@ -72,13 +72,13 @@ class Reached(Fact, frozen=True, tag="reached"):
     complete: bool = False  # for the last stage: the job delivered everything that was ordered
 
 
-class Troubled(Fact, frozen=True, tag="troubled"):
+class Troubled(BaseEvent, frozen=True, tag="troubled"):
     """Something went wrong that did not end the job."""
 
     detail: Text
 
 
-class Declined(Fact, frozen=True, tag="declined"):
+class Declined(BaseEvent, frozen=True, tag="declined"):
     """A node declined to bid, or won the auction but did not start.
 
     `hint` explains why. For a winner, `reason` is always PASSED_OVER, and `code` holds the name of the Reason that it
@@ -91,7 +91,7 @@ class Declined(Fact, frozen=True, tag="declined"):
     code: Word = ""
 
 
-class Kept(Fact, frozen=True, tag="kept"):
+class Kept(BaseEvent, frozen=True, tag="kept"):
     """A signed envelope, stored as evidence. The latest of each kind is used, and the latest opinion of each juror."""
 
     what: Literal["award", "claim", "opinion", "order"]
@@ -99,21 +99,21 @@ class Kept(Fact, frozen=True, tag="kept"):
     by: Annotated[bytes, Meta(max_length=ID_BYTES)] = b""  # the juror whose opinion it is
 
 
-class Sent(Fact, frozen=True, tag="sent"):
+class Sent(BaseEvent, frozen=True, tag="sent"):
     """A transaction that we sent, or the worker's start transaction. `name` lists its instructions."""
 
     name: Word
     signature: Annotated[str, Meta(max_length=96)]
 
 
-class Paid(Fact, frozen=True, tag="paid"):
+class Paid(BaseEvent, frozen=True, tag="paid"):
     """A contract ended, with this outcome and this cost to the buyer."""
 
     ending: Word
     cost: Amount
 
 
-class Worked(Fact, frozen=True, kw_only=True, tag="worked"):
+class Worked(BaseEvent, frozen=True, kw_only=True, tag="worked"):
     """The worker's latest progress report."""
 
     progress_ppm: Ppm

@@ -17,7 +17,7 @@ class IgnoreList:
     _until_ms: BoundedDict[NodeId, int] = field(default_factory=lambda: BoundedDict(IGNORED_MAX))
     _failures: BoundedDict[NodeId, tuple[int, int]] = field(default_factory=lambda: BoundedDict(IGNORED_MAX))
 
-    def left_s(self, node: NodeId, now_ms: int) -> int:
+    def remaining_s(self, node: NodeId, now_ms: int) -> int:
         """Return the seconds for which `node` remains ignored, or 0."""
         return max(0, -(-(self._until_ms.get(node, now_ms) - now_ms) // 1_000))
 
@@ -30,12 +30,12 @@ class IgnoreList:
             for node in nodes:
                 self._until_ms.pop(node, None)
 
-    def at_fault(self, node: NodeId, now_ms: int, for_s: float = IGNORED_S) -> None:
+    def ignore(self, node: NodeId, now_ms: int, for_s: float = IGNORED_S) -> None:
         """Ignore a peer for `for_s` seconds, because it lied or withheld data."""
         self._failures.pop(node, None)
         self._until_ms[node] = now_ms + int(1_000 * for_s)
 
-    def came_to_nothing(self, node: NodeId, now_ms: int, began_ms: int | None = None) -> None:
+    def record_failure(self, node: NodeId, now_ms: int, began_ms: int | None = None) -> None:
         """Count a failed award, and ignore the peer after EMPTY_AWARDS_MAX failures in a row.
 
         Awards that were already in progress at the previous failure are not counted, since a single crash ends them
@@ -46,7 +46,7 @@ class IgnoreList:
             return
         self._failures[node] = count + 1, now_ms
         if count + 1 >= EMPTY_AWARDS_MAX:
-            self.at_fault(node, now_ms)
+            self.ignore(node, now_ms)
 
-    def went_well(self, node: NodeId) -> None:
+    def record_success(self, node: NodeId) -> None:
         self._failures.pop(node, None)

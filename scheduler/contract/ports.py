@@ -20,7 +20,7 @@ from ..data.service import DataService
 from ..wire.party import Party
 from ..wire.wire import Wire
 from .records import ContractStore
-from .watcher import Tell, log_event, open_watcher
+from .watcher import EventCallback, log_event, open_watcher
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +39,7 @@ class Ports:
     programs: Programs = field(default_factory=SingleProgram)
     faucet: Faucet | None = field(default=None, kw_only=True)  # Only on a network with test money.
 
-    async def open_contracts(self, nursery: trio.Nursery, on_event: Tell = log_event) -> ContractStore:
+    async def open_contracts(self, nursery: trio.Nursery, on_event: EventCallback = log_event) -> ContractStore:
         """Connect to the chain, and return a contract store with its chain watcher and data service."""
         await self.ledger.resume(self.journal)
         wire = Wire(self.transport, self.key, (await self.ledger.config()).genesis, self.clock, self.opener)

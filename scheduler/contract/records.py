@@ -49,7 +49,7 @@ IN_USE_S = 5 * 86_400.0
 """How long a record counts as in use after an access, in running time. No contract waits longer for its next step."""
 
 
-class HeldClaim(msgspec.Struct, frozen=True, kw_only=True):
+class StoredClaim(msgspec.Struct, frozen=True, kw_only=True):
     """A claim whose blobs are in our store. A worker also stores claims that it has not submitted yet."""
 
     file: bytes
@@ -93,7 +93,7 @@ class StoredContract(msgspec.Struct, frozen=True, kw_only=True):
     until_ms: int  # When the record expires.
     order: bytes = b""
     blobs: tuple[str, ...] = ()  # Additional blobs that the parties and jurors may fetch.
-    claims: tuple[HeldClaim, ...] = ()  # The last paid claim and any later ones.
+    claims: tuple[StoredClaim, ...] = ()  # The last paid claim and any later ones.
     saved: tuple[str, ...] = ()  # The checkpoints of all claims so far. Later claims do not supersede them.
     # Worker only: the latest instalment's validation results (see `ClaimFile`).
     evaluations: tuple[tuple[int, ...], ...] = ()
@@ -114,18 +114,18 @@ class StoredContract(msgspec.Struct, frozen=True, kw_only=True):
     state: str = ""  # Buyer only: the CID of the claim's final state.
 
     @property
-    def held(self) -> tuple[HeldClaim, ...]:
+    def all_claims(self) -> tuple[StoredClaim, ...]:
         """All stored claims, including one in the format from before release 0.4.0."""
-        return self.claims or ((HeldClaim(file=self.file),) if self.file else ())
+        return self.claims or ((StoredClaim(file=self.file),) if self.file else ())
 
-    def find(self, digest: bytes) -> HeldClaim | None:
-        return next((entry for entry in self.held if entry.digest == digest), None)
+    def find(self, digest: bytes) -> StoredClaim | None:
+        return next((entry for entry in self.all_claims if entry.digest == digest), None)
 
     @property
     def order_blobs(self) -> tuple[str, ...]:
         order = decode_order(self.order) if self.order else None
         referenced = (*order.blobs, *(file.cid for file in order.hub_files)) if order is not None else ()
-        legacy_blobs = self.held[0].blobs if self.file else ()
+        legacy_blobs = self.all_claims[0].blobs if self.file else ()
         return *referenced, *(cid for cid in self.blobs if cid not in legacy_blobs)
 
     @property
@@ -181,7 +181,7 @@ class ContractStore:
         """Change fields of a record durably. Raise LocalError if the disk is full."""
         self.chain.party.journal.put(PREFIX + job, stored.encode(replace(self.of(job), **fields)))
 
-    def hold(self, job: JobId, stored_claim: HeldClaim) -> None:
+    def hold(self, job: JobId, stored_claim: StoredClaim) -> None:
         """Add a claim, or replace the one with the same file, and keep everything for another week."""
         record = self.of(job)
         claims = (*(entry for entry in record.claims if entry.file != stored_claim.file), stored_claim)
@@ -195,7 +195,7 @@ class ContractStore:
         checkpoint can be the start of another job.
         """
         record = self.of(job)
-        remaining = list[HeldClaim]()
+        remaining = list[StoredClaim]()
         for entry in record.claims:
             if entry.digest in digests or (entry.claim.previous or NO_DIGEST) in digests:
                 remaining.append(entry)
@@ -245,7 +245,9 @@ class ContractStore:
     async def _is_participant(self, job: JobId, record: StoredContract, node: NodeId) -> bool:
         return node in (record.requester, record.worker) or await self.is_juror(job, node)
 
-    async def _may_fetch_claim(self, job: JobId, record: StoredContract, stored_claim: HeldClaim, node: NodeId) -> bool:
+    async def _may_fetch_claim(
+        self, job: JobId, record: StoredContract, stored_claim: StoredClaim, node: NodeId
+    ) -> bool:
         """Return whether `node` may fetch a claim.
 
         Until a claim is paid, its jurors may fetch it but its buyer may not.
@@ -286,7 +288,7 @@ class ContractStore:
             return True
         if cid in record.saved:
             return node != record.requester or not await self._is_unpaid(job, record, cid)
-        for stored_claim in record.held:
+        for stored_claim in record.all_claims:
             if cid in stored_claim.blobs and await self._may_fetch_claim(job, record, stored_claim, node):
                 return True
         return False

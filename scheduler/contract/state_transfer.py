@@ -40,7 +40,7 @@ StateAuthorizer = Callable[[NodeId, JobId], Awaitable[StateLookup | None]]
 """Returns the state lookup for a peer and a job, or None if the peer may not see that job's states."""
 
 
-def state_most_bytes(terms: Terms) -> int:
+def max_state_bytes(terms: Terms) -> int:
     """Return the maximum size of a state or result, which must fit into the memory that the contract declares."""
     return max(limits.STATE_MAX_BYTES, terms.memory_mb * limits.MICRO)
 
@@ -110,9 +110,9 @@ async def fetch_state(
     protocol: str,
     request: ShowRequest,
     claim: ClaimFile,
-    most_bytes: int,
+    max_total_bytes: int,
 ) -> ShownState | None:
-    """Download and verify parts of a state, at most `most_bytes` in total.
+    """Download and verify parts of a state, at most `max_total_bytes` in total.
 
     Returns None if `node` does not provide them. Raises RemoteError if they do not match the claim, and LocalError if
     our disk is full. The caller must apply a timeout.
@@ -125,7 +125,7 @@ async def fetch_state(
             header = await _receive_header(wire, stream)
             if header.size == ABSENT:
                 return None
-            max_bytes = most_bytes - sum(map(len, parts.values())) if part in HASHED else SIDES_MAX_BYTES
+            max_bytes = max_total_bytes - sum(map(len, parts.values())) if part in HASHED else SIDES_MAX_BYTES
             hashes = _proven_hashes(claim, request.leaf, header, max_bytes)
             parts[part], digest = await _receive(stream, header.size, store)
             if part in HASHED and request.slices:

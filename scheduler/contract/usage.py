@@ -21,8 +21,8 @@ from ...protocol.order import ConversationOrder
 
 UNITS_SIGNED_MAX = 2**31 - 1  # The largest total that an AcceptAnswer can hold.
 FREE: tuple[Outcome, ...] = ("refused", "failed")
-Hear = Callable[[str], None]  # called with each piece of text
-Weigh = Callable[[Sequence[Odds]], None]  # called with the tokens' logprobs, before their text
+TextCallback = Callable[[str], None]  # called with each piece of text
+LogprobsCallback = Callable[[Sequence[Odds]], None]  # called with the tokens' logprobs, before their text
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +38,7 @@ class UsageMeter:
     units: int = 0
     number: int = 0
 
-    def most(self, task: InferTask, reply: bytes = b"") -> int:
+    def max_units(self, task: InferTask, reply: bytes = b"") -> int:
         """Return the maximum cost in units of generating a response, or of verifying `reply` if one is given."""
         if reply:
             return self.order.units_of(max_prompt_tokens(task) + task.num_predict, 0)
@@ -46,7 +46,7 @@ class UsageMeter:
 
     def covers(self, task: InferTask, reply: bytes = b"") -> bool:
         """Return whether the contract has enough units left for the longest possible response."""
-        return self.units + self.most(task, reply) <= min(self.units_max, UNITS_SIGNED_MAX)
+        return self.units + self.max_units(task, reply) <= min(self.units_max, UNITS_SIGNED_MAX)
 
     def signed(self, units: int) -> UsageMeter:
         """Return the meter after the buyer has signed a new total for one more response."""
@@ -64,7 +64,9 @@ class MeteredResponse:
     and is empty if the model server returns only text. `vectors` holds embeddings as little-endian float32.
     """
 
-    def __init__(self, task: InferTask, on_text: Hear = lambda _: None, on_logprobs: Weigh = lambda _: None) -> None:
+    def __init__(
+        self, task: InferTask, on_text: TextCallback = lambda _: None, on_logprobs: LogprobsCallback = lambda _: None
+    ) -> None:
         self._task = task
         self._on_text = on_text
         self._on_logprobs = on_logprobs
@@ -73,9 +75,9 @@ class MeteredResponse:
         self.outcome: Outcome = "failed"  # Replaced when the response ends.
         self.prompt_tokens = self.generated_tokens = self.units = 0
         self.signed = b""  # The worker's signed Answered envelope, once it has arrived.
-        self.again()
+        self.reset()
 
-    def again(self) -> None:
+    def reset(self) -> None:
         """Reset the received data, because the worker is sending the response from its beginning."""
         self.text = ""
         self.tokens = b""
@@ -164,7 +166,7 @@ def overcharged(usage: UsageMeter, prompt: Prompt, response: MeteredResponse, an
         return "" if answered.units == usage.units else "the worker charged for a response that was not delivered"
     if (answered.outcome == "judged") != bool(prompt.reply):
         return "the worker charged for a different request"
-    if answered.units != usage.total(input_tokens, output_tokens) or answered.units - usage.units > usage.most(
+    if answered.units != usage.total(input_tokens, output_tokens) or answered.units - usage.units > usage.max_units(
         prompt.task, prompt.reply
     ):
         charged = answered.units - usage.units

@@ -25,7 +25,7 @@ from .events import JobEvent, Reached, Sent, Troubled, clipped, stage_of
 
 T = TypeVar("T")
 _Reading = tuple[float, Contract | None]  # The time of a read, and its result.
-Tell = Callable[[JobId, JobEvent | Progress], None]  # Receives every event of a contract.
+EventCallback = Callable[[JobId, JobEvent | Progress], None]  # Receives every event of a contract.
 
 LAST_SLOT_POLL_S = (0.1, 0.4)
 """The backoff range for polling during the last slot of a wait."""
@@ -54,7 +54,7 @@ class ContractWatcher:
 
     party: Party
     config: Config
-    tell: Tell
+    tell: EventCallback
     released: Callable[[JobId], Contract | None] = lambda job: None
     _jobs_in_outage: BoundedDict[JobId, None] = field(default_factory=lambda: BoundedDict(limits.CONTRACTS_KNOWN_MAX))
     _readings: BoundedDict[JobId, _Reading] = field(default_factory=lambda: BoundedDict(limits.CONTRACTS_KNOWN_MAX))
@@ -215,6 +215,6 @@ def log_event(job: JobId, event: JobEvent | Progress) -> None:
         log.info("contract", job=base58(job), stage=stage, detail=detail)
 
 
-async def open_watcher(party: Party, on_event: Tell = log_event) -> ContractWatcher:
+async def open_watcher(party: Party, on_event: EventCallback = log_event) -> ContractWatcher:
     """Read the program's configuration and return a watcher. Raise ChainUnreachable if the read fails."""
     return ContractWatcher(party, await party.ledger.config(), on_event)

@@ -141,31 +141,29 @@ class DataService:
             return await stream.receive()
         return None
 
-    async def fetch(self, cid: str, sources: Sequence[NodeId], *, job: JobId, most_bytes: int) -> bytes:
+    async def fetch(self, cid: str, sources: Sequence[NodeId], *, job: JobId, max_bytes: int) -> bytes:
         """Download a blob if necessary, and return its contents in memory."""
-        return await self._download_and_read(self.store.read, cid, sources, job, most_bytes)
+        return await self._download_and_read(self.store.read, cid, sources, job, max_bytes)
 
-    async def view(self, cid: str, sources: Sequence[NodeId], *, job: JobId, most_bytes: int) -> Buffer:
+    async def view(self, cid: str, sources: Sequence[NodeId], *, job: JobId, max_bytes: int) -> Buffer:
         """Download a worker's result and return it, memory-mapped if it is large.
 
         The minimum transfer rate is lower than for other blobs.
         """
-        read = self.store.read if most_bytes <= limits.WHOLE_MAX_BYTES else self.store.view
-        await self.bring(
-            cid, sources, job=job, most_bytes=most_bytes, least_bytes_per_s=limits.RESULT_LEAST_BYTES_PER_S
-        )
-        buffer: Buffer = await self._download_and_read(read, cid, sources, job, most_bytes)
+        read = self.store.read if max_bytes <= limits.WHOLE_MAX_BYTES else self.store.view
+        await self.bring(cid, sources, job=job, max_bytes=max_bytes, min_bytes_per_s=limits.RESULT_LEAST_BYTES_PER_S)
+        buffer: Buffer = await self._download_and_read(read, cid, sources, job, max_bytes)
         return buffer
 
     async def lend(
-        self, cid: str, sources: Sequence[NodeId], *, job: JobId, most_bytes: int, again: bool = False
+        self, cid: str, sources: Sequence[NodeId], *, job: JobId, max_bytes: int, keep_cached: bool = False
     ) -> Blob:
         """Download a blob if necessary, and return a reference to it without loading it into memory.
 
-        Set `again` if later jobs are likely to need the blob, so that it stays cached.
+        Set `keep_cached` if later jobs are likely to need the blob, so that it stays cached.
         """
-        blob: Blob = await self._download_and_read(self.store.lend, cid, sources, job, most_bytes)
-        if again:
+        blob: Blob = await self._download_and_read(self.store.lend, cid, sources, job, max_bytes)
+        if keep_cached:
             self.store.spare(cid, self.wire.clock.unix_ms() + round(1000 * limits.FROZEN_KEPT_S))
         return blob
 
@@ -182,7 +180,7 @@ class DataService:
             size = await self.bring(cid, sources, job=job, chunks=range(limits.BEGINNING_CHUNKS))
             if size > limits.WHOLE_MAX_BYTES and (part := self.store.lend_part(cid)) is not None:
                 return replace(part, bring=bring)
-        return await self.lend(cid, sources, job=job, most_bytes=limits.STORED_MAX_BYTES)
+        return await self.lend(cid, sources, job=job, max_bytes=limits.STORED_MAX_BYTES)
 
     async def lend_hub_file(self, file: HubFile, peers: Sequence[NodeId], *, job: JobId) -> Blob:
         """Return a reference to a hub file from the store, a hub or else `peers`.
@@ -206,7 +204,7 @@ class DataService:
     ) -> T:
         """Download a blob and read it with `read`, retrying if the stored copy turns out to be corrupted."""
         for _ in range(limits.READS_MAX):
-            await self.bring(cid, sources, job=job, most_bytes=max_bytes)
+            await self.bring(cid, sources, job=job, max_bytes=max_bytes)
             if (blob := await read(cid)) is not None:
                 return blob
         raise LocalError(f"{cid} is repeatedly corrupted on disk", field="disk", fix="check the disk")
@@ -217,9 +215,9 @@ class DataService:
         sources: Sequence[NodeId],
         *,
         job: JobId,
-        most_bytes: int = limits.STORED_MAX_BYTES,
+        max_bytes: int = limits.STORED_MAX_BYTES,
         chunks: Collection[int] | None = None,
-        least_bytes_per_s: int = DATA_LEAST_BYTES_PER_S,
+        min_bytes_per_s: int = DATA_LEAST_BYTES_PER_S,
     ) -> int:
         """Download a blob, or only the given `chunks`, into the store and return the blob's size.
 
@@ -233,24 +231,24 @@ class DataService:
                 async with AsyncExitStack() as stack:
                     chunk_indices = None if chunks is None else frozenset(chunks)
                     arrival = BlobDownload(
-                        self.store, stack, cid, most_bytes, self._retention_deadline_ms(), chunk_indices
+                        self.store, stack, cid, max_bytes, self._retention_deadline_ms(), chunk_indices
                     )
                     blob_sources = [
-                        BlobSource(self.wire, node, job, self._download_limiter, least_bytes_per_s)
+                        BlobSource(self.wire, node, job, self._download_limiter, min_bytes_per_s)
                         for node in remote_nodes
                     ]
                     await self._download_from(arrival, blob_sources)
                     size = arrival.size
         finally:
             self.store.keep(cid, self._retention_deadline_ms())
-        if size > most_bytes:
-            raise NotFetched(cid, {self.wire.me: (FetchCause.TOO_LARGE, f"{size} bytes, but {most_bytes} were agreed")})
+        if size > max_bytes:
+            raise NotFetched(cid, {self.wire.me: (FetchCause.TOO_LARGE, f"{size} bytes, but {max_bytes} were agreed")})
         return size
 
     async def _download_from(self, arrival: BlobDownload, sources: list[BlobSource]) -> None:
         """Download from the sources in rounds, until the blob is complete or every source has failed for good."""
         size_and_leaves = self.store.leaves(arrival.cid)
-        if size_and_leaves is not None and size_and_leaves[0] <= arrival.most_bytes:
+        if size_and_leaves is not None and size_and_leaves[0] <= arrival.max_bytes:
             await arrival.begin(*size_and_leaves)
         while not arrival.done:
             ready = [source for source in sources if not source.is_abandoned]
@@ -306,12 +304,12 @@ async def gather_order(
     encoded: bytes,
     nodes: Sequence[NodeId],
     *,
-    most: int = 2**53,
+    max_total_bytes: int = 2**53,
     juror: Download | None = None,
     holders: Sequence[NodeId] = (),
     on_hub: Callable[[], None] = lambda: None,
 ) -> Order:
-    """Download an order's blobs and hub files, which may total at most `most` bytes.
+    """Download an order's blobs and hub files, which may total at most `max_total_bytes` bytes.
 
     A juror needs only part of the data. It passes as `juror` the function that runs its on-demand downloads.
 
@@ -320,9 +318,9 @@ async def gather_order(
     """
     order = decode_order(encoded)
     blobs = dict[str, Blob]()
-    if order.hub_bytes > most:
+    if order.hub_bytes > max_total_bytes:
         raise RemoteError(
-            f"the order references {order.hub_bytes} bytes on a hub, but only {most} were announced in total"
+            f"the order references {order.hub_bytes} bytes on a hub, but only {max_total_bytes} were announced in total"
         )
     async with plain_nursery() as nursery:
         nursery.start_soon(_keep_fetched, data, blobs)
@@ -331,9 +329,9 @@ async def gather_order(
                 # A juror reads only the examples of the units that it verifies.
                 blobs[cid] = await data.lend_part(cid, nodes, job=job, download=juror)
             else:
-                again = cid == getattr(order, "fixed", None)  # Many jobs fine-tune the same frozen weights.
-                most_bytes = most - order.hub_bytes - sum(map(len, blobs.values()))
-                blobs[cid] = await data.lend(cid, nodes, job=job, most_bytes=most_bytes, again=again)
+                keep_cached = cid == getattr(order, "fixed", None)  # Many jobs fine-tune the same frozen weights.
+                max_bytes = max_total_bytes - order.hub_bytes - sum(map(len, blobs.values()))
+                blobs[cid] = await data.lend(cid, nodes, job=job, max_bytes=max_bytes, keep_cached=keep_cached)
         for file in order.hub_files:
             on_hub()
             blobs[file.cid] = await data.lend_hub_file(file, holders, job=job)

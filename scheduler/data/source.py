@@ -64,7 +64,7 @@ class NotFetched(TransientError):
     """
 
     def __init__(self, cid: str, troubles: Mapping[NodeId, tuple[FetchCause, str]]) -> None:
-        self.troubles = troubles
+        self.failures = troubles
         summary = "; ".join(
             f"{base58(node)[:ID_SHOWN_CHARS]} {cause.value}{f' ({detail})' if detail else ''}"
             for node, (cause, detail) in troubles.items()
@@ -96,7 +96,7 @@ class BlobDownload:
     store: Store
     stack: AsyncExitStack
     cid: str
-    most_bytes: int
+    max_bytes: int
     until_ms: int
     chunk_indices: AbstractSet[int] | None = None  # The chunks to download, or None for all.
     unverified: bool = False  # True if `cid` is a whole-file hash, against which leaves cannot be verified.
@@ -150,7 +150,7 @@ class BlobSource:
     node: NodeId
     job: JobId
     limiter: PeerLimiter  # Shared by all downloads of this node.
-    least_bytes_per_s: int = DATA_LEAST_BYTES_PER_S
+    min_bytes_per_s: int = DATA_LEAST_BYTES_PER_S
     failure: tuple[FetchCause, str] | None = None
     _failures: int = 0
     _chunks_received: int = 0  # chunks since the last failure
@@ -160,9 +160,9 @@ class BlobSource:
 
     def __post_init__(self) -> None:
         if slow_source.get() == self.node:
-            self.least_bytes_per_s = UPLOAD_LEAST_BYTES_PER_S
+            self.min_bytes_per_s = UPLOAD_LEAST_BYTES_PER_S
         elif (buyer := buyer_source.get()) is not None and buyer[0] == self.node:
-            self.least_bytes_per_s = buyer[1]
+            self.min_bytes_per_s = buyer[1]
             self.is_last_resort = True
 
     @property
@@ -255,8 +255,8 @@ class BlobSource:
         return answer.size
 
     async def _receive_leaves(self, stream: Stream, arrival: BlobDownload, size: int) -> bytes:
-        if size > arrival.most_bytes:
-            raise _Failed(FetchCause.TOO_LARGE, f"{size} bytes, but {arrival.most_bytes} were agreed")
+        if size > arrival.max_bytes:
+            raise _Failed(FetchCause.TOO_LARGE, f"{size} bytes, but {arrival.max_bytes} were agreed")
         leaves = bytearray()
         length = LEAF_BYTES * chunks_in(size)
         while len(leaves) < length:
@@ -267,10 +267,10 @@ class BlobSource:
         return bytes(leaves)
 
     async def _enforce_min_rate(self) -> None:
-        while self._behind_s <= SLOW_AFTER_S + 2 * CHUNK_BYTES / self.least_bytes_per_s:
+        while self._behind_s <= SLOW_AFTER_S + 2 * CHUNK_BYTES / self.min_bytes_per_s:
             await trio.sleep(SLOW_TICK_S)
             self._behind_s += SLOW_TICK_S * self._waiting
-        raise _Failed(FetchCause.SLOW, f"below {mbit_text(round(self.least_bytes_per_s, -3))}")
+        raise _Failed(FetchCause.SLOW, f"below {mbit_text(round(self.min_bytes_per_s, -3))}")
 
     async def _receive_frame(self, stream: Stream) -> bytes:
         self._waiting = True
@@ -280,6 +280,6 @@ class BlobSource:
             self._waiting = False
         if frame is None:
             raise _Failed(FetchCause.UNREACHABLE, "the transfer ended early")
-        allowed_s = len(frame) * self.limiter.in_use / self.least_bytes_per_s
+        allowed_s = len(frame) * self.limiter.in_use / self.min_bytes_per_s
         self._behind_s = max(0.0, self._behind_s - allowed_s)
         return frame

@@ -19,7 +19,7 @@ from ...protocol.messages.deal import ClaimFile, ShowRequest
 from ...protocol.ports.machine import Store
 from ...protocol.tree import Part, ShownState
 from ...protocol.units import NodeId, base58
-from ..contract.state_transfer import fetch_state, state_most_bytes
+from ..contract.state_transfer import fetch_state, max_state_bytes
 from ..contract.watcher import log
 from ..wire.protocols import SHOW, SHOW_AGAIN
 from ..wire.wire import Wire
@@ -109,7 +109,7 @@ class ClaimStates:
 
     async def _fetch_from(self, protocol: str, node: NodeId, request: ShowRequest, tries: int) -> ShownState | None:
         log_fields = {"job": base58(self._contract.job), "peer": base58(node)}
-        max_bytes = state_most_bytes(self._contract.terms)
+        max_bytes = max_state_bytes(self._contract.terms)
         for _ in range(tries):
             try:
                 return await fetch_state(self._wire, self._store, node, protocol, request, self._claim, max_bytes)

@@ -38,7 +38,7 @@ class JurorRegistrar:
     _is_paused: bool = False
     _changed: trio.Event = field(default_factory=trio.Event)
 
-    def want(self, pools: Sequence[bytes]) -> None:
+    def set_pools(self, pools: Sequence[bytes]) -> None:
         """Register in these pools, and leave all others."""
         for old_pool in self.pools.keys() - {*pools}:
             self.pools.pop(old_pool).cancel()
@@ -52,7 +52,7 @@ class JurorRegistrar:
             self.pools[pool] = trio.CancelScope()
             self.chain.party.nursery.start_soon(self._renew, pool, self.pools[pool])
 
-    def rest(self, is_paused: bool) -> None:
+    def set_paused(self, is_paused: bool) -> None:
         """Leave the pools that can do without us while the node is paused, and come back afterwards."""
         if is_paused != self._is_paused:
             self._is_paused = is_paused
@@ -76,7 +76,7 @@ class JurorRegistrar:
                 await self._deregister(pool, if_dispensable=self.min_jurors >= JURORS_MIN)
 
     def memory_mb(self, pool: bytes) -> int:
-        """Return the memory of the largest job that this node can verify in a pool now, or 0 if it cannot verify any."""
+        """Return the memory of the largest job that this node can verify in a pool now, or 0 if there is none."""
         has_disk = self.store.room() >= limits.JUROR_DISK_LEAST_BYTES
         return judging_mb(self.compute.slots, precision_of(pool)) if has_disk else 0
 

@@ -32,7 +32,7 @@ from ...protocol.saved_weights import HEAD_MAX_BYTES, SAVED_PARTS
 from ...protocol.tree import STATE, Part, ShownState, part_hash
 from ...protocol.units import Buffer, JobId
 from ..contract import instalments
-from ..contract.records import ContractStore, HeldClaim
+from ..contract.records import ContractStore, StoredClaim
 from ..contract.state_transfer import check_saved_blob
 from ..data.service import ask_order, gather_order
 from ..data.source import buyer_source, slow_source
@@ -121,8 +121,8 @@ class Verification:
             holders=(contract.worker, *contract.signers),
         )
         max_bytes = 2 * terms.fetch_mb * MICRO + BLOB_SLACK_BYTES
-        result = await data.view(claim.result, parties[:1], job=self.job, most_bytes=min(claim.result_bytes, max_bytes))
-        state = await data.view(claim.state, parties[:1], job=self.job, most_bytes=max_bytes) if claim.state else None
+        result = await data.view(claim.result, parties[:1], job=self.job, max_bytes=min(claim.result_bytes, max_bytes))
+        state = await data.view(claim.state, parties[:1], job=self.job, max_bytes=max_bytes) if claim.state else None
         self._check_amounts(claim, instalment, result)
         states = self.states = ClaimStates(wire, data.store, contract, claim, judging_s / PEER_TIMEOUT_DIVISOR)
         task = JudgingTask(
@@ -154,7 +154,7 @@ class Verification:
         encoded = await ask_order(chain.party.wire, self.job, contract.terms.spec_hash, sources)
         blob: Buffer = b""
         if history is not UNSET:
-            blob = await self.records.data.view(history, sources[:1], job=self.job, most_bytes=HISTORY_MAX_BYTES)
+            blob = await self.records.data.view(history, sources[:1], job=self.job, max_bytes=HISTORY_MAX_BYTES)
         try:
             claim = instalments.read_claim(self.summons.file)
             paid_claims = instalments.read_history(blob, contract.result)
@@ -218,7 +218,7 @@ class Verification:
         data = self.records.data
         worker = (self.contract.worker,)
         for leaf, cid in zip(leaves, claim.saved, strict=True):
-            blob = await data.view(cid, worker, job=self.job, most_bytes=sum(sizes) + HEAD_MAX_BYTES)
+            blob = await data.view(cid, worker, job=self.job, max_bytes=sum(sizes) + HEAD_MAX_BYTES)
             data.store.keep(cid, data.wire.clock.unix_ms() + round(1_000 * VERIFICATION_MOST_S))
             try:
                 if await check_saved_blob(blob, claim, leaf) != sizes:
@@ -234,7 +234,7 @@ class Verification:
         message = approval_message(*chain.network, contract, claim.number, claim.units, claim.digest)
         approval = Approval(chain.party.me, chain.party.wire.key.sign(message))
         self.records.open(self.job, contract.requester, contract.worker)
-        stored_claim = HeldClaim(
+        stored_claim = StoredClaim(
             file=self.summons.file,
             history=self.summons.history or "",
             number=claim.number,

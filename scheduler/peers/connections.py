@@ -19,7 +19,7 @@ from ...protocol.limits.shared import PEERS_KNOWN_MAX
 from ...protocol.units import NodeId
 from ..presence.cells import missing, shard_of
 from .exchange import PeerExchange
-from .sight import Sight
+from .sight import PeerView
 
 MIN_EXCHANGE_INTERVAL_S = 1.0
 """The interval between exchanges while no peer is known, and the initial value of the backoff."""
@@ -29,11 +29,11 @@ MIN_EXCHANGE_INTERVAL_S = 1.0
 class Connections:
     """Maintains one node's connections, and looks up the addresses of specific peers."""
 
-    presence: Sight
+    presence: PeerView
     exchange: PeerExchange
-    hurry: trio.Event = field(default_factory=trio.Event)
+    wake: trio.Event = field(default_factory=trio.Event)
     """Set this to start the next round immediately, for example after this node's addresses have changed."""
-    seeking: Callable[[], bool] = lambda: False
+    is_waiting_for_nodes: Callable[[], bool] = lambda: False
     """Returns whether a buyer is waiting for a node.
 
     Peers are then queried often, since a node may just have joined.
@@ -48,26 +48,31 @@ class Connections:
         while True:
             interval_s = limits.SPLIT_HEAL_S if self.presence.split.is_suspected else limits.EXCHANGE_INTERVAL_S
             due = trio.current_time() - last_round_s >= self.presence.jittered(interval_s)
-            if due or self._needs_peers() or self.seeking() or (not self.presence.kept and self._unstored_peers()):
+            if (
+                due
+                or self._needs_peers()
+                or self.is_waiting_for_nodes()
+                or (not self.presence.kept and self._unstored_peers())
+            ):
                 last_round_s = trio.current_time()
                 await self._run_round(due)
             # Newly found peers may report more addresses, so query again soon and then back off.
-            delay_s = min(limits.EXCHANGE_SHORT_S, 2 * delay_s) if self.kin() else MIN_EXCHANGE_INTERVAL_S
+            delay_s = min(limits.EXCHANGE_SHORT_S, 2 * delay_s) if self.pool_peers() else MIN_EXCHANGE_INTERVAL_S
             with trio.move_on_after(self.presence.jittered(delay_s)):
-                await self.hurry.wait()
+                await self.wake.wait()
                 delay_s = MIN_EXCHANGE_INTERVAL_S
-            self.hurry = trio.Event()
+            self.wake = trio.Event()
 
     @property
     def short(self) -> bool:
         """Whether fewer than half of the desired connections exist, however many nodes are known."""
-        return len(self.presence.wire.transport.connected() & self.kin()) < limits.PEERS_WANTED // 2
+        return len(self.presence.wire.transport.connected() & self.pool_peers()) < limits.PEERS_WANTED // 2
 
     def wants(self, node: NodeId) -> bool:
         """Return whether a connection to `node` is worth keeping after its original purpose is served."""
-        return node in self.exchange.bootstrap_nodes or (self.short and node in self.kin())
+        return node in self.exchange.bootstrap_nodes or (self.short and node in self.pool_peers())
 
-    def kin(self) -> set[NodeId]:
+    def pool_peers(self) -> set[NodeId]:
         """Return the known nodes of this node's pool, or of all pools if this node sells nothing."""
         own_pool = self.presence.cell.execution_class
         candidates = {node for node, pool in self.exchange.candidates.items() if own_pool in (b"", pool)}
@@ -75,21 +80,21 @@ class Connections:
 
     def _peers_to_dial(self) -> list[NodeId]:
         wire = self.presence.wire
-        return missing(wire.me, self.kin(), wire.transport.connected(), self.presence.cell)
+        return missing(wire.me, self.pool_peers(), wire.transport.connected(), self.presence.cell)
 
     def _needs_peers(self) -> bool:
         """Return whether this node dials peers, and either lacks connections or knows no peer in its gossip shard."""
         return self._should_dial() and (
-            not any(map(self.presence.cell.holds, self.kin())) or bool(self._peers_to_dial())
+            not any(map(self.presence.cell.holds, self.pool_peers())) or bool(self._peers_to_dial())
         )
 
     def _should_dial(self) -> bool:
         return bool(self.presence.bootstrap or self.presence.offer or self.presence.kept)
 
     def _unstored_peers(self) -> list[NodeId]:
-        """Return connected peers of our pool that are not stored yet, because they dialled us and were never queried."""
+        """Return connected peers of our pool that dialled us and were never queried, so are not stored yet."""
         stored_peers = self.presence.kept
-        connected = self.presence.wire.transport.connected() & self.kin()
+        connected = self.presence.wire.transport.connected() & self.pool_peers()
         return sorted(connected - stored_peers.keys())[: limits.PEERS_WANTED] if stored_peers is not None else []
 
     def _load_stored_peers(self) -> None:
@@ -165,7 +170,9 @@ class Connections:
         was_known = exchange.knows(node)
         connected = self.presence.wire.transport.connected()
         shard_peers = sorted(
-            candidate for candidate in self.kin() - {node} if shard_of(candidate, shards) == shard_of(node, shards)
+            candidate
+            for candidate in self.pool_peers() - {node}
+            if shard_of(candidate, shards) == shard_of(node, shards)
         )
         targets = sorted(exchange.rotated(shard_peers), key=lambda candidate: candidate not in connected)[
             : limits.LOCATE_ASKED_MAX

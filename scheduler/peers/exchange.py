@@ -22,9 +22,9 @@ from ...protocol.limits.presence import PROBE_TIMEOUT_S
 from ...protocol.limits.shared import HEARTBEAT_INTERVAL_MS, PEERS_KNOWN_MAX, REQUEST_TIMEOUT_S
 from ...protocol.messages.presence import Capability, Heartbeat, PeersAnswer, PeersRequest
 from ...protocol.units import NodeId, base58
-from ..presence.answers import other_life, packed, whom_to_tell
+from ..presence.answers import duplicate_heartbeat_of, packed, select_members
 from ..wire.wire import PEERS
-from .sight import Sight
+from .sight import PeerView
 from .versions import upgrade_advice, version_behind
 
 SURVEY_NODES = 2
@@ -40,7 +40,7 @@ log = structlog.get_logger()
 class PeerExchange:
     """Sends and serves one node's peer exchange requests. `candidates` maps each dialable node to its pool."""
 
-    presence: Sight
+    presence: PeerView
     candidates: BoundedDict[NodeId, bytes] = field(default_factory=lambda: BoundedDict(PEERS_KNOWN_MAX))
     bootstrap_nodes: set[NodeId] = field(default_factory=set)  # the nodes of the bootstrap list that answered
     _unreachable: set[str] = field(default_factory=set)  # Bootstrap addresses already logged as unreachable.
@@ -60,10 +60,10 @@ class PeerExchange:
         peer_records = [record for record in attached_records if record.sender == peer]
         self._apply_records(peer, {peer: [(record, 0) for record in peer_records]})
         now_ms = wire.clock.monotonic_ms()
-        presence.met(peer)
-        members = whom_to_tell(peer, request, presence.state.members, self.rotated)
+        presence.record_contact(peer)
+        members = select_members(peer, request, presence.state.members, self.rotated)
         heartbeat = next((signed.message for signed in peer_records if isinstance(signed.message, Heartbeat)), None)
-        duplicate_heartbeat = other_life(presence.state.members.get(peer), heartbeat, now_ms)
+        duplicate_heartbeat = duplicate_heartbeat_of(presence.state.members.get(peer), heartbeat, now_ms)
         records, silent_ms = packed(
             (presence.fresh_record(), presence.own_heartbeat, duplicate_heartbeat), members, now_ms
         )
@@ -100,9 +100,9 @@ class PeerExchange:
         records_by_node = self._open_new_records(peer, answer.message)
         for signed, _ in records_by_node.pop(wire.me, []):
             if isinstance(signed.message, Heartbeat):
-                self.presence.life.hear(signed.message)
+                self.presence.duplicate_guard.on_heartbeat(signed.message)
         self._apply_records(peer, records_by_node)
-        self.presence.met(peer)
+        self.presence.record_contact(peer)
         offer = self._capability_of(peer, records_by_node.get(peer, []))
         if offer is None:
             self.candidates.pop(peer, None)
@@ -169,10 +169,12 @@ class PeerExchange:
             is_direct = node == peer
             if offer is None or node == self.presence.wire.me:
                 continue
-            if self.presence.in_sight(node, offer.execution_class):
+            if self.presence.is_tracked(node, offer.execution_class):
                 # Apply heartbeats first: they are newer, and decide whether the node becomes a member at all.
                 for signed, silent_ms in sorted(records, key=lambda entry: isinstance(entry[0].message, Capability)):
-                    self.presence.hear(node, signed.message, signed.raw, reported_age_ms=silent_ms, met=is_direct)
+                    self.presence.apply_record(
+                        node, signed.message, signed.raw, reported_age_ms=silent_ms, is_direct=is_direct
+                    )
             else:
                 self.presence.wire.transport.learn(node, offer.addresses)
             self.candidates[node] = offer.execution_class

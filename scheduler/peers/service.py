@@ -21,11 +21,11 @@ from ...protocol.limits import presence as limits
 from ...protocol.limits.shared import CAPABILITY_INTERVAL_MS, DEAD_AFTER_MS, GOSSIP_WINDOW_S, HEARTBEAT_INTERVAL_MS
 from ...protocol.messages.presence import Capability, Heartbeat
 from ..presence.cells import Cell, cell_of, coarser
-from ..presence.split import Split
+from ..presence.split import PartitionDetector
 from ..wire.wire import PEERS
 from .connections import Connections
 from .exchange import PeerExchange
-from .sight import Registered, Sight
+from .sight import PeerView, RegistryReader
 
 TICK_S = 1.0
 SUSPENSION_THRESHOLD_MS = 5_000
@@ -38,7 +38,7 @@ log = structlog.get_logger()
 
 
 @dataclass(slots=True)
-class PresenceService(Sight):
+class PresenceService(PeerView):
     """Runs the background tasks for heartbeats, shard membership, liveness and connections."""
 
     exchange: PeerExchange = field(init=False)
@@ -46,10 +46,10 @@ class PresenceService(Sight):
     _subscriptions: dict[Cell, trio.CancelScope] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        Sight.__post_init__(self)
+        PeerView.__post_init__(self)
         self.exchange = PeerExchange(self)
         self.connections = Connections(self, self.exchange)
-        self.wire.seek = self.connections.find
+        self.wire.locate = self.connections.find
 
     async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Publish and receive presence messages until cancelled.
@@ -61,7 +61,7 @@ class PresenceService(Sight):
             if self.offer is not None:
                 await nursery.start(self._maintain_shard, nursery)
                 nursery.start_soon(self._send_heartbeats)
-                nursery.start_soon(self.life.guard, self._query_neighbours)
+                nursery.start_soon(self.duplicate_guard.run, self._query_neighbours)
             elif self.registered is not None:
                 nursery.start_soon(self._refresh_staked, self.registered)
             nursery.start_soon(self.connections.keep_connected)
@@ -69,7 +69,9 @@ class PresenceService(Sight):
             task_status.started()
 
     async def _query_neighbours(self) -> None:
-        neighbours = sorted(self.wire.transport.connected() & (self.connections.kin() | self.exchange.bootstrap_nodes))
+        neighbours = sorted(
+            self.wire.transport.connected() & (self.connections.pool_peers() | self.exchange.bootstrap_nodes)
+        )
         await self.exchange.ask_all(self.exchange.rotated(neighbours)[: limits.NEAR_ASKED])
 
     async def _expire_members(self) -> None:
@@ -112,13 +114,13 @@ class PresenceService(Sight):
                 self.cell = cell
                 self.state.keep(cell.holds)
                 # Discard the old shard's reports, but keep an active alarm so that it is cleared properly.
-                self.split = Split(self.wire.me, self.split.alarm, self.split.alarmed_ms, self.split.alarms)
+                self.split = PartitionDetector(self.wire.me, self.split.alarm, self.split.alarmed_ms, self.split.alarms)
                 nursery.start_soon(self._leave_later, cell)
             task_status.started()
             task_status = trio.TASK_STATUS_IGNORED
             await trio.sleep(self.jittered(limits.CELL_REVIEW_S))
 
-    async def _refresh_staked(self, registered: Registered) -> None:
+    async def _refresh_staked(self, registered: RegistryReader) -> None:
         """Refresh a buyer's set of staked nodes periodically.
 
         Without this set, a flood of unstaked keys could push every provider out of the buyer's member table.
@@ -134,8 +136,8 @@ class PresenceService(Sight):
         def on_record(signed: Signed[msgspec.Struct]) -> None:
             message = signed.message
             pool = message.execution_class if isinstance(message, Capability) else cell.execution_class
-            if self.in_sight(signed.sender, pool):
-                self.hear(signed.sender, message, signed.raw)
+            if self.is_tracked(signed.sender, pool):
+                self.apply_record(signed.sender, message, signed.raw)
 
         with trio.CancelScope() as scope:
             async with self.wire.attend(cell.topic, PRESENCE_KINDS, on_record):
@@ -194,7 +196,7 @@ class PresenceService(Sight):
         heartbeat = Heartbeat(
             sequence=self._next_sequence(now_ms),
             sent_at_ms=now_ms,
-            since_ms=self.life.since_ms,
+            since_ms=self.duplicate_guard.since_ms,
             shards=self.cell.shards,
             membership_digest=self.split.digest,
         )

@@ -16,41 +16,41 @@ from ...protocol.ports.machine import Randomness
 from ...protocol.units import NodeId, base58
 from ..presence.cells import Cell
 from ..presence.machine import Member, Presence
-from ..presence.split import Split
+from ..presence.split import PartitionDetector
 from ..wire.wire import Wire
 from .known import KnownPeers
 
-Registered = Callable[[bytes], Awaitable[tuple[frozenset[NodeId], int]]]
+RegistryReader = Callable[[bytes], Awaitable[tuple[frozenset[NodeId], int]]]
 log = structlog.get_logger()
 
 
 @dataclass(slots=True)
-class Life:
+class DuplicateGuard:
     """Detects another process that uses this node's key, and decides which of the two must stop.
 
     A peer exchange response includes any heartbeat that another process has sent under the requester's key. The process
     that started later stops, because buyers and jurors rely on the earlier one. A node does not resume an earlier
     process's contracts until its peers have had time to report that process, since it may still be working on them.
 
-    `since_ms` is the start time of this process. `alone` is set while no other process is detected, and `disturbed` is
-    set when one appears.
+    `since_ms` is the start time of this process. `alone` is set while no other process is detected, and
+    `duplicate_detected` is set when one appears.
     """
 
     since_ms: int
     alone: trio.Event = field(default_factory=trio.Event)
-    disturbed: trio.Event = field(default_factory=trio.Event)
+    duplicate_detected: trio.Event = field(default_factory=trio.Event)
     other: Heartbeat | None = None  # The other process's latest heartbeat.
     _detected: trio.Event = field(default_factory=trio.Event)
     _reported_since_ms: int = 0  # The start time of the process that was last reported in the log.
 
-    def hear(self, heartbeat: Heartbeat) -> None:
+    def on_heartbeat(self, heartbeat: Heartbeat) -> None:
         """Handle a heartbeat signed with our key, ignoring our own and those sent before this process started."""
         latest_ms = self.since_ms if self.other is None else self.other.sent_at_ms
         if heartbeat.since_ms != self.since_ms and heartbeat.sent_at_ms > latest_ms:
             self.other = heartbeat
             self._detected.set()
 
-    async def guard(self, ask_peers: Callable[[], Awaitable[None]]) -> None:
+    async def run(self, ask_peers: Callable[[], Awaitable[None]]) -> None:
         """Watch for a duplicate process until cancelled. Raise LocalError if the other process started first."""
         while True:
             self._detected = trio.Event()
@@ -59,7 +59,7 @@ class Life:
             if not self._detected.is_set():
                 await ask_peers()
             if not self._detected.is_set():
-                self.disturbed = trio.Event()
+                self.duplicate_detected = trio.Event()
                 self.alone.set()
                 await self._detected.wait()
             assert self.other is not None, "the event is set only after a heartbeat was stored"
@@ -71,11 +71,11 @@ class Life:
                 log.warning("another process is running with this key; it started later and must stop")
             if self.alone.is_set():
                 self.alone = trio.Event()
-                self.disturbed.set()
+                self.duplicate_detected.set()
 
 
 @dataclass(slots=True)
-class Sight:
+class PeerView:
     """The presence state that heartbeats, peer exchange and connection management share."""
 
     wire: Wire
@@ -83,7 +83,7 @@ class Sight:
     bootstrap: tuple[str, ...]
     offer: Callable[[int, int], Capability] | None
     """Builds this node's capability record from a sequence number and the time. None for a node that sells nothing."""
-    registered: Registered | None = None
+    registered: RegistryReader | None = None
     """Returns a pool's registered nodes, and how many of them have been registered for at least CELL_LINGER_S.
 
     If this is None, every pool has a single gossip shard.
@@ -92,8 +92,8 @@ class Sight:
     """The peers stored on disk. None for a node that stores none, such as a bootstrap node, which never dials."""
     state: Presence = field(default_factory=Presence)
     changed: trio.Event = field(default_factory=trio.Event)
-    split: Split = field(init=False)
-    life: Life = field(init=False)
+    split: PartitionDetector = field(init=False)
+    duplicate_guard: DuplicateGuard = field(init=False)
     own_record: bytes = b""
     own_heartbeat: bytes = b""
     cell: Cell = Cell(b"")  # noqa: RUF009 - frozen. This node's gossip shard.
@@ -107,8 +107,8 @@ class Sight:
     _sequence: int = 0
 
     def __post_init__(self) -> None:
-        self.life = Life(self.wire.clock.unix_ms())
-        self.split = Split(self.wire.me)
+        self.duplicate_guard = DuplicateGuard(self.wire.clock.unix_ms())
+        self.split = PartitionDetector(self.wire.me)
         if self.offer is None:
             self.state.forget_after_ms = OBSERVER_FORGETS_MS
 
@@ -116,22 +116,22 @@ class Sight:
         """Return the capabilities of the live, tracked nodes of one pool, or of all pools by default."""
         return self.state.alive(execution_class)
 
-    def in_sight(self, node: NodeId, execution_class: bytes) -> bool:
+    def is_tracked(self, node: NodeId, execution_class: bytes) -> bool:
         """Return whether we track the liveness of `node`. Providers track their own shard, and observers all nodes."""
         return self.offer is None or (self.cell.execution_class == execution_class and self.cell.holds(node))
 
-    def met(self, node: NodeId) -> None:
+    def record_contact(self, node: NodeId) -> None:
         """Record direct contact with `node`, which proves that it is alive."""
-        if self.state.meet(node, self.wire.clock.monotonic_ms()):
+        if self.state.record_contact(node, self.wire.clock.monotonic_ms()):
             self._notify_change("NodeAppeared", node)
 
-    def hear(
-        self, node: NodeId, message: object, raw: bytes, *, reported_age_ms: int | None = None, met: bool = False
+    def apply_record(
+        self, node: NodeId, message: object, raw: bytes, *, reported_age_ms: int | None = None, is_direct: bool = False
     ) -> None:
         """Apply a heartbeat or capability record of a tracked node.
 
-        `reported_age_ms` is None for gossip. For peer exchange, it is the time since the reporting peer last saw the node.
-        `met` means that the node delivered the record itself, so it is alive however old the record is.
+        `reported_age_ms` is None for gossip. For peer exchange, it is the time since the reporting peer last saw the
+        node. `is_direct` means that the node delivered the record itself, so it is alive however old the record is.
         """
         if node == self.wire.me or not isinstance(message, Heartbeat | Capability):
             return
@@ -144,10 +144,10 @@ class Sight:
                 self.wire.transport.learn(node, message.addresses)
         elif self.cell.execution_class and delay_ms < SPLIT_MEMORY_MS and not member.has(message):
             digest = message.membership_digest if message.shards == self.cell.shards else None
-            self.split.hear(node, digest, now_ms, is_forwarded=reported_age_ms is not None)
-        if met:
+            self.split.on_heartbeat(node, digest, now_ms, is_forwarded=reported_age_ms is not None)
+        if is_direct:
             delay_ms = min(delay_ms, member.lag_ms)
-        if self.state.hear(node, message, raw, now_ms, delay_ms, reported_age_ms or 0):
+        if self.state.apply_record(node, message, raw, now_ms, delay_ms, reported_age_ms or 0):
             self._notify_change("NodeAppeared", node)
 
     def _notify_change(self, event: str, *nodes: NodeId) -> None:

@@ -18,7 +18,7 @@ ANSWER_NODES_MAX = 62
 ANSWER_MAX_BYTES = FRAME_MAX_BYTES * 3 // 4
 
 
-def whom_to_tell(
+def select_members(
     peer: NodeId,
     request: PeersRequest,
     members: Mapping[NodeId, Member],
@@ -58,7 +58,7 @@ def whom_to_tell(
     return list(islice((member for member in candidates if member.capability_raw), min(limit, ANSWER_NODES_MAX)))
 
 
-def other_life(requester: Member | None, heartbeat: Heartbeat | None, now_ms: int) -> bytes:
+def duplicate_heartbeat_of(requester: Member | None, heartbeat: Heartbeat | None, now_ms: int) -> bytes:
     """Return a recent heartbeat that another process sent under the requester's key, or empty bytes.
 
     `heartbeat` is the requester's own latest heartbeat, if it has sent one.

@@ -73,7 +73,7 @@ class Presence:
         timeout_ms = {False: DEAD_AFTER_MS, True: self.forget_after_ms}
         return min((member.seen_at_ms + timeout_ms[member.dead] for member in self.members.values()), default=None)
 
-    def hear(
+    def apply_record(
         self,
         node: NodeId,
         record: Heartbeat | Capability,
@@ -84,8 +84,8 @@ class Presence:
     ) -> bool:
         """Apply a verified record, and return whether it made the node available.
 
-        `delay_ms` is the record's age by our clock. `reported_age_ms` is the time since the forwarding peer last saw the
-        author, or 0 for gossip. Stale records are ignored, as are new nodes that do not fit into the table.
+        `delay_ms` is the record's age by our clock. `reported_age_ms` is the time since the forwarding peer last saw
+        the author, or 0 for gossip. Stale records are ignored, as are new nodes that do not fit into the table.
         """
         member = self.members.get(node)
         if member is not None and member.has(record):
@@ -120,7 +120,7 @@ class Presence:
             del self.members[min(evictable, key=lambda key: self.members[key].seen_at_ms)]
         return bool(evictable)
 
-    def meet(self, node: NodeId, now_ms: int) -> bool:
+    def record_contact(self, node: NodeId, now_ms: int) -> bool:
         """Record direct contact with a node, and return whether that made it available."""
         member = self.members.get(node)
         if member is None:

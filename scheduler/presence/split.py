@@ -39,7 +39,7 @@ class PresenceReport:
 
 
 @dataclass(slots=True)
-class Split:
+class PartitionDetector:
     """The partition detector of the node `me`."""
 
     me: NodeId
@@ -78,7 +78,7 @@ class Split:
         """Whether there is any sign of a partition."""
         return bool(self.alarm or self.disagreeing_peers)
 
-    def hear(self, node: NodeId, digest: bytes | None, now_ms: int, *, is_forwarded: bool = False) -> None:
+    def on_heartbeat(self, node: NodeId, digest: bytes | None, now_ms: int, *, is_forwarded: bool = False) -> None:
         """Record a new heartbeat from our shard, received by gossip or forwarded in a peer exchange.
 
         `digest` is None if the sender uses a different shard count, which happens because nodes notice at different
@@ -164,8 +164,10 @@ class Split:
             since
         ):
             return ""
-        duration = f"for {limits.SPLIT_PERSISTS_MS // 1000} s"
-        return f"{disagreeing} of {len(since)} nodes in this gossip shard have seen different peers than this node {duration}"
+        return (
+            f"{disagreeing} of {len(since)} nodes in this gossip shard have seen different peers than this node "
+            f"for {limits.SPLIT_PERSISTS_MS // 1000} s"
+        )
 
     def _loss_message(self) -> str:
         total = len(self.missing) + len(self.last_gossip_ms)

@@ -55,7 +55,7 @@ class Wire:
     genesis: bytes
     clock: Clock
     opener: Opener = open_any
-    seek: Callable[[NodeId], Awaitable[None]] | None = None
+    locate: Callable[[NodeId], Awaitable[None]] | None = None
     """Looks up a node's addresses. None if there is no peer exchange to query."""
     _pending: dict[str, list[bytes]] = field(default_factory=dict)  # Records waiting to be batched, by topic.
 
@@ -133,10 +133,10 @@ class Wire:
 
     async def find(self, *nodes: NodeId) -> None:
         """Look up the addresses of several nodes concurrently."""
-        if self.seek is not None:
+        if self.locate is not None:
             async with trio.open_nursery() as nursery:
                 for node in nodes:
-                    nursery.start_soon(self.seek, node)
+                    nursery.start_soon(self.locate, node)
 
     async def ask(
         self,
@@ -170,7 +170,8 @@ class Wire:
     ) -> AbstractAsyncContextManager[object]:
         """Subscribe to a gossip topic while the context is open.
 
-        `on_message` is called once for each valid message, directly from the validator, so no queue or extra task is needed.
+        `on_message` is called once for each valid message, directly from the validator, so no queue or extra task is
+        needed.
         """
         seen_digests = BoundedDict[bytes, None](GOSSIP_RECORDS_KNOWN_MAX)
 

@@ -71,7 +71,7 @@ from ..wire.wire import Wire
 from .bidding import Bidder
 from .quoting import Unfit, objection, overstated, too_slow
 from .self_checks import perturbed_runs
-from .session import HeldSession, open_session
+from .session import SessionHandle, open_session
 from .throughput import serial_slowdown
 
 LOCAL_REASONS = (Reason.BUSY, Reason.MEMORY, Reason.STAKE, Reason.DRAINING, Reason.DISK)
@@ -91,7 +91,7 @@ class AwardHandler:
     bidder: Bidder
     market: MarketTopics
     data: DataService
-    engage: Callable[[Contract, Order, HeldSession], Awaitable[None]]
+    engage: Callable[[Contract, Order, SessionHandle], Awaitable[None]]
     _handled_awards: BoundedDict[tuple[JobId, int | None], None] = field(
         default_factory=lambda: BoundedDict(2 * JOBS_HEARD_MAX)
     )
@@ -121,7 +121,7 @@ class AwardHandler:
             self.bidder.bid_log.awarded(Signed(signed.sender, signed.message, signed.raw), party.me, party.wire.genesis)
         match signed.message:
             case Announce() as announce if announce.pool == pool:
-                self.bidder.hear(Signed(signed.sender, announce, signed.raw))
+                self.bidder.on_announce(Signed(signed.sender, announce, signed.raw))
             case Award() as award if award.worker == self.bidder.party.me:
                 self._on_award(Signed(signed.sender, award, signed.raw))
 
@@ -156,9 +156,9 @@ class AwardHandler:
             raise Unfit(Reason.DRAINING, "the node's owner has paused it")
         except Unfit as error:
             if error.blamed:
-                ignore_list.at_fault(buyer, bidder.now_ms())
+                ignore_list.ignore(buyer, bidder.now_ms())
             elif error.reason not in LOCAL_REASONS:
-                ignore_list.came_to_nothing(buyer, bidder.now_ms(), began_ms)
+                ignore_list.record_failure(buyer, bidder.now_ms(), began_ms)
             log.info("award declined", job=base58(award.job), peer=base58(buyer), cause=str(error), blamed=error.blamed)
             self._trials.pop(award.job, None)
             decline = bidder.decline_award(award.job, error.reason, error.hint)
@@ -201,7 +201,7 @@ class AwardHandler:
         if award.job not in bidder.holders:
             if not bidder.take_award(award):
                 # Count this as a failure, or a buyer could block the slot for free with a series of slow jobs.
-                bidder.ignored[award.announce.kind].came_to_nothing(award.requester, bidder.now_ms(), began_ms)
+                bidder.ignored[award.announce.kind].record_failure(award.requester, bidder.now_ms(), began_ms)
                 raise Unfit(Reason.BUSY, "this node accepted another job during your upload; it keeps your data")
             await self._revalidate_bid(award)
         return order
@@ -254,7 +254,7 @@ class AwardHandler:
             if problem := overstated(award.announce, award.terms, attempt):
                 raise Unfit(Reason.FEE, problem)
             if len(group) == 1:
-                self.bidder.pace_of(group[0]).show(award.announce, 1, attempt.unit_ms, attempt.work_mflop)
+                self.bidder.pace_of(group[0]).observe_job(award.announce, 1, attempt.unit_ms, attempt.work_mflop)
             if problem := too_slow(award.announce, award.bid, attempt, serial_slowdown(group)):
                 raise Unfit(Reason.SLOW, problem)
             if pause_reason := self.bidder.offer(award.announce.pool, group).away:
@@ -263,7 +263,7 @@ class AwardHandler:
             del self._trials[award.job]
             contract = await self._start_contract(award)
             if award.announce.kind != "converse":  # A conversation's buyer may still leave without paying.
-                self.bidder.ignored[award.announce.kind].went_well(award.requester)
+                self.bidder.ignored[award.announce.kind].record_success(award.requester)
             self.bidder.begin(award.job, award.announce, award.bid.work_ms)
             return await supervised(award.job, self.engage, contract, order, handle)
         raise Unfit(
@@ -335,7 +335,7 @@ async def fetch(wire: Wire, data: DataService, award: AwardAudit) -> Order:
             if bool(order.gated_files) != bool(announce.access):
                 raise RemoteError("the order and its announcement disagree on whether the weights are gated")
             loaded_order = await gather_order(
-                data, job, encoded, sources, most=announce.data_mb * MB, on_hub=on_hub.set
+                data, job, encoded, sources, max_total_bytes=announce.data_mb * MB, on_hub=on_hub.set
             )
             if announce.access and announce.access != access_proof(await stored_access_key(order, data.store), job):
                 raise RemoteError("the buyer has not proved that it has access to the gated weights")
@@ -358,9 +358,9 @@ async def fetch(wire: Wire, data: DataService, award: AwardAudit) -> Order:
 
 def _describe_download_error(error: Exception) -> str:
     """Explain to the buyer why the download from its machine failed."""
-    if not isinstance(error, NotFetched) or not error.troubles:
+    if not isinstance(error, NotFetched) or not error.failures:
         return str(error)
-    cause, detail = next(iter(error.troubles.values()))
+    cause, detail = next(iter(error.failures.values()))
     if cause is FetchCause.SLOW:
         return f"your upload is {detail}"
     if cause is FetchCause.UNREACHABLE:

@@ -75,14 +75,14 @@ def _response_rank(response: Bid | NoBid) -> int:
 class Bidder:
     """Quotes prices for announced jobs, and leases this node's slots to the jobs that it wins.
 
-    `offer` returns what a group of slots currently sells in a pool. `pace` is the throughput of the main slot.
+    `offer` returns what a group of slots currently sells in a pool. `throughput` is the throughput of the main slot.
     `judges_least` is the minimum number of live jurors, which test networks lower.
     """
 
     party: Party
     compute: Compute
     offer: Callable[[bytes, Group], Offer]
-    pace: Throughput
+    throughput: Throughput
     judges_least: int
     config: Config
     is_live: IsLive = lambda node, disk_mb: True
@@ -97,7 +97,7 @@ class Bidder:
     seconds_left: Callable[[], float] = lambda: math.inf  # Returns the time until the node's working hours end.
     leases: Leases = field(default_factory=Leases)
     bid_log: BidLog = field(default_factory=BidLog)
-    heard: BoundedDict[JobId, _AnnounceState] = field(default_factory=lambda: BoundedDict(limits.JOBS_HEARD_MAX))
+    announces: BoundedDict[JobId, _AnnounceState] = field(default_factory=lambda: BoundedDict(limits.JOBS_HEARD_MAX))
     _answering: set[JobId] = field(default_factory=set)
     _registries: dict[bytes, tuple[float, int, JurorRegistry]] = field(default_factory=dict)
     _purses: BoundedDict[NodeId, tuple[float, Purse]] = field(default_factory=lambda: BoundedDict(PURSES_KEPT_MAX))
@@ -106,13 +106,13 @@ class Bidder:
 
     def __post_init__(self) -> None:
         first_slot = main_slot(self.compute.slots)
-        self._throughputs[first_slot.kind, first_slot.fingerprint] = self.pace
+        self._throughputs[first_slot.kind, first_slot.fingerprint] = self.throughput
         self.pace_of(first_slot)
 
     @property
     def holders(self) -> dict[JobId, Lease]:
         """The leases of all jobs that are in their trial or running."""
-        return self.leases.held
+        return self.leases.by_job
 
     @property
     def busy(self) -> bool:
@@ -136,7 +136,9 @@ class Bidder:
         """Return a slot's throughput record, updated with its measurements. Slots with equal hardware share one."""
         if (slot.kind, slot.fingerprint) not in self._throughputs:
             model = "-" + slot.fingerprint.hex()[:16]
-            throughput = Throughput(self.pace.journal, self.pace.clock, self.pace.assumed, slot.kind, model)
+            throughput = Throughput(
+                self.throughput.journal, self.throughput.clock, self.throughput.assumed, slot.kind, model
+            )
             self._throughputs[slot.kind, slot.fingerprint] = throughput
         throughput = self._throughputs[slot.kind, slot.fingerprint]
         for precision in PRECISIONS:
@@ -224,7 +226,7 @@ class Bidder:
         group = self.group_of(job)
         lease = self.holders.pop(job, None)
         if lease is not None and lease.announce is not None and len(lease.slots) == 1:
-            self.pace_of(group[0]).show(lease.announce, units, self.now_ms() - lease.began_ms)
+            self.pace_of(group[0]).observe_job(lease.announce, units, self.now_ms() - lease.began_ms)
 
     def begin(self, job: JobId, announce: Announce, work_ms: int) -> None:
         """Record that a job's contract has started and is expected to take `work_ms`."""
@@ -238,7 +240,7 @@ class Bidder:
 
     def decline_award(self, job: JobId, reason: Reason, hint: str) -> NoBid:
         """Return the NoBid that declines an award. If the node was busy, it bids again as soon as a slot is free."""
-        state = self.heard.setdefault(job, _AnnounceState(self.now_ms()))
+        state = self.announces.setdefault(job, _AnnounceState(self.now_ms()))
         if state.refused or state.busy_awards:  # gossip would drop an answer that equals an earlier one
             hint = shortened(f"{hint} (at award {state.busy_awards + 1})", limits.HINT_MAX_CHARS)
         if reason == Reason.BUSY:
@@ -249,11 +251,11 @@ class Bidder:
     def now_ms(self) -> int:
         return self.party.wire.clock.monotonic_ms()
 
-    def hear(self, announce: Signed[Announce]) -> None:
+    def on_announce(self, announce: Signed[Announce]) -> None:
         """Respond to an announce in the background, unless we have just bid or too many responses are in progress."""
         job = job_id(announce.sender, announce.message.number)
         party = self.party
-        state = self.heard.setdefault(job, _AnnounceState(self.now_ms()))
+        state = self.announces.setdefault(job, _AnnounceState(self.now_ms()))
         # Cap the repetition by the elapsed time, or a buyer could start high and make the whole pool respond.
         elapsed_s = (self.now_ms() - state.first_ms) / 1_000
         repetition = min(announce.message.repetition, round(elapsed_s / limits.ANNOUNCE_INTERVAL_S))
@@ -326,7 +328,7 @@ class Bidder:
         if purse is None:
             return None
         own_purse = await self._purse(self.party.me)
-        ignored_s = self.ignored[announce.kind].left_s(buyer, self.now_ms())
+        ignored_s = self.ignored[announce.kind].remaining_s(buyer, self.now_ms())
         for max_age_s in (
             REGISTRY_FRESH_S,
             limits.LOOK_AGAIN_S,

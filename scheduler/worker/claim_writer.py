@@ -21,7 +21,7 @@ from ...protocol.saved_weights import SAVED_PARTS, pack_saved
 from ...protocol.tree import STATE
 from ...protocol.units import Buffer
 from ..contract.instalments import needs_state, saved_leaves, units_charged
-from ..contract.records import ContractStore, HeldClaim
+from ..contract.records import ContractStore, StoredClaim
 from .runner import Instalment, InstalmentRunner
 
 
@@ -41,10 +41,10 @@ async def write_claim(
     runner: InstalmentRunner,
     terms: Terms,
     instalment: Instalment,
-    previous: HeldClaim | None,
+    previous: StoredClaim | None,
     done: WorkDone,
     report: WorkReport,
-) -> HeldClaim:
+) -> StoredClaim:
     """Store an instalment's outputs, and return the claim that refers to them.
 
     Raises LocalError if the disk is full, and ExecutionFailed if the device fails.
@@ -86,7 +86,7 @@ async def write_claim(
     for leaf in saved_leaves(order, done.units):
         parts = await runner.ask(instalment, build_claim(), partial(_saved_weights, leaf))
         saved.append(await store.put(_chunks(parts), until_ms=records.kept_until_ms()))
-    stored_claim = HeldClaim(file=codec.encode(build_claim(state, tuple(saved))))
+    stored_claim = StoredClaim(file=codec.encode(build_claim(state, tuple(saved))))
     records.hold(job, stored_claim)
     return stored_claim
 

@@ -17,7 +17,7 @@ from ...protocol.messages.deal import Approval
 from ...protocol.units import JobId, NodeId
 from ..contract.instalments import ClaimedOrder
 from ..contract.instalments import is_last as is_last_claim
-from ..contract.records import ContractStore, HeldClaim
+from ..contract.records import ContractStore, StoredClaim
 from ..contract.stake import FreeStake
 from ..contract.watcher import FollowedContract, backoff
 from ..wire.supervision import plain_nursery
@@ -29,7 +29,7 @@ from .runner import Instalment, InstalmentRunner
 from .self_checks import RecheckPlan, plan_rechecks
 from .signatures import SignatureCollector
 
-WorkAhead = Callable[[ClaimEvidence, Instalment, HeldClaim, trio.CancelScope], Awaitable[None]]
+WorkAhead = Callable[[ClaimEvidence, Instalment, StoredClaim, trio.CancelScope], Awaitable[None]]
 """A task that runs while a claim is being verified. Its cancel scope is cancelled once the claim is paid."""
 
 
@@ -74,18 +74,18 @@ class ClaimSender:
     def job(self) -> JobId:
         return self.contract.job
 
-    def find_claim(self, digest: bytes) -> HeldClaim:
+    def find_claim(self, digest: bytes) -> StoredClaim:
         if (stored_claim := self._records.of(self.job).find(digest)) is None:
             raise GiveUp("this node has no record of its own claim")
         return stored_claim
 
-    def recheck_plan(self, stored_claim: HeldClaim) -> RecheckPlan:
+    def recheck_plan(self, stored_claim: StoredClaim) -> RecheckPlan:
         """Return how many units the worker rechecks itself. An audit has none, since its claim is meant to fail."""
         if self._audit:
             return RecheckPlan()
         return plan_rechecks(self.contract.terms, stored_claim.claim.charged, self._chain.config, self._chain.slot_s)
 
-    async def recheck(self, instalment: Instalment, stored_claim: HeldClaim, units: Sequence[int]) -> None:
+    async def recheck(self, instalment: Instalment, stored_claim: StoredClaim, units: Sequence[int]) -> None:
         """Recompute `units` with different kernels, and raise GiveUp if the results disagree.
 
         Jurors would reject such work, which would cost the deposit and give them the result for free.
@@ -95,7 +95,7 @@ class ClaimSender:
         if reason := await self._runner.ask(instalment, stored_claim.claim, lambda session: session.recheck(units)):
             raise GiveUp(f"jurors could not approve the work: {reason}")
 
-    async def send(self, instalment: Instalment, stored_claim: HeldClaim) -> None:
+    async def send(self, instalment: Instalment, stored_claim: StoredClaim) -> None:
         """Submit a claim as soon as it can succeed, replacing any open claim."""
         chain = self._chain
         number = self.contract.claims + 1
@@ -164,7 +164,7 @@ class ClaimSender:
         self.opinions = () if approvals else tuple(opinion.raw for opinion in collector.opinions.values())
         return "" if approvals else collector.failure
 
-    async def _recheck_drawn(self, instalment: Instalment, stored_claim: HeldClaim, units: Sequence[int]) -> None:
+    async def _recheck_drawn(self, instalment: Instalment, stored_claim: StoredClaim, units: Sequence[int]) -> None:
         """Recheck the sampled units, retrying until the verification period ends.
 
         Closing the contract would forfeit the deposit, so the device gets that long to recover, and the operator to

@@ -24,7 +24,7 @@ from ...protocol.ports.compute import BatchDone
 from ...protocol.units import JobId, base58, format_cyx
 from ..contract import instalments
 from ..contract.events import ending
-from ..contract.records import ContractStore, HeldClaim
+from ..contract.records import ContractStore, StoredClaim
 from ..contract.stake import FreeStake
 from ..contract.watcher import FollowedContract, backoff, log
 from ..wire.supervision import plain_nursery
@@ -89,14 +89,14 @@ class ContractRun:
     def is_computing(self) -> bool:
         return self._computing is not None
 
-    def stop(self, reason: str, *, at_once: bool = False) -> None:
+    def stop(self, reason: str, *, immediately: bool = False) -> None:
         """Claim the finished work and close the contract.
 
-        Unless `at_once` is set, the work first continues until its price covers the jurors' fees.
+        Unless `immediately` is set, the work first continues until its price covers the jurors' fees.
         """
         self._stop_reason = self._stop_reason or reason
         done = self.progress.reached() - self._computing.done if self._computing is not None else 0
-        if at_once or done >= break_even_units(self.contract.terms):
+        if immediately or done >= break_even_units(self.contract.terms):
             self.runner.stop()
 
     async def run(self) -> None:
@@ -168,7 +168,7 @@ class ContractRun:
 
     # instalments ----------------------------------------------------------------------------------------------------
 
-    def _drop_superseded(self) -> HeldClaim | None:
+    def _drop_superseded(self) -> StoredClaim | None:
         """Delete the data that the last paid claim supersedes, and return that claim while the contract is open."""
         contract = self.contract
         store = self._records.data.store
@@ -184,7 +184,7 @@ class ContractRun:
             return None
         return self.claims.find_claim(contract.result)
 
-    def _instalment(self, done: int, previous: HeldClaim | None) -> Instalment:
+    def _instalment(self, done: int, previous: StoredClaim | None) -> Instalment:
         order = instalments.instalment_order(self._order, done, None if previous is None else previous.claim)
         terms = self.contract.terms
         units = self._first_units
@@ -194,10 +194,10 @@ class ContractRun:
         units = order.units if isinstance(order, AnswerOrder) else min(order.units, units)
         return Instalment(self.job, done, order, units)
 
-    def _is_last(self, done: int, stored_claim: HeldClaim) -> bool:
+    def _is_last(self, done: int, stored_claim: StoredClaim) -> bool:
         return instalments.is_last(self._order, done, stored_claim.claim)
 
-    def _claim_after(self, previous: HeldClaim | None) -> HeldClaim | None:
+    def _claim_after(self, previous: StoredClaim | None) -> StoredClaim | None:
         """Return the stored claim that follows `previous`, if it has already been computed."""
         digest = NO_DIGEST if previous is None else previous.digest
         return next(
@@ -209,14 +209,14 @@ class ContractRun:
             None,
         )
 
-    def _end_reason(self, previous: HeldClaim | None) -> str:
+    def _end_reason(self, previous: StoredClaim | None) -> str:
         """Return the reason not to start an instalment after `previous`, or an empty string.
 
         The first instalment always starts, so that even a stopped job has a result.
         """
         return "" if previous is None else self._stop_reason or previous.claim.ended
 
-    async def _next_claim(self, instalment: Instalment, paid_claim: HeldClaim | None) -> HeldClaim:
+    async def _next_claim(self, instalment: Instalment, paid_claim: StoredClaim | None) -> StoredClaim:
         """Return the next claim, computing it if necessary.
 
         Raise GiveUp if it is not allowed or would not cover the fees.
@@ -234,7 +234,7 @@ class ContractRun:
             raise GiveUp(f"{self._stop_reason or claim.ended}; {price} CYX of finished work would not pay its jurors")
         return stored_claim
 
-    async def _compute(self, instalment: Instalment, previous: HeldClaim | None) -> HeldClaim:
+    async def _compute(self, instalment: Instalment, previous: StoredClaim | None) -> StoredClaim:
         terms = self.contract.terms
         meter = WorkMeter(self.runner.slots)
 
@@ -255,7 +255,7 @@ class ContractRun:
                 unit_s, instalment.units, reached, self.progress.evaluated_units, has_long_steps=is_stream
             )
             self._chain.trouble(self.job, f"stopping early: {cause}")
-            self.stop(cause, at_once=True)
+            self.stop(cause, immediately=True)
 
         self._computing = instalment
         self.progress.begin_instalment()
@@ -280,7 +280,7 @@ class ContractRun:
         report = meter.report(self._order, done, self.progress.final_micro(done, total))
         return await write_claim(self._records, self.runner, terms, instalment, previous, done, report)
 
-    async def _with_history(self, stored_claim: HeldClaim, paid_claim: HeldClaim | None) -> HeldClaim:
+    async def _with_history(self, stored_claim: StoredClaim, paid_claim: StoredClaim | None) -> StoredClaim:
         """Attach the history of paid claims, which the jurors and the buyer need, to a new claim."""
         if paid_claim is None or stored_claim.history:
             return stored_claim
@@ -297,14 +297,14 @@ class ContractRun:
         self._records.hold(self.job, stored_claim)
         return stored_claim
 
-    def _sample_recheck_units(self, stored_claim: HeldClaim) -> tuple[int, ...]:
+    def _sample_recheck_units(self, stored_claim: StoredClaim) -> tuple[int, ...]:
         count = self.claims.recheck_plan(stored_claim).before_claim
         return drawn_units(self._chain.party.randomness.bytes(32), self.job, stored_claim.claim.units, count)
 
     # while a claim is judged ------------------------------------------------------------------------------------------
 
     async def _work_ahead(
-        self, evidence: ClaimEvidence, instalment: Instalment, stored_claim: HeldClaim, until_paid: trio.CancelScope
+        self, evidence: ClaimEvidence, instalment: Instalment, stored_claim: StoredClaim, until_paid: trio.CancelScope
     ) -> None:
         """Save the open claim's evidence to free the device, and then compute the next instalment.
 

@@ -59,7 +59,7 @@ class _Record(msgspec.Struct, frozen=True):
 class ServedConversation:
     """The worker's side of one conversation.
 
-    `signature` is the buyer's signature for the total in `usage`. `growing` is the response that is being generated or
+    `signature` is the buyer's signature for the total in `usage`. `response` is the response that is being generated or
     awaits a signature. If there is a `bidder`, the conversation leases a slot from it.
     """
 
@@ -69,7 +69,7 @@ class ServedConversation:
     usage: UsageMeter
     bidder: Bidder | None = None
     signature: bytes = b""
-    growing: PendingResponse | None = None
+    response: PendingResponse | None = None
     ended: trio.Event = field(default_factory=trio.Event)
     paid: trio.Event = field(default_factory=trio.Event)  # the contract is finished
     leaving: bool = False  # The current response is the last one.
@@ -82,16 +82,16 @@ class ServedConversation:
 
         It is infinite while a response is being generated.
         """
-        if self.growing is None:
+        if self.response is None:
             return limits.CONVERSATION_IDLE_S
-        return limits.SIGNED_WITHIN_S if self.growing.answered is not None else math.inf
+        return limits.SIGNED_WITHIN_S if self.response.answered is not None else math.inf
 
     async def wait_until_ended(self) -> None:
         """Wait until the conversation ends or the buyer times out. The slot is released while the buyer is idle."""
         while not self.ended.is_set():
             deadline = self._last_activity_s + self._buyer_timeout_s
             now_s = trio.current_time()
-            if now_s >= deadline or (self.leaving and self.growing is None):
+            if now_s >= deadline or (self.leaving and self.response is None):
                 return
             if now_s < self._last_activity_s + limits.PLACE_HELD_S:
                 deadline = min(deadline, self._last_activity_s + limits.PLACE_HELD_S)
@@ -125,8 +125,8 @@ class ServedConversation:
                 match signed.message:
                     case AcceptAnswer() as acceptance:
                         self.accept(acceptance)
-                    case Stop(number=number) if self.growing is not None and self.growing.prompt.number == number:
-                        self.growing.stop()
+                    case Stop(number=number) if self.response is not None and self.response.prompt.number == number:
+                        self.response.stop()
                     case Prompt() as prompt:
                         # Deliver one response at a time, or unread responses could fill our memory.
                         await delivery_slot.acquire()
@@ -157,7 +157,7 @@ class ServedConversation:
         elif acceptance.units != self.usage.units or not self.signature:
             if acceptance.units != self.usage.units:
                 self.usage = self.usage.signed(acceptance.units)
-                self.growing = None
+                self.response = None
             self.signature = acceptance.signature
             self._note_activity()
             self.save()
@@ -168,14 +168,14 @@ class ServedConversation:
 
         The total may be higher, because the buyer may have signed for a response that we lost in a crash.
         """
-        if self.growing is None:
+        if self.response is None:
             return self.usage.units
-        return self.growing.answered.units if self.growing.answered is not None else math.inf
+        return self.response.answered.units if self.response.answered is not None else math.inf
 
     def _response_to(self, prompt: Prompt) -> PendingResponse:
         """Return the response to a prompt, starting it unless it exists. An invalid prompt gets a failed response."""
-        if self.growing is not None and self.growing.prompt.number == prompt.number:
-            return self.growing
+        if self.response is not None and self.response.prompt.number == prompt.number:
+            return self.response
         response = PendingResponse(self.usage, self._salted(prompt))
         pool = model_pool(self.usage.order.model)
         if reason := self._rejection_reason(prompt):
@@ -183,7 +183,7 @@ class ServedConversation:
         elif self.bidder is not None and not self.bidder.take(self.contract.job, "converse", pool):
             self.end()  # Another buyer has taken the slot in the meantime.
         else:
-            self.growing = response
+            self.response = response
             self._note_activity()
             # Use the node's nursery, so that generation continues while the buyer reconnects.
             self.chain.party.nursery.start_soon(supervised, self.contract.job, self._generate, response)
@@ -197,7 +197,7 @@ class ServedConversation:
     def _rejection_reason(self, prompt: Prompt) -> str:
         if self.leaving:
             return "the conversation has ended"
-        if self.growing is not None:
+        if self.response is not None:
             return "the buyer has not signed for the previous response"
         if prompt.number != self.usage.number + 1:
             return f"expected prompt number {self.usage.number + 1}"
@@ -211,10 +211,10 @@ class ServedConversation:
         finally:
             if response.answered is None:
                 response.end("failed", reason="the worker has failed")
-            if self.growing is response:
+            if self.response is response:
                 self._note_activity()
                 if self.ended.is_set() or self._units_due == self.usage.units:
-                    self.growing = None
+                    self.response = None
 
     def save(self) -> None:
         """Write the signed total to the journal durably."""
@@ -222,7 +222,7 @@ class ServedConversation:
         self.chain.party.journal.put(_RECORD_PREFIX + self.contract.job, stored.encode(record))
 
     async def end_at_notice(self, followed: FollowedContract) -> None:
-        """End the conversation when the buyer gives notice, so that we are paid before it can close ten minutes later."""
+        """End the conversation when the buyer gives notice, to be paid before it can close ten minutes later."""
         async with plain_nursery() as nursery:
             nursery.start_soon(followed.run)
             await followed.until(lambda contract: contract.notice_slot)
@@ -251,7 +251,7 @@ class ConversationWorker:
 
     chain: ContractWatcher
     models: Models
-    _talks: dict[JobId, ServedConversation] = field(default_factory=dict)
+    _conversations: dict[JobId, ServedConversation] = field(default_factory=dict)
 
     async def serve(
         self, contract: Contract, order: ConversationOrder | None = None, bidder: Bidder | None = None
@@ -268,7 +268,7 @@ class ConversationWorker:
         stored_order = decode_order(record.order)
         assert isinstance(stored_order, ConversationOrder)
         usage = UsageMeter(stored_order, contract.terms.units, record.units, record.number)
-        conversation = self._talks[contract.job] = ServedConversation(
+        conversation = self._conversations[contract.job] = ServedConversation(
             self.chain, self.models, contract, usage, bidder, record.signature
         )
         self.models.prepare(stored_order.model)
@@ -278,12 +278,12 @@ class ConversationWorker:
                 nursery.start_soon(conversation.end_at_notice, followed)
                 await conversation.wait_until_ended()
                 nursery.cancel_scope.cancel()
-            is_fully_signed = conversation.growing is None
+            is_fully_signed = conversation.response is None
         finally:
             conversation.end()
-            if conversation.growing is not None:
-                conversation.growing.stop()
-            del self._talks[contract.job]
+            if conversation.response is not None:
+                conversation.response.stop()
+            del self._conversations[contract.job]
         await conversation.settle(followed)
         return is_fully_signed
 
@@ -301,7 +301,7 @@ class ConversationWorker:
 
         Conversations that take longer are settled after the next start.
         """
-        conversations = tuple(self._talks.values())
+        conversations = tuple(self._conversations.values())
         for conversation in conversations:
             conversation.end(now=False)
         with trio.move_on_after(LEAVING_S):
@@ -310,16 +310,16 @@ class ConversationWorker:
 
     def interrupt(self, reason: str) -> None:
         """Stop accepting prompts and abort unfinished responses, without waiting."""
-        for conversation in self._talks.values():
-            if conversation.growing is not None:
-                conversation.growing.abort(reason)
+        for conversation in self._conversations.values():
+            if conversation.response is not None:
+                conversation.response.abort(reason)
             if not conversation.leaving:
                 conversation.end(now=False)
 
     async def answer(self, stream: Stream) -> None:
         """Handle a stream from a buyer, whose first message is the buyer's latest signature."""
         opening = await self.chain.party.wire.receive(stream, AcceptAnswer, within_s=limits.ATTACHED_WITHIN_S)
-        conversation = self._talks.get(JobId(opening.message.job))
+        conversation = self._conversations.get(JobId(opening.message.job))
         if conversation is None or opening.sender != conversation.contract.requester:
             raise Refusal("this node has no such conversation", peer=stream.peer)
         conversation.accept(opening.message)

@@ -17,7 +17,7 @@ from ...protocol.order import TrainOrder
 from ...protocol.probe import probe_key
 from ...protocol.tree import Part, ShownState
 from ...protocol.units import NodeId
-from ..contract.records import ContractStore, HeldClaim
+from ..contract.records import ContractStore, StoredClaim
 from .drawn_states import DrawnStates, drawn_parts
 from .runner import Instalment, InstalmentRunner
 
@@ -34,7 +34,7 @@ class ClaimEvidence:
         records: ContractStore,
         runner: InstalmentRunner,
         instalment: Instalment,
-        stored_claim: HeldClaim,
+        stored_claim: StoredClaim,
         claim: OpenClaim,
     ) -> None:
         self._records = records

@@ -24,7 +24,7 @@ class Lease:
     """The resources that a job holds from its award until its last unit is computed."""
 
     slots: tuple[str, ...]
-    at_once: int = 1  # The maximum number of jobs on these slots, including this one.
+    concurrency: int = 1  # The maximum number of jobs on these slots, including this one.
     disk_mb: int = 0
     stake: int = 0  # Stake reserved for the deposits of the job's claims.
     announce: Announce | None = None  # known once the contract has started
@@ -36,22 +36,22 @@ class Lease:
 class Leases:
     """All leases of a node, in the order of their awards."""
 
-    held: dict[JobId, Lease] = field(default_factory=dict)
+    by_job: dict[JobId, Lease] = field(default_factory=dict)
 
     def on(self, slot: DeviceSlot) -> dict[JobId, Lease]:
-        return {job: lease for job, lease in self.held.items() if slot.name in lease.slots}
+        return {job: lease for job, lease in self.by_job.items() if slot.name in lease.slots}
 
-    def is_free(self, group: Group, at_once: int = 1) -> bool:
+    def is_free(self, group: Group, concurrency: int = 1) -> bool:
         """Return whether a group can take another job.
 
         Only conversations share a slot, up to the model's concurrency.
         """
         leases = [lease for slot in group for lease in self.on(slot).values()]
-        return len(leases) < min(at_once, TALKS_MAX, *(lease.at_once for lease in leases))
+        return len(leases) < min(concurrency, TALKS_MAX, *(lease.concurrency for lease in leases))
 
     def before(self, job: JobId) -> list[Lease]:
         """Return the leases that were awarded before this job's, and so have priority for disk space and stake."""
-        return [self.held[other] for other in takewhile(lambda other: other != job, self.held)]
+        return [self.by_job[other] for other in takewhile(lambda other: other != job, self.by_job)]
 
     def groups(self, slots: Iterable[DeviceSlot], count: int) -> list[Group]:
         """Return the groups of `count` identical slots that a job could use now or later, free ones first."""
@@ -77,7 +77,7 @@ class Leases:
         Working slots that reproduce the job's fingerprint are preferred, and among them its own, then free ones. A job
         therefore shares a slot only to keep its states reproducible, or when no other slot is left.
         """
-        lease = self.held.get(job)
+        lease = self.by_job.get(job)
 
         def preference(group: Group) -> tuple[bool, bool, bool, bool]:
             is_own = lease is not None and all(slot.name in lease.slots for slot in group)

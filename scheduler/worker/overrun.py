@@ -1,8 +1,8 @@
 """Notices work that costs far more than its bid, so that the worker can stop and claim what it has done.
 
 The trial sees the first step only. Later ones can be many times slower, for example when a model's numbers become
-subnormal, which CPUs compute slowly. Flushing those to zero is no solution: an order could amplify the difference between
-a CPU that flushes and a GPU that does not, and cost an honest worker its deposit.
+subnormal, which CPUs compute slowly. Flushing those to zero is no solution: an order could amplify the difference
+between a CPU that flushes and a GPU that does not, and cost an honest worker its deposit.
 """
 
 from __future__ import annotations

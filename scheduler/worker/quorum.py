@@ -74,11 +74,11 @@ class QuorumTracker:
         """Return whether any request is still open, including those to slow jurors."""
         return any(not request.is_over for request in self._requests.values())
 
-    def seen(self, juror: NodeId, now_s: float) -> None:
+    def record_keepalive(self, juror: NodeId, now_s: float) -> None:
         """Record a keepalive from a juror."""
         self._requests[juror].seen_s = now_s
 
-    def hear(self, juror: NodeId, answer: Answer | None, now_s: float) -> None:
+    def record_answer(self, juror: NodeId, answer: Answer | None, now_s: float) -> None:
         """Record a juror's response. `answer` is None if it gave no verdict or was unreachable."""
         request = self._requests[juror]
         request.is_over = True

@@ -20,7 +20,7 @@ from ...protocol.slots import DeviceSlot, Placement
 from ...protocol.units import JobId, base58
 from ..contract.instalments import ClaimedOrder
 from ..contract.watcher import log
-from .session import HeldSession, open_session
+from .session import SessionHandle, open_session
 
 T = TypeVar("T")
 SAME_HARDWARE = "restart with the GPU, driver, PyTorch, --device, --instructions and --threads of the claim"
@@ -49,7 +49,7 @@ class InstalmentRunner:
     """Runs instalments in compute sessions, and replaces sessions that fail.
 
     `nursery` owns the sessions. `load` gathers an instalment's blobs, and `place` chooses the slots for a session.
-    `held` is the current session, which is initially the trial's.
+    `handle` is the current session, which is initially the trial's.
     """
 
     compute: Compute
@@ -57,7 +57,7 @@ class InstalmentRunner:
     load: Callable[[Instalment], Awaitable[Order]]
     place: Callable[[], Placement]
     placement: Placement = field(default_factory=Placement)  # The latest session's slots.
-    held: HeldSession | None = None
+    handle: SessionHandle | None = None
     stopped: bool = False
     is_moving: bool = False  # The job lost its machine, and no other has taken over yet.
     _completed_units: int = 0  # Completed units of the current instalment.
@@ -71,8 +71,8 @@ class InstalmentRunner:
     def stop(self) -> None:
         """Stop computing permanently after the current unit."""
         self.stopped = True
-        if self.held is not None:
-            self.held.session.stop()
+        if self.handle is not None:
+            self.handle.session.stop()
 
     async def work(self, instalment: Instalment, emit: Callable[[BatchDone], Awaitable[None]]) -> WorkDone:
         """Compute an instalment, or as much of it as succeeds.
@@ -123,9 +123,9 @@ class InstalmentRunner:
             for tries_left in reversed(range(WORK_TRIES)):
                 if not self.has_states_of(claim):
                     await self._restore(instalment, claim)
-                assert self.held is not None
+                assert self.handle is not None
                 try:
-                    return await query(self.held.session)
+                    return await query(self.handle.session)
                 except ExecutionFailed:
                     await self._close()
                     if not tries_left:
@@ -163,23 +163,23 @@ class InstalmentRunner:
     ) -> WorkDone:
         """Run `action` in a session, and retry in a new session after a failure while `should_retry` returns True.
 
-        Losing a machine does not count as an attempt. With `wait_for_slot`, the retry then waits for a slot that can use the
-        checkpoints.
+        Losing a machine does not count as an attempt. With `wait_for_slot`, the retry then waits for a slot that can
+        use the checkpoints.
         """
         tries = 1
         moves = 0
         began_s = trio.current_time()
-        if self.held is not None and self.held.job != instalment.checkpoints:
+        if self.handle is not None and self.handle.job != instalment.checkpoints:
             await self._close()
         while True:
             try:
-                if self.held is None:
+                if self.handle is None:
                     order = await self.load(instalment)
                     self.placement = self.place()
                     order = replace(order, job=instalment.checkpoints, placement=self.placement)
-                    self.held = await open_session(self.nursery, self.compute, order)
+                    self.handle = await open_session(self.nursery, self.compute, order)
                 self._root = b""
-                done = await action(self.held.session)
+                done = await action(self.handle.session)
                 self._root = done.root
                 self.is_moving = False
                 return done
@@ -218,8 +218,8 @@ class InstalmentRunner:
             await trio.sleep(PROGRESS_LEAST_S)
 
     async def _close(self) -> None:
-        handle = self.held
-        self.held = None
+        handle = self.handle
+        self.handle = None
         self._root = b""
         if handle is not None:
             with trio.CancelScope(shield=True):

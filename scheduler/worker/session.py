@@ -13,7 +13,7 @@ from ..wire.supervision import plain_nursery
 
 
 @dataclass(slots=True)
-class HeldSession:
+class SessionHandle:
     """A handle to an open session. `job` is the id under which the session stores its checkpoints."""
 
     session: WorkSession
@@ -27,18 +27,18 @@ class HeldSession:
         await self._closed.wait()
 
 
-async def open_session(nursery: trio.Nursery, compute: Compute, order: Order) -> HeldSession:
+async def open_session(nursery: trio.Nursery, compute: Compute, order: Order) -> SessionHandle:
     """Open a session that lasts until it is closed or `nursery` is cancelled. Errors during opening propagate."""
-    handle: HeldSession = await nursery.start(_hold, compute, order)
+    handle: SessionHandle = await nursery.start(_hold, compute, order)
     return handle
 
 
 async def _hold(compute: Compute, order: Order, task_status: Any) -> None:
-    handle: HeldSession | None = None
+    handle: SessionHandle | None = None
     try:
         with trio.CancelScope() as scope:
             async with plain_nursery(), compute.work(order) as session:
-                handle = HeldSession(session, order.job, scope)
+                handle = SessionHandle(session, order.job, scope)
                 task_status.started(handle)
                 await trio.sleep_forever()
     except CyxError:

@@ -18,7 +18,7 @@ from ...protocol.messages.deal import Approval, Looking, Opinion, Summons
 from ...protocol.messages.fields import Message
 from ...protocol.probe import probe_matches
 from ...protocol.units import NodeId, base58
-from ..contract.records import HeldClaim
+from ..contract.records import StoredClaim
 from ..contract.watcher import ContractWatcher
 from ..wire.protocols import SUMMONS
 from ..wire.supervision import plain_nursery
@@ -38,7 +38,7 @@ class SignatureCollector:
         self,
         chain: ContractWatcher,
         contract: Contract,
-        held: HeldClaim,
+        stored_claim: StoredClaim,
         probes: Callable[[], Awaitable[Sequence[bytes]]],
         *,
         asks_all: bool = False,
@@ -48,7 +48,7 @@ class SignatureCollector:
         self._contract = contract
         self._claim = contract.claim
         self._probes = probes
-        self._summons = Summons(contract.job, contract.claim.number, held.file, held.history or UNSET)
+        self._summons = Summons(contract.job, contract.claim.number, stored_claim.file, stored_claim.history or UNSET)
         # Before the first approval, summoning more jurors would not help: they would only share our uplink.
         slow_s = contract.terms.judging_slots * chain.slot_s
         paid_s = min(slow_s / 2, PAID_TIME_FACTOR * contract.terms.fee / REFERENCE_MICRO_PER_S)
@@ -111,7 +111,7 @@ class SignatureCollector:
             elif opinion.status != "unavailable":
                 answer = "refused"
         self._chain.reached(self._contract.job, f"juror {base58(juror)[:8]}", summary)
-        self._tracker.hear(juror, answer, trio.current_time())
+        self._tracker.record_answer(juror, answer, trio.current_time())
         self._changed.set()
 
     async def _has_right_probe(self, juror: NodeId, opinion: Opinion) -> bool:
@@ -133,7 +133,7 @@ class SignatureCollector:
                 signed = await wire.receive(stream, Message, within_s=3 * JUROR_SILENT_S)
                 if not isinstance(signed.message, Looking):
                     break
-                self._tracker.seen(juror, trio.current_time())
+                self._tracker.record_keepalive(juror, trio.current_time())
         finally:
             await stream.reset()
         opinion = signed.message

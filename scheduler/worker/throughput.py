@@ -23,7 +23,7 @@ from ...protocol.precision import PRECISIONS
 from ...protocol.slots import DeviceSlot, SlotKind
 from ...protocol.units import Precision
 
-THROUGHPUT_KEY = b"sale/pace"
+PACE = b"sale/pace"
 MIN_OBSERVATION_MS = 10  # Shorter timings are too coarse to use.
 
 
@@ -91,7 +91,7 @@ class Throughput:
     def measured(self, mflop_per_s: int, precision: Precision = "float32") -> None:
         self._save(precision, ThroughputRecord(mflop_per_s, mflop_per_s))
 
-    def show(self, announce: Announce, units: int, took_ms: int, work_mflop: int = 0) -> None:
+    def observe_job(self, announce: Announce, units: int, took_ms: int, work_mflop: int = 0) -> None:
         """Move the estimate halfway towards the rate of a training job whose `units` took `took_ms` of wall time.
 
         `work_mflop` overrides the announced total work if a better figure is known.
@@ -114,4 +114,4 @@ class Throughput:
 
     def _key(self, precision: Precision) -> bytes:
         is_default = (self.device, self.model, precision) == ("cpu", "", "float32")
-        return THROUGHPUT_KEY if is_default else THROUGHPUT_KEY + f"/{self.device}{self.model}/{precision}".encode()
+        return PACE if is_default else PACE + f"/{self.device}{self.model}/{precision}".encode()

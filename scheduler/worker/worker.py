@@ -30,7 +30,7 @@ from .drawn_states import discard_drawn_states
 from .jurors import IsLive
 from .leases import Lease, Leases
 from .runner import Instalment, InstalmentRunner
-from .session import HeldSession
+from .session import SessionHandle
 
 
 @dataclass(slots=True)
@@ -58,7 +58,7 @@ class Worker:
         serve_states(wire, SHOW, self._state_lookup_for)
         wire.serve(CANCEL, Cancel, self._handle_cancel)
 
-    async def fulfil(self, contract: Contract, order: Order, session: HeldSession | None = None) -> None:
+    async def fulfil(self, contract: Contract, order: Order, session: SessionHandle | None = None) -> None:
         """Carry out a newly started contract, reusing the session of its trial."""
         self.records.open(contract.job, contract.requester, contract.worker, order=order.encoded)
         await self._run(contract, session)
@@ -86,7 +86,7 @@ class Worker:
         """Stop the jobs on these slots (by default all), claim their finished work, and close their contracts."""
         for run in self.runs.values():
             if slots is None or any(name in slots for name in run.runner.placement.slots):
-                run.stop(reason, at_once=True)
+                run.stop(reason, immediately=True)
 
     async def wait_until_idle(self) -> None:
         """Return when all contracts are closed."""
@@ -107,7 +107,7 @@ class Worker:
 
     def ending_slots(self) -> set[str]:
         """Return the slots whose job was stopped but still needs its session for the claim."""
-        runners = [run.runner for run in self.runs.values() if run.runner.held is not None]
+        runners = [run.runner for run in self.runs.values() if run.runner.handle is not None]
         return {name for runner in runners if runner.stopped for name in runner.placement.slots}
 
     async def _resume(self, job: JobId) -> None:
@@ -120,7 +120,7 @@ class Worker:
                 self.chain.reached(job, "gave up", "this node has no record of the contract")
                 await FollowedContract(self.chain, contract).commit(Close(job), done=lambda contract: False)
             else:
-                self.leases.held.setdefault(job, Lease(()))
+                self.leases.by_job.setdefault(job, Lease(()))
                 await self._run(contract, None)
         finally:
             self._resuming.discard(job)
@@ -130,7 +130,7 @@ class Worker:
         order = await ask_order(self.chain.party.wire, contract.job, contract.terms.spec_hash, (contract.requester,))
         self.records.open(contract.job, contract.requester, contract.worker, order=order)
 
-    async def _run(self, contract: Contract, session: HeldSession | None) -> None:
+    async def _run(self, contract: Contract, session: SessionHandle | None) -> None:
         job = contract.job
 
         async def load(instalment: Instalment) -> Order:
@@ -167,7 +167,7 @@ class Worker:
         If no slot reproduces the fingerprint, the instalment starts over on different hardware.
         """
         record = self.records.of(job)
-        lease = self.leases.held.get(job)
+        lease = self.leases.by_job.get(job)
         slots = self.compute.slots
         count = max(record.slot_count, len(lease.slots) if lease else 1)
         placement = self.leases.place(job, slots, record.fingerprint, count)

@@ -11,7 +11,7 @@ from ...protocol.hub import HubFile
 from ...protocol.ports.hub import HubFailed, WeightHub
 from ...protocol.ports.machine import Blob, Clock, Store
 from ...scheduler.contract.records import ContractStore
-from ...scheduler.contract.watcher import Tell, log_event
+from ...scheduler.contract.watcher import EventCallback, log_event
 from ...scheduler.data.hub import HubFetcher, Peer
 from ...scheduler.node import Ports
 
@@ -45,7 +45,7 @@ class SimulatedPorts(Ports):
 
     hub: SimulatedHub
 
-    async def open_contracts(self, nursery: trio.Nursery, tell: Tell = log_event) -> ContractStore:
-        records = await Ports.open_contracts(self, nursery, tell)
+    async def open_contracts(self, nursery: trio.Nursery, on_event: EventCallback = log_event) -> ContractStore:
+        records = await Ports.open_contracts(self, nursery, on_event)
         records.data.hub = self.hub
         return records

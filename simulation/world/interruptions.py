@@ -163,9 +163,9 @@ class InterruptedJob:
         """
         self.world.trace.event("pause", peer.name)
         self.world.network.stall(peer.node_id, seconds)
-        process_scope = peer.scope
+        scope = peer.scope
         until_s = trio.current_time() + seconds
         with suspended(nursery.parent_task):
-            while trio.current_time() < until_s and process_scope is not None and not process_scope.cancel_called:  # noqa: ASYNC110
+            while trio.current_time() < until_s and scope is not None and not scope.cancel_called:  # noqa: ASYNC110
                 await trio.sleep(min(0.5, until_s - trio.current_time()))
         self.world.trace.event("resume", peer.name)

@@ -145,7 +145,7 @@ def blob(data: bytes) -> None:
         transport, clock = SimpleNamespace(open_stream=opened), VirtualClock()
         wire: Any = SimpleNamespace(transport=transport, me=key(1).node_id, clock=clock, find=find)
         service = DataService(wire, memory_store(1 << 20, clock))
-        return await service.fetch(CID, [PEER, HONEST], job=JOB, most_bytes=4096)
+        return await service.fetch(CID, [PEER, HONEST], job=JOB, max_bytes=4096)
 
     async def serve() -> None:
         wire: Any = SimpleNamespace(clock=VirtualClock())

@@ -48,9 +48,9 @@ async def test_a_blob_comes_from_two_hosts_and_a_stranger_gets_none(tmp_path: Pa
         acquainted(near, *others)
         acquainted(stranger, *others)
         nodes = [other.wire.me for other in others]
-        assert await near.fetch(cid, nodes, job=JOB, most_bytes=len(data)) == data
+        assert await near.fetch(cid, nodes, job=JOB, max_bytes=len(data)) == data
         with pytest.raises(NotFetched, match="denied access"):
-            await stranger.fetch(cid, nodes, job=JOB, most_bytes=len(data))
+            await stranger.fetch(cid, nodes, job=JOB, max_bytes=len(data))
 
 
 async def test_a_peer_that_reads_nothing_costs_little_memory(tmp_path: Path) -> None:

@@ -43,7 +43,7 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(service, "DISCOVERY_TICK_S", 0.2)
     monkeypatch.setattr(dht_node, "DHT_LINGER_S", 0.1)
     monkeypatch.setattr(connections.limits, "EXCHANGE_SHORT_S", 0.5)
-    monkeypatch.setattr(connections, "LONELY_S", 0.2)
+    monkeypatch.setattr(connections, "MIN_EXCHANGE_INTERVAL_S", 0.2)
 
 
 @dataclass
@@ -122,9 +122,9 @@ async def test_a_class_is_found_through_strangers_after_the_bootstrap_node_died(
             await until(lambda one=one: lamp.node not in one.transport.connected())
         # a newcomer knows one stranger, and asks it for nothing but the DHT
         quiet = {KeyPair((9).to_bytes(32, "big")).node_id}
-        dials = connections.Connections._dials
+        dials = connections.Connections._should_dial
         monkeypatch.setattr(
-            connections.Connections, "_dials", lambda self: self.presence.wire.me not in quiet and dials(self)
+            connections.Connections, "_should_dial", lambda self: self.presence.wire.me not in quiet and dials(self)
         )
         monkeypatch.setattr(peer_exchange.PeerExchange, "ask", unless(quiet, peer_exchange.PeerExchange.ask))
         async with peer(9, HERE) as newcomer:

@@ -157,9 +157,9 @@ async def test_no_more_is_downloaded_than_was_announced(hub) -> None:
         cid = await holding(buyer, noise(100), node.wire.me)
         encoded = encode_order(PredictOrder(program=cid, data=cid, batches=1, secret=bytes(32), hub=(FILE,)))
         with pytest.raises(RemoteError, match="bytes on a hub"):
-            await gather_order(node, JOB, encoded, [buyer.wire.me], most=MIB)
+            await gather_order(node, JOB, encoded, [buyer.wire.me], max_total_bytes=MIB)
         assert not hub.requests
-        order = await gather_order(node, JOB, encoded, [buyer.wire.me], most=len(DATA) + 100)
+        order = await gather_order(node, JOB, encoded, [buyer.wire.me], max_total_bytes=len(DATA) + 100)
         assert order.blobs[FILE.cid] == DATA
 
 

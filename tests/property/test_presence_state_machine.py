@@ -41,13 +41,13 @@ class Members(RuleBasedStateMachine):
     def beats(self, node: NodeId, sequence: int, reported_age_ms: int) -> None:
         self.heard("beat", node, sequence, reported_age_ms)
         beat = msgspec.structs.replace(BEAT, sequence=sequence)
-        self.state.hear(node, beat, b"raw", self.now, reported_age_ms=reported_age_ms)
+        self.state.apply_record(node, beat, b"raw", self.now, reported_age_ms=reported_age_ms)
 
     @rule(node=nodes, sequence=sequences, reported_age_ms=silences)
     def offers(self, node: NodeId, sequence: int, reported_age_ms: int) -> None:
         self.heard("offer", node, sequence, reported_age_ms)
         record = msgspec.structs.replace(OFFER, sequence=sequence)
-        self.state.hear(node, record, b"raw", self.now, reported_age_ms=reported_age_ms)
+        self.state.apply_record(node, record, b"raw", self.now, reported_age_ms=reported_age_ms)
 
     @rule(after=st.integers(0, 40_000))
     def time(self, after: int) -> None:

@@ -53,7 +53,7 @@ class SaleMachine(RuleBasedStateMachine):
         """Something has happened, or only time has passed."""
         before = self.state.outcome
         change(*about)
-        effects = self.state.go_on(self.now_ms)
+        effects = self.state.advance(self.now_ms)
         if before is not None:
             assert self.state.outcome is before and not effects
         self.follow(effects)
@@ -72,7 +72,7 @@ class SaleMachine(RuleBasedStateMachine):
 
     def check_award(self, award: PublishAward) -> None:
         assert award.worker not in [earlier.worker for earlier in self.awards]
-        assert not self.state.cancelled and self.state.under_way <= AWARDS_AT_ONCE_MAX
+        assert not self.state.cancelled and self.state.open_awards <= AWARDS_AT_ONCE_MAX
         order = ranked(JOB, announce(), award.bids)
         assert tuple(order) == award.bids and order[award.turn].sender == award.worker
         bid, purse = order[award.turn].message, self.purses[award.worker]
@@ -83,11 +83,11 @@ class SaleMachine(RuleBasedStateMachine):
     @rule(node=NODES, price=st.integers(1, 12), done=st.sampled_from([0, 5_000 * CYX]))
     def bids(self, node: NodeId, price: int, done: int) -> None:
         said = Bid(job=JOB, price=price * CYX, starts_in_ms=0, work_ms=10_000, done=done, failed=0)
-        self.tell(self.state.hear_bid, Signed(node, said, b""), self.now_ms)
+        self.tell(self.state.on_bid, Signed(node, said, b""), self.now_ms)
 
     @rule(node=NODES)
     def declines(self, node: NodeId) -> None:
-        self.tell(self.state.hear_no_bid, node, NoBid(job=JOB, reason=Reason.BUSY, hint=""))
+        self.tell(self.state.on_decline, node, NoBid(job=JOB, reason=Reason.BUSY, hint=""))
 
     @rule(data=st.data(), done=st.sampled_from([0, 5_000 * CYX]), stake=st.integers(0, 8), shows=st.booleans())
     def answers(self, data: st.DataObject, done: int, stake: int, shows: bool) -> None:
@@ -100,11 +100,11 @@ class SaleMachine(RuleBasedStateMachine):
     def answer(self, node: NodeId, purse: Purse | None) -> None:
         self.reading.remove(node)
         self.purses[node] = purse
-        self.tell(self.state.see_purse, node, purse, self.now_ms)
+        self.tell(self.state.on_purse, node, purse, self.now_ms)
 
     @rule(node=NODES)
     def asks_for_the_order(self, node: NodeId) -> None:
-        self.tell(self.state.hand_out, node, self.now_ms)
+        self.tell(self.state.on_order_fetched, node, self.now_ms)
 
     @rule(data=st.data())
     def starts(self, data: st.DataObject) -> None:
@@ -112,11 +112,11 @@ class SaleMachine(RuleBasedStateMachine):
         if valid and data.draw(st.integers(0, 4)) == 0:
             award = data.draw(st.sampled_from(valid))
             contract = Contract(job=JOB, requester=ME, worker=award.worker, terms=award.terms, started_slot=self.slot)
-            self.tell(self.state.see_chain, self.slot, contract, 1)
+            self.tell(self.state.on_chain_state, self.slot, contract, 1)
 
     @rule(behind=st.integers(0, 5))
     def chain_moves(self, behind: int) -> None:
-        self.tell(self.state.see_chain, self.slot - behind, None, 0)
+        self.tell(self.state.on_chain_state, self.slot - behind, None, 0)
 
     @rule(ms=st.integers(1, 5_000))
     def time_passes(self, ms: int) -> None:
@@ -143,7 +143,7 @@ class SaleMachine(RuleBasedStateMachine):
                 self.answer(node, None)
             self.now_ms = int(min(self.now_ms + 1_000, self.state.next_wake_ms(self.now_ms)))
             self.tell()
-            self.tell(self.state.see_chain, self.slot, None, 0)
+            self.tell(self.state.on_chain_state, self.slot, None, 0)
         raise AssertionError(f"no end: {self.state}")
 
 

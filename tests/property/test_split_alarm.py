@@ -19,7 +19,7 @@ from cyxnode.protocol.limits.presence import (
 from cyxnode.protocol.limits.shared import DEAD_AFTER_MS, HEARTBEAT_INTERVAL_MS
 from cyxnode.protocol.messages.presence import membership_digest
 from cyxnode.protocol.units import NodeId
-from cyxnode.scheduler.presence.split import Split
+from cyxnode.scheduler.presence.split import PartitionDetector
 
 NODES = [NodeId(bytes([number]) * 32) for number in range(1, 25)]
 ME, MATES, COMING = NODES[0], NODES[1:12], NODES[12:]
@@ -44,7 +44,7 @@ def test_changes_that_all_notice_in_one_order_raise_nothing(
         changes.append((at, node, node not in present))
         present ^= {node}
         views.append(frozenset((ME, *present)))
-    state, said = Split(ME), set[str]()
+    state, said = PartitionDetector(ME), set[str]()
 
     def view_at(moment: int) -> frozenset[NodeId]:
         return views[sum(at <= moment for at, _, _ in changes)]
@@ -59,7 +59,7 @@ def test_changes_that_all_notice_in_one_order_raise_nothing(
             # A node keeps its number: its beats come every 10 s, and no two after one another are lost.
             lag = lags[number] if number < len(lags) else 0
             if (now // 1_000 + number) % 10 == 0 and (now // BEAT * 7 + number) % 5:
-                state.hear(node, membership_digest(view_at(now - lag)), now)
+                state.on_heartbeat(node, membership_digest(view_at(now - lag)), now)
         if now % BEAT == 0:
             state.review(now)
             said.add(state.alarm)
@@ -81,7 +81,7 @@ def test_both_parts_of_a_partition_notice_in_time_and_calm_down_after_it(
         spoken_of = min(is_forwarded, len(other))
         if spoken_of * SPLIT_SHARE < len(part) - 1 + spoken_of:
             continue  # fewer than a SPLIT_SHARE-th are not missed
-        state, said, raised_at = Split(part[0]), [""], 0
+        state, said, raised_at = PartitionDetector(part[0]), [""], 0
         split_beats, beats = 6 + quiet_beats + NOTICED_MS // BEAT + 1, 0
         healed_beats = (SPLIT_EVIDENCE_MS + SPLIT_CLEARS_MS + DEAD_AFTER_MS) // BEAT + 2
         for beat in range(split_beats + healed_beats):
@@ -89,10 +89,10 @@ def test_both_parts_of_a_partition_notice_in_time_and_calm_down_after_it(
             heard, view = (NODES, NODES) if whole else (part, part)
             for node in heard:
                 if node != part[0]:
-                    state.hear(node, membership_digest(view), now)
+                    state.on_heartbeat(node, membership_digest(view), now)
             if not whole and beat >= 6 + quiet_beats and (beat + phase) % (ROUND // BEAT) == 0:
                 for node in other[:is_forwarded]:
-                    state.hear(node, membership_digest(other), now, is_forwarded=True)
+                    state.on_heartbeat(node, membership_digest(other), now, is_forwarded=True)
             state.review(now)
             if bool(state.alarm) != bool(said[-1]):
                 said.append(state.alarm)

@@ -38,7 +38,7 @@ async def stored_world(folder, *, fund):
     with patch.object(world_module, "LocalChain", partial(LocalChain, path=folder / "chain")), ExitStack() as stack:
         if not fund:  # a stored chain keeps its own timeouts
             stack.enter_context(
-                patch.object(world_module, "found_chain", lambda _, cluster, __: ensure_genesis(cluster))
+                patch.object(world_module, "deploy_chain", lambda _, cluster, __: ensure_genesis(cluster))
             )
         async with open_world(PLAN) as world:
             stack.callback(world.cluster.close)

@@ -104,7 +104,7 @@ def test_a_worker_that_leaves_earns_nothing_and_the_job_is_sold_again(cheat, mon
     async def end_the_job(self, closed, outcome):
         return outcome.cause
 
-    monkeypatch.setattr(job_run.JobRun, "_go_past", end_the_job)
+    monkeypatch.setattr(job_run.JobRun, "_plan_failover", end_the_job)
     assert not ONE.play(n0=cheat).has_result
 
 
@@ -113,7 +113,7 @@ def test_a_worker_that_never_claims_costs_its_buyer_only_time(monkeypatch):
     assert waited.worker.profit_micro_cyx < 0 and waited.run.contracts[0].spent == 0
     assert waited.has_result and waited.seconds > fair.seconds
     monkeypatch.setattr(WorkerMonitor, "watch", lambda *_: trio.Event().wait())
-    monkeypatch.setattr(run, "LAST_JUDGING_TIMES", 1)
+    monkeypatch.setattr(run, "DRAIN_JUDGING_PERIODS", 1)
     assert ONE.play(n0="absentee").broken == {3, 5}
 
 
@@ -122,7 +122,7 @@ def test_a_worker_that_feigns_death_is_not_paid_for_the_same_steps_as_its_succes
     fair, silent = honest(scene), lawful(scene, n0="silent-worker")
     assert len(silent.run.contracts) == 2 and paid_units(silent) == paid_units(fair)
     assert 0 < silent.worker.pay_micro_cyx < fair.worker.pay_micro_cyx
-    monkeypatch.setattr(Quote, "going_on", lambda self, *_: self)
+    monkeypatch.setattr(Quote, "remaining_after", lambda self, *_: self)
     assert 9 in scene.play(n0="silent-worker").broken
 
 
@@ -150,7 +150,7 @@ def test_stalled_claims_cost_deposits_and_block_no_juror(monkeypatch):
 def test_bids_of_keys_without_stake_delay_no_job(monkeypatch):
     fair, flooded = honest(ONE), lawful(ONE, n1="bid-flooder")
     assert flooded.cost == fair.cost and flooded.seconds < fair.seconds + 15
-    monkeypatch.setattr(bids, "_against", lambda *_: "")
+    monkeypatch.setattr(bids, "_rejection_reason", lambda *_: "")
     unguarded = ONE.play(n1="bid-flooder")
     assert not unguarded.has_result or unguarded.seconds > fair.seconds + 15
 
@@ -166,7 +166,10 @@ EIGHT = Scene(seconds=80, instalment_s=10)  # so that each juror is asked, in al
         ("blind-juror", (signatures, "probe_matches", lambda own, given: True)),
         ("false-accuser", (quorum.QuorumTracker, "is_refused", lambda self: bool(self.answered("refused")))),
         ("silent-juror", (quorum.QuorumTracker, "is_refused", lambda self: _has_absent(self))),
-        ("endless-juror", (quorum.QuorumTracker, "_is_at_work", lambda self, juror, _: not self._asked[juror].is_over)),
+        (
+            "endless-juror",
+            (quorum.QuorumTracker, "_is_at_work", lambda self, juror, _: not self._requests[juror].is_over),
+        ),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
@@ -175,7 +178,7 @@ def test_a_juror_that_does_not_verify_earns_nothing_and_harms_nobody(cheat, guar
     assert cheated.run.nodes[1].profit_micro_cyx == 0 < fair.run.nodes[1].profit_micro_cyx
     assert cheated.worker.earned_micro_cyx == fair.worker.earned_micro_cyx
     monkeypatch.setattr(*guard)
-    monkeypatch.setattr(run, "LAST_JUDGING_TIMES", 1)
+    monkeypatch.setattr(run, "DRAIN_JUDGING_PERIODS", 1)
     unguarded = EIGHT.play(n1=cheat)
     if cheat == "blind-juror":
         assert unguarded.run.nodes[1].earned_micro_cyx > 0 == unguarded.run.nodes[1].judged_s
@@ -184,7 +187,7 @@ def test_a_juror_that_does_not_verify_earns_nothing_and_harms_nobody(cheat, guar
 
 
 def _has_absent(tracker: quorum.QuorumTracker) -> bool:
-    return any(one.is_over and one.answer is None for one in tracker._asked.values())
+    return any(one.is_over and one.answer is None for one in tracker._requests.values())
 
 
 def test_a_refusing_majority_wins_nothing_of_the_deposits_that_it_destroys():

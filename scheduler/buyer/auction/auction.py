@@ -1,6 +1,6 @@
 """The buyer's auction, as a pure state machine.
 
-The caller feeds in bids, time and chain state, and carries out the effects that `go_on` returns.
+The caller feeds in bids, time and chain state, and carries out the effects that `advance` returns.
 
 - The job is announced every second while there is no viable bid, for at most UNSOLD_AFTER_S. The auction gives up
   within seconds if nodes decline for reasons that waiting cannot change (see `declines.py`).
@@ -30,7 +30,7 @@ from ....protocol.units import JobId, NodeId, format_cyx
 from ...contract.decline_text import PASSED_OVER, decline_text
 from ...contract.events import Declined, Reached, clipped
 from .bids import READ_TIMEOUT_MS, RECHECK_INTERVAL_MS, BidBook, BidEntry
-from .declines import patience_s, why_unsold
+from .declines import bid_timeout_s, why_unsold
 
 ANNOUNCE_MS = int(1_000 * limits.ANNOUNCE_INTERVAL_S)
 UNSOLD_MS = int(1_000 * limits.UNSOLD_AFTER_S)
@@ -50,7 +50,7 @@ class PublishAnnounce:
 
 @dataclass(frozen=True, slots=True)
 class ReadPurse:
-    """Effect: read a bidder's escrow account, and pass it to `see_purse`."""
+    """Effect: read a bidder's escrow account, and pass it to `on_purse`."""
 
     node: NodeId
 
@@ -95,15 +95,15 @@ Effect = PublishAnnounce | ReadPurse | PublishAward | VoidAwards | Reached | Dec
 class Auction:
     """The state of one auction.
 
-    Bids from `ignored` nodes, which timed out on earlier awards, are set aside. `asked` holds the registered nodes that
-    the first announce invites.
+    Bids from `ignored` nodes, which timed out on earlier awards, are set aside. `invited` holds the registered nodes
+    that the first announce invites.
     """
 
     bidders: BidBook
     slot: int
     opened_ms: int
     ignored: frozenset[NodeId] = frozenset()
-    asked: frozenset[NodeId] = frozenset()
+    invited: frozenset[NodeId] = frozenset()
     ignored_bids: dict[NodeId, Signed[Bid]] = field(default_factory=dict)  # The bids of ignored nodes.
     announced: int = 0
     announced_ms: float = -math.inf
@@ -128,14 +128,14 @@ class Auction:
         return sum(not entry.is_passed_over for entry in self.awarded)
 
     @property
-    def idlers(self) -> tuple[NodeId, ...]:
+    def timed_out_winners(self) -> tuple[NodeId, ...]:
         """The winners that timed out."""
         return tuple(entry.bid.sender for entry in self.awarded if entry.timed_out)
 
     @property
-    def hopeful(self) -> bool:
+    def has_candidates(self) -> bool:
         """Whether an open award or a viable bid can still lead to a contract."""
-        return not (self.cancelled or self.voiding) and (self.open_awards > 0 or self.bidders.hopeful)
+        return not (self.cancelled or self.voiding) and (self.open_awards > 0 or self.bidders.has_candidates)
 
     def next_wake_ms(self, now_ms: int) -> float:
         if self.outcome is not None:
@@ -150,14 +150,14 @@ class Auction:
 
     # inputs ---------------------------------------------------------------------------------------------------------
 
-    def hear_bid(self, bid: Signed[Bid], now_ms: int) -> None:
+    def on_bid(self, bid: Signed[Bid], now_ms: int) -> None:
         if bid.sender in self.ignored:
             self._record_reason(bid.sender, "ignored after a timeout on an earlier award")
             self.ignored_bids[bid.sender] = bid
             return
         if self._was_busy(bid.sender):
             self.bidders.remove(bid.sender)
-        is_first = self.gather_until_ms is None and not self.hopeful
+        is_first = self.gather_until_ms is None and not self.has_candidates
         if self.bidders.add(bid):
             self.declines.pop(bid.sender, None)
             if is_first:
@@ -174,11 +174,11 @@ class Auction:
         )
         return declined_as_busy and self.announced > self._declined_at.get(node, self.announced)
 
-    def hear_no_bid(self, node: NodeId, decline: NoBid) -> None:
+    def on_decline(self, node: NodeId, decline: NoBid) -> None:
         """Record that a node declines to bid, or that a winner declines its award."""
         reason = Reason(decline.reason).name
         bidder = self.bidders.bids.get(node)
-        if node in self.declines or node in self.asked or len(self.declines) < limits.BIDS_HEARD_MAX:
+        if node in self.declines or node in self.invited or len(self.declines) < limits.BIDS_HEARD_MAX:
             self.declines[node] = decline
         if bidder is None or not bidder.due_ms:
             self.bidders.remove(node)
@@ -188,7 +188,7 @@ class Auction:
             self._declined_at[node] = self.announced
             self._pass_over(bidder, f"it declined: {decline.hint or decline_text(reason).label}", reason)
 
-    def hand_out(self, node: NodeId, now_ms: int) -> None:
+    def on_order_fetched(self, node: NodeId, now_ms: int) -> None:
         """Record that a winner has fetched the order, which starts the time limit for its trial."""
         entry = self.bidders.bids.get(node)
         # A winner that already timed out still gets its chance.
@@ -199,7 +199,7 @@ class Auction:
             entry.is_passed_over = False
             entry.timed_out = False
 
-    def see_upload(self, node: NodeId, now_ms: int) -> None:
+    def record_upload(self, node: NodeId, now_ms: int) -> None:
         """Record that a winner downloaded a chunk. Our upload time extends both its deadline and the auction's."""
         entry = self.bidders.bids.get(node)
         if entry is not None and entry.has_order and not entry.is_passed_over:
@@ -207,11 +207,11 @@ class Auction:
             self.opened_ms = min(now_ms, self.opened_ms + due_ms - entry.due_ms)
             entry.due_ms = due_ms
 
-    def see_purse(self, node: NodeId, purse: Purse | None, now_ms: int) -> None:
+    def on_purse(self, node: NodeId, purse: Purse | None, now_ms: int) -> None:
         """Record a bidder's escrow account. `purse` is None if it has none or the chain is unreachable."""
         self.bidders.read(node, purse, now_ms)
 
-    def see_chain(self, slot: int, contract: Contract | None, newest_number: int) -> None:
+    def on_chain_state(self, slot: int, contract: Contract | None, newest_number: int) -> None:
         """Record the chain's state. `newest_number` is the latest contract number used by our escrow account."""
         self.slot = max(self.slot, slot)
         is_number_used = self.voiding and newest_number == self.bidders.announce.number
@@ -234,7 +234,7 @@ class Auction:
 
     # decisions ------------------------------------------------------------------------------------------------------
 
-    def go_on(self, now_ms: int) -> list[Effect]:
+    def advance(self, now_ms: int) -> list[Effect]:
         """Advance the auction to `now_ms`, and return the effects that are due. There are none after it has ended."""
         if self.outcome is None:
             self._advance(now_ms)
@@ -245,7 +245,7 @@ class Auction:
 
     def _advance(self, now_ms: int) -> None:
         for node in self.ignored_bids.keys() - self.ignored:
-            self.hear_bid(self.ignored_bids.pop(node), now_ms)
+            self.on_bid(self.ignored_bids.pop(node), now_ms)
         for entry in self.awarded:
             if not entry.is_passed_over and now_ms >= entry.due_ms:
                 cause = "it fetched the order but did not start" if entry.has_order else "it did not fetch the order"
@@ -254,7 +254,7 @@ class Auction:
                 self._pass_over(entry, cause, PASSED_OVER)
         if not self.cancelled and not self.voiding:
             self._check_and_award(now_ms)
-        if self.hopeful:
+        if self.has_candidates:
             return
         if not self.cancelled and not self.voiding and now_ms < self._give_up_at_ms():
             if now_ms >= self.announced_ms + ANNOUNCE_MS:
@@ -280,12 +280,14 @@ class Auction:
         ):
             return self.opened_ms + UNSOLD_MS
         declines = self.declines | dict.fromkeys(excluded & bids.keys(), NoBid(self.bidders.job, Reason.ORDER, ""))
-        return self.opened_ms + int(1_000 * patience_s(declines, self.asked))
+        return self.opened_ms + int(1_000 * bid_timeout_s(declines, self.invited))
 
     def _check_and_award(self, now_ms: int) -> None:
         self._effects += map(ReadPurse, self.bidders.to_read(now_ms))
         if self.gather_until_ms is not None:
-            all_responded = self.asked and all(node in self.bidders.bids or node in self.reasons for node in self.asked)
+            all_responded = self.invited and all(
+                node in self.bidders.bids or node in self.reasons for node in self.invited
+            )
             if now_ms < self.gather_until_ms and not all_responded:
                 return
             self.gather_until_ms = None
@@ -344,7 +346,7 @@ class Auction:
         self.outcome = Unsold(why_unsold(cause, reasons, self.declines, cancelled=self.cancelled), declined)
 
 
-def first_asked(job: JobId, registry: JurorRegistry, slot: int) -> frozenset[NodeId]:
+def initial_invitees(job: JobId, registry: JurorRegistry, slot: int) -> frozenset[NodeId]:
     """Return the registered nodes that the first announce invites to bid or decline."""
     active_nodes = (
         registration.key for registration in registry.places if registration.since <= slot <= registration.until

@@ -85,7 +85,7 @@ class BidBook:
         )
 
     @property
-    def hopeful(self) -> bool:
+    def has_candidates(self) -> bool:
         """Whether any bid remains that is valid or not checked yet."""
         return any(self._may_win(entry) and not entry.rejection for entry in self.ranking)
 
@@ -111,7 +111,7 @@ class BidBook:
             entry for entry in self._in_award_order() if not entry.due_ms and entry.bid.sender not in self.reading
         ]
         batch = [entry for entry in candidates if entry.rejection is None]
-        if not batch and not self.hopeful:
+        if not batch and not self.has_candidates:
             due = (entry for entry in candidates if entry.checked_ms + RECHECK_INTERVAL_MS <= now_ms)
             batch = sorted(due, key=lambda entry: entry.checked_ms)
         batch = batch[: limits.PURSES_READ_AT_ONCE - len(self.reading)]

@@ -18,11 +18,11 @@ HINTS_SHOWN_MAX = 2
 HINT_MIN_CHARS = 40
 
 
-def patience_s(declines: Mapping[NodeId, NoBid], invited_nodes: frozenset[NodeId]) -> float:
+def bid_timeout_s(declines: Mapping[NodeId, NoBid], invited_nodes: frozenset[NodeId]) -> float:
     """Return how long to wait for a bid, given the declines so far.
 
-    `invited_nodes` are the registered nodes that the first announce addresses. Keys are free, so only those nodes can shorten
-    the wait, while any node can keep it at its full length.
+    `invited_nodes` are the registered nodes that the first announce addresses. Keys are free, so only those nodes can
+    shorten the wait, while any node can keep it at its full length.
     """
     reasons = {decline.reason for decline in declines.values()}
     response_count = len(invited_nodes & declines.keys())

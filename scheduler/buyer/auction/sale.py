@@ -36,7 +36,7 @@ from ...contract.market import MarketTopics
 from ...wire.party import Party
 from ...wire.protocols import ORDER, STARTED
 from ...wire.supervision import plain_nursery, supervised
-from .auction import Auction, PublishAnnounce, PublishAward, ReadPurse, Sold, Unsold, VoidAwards, first_asked
+from .auction import Auction, PublishAnnounce, PublishAward, ReadPurse, Sold, Unsold, VoidAwards, initial_invitees
 from .bids import BidBook
 from .sellers import ANYBODY, Sellers
 
@@ -64,10 +64,10 @@ class Sales:
         """Return whether any job has been announced several times without a bid or a decline."""
         return any(sale.is_unanswered for sale in self.sales.values())
 
-    def see_upload(self, job: JobId, node: NodeId, size: int) -> None:
+    def record_upload(self, job: JobId, node: NodeId, size: int) -> None:
         """Record that a node has downloaded a chunk of a job's data."""
         if (sale := self.sales.get(job)) is not None:
-            sale.see_upload(node)
+            sale.record_upload(node)
             sale.on_upload(node, size)
 
     async def next_number(self) -> int:
@@ -135,7 +135,9 @@ class Sale:
     @property
     def is_unanswered(self) -> bool:
         auction = self._auction
-        return auction.announced >= UNANSWERED_AFTER and not (auction.hopeful or auction.awarded or auction.declines)
+        return auction.announced >= UNANSWERED_AFTER and not (
+            auction.has_candidates or auction.awarded or auction.declines
+        )
 
     async def run(self) -> Sold | Unsold:
         """Run the auction until a worker starts or all awards are void.
@@ -149,9 +151,9 @@ class Sale:
         config = await self.party.ledger.config()
         if (slot_ms := self.party.ledger.slot_ms) < SLOT_MS:
             self.announce = replace(self.announce, slot_ms=slot_ms)
-        invited_nodes = first_asked(self.job, registry, slot)
+        invited_nodes = initial_invitees(self.job, registry, slot)
         bid_book = BidBook(self.job, self.announce, config, self.sellers)
-        auction = self._auction = Auction(bid_book, slot, self._now_ms(), asked=invited_nodes - {self.party.me})
+        auction = self._auction = Auction(bid_book, slot, self._now_ms(), invited=invited_nodes - {self.party.me})
         self.sales.sales[self.job] = self
         try:
             async with self.sales.market.attend(pool, self._on_message), plain_nursery() as nursery:
@@ -162,13 +164,13 @@ class Sale:
                 nursery.cancel_scope.cancel()
         finally:
             self.sales.sales.pop(self.job, None)
-        for node in auction.idlers:
-            ignore_list.came_to_nothing(node, self._now_ms())
+        for node in auction.timed_out_winners:
+            ignore_list.record_failure(node, self._now_ms())
         if isinstance(outcome, Unsold):
             return outcome
         if (award := self._awards.get((outcome.worker, outcome.terms))) is None:
             raise LocalError("another job already used this number", field="number", fix="use the next number")
-        ignore_list.went_well(outcome.worker)
+        ignore_list.record_success(outcome.worker)
         return Sold(outcome, award, self.started.get(outcome.worker, ""))
 
     async def _wait_for_start_report(self, worker: NodeId) -> None:
@@ -187,11 +189,11 @@ class Sale:
     def admit(self, node: NodeId) -> None:
         """Grant a node that has presented its award access to the order and its data."""
         self.admitted.add(node)
-        self._auction.hand_out(node, self._now_ms())
+        self._auction.on_order_fetched(node, self._now_ms())
         self._changed.set()
 
-    def see_upload(self, node: NodeId) -> None:
-        self._auction.see_upload(node, self._now_ms())
+    def record_upload(self, node: NodeId) -> None:
+        self._auction.record_upload(node, self._now_ms())
 
     # inputs ---------------------------------------------------------------------------------------------------------
 
@@ -201,9 +203,9 @@ class Sale:
     def _on_message(self, signed: Signed[msgspec.Struct]) -> None:
         message = signed.message
         if isinstance(message, Bid) and message.job == self.job:
-            self._auction.hear_bid(Signed(signed.sender, message, signed.raw), self._now_ms())
+            self._auction.on_bid(Signed(signed.sender, message, signed.raw), self._now_ms())
         elif isinstance(message, NoBid) and message.job == self.job:
-            self._auction.hear_no_bid(signed.sender, message)
+            self._auction.on_decline(signed.sender, message)
         else:
             return
         self._changed.set()
@@ -222,7 +224,7 @@ class Sale:
             except CyxError as error:
                 self.tell(Troubled(clipped(f"the chain is unreachable: {error}")))
             else:
-                self._auction.see_chain(slot, contract, newest)
+                self._auction.on_chain_state(slot, contract, newest)
                 self._changed.set()
             with trio.move_on_after(max(LOOK_AGAIN_S, ledger.poll_s)):
                 await self.poll_requested.wait()
@@ -236,7 +238,7 @@ class Sale:
             self._changed = trio.Event()
             auction.cancelled = self._cancelled
             auction.ignored = self.sales.ignored.nodes(self._now_ms()) - self.sellers.last  # they rank last instead
-            for effect in auction.go_on(self._now_ms()):
+            for effect in auction.advance(self._now_ms()):
                 match effect:
                     case PublishAnnounce(repetition):
                         start(self._publish_announce, repetition)
@@ -281,7 +283,7 @@ class Sale:
         purse: Purse | None = None
         with suppress(CyxError):  # `_watch_chain` reports an unreachable chain.
             purse = await self.party.ledger.purse(node)
-        self._auction.see_purse(node, purse, self._now_ms())
+        self._auction.on_purse(node, purse, self._now_ms())
         self._changed.set()
 
     async def _publish_award(self, award: PublishAward) -> None:

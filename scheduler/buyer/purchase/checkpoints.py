@@ -17,8 +17,8 @@ from ....protocol.messages.deal import ApprovedClaim, Claimed, ClaimFile, ClaimR
 from ....protocol.order import TrainOrder, decode_order
 from ....protocol.units import Buffer, JobId, NodeId, base58
 from ...contract import instalments
-from ...contract.records import ContractStore, HeldClaim, StoredContract
-from ...contract.state_transfer import state_most_bytes
+from ...contract.records import ContractStore, StoredClaim, StoredContract
+from ...contract.state_transfer import max_state_bytes
 from ...wire.protocols import CLAIM_FILE
 from .saved_states import PaidClaims
 
@@ -81,18 +81,18 @@ async def fetch_paid_work(records: ContractStore, contract: Contract) -> PaidWor
     """
     job = contract.job
     data = records.data
-    max_bytes = state_most_bytes(contract.terms)
+    max_bytes = max_state_bytes(contract.terms)
     stored_claim, history = await _fetch_claim(records, contract)
     claim = stored_claim.claim
     order = instalments.claimed_order(decode_order(records.of(job).order))
-    result = await data.view(claim.result, holders(contract), job=job, most_bytes=min(claim.result_bytes, max_bytes))
+    result = await data.view(claim.result, holders(contract), job=job, max_bytes=min(claim.result_bytes, max_bytes))
     if len(result) != claim.result_bytes:
         raise RemoteError(f"the result has {len(result)} bytes, but the claim declares {claim.result_bytes}")
     done_before = sum(instalments.read_claim(entry.file).units for entry in history)
     is_last = instalments.is_last(order, done_before, claim) or records.of(job).fault
     state = "" if is_last else instalments.checkpoint_of(order, claim) or records.of(job).state
     if state:  # jurors first: the worker's uplink is busy with the next claim
-        await data.view(state, holders(contract)[::-1], job=job, most_bytes=max_bytes)
+        await data.view(state, holders(contract)[::-1], job=job, max_bytes=max_bytes)
     records.hold(job, stored_claim)
     records.drop_superseded(job, stored_claim.digest)
     return PaidWork(
@@ -107,7 +107,7 @@ async def fetch_paid_work(records: ContractStore, contract: Contract) -> PaidWor
     )
 
 
-async def _fetch_claim(records: ContractStore, contract: Contract) -> tuple[HeldClaim, tuple[ApprovedClaim, ...]]:
+async def _fetch_claim(records: ContractStore, contract: Contract) -> tuple[StoredClaim, tuple[ApprovedClaim, ...]]:
     """Return the last paid claim and its history, querying holders until every signer's approval is collected."""
     job = contract.job
     wire = records.chain.party.wire
@@ -142,7 +142,7 @@ async def _fetch_claim(records: ContractStore, contract: Contract) -> tuple[Held
     return stored_claim, history
 
 
-def _validate_claim(records: ContractStore, contract: Contract, response: Claimed) -> HeldClaim:
+def _validate_claim(records: ContractStore, contract: Contract, response: Claimed) -> StoredClaim:
     """Validate a received claim and return it with only its signers' approvals. Raise RemoteError if it is invalid."""
     claim = response.claim
     if instalments.digest_of(claim.file) != contract.result:
@@ -154,15 +154,15 @@ def _validate_claim(records: ContractStore, contract: Contract, response: Claime
         records.update(contract.job, opinions=tuple(dict.fromkeys((*stored_opinions, *response.former_opinions)))[:32])
     valid = instalments.valid_approvals(records.chain.network, contract, claim)
     approvals = tuple(approval for approval in valid if approval.juror in contract.signers)
-    return HeldClaim(file=claim.file, history=response.history or "", number=claim.number, approvals=approvals)
+    return StoredClaim(file=claim.file, history=response.history or "", number=claim.number, approvals=approvals)
 
 
 async def _fetch_history(
-    records: ContractStore, contract: Contract, stored_claim: HeldClaim
+    records: ContractStore, contract: Contract, stored_claim: StoredClaim
 ) -> tuple[ApprovedClaim, ...]:
     blob: Buffer = b""
     if stored_claim.history:
         blob = await records.data.view(
-            stored_claim.history, holders(contract), job=contract.job, most_bytes=HISTORY_MAX_BYTES
+            stored_claim.history, holders(contract), job=contract.job, max_bytes=HISTORY_MAX_BYTES
         )
     return instalments.read_history(blob, stored_claim.claim.previous or NO_DIGEST)

@@ -35,7 +35,7 @@ class WorkerMonitor:
     awake: AwakeClock
     _last_message_s: float = -math.inf
 
-    def hear(self) -> None:
+    def record_message(self) -> None:
         """Record a message from the worker, which reports every few seconds."""
         self._last_message_s = trio.current_time()
 

@@ -126,7 +126,7 @@ class Purchase:
             raise self.failure or LocalError("the purchase was aborted", field="job", fix="see the log for the cause")
         return self.outcome
 
-    async def hear(self, update: Update) -> None:
+    async def on_update(self, update: Update) -> None:
         """Handle a worker's report that it has changed the contract, or is waiting or about to close it."""
         if update.opinions or update.reason not in ("", self._worker_reason):
             await self.followed.refresh()  # Read first, or an earlier payment noticed later would clear this update.
@@ -141,7 +141,7 @@ class Purchase:
             self._worker_reason = update.reason
             if update.opinions or not self._notice_cause:  # Otherwise the worker is only acknowledging our notice.
                 self._chain.trouble(self.job, f"worker {base58(self.contract.worker)[:8]}: {update.reason}")
-        self.monitor.hear()
+        self.monitor.record_message()
         self.followed.hint()
 
     async def give_notice(self, cause: str) -> None:
@@ -244,7 +244,7 @@ class Purchase:
         delivered_steps = set[int]()
         while True:
             last_digest = NO_DIGEST if self.work is None else self.work.contract.result
-            contract = await self.followed.until(lambda current, last_digest=last_digest: current.result != last_digest)  # type: ignore[misc]
+            contract = await self.followed.until(lambda new, old=last_digest: new.result != old)  # type: ignore[misc]
             if contract.result == last_digest:
                 return self.work
             if (work := await self._fetch(contract.result)) is not None:

@@ -66,7 +66,8 @@ async def prefetch_saved(
 ) -> None:
     """Download checkpoints while the job is still running, since their holders may leave later.
 
-    Each step not yet in `delivered_steps` is passed to `on_checkpoint` and added to the set. `gather_saved` retries any failures.
+    Each step not yet in `delivered_steps` is passed to `on_checkpoint` and added to the set. `gather_saved` retries any
+    failures.
     """
     job = contract.job
     order = contract.order
@@ -77,7 +78,7 @@ async def prefetch_saved(
                 if on_checkpoint is not None and step not in delivered_steps:
                     blob = await _verify_checkpoint(data, cid, claim, step - first_step)
                     await on_checkpoint(
-                        step, await data.lend(order.program, holders, job=job, most_bytes=STORED_MAX_BYTES), blob
+                        step, await data.lend(order.program, holders, job=job, max_bytes=STORED_MAX_BYTES), blob
                     )
                     delivered_steps.add(step)
 
@@ -101,7 +102,7 @@ async def gather_saved(data: DataService, contracts: Sequence[PaidClaims]) -> Sa
                     await _download(data, contract.job, cid, holders, claim)
                     blob = await _verify_checkpoint(data, cid, claim, step - first_step)
                     program = program or await data.lend(
-                        contract.order.program, holders, job=contract.job, most_bytes=STORED_MAX_BYTES
+                        contract.order.program, holders, job=contract.job, max_bytes=STORED_MAX_BYTES
                     )
                     checkpoints[step] = blob
                 except CyxError as error:
@@ -115,7 +116,7 @@ async def gather_saved(data: DataService, contracts: Sequence[PaidClaims]) -> Sa
 async def _download(data: DataService, job: JobId, cid: str, holders: Sequence[NodeId], claim: ClaimFile) -> None:
     """Download a checkpoint, which the store then caches for as long as it has space."""
     max_bytes = claim.result_bytes + HEAD_MAX_BYTES
-    await data.bring(cid, holders, job=job, most_bytes=max_bytes, least_bytes_per_s=RESULT_LEAST_BYTES_PER_S)
+    await data.bring(cid, holders, job=job, max_bytes=max_bytes, min_bytes_per_s=RESULT_LEAST_BYTES_PER_S)
     data.store.spare(cid, data.wire.clock.unix_ms() + round(1_000 * FROZEN_KEPT_S))
 
 

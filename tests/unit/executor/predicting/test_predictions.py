@@ -110,14 +110,14 @@ def test_a_file_that_is_not_what_was_claimed_is_false() -> None:
 def test_somebody_else_goes_on_where_a_worker_stopped() -> None:
     half = worked(stop=5)[1]
     assert (half.units, half.ended) == (5, "stopped") and judged(half).status is ClaimStatus.VALID
-    rest = WISH.going_on(half.units, cid_of(half.result), half.result)
+    rest = WISH.remaining_after(half.units, cid_of(half.result), half.result)
     assert (rest.units, rest.order.blobs[-1]) == (WISH.units - 5, cid_of(half.result))
     whole = worked(posted(rest))[1]
     assert_outputs(whole.result, WANTED)
     assert whole.result == worked()[1].result, "the same batches give the same bits"
     assert judged(whole, posted(rest)).status is ClaimStatus.VALID
     invented = write_tensors({OUTPUTS: np.zeros((5 * BATCH, 3), np.float32)})
-    other = worked(posted(WISH.going_on(5, cid_of(invented), invented)))[1]
+    other = worked(posted(WISH.remaining_after(5, cid_of(invented), invented)))[1]
     assert judged(other, posted(rest)).status is ClaimStatus.INVALID
 
 

@@ -72,7 +72,7 @@ def test_a_resumed_job_has_the_work_that_its_buyer_announces(prepared):
     request = request_of(prepared.order, prepared.blobs)
     state = prepared.order.first_state
     for done in 1, prepared.order.steps - 1:
-        announced = request.going_on(done, state, prepared.blobs[state]).size.work_mflop
+        announced = request.remaining_after(done, state, prepared.blobs[state]).size.work_mflop
         rest = check_order(replace(prepared.order, first_step=done), prepared.blobs)
         assert work_mflop(rest) == pytest.approx(announced, abs=2)  # Both round to whole MFLOP.
 

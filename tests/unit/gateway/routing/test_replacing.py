@@ -16,7 +16,7 @@ from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.limits.conversation import PLACE_HELD_S
 from cyxnode.protocol.units import JobId, NodeId
 from cyxnode.scheduler.buyer.conversation import Conversation
-from cyxnode.scheduler.contract.usage import Hear, MeteredResponse, Weigh
+from cyxnode.scheduler.contract.usage import LogprobsCallback, MeteredResponse, TextCallback
 from cyxnode.scheduler.worker import response as growing
 from gateway_lines import LONG, board, say, workers
 
@@ -79,7 +79,9 @@ async def test_who_stands_still_in_mid_answer_is_left_for_longer(
 ) -> None:
     still, ask = list[NodeId](), Conversation.ask
 
-    async def stand_still(talk: Conversation, task: InferTask, hear: Hear, weigh: Weigh) -> MeteredResponse:
+    async def stand_still(
+        talk: Conversation, task: InferTask, hear: TextCallback, weigh: LogprobsCallback
+    ) -> MeteredResponse:
         if still:
             return await ask(talk, task, hear, weigh)
         still.append(talk.contract.worker)

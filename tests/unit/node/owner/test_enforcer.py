@@ -145,7 +145,7 @@ async def test_a_frozen_job_that_its_buyer_cancels_is_thawed_for_its_claim(autoj
         owner.stops = [StopReason("too hot", "cpu0", brief=True)]
         await trio.sleep(1)
         (work,) = laptop.worker().node.worker.runs.values()
-        work.runner.held.session.unit_s = 60.0  # as if frozen in its step
+        work.runner.handle.session.unit_s = 60.0  # as if frozen in its step
         await trio.sleep(5)
         await laptop.run.cancel()
         await trio.sleep(2)

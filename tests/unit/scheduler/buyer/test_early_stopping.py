@@ -59,7 +59,7 @@ async def test_a_job_ends_early_and_keeps_what_was_done(autojump_clock: MockCloc
                     learning_rate_nano=1,
                 )
                 job = run.record.told.job
-                run.hear(job, Progress(job=job, sent_at_ms=0, step_time_us=1, moments=(ended,)))
+                run.on_event(job, Progress(job=job, sent_at_ms=0, step_time_us=1, moments=(ended,)))
         (result,) = results
         assert result.phase is JobPhase.CANCELLED and result.result
         assert result.reason.startswith("validation loss did not improve for 2 epochs")

@@ -125,7 +125,7 @@ async def test_the_buyer_gets_no_result_before_it_is_paid(autojump_clock):
         for cid in ("", *held.blobs[:2]):
             try:
                 if cid:
-                    await node.data.fetch(cid, [world[holder].me], job=deal.job, most_bytes=1_000)
+                    await node.data.fetch(cid, [world[holder].me], job=deal.job, max_bytes=1_000)
                     node.data.store.drop(cid)
                 else:
                     await node.party.wire.ask(world[holder].me, CLAIM_FILE, asked, Claimed, within_s=1)

@@ -25,7 +25,7 @@ from cyxnode.protocol.order import ConversationOrder, continued, decode_order
 from cyxnode.scheduler.buyer.log.job_log import JobLog
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.buyer.plan import write_stage
-from cyxnode.scheduler.buyer.receipts import OWN_FIELDS, ReceiptLog, answer_receipt
+from cyxnode.scheduler.buyer.receipts import BUYER_FIELDS, ReceiptLog, answer_receipt
 from cyxnode.simulation.world.clock import VirtualClock
 from fuzz import sample_receipt
 from fuzz.sample_receipt import JURORS, NETWORK, ORDER, WORKER, awarded
@@ -132,7 +132,7 @@ def former_buyer(receipt, key):
     for stage in receipt.get("stages", [])[:-1]:
         entry = {name: value for name, value in stage.items() if name not in ("first_unit", "chained")}
         write_stage(
-            buyer.journal, 1, stage["first_unit"], entry | {name: receipt[name] for name in ("network", *OWN_FIELDS)}
+            buyer.journal, 1, stage["first_unit"], entry | {name: receipt[name] for name in ("network", *BUYER_FIELDS)}
         )
     return buyer
 

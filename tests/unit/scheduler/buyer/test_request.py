@@ -36,5 +36,5 @@ def test_the_rest_of_a_training_announces_the_evaluations_that_are_left(done):
     order, blobs = make_order(validation=examples(512, 2))
     wish = request_of(order, blobs)
     state = bytes(wish.size.state_bytes)
-    rest = wish.going_on(done, cid_of(state), state)
+    rest = wish.remaining_after(done, cid_of(state), state)
     assert rest.size.work_mflop == pytest.approx(request_of(rest.order, rest.blobs).size.work_mflop, rel=0.02, abs=2)

@@ -98,14 +98,14 @@ async def test_a_worker_that_hides_the_others_is_verified_all_the_same(autojump_
     async with open_laptop(1, replace(MACHINE, rate=50_000), min_jurors=0) as laptop:
         await add_nodes(laptop.world, 1, MACHINE)
         liar = laptop.world.peers[0]
-        monkeypatch.setattr(type(liar.node.presence.state), "hear", _deaf(liar.node.presence.state))
+        monkeypatch.setattr(type(liar.node.presence.state), "apply_record", _deaf(liar.node.presence.state))
         liar.node.presence.state.members.clear()
         await bought(laptop)
         assert laptop.run._plan.request.terms.min_jury == 1 and laptop.worker() is not liar
 
 
 def _deaf(presence):
-    hear = type(presence).hear
+    hear = type(presence).apply_record
     return lambda self, *said: self is not presence and hear(self, *said)
 
 

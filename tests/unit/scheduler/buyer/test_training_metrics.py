@@ -41,7 +41,9 @@ async def test_all_names_reach_the_buyer_its_run_and_its_journal():
         while True:
             if event := next(work):
                 reports.emit(event)
-                news = Progress(job=bytes(32), sent_at_ms=0, step_time_us=event.step_time_us, moments=(reports._now,))
+                news = Progress(
+                    job=bytes(32), sent_at_ms=0, step_time_us=event.step_time_us, moments=(reports._latest,)
+                )
                 record.progressed(codec.decode(codec.encode(news), Progress, max_bytes=10_000))
     except StopIteration as ended:
         losses = struct.unpack("<24f", ended.value.losses)

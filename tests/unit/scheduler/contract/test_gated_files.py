@@ -27,5 +27,5 @@ async def test_who_serves_a_gated_file(me, changes, served) -> None:
     record = StoredContract(requester=BUYER, worker=WORKER, until_ms=0, order=encode_order(order), blobs=(FILE.cid,))
     party = SimpleNamespace(me=me, journal={PREFIX + JOB: stored.encode(record)})
     records = ContractStore(SimpleNamespace(party=party), None)
-    assert await records._entitles(order.train, JOB, BUYER)
-    assert await records._entitles(FILE.cid, JOB, BUYER) == served
+    assert await records._may_fetch_blob(order.train, JOB, BUYER)
+    assert await records._may_fetch_blob(FILE.cid, JOB, BUYER) == served

@@ -28,33 +28,37 @@ POOL = model_pool(bytes(32))
 
 def test_who_deceives_us_is_ignored_for_ten_minutes() -> None:
     ignored = IgnoreList()
-    ignored.at_fault(ONE, 5_000)
-    assert (ignored.left_s(ONE, 5_000), ignored.left_s(ONE, 604_999), ignored.left_s(ONE, 605_000)) == (600, 1, 0)
+    ignored.ignore(ONE, 5_000)
+    assert (ignored.remaining_s(ONE, 5_000), ignored.remaining_s(ONE, 604_999), ignored.remaining_s(ONE, 605_000)) == (
+        600,
+        1,
+        0,
+    )
     assert (ignored.nodes(604_999), ignored.nodes(605_000)) == ({ONE}, set())
 
 
 def test_two_awards_for_nothing_are_too_many_unless_one_went_well_between_them() -> None:
     ignored = IgnoreList()
-    ignored.came_to_nothing(ONE, 0)
-    ignored.went_well(ONE)
-    ignored.came_to_nothing(ONE, 0)
+    ignored.record_failure(ONE, 0)
+    ignored.record_success(ONE)
+    ignored.record_failure(ONE, 0)
     assert not ignored.nodes(0)
-    ignored.came_to_nothing(ONE, 0)
+    ignored.record_failure(ONE, 0)
     assert ignored.nodes(0) == {ONE}
 
 
 def test_only_so_many_are_remembered() -> None:
     ignored = IgnoreList()
     for number in range(IGNORED_MAX + 5):
-        ignored.at_fault(NodeId(number.to_bytes(32, "big")), 0)
-        ignored.came_to_nothing(NodeId(number.to_bytes(32, "little")), 0)
-    assert len(ignored.nodes(0)) == len(ignored._empty) == IGNORED_MAX
+        ignored.ignore(NodeId(number.to_bytes(32, "big")), 0)
+        ignored.record_failure(NodeId(number.to_bytes(32, "little")), 0)
+    assert len(ignored.nodes(0)) == len(ignored._failures) == IGNORED_MAX
 
 
 async def test_who_is_ignored_no_longer_gets_what_is_still_for_sale(autojump_clock: MockClock) -> None:
     async with world() as made:
         seller, buyer = await made.seller(), await made.buyer()
-        buyer.ignored.at_fault(seller.me, buyer.party.wire.clock.monotonic_ms(), 10)
+        buyer.ignored.ignore(seller.me, buyer.party.wire.clock.monotonic_ms(), 10)
         assert isinstance(await sale(buyer, announce())[0].run(), Sold)
 
 

@@ -53,8 +53,8 @@ async def test_a_node_starts_with_many_finished_jobs_and_still_serves_the_recent
         assert kept(peer.journal, RECORDS) == recent and not kept(peer.journal, b"juror/")
         data = buyer.service.purchases.records.data
         with pytest.raises(NotFetched, match="denied access"):
-            await data.fetch(ORDER.train, [peer.node_id], job=expired[0], most_bytes=9)
-        assert await data.fetch(ORDER.train, [peer.node_id], job=recent[-1], most_bytes=9) == b"rows"
+            await data.fetch(ORDER.train, [peer.node_id], job=expired[0], max_bytes=9)
+        assert await data.fetch(ORDER.train, [peer.node_id], job=recent[-1], max_bytes=9) == b"rows"
 
 
 async def test_a_buyer_keeps_the_record_of_a_job_that_it_has_not_fetched(autojump_clock):

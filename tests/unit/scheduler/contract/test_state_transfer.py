@@ -25,7 +25,7 @@ from cyxnode.protocol.ports.transport import Stream
 from cyxnode.protocol.tree import STATE, Part, ShownState, Tree, leaf_hash
 from cyxnode.protocol.units import JobId, NodeId
 from cyxnode.scheduler.contract import state_transfer
-from cyxnode.scheduler.contract.state_transfer import Find, fetch_state, show
+from cyxnode.scheduler.contract.state_transfer import StateLookup, fetch_state, show
 from cyxnode.scheduler.data.places import PeerLimiter
 from cyxnode.scheduler.wire.supervision import plain_nursery
 from cyxnode.scheduler.wire.wire import Wire
@@ -83,7 +83,7 @@ async def seen(
         await trio.sleep(rebuilt_s)
         return answers[part]
 
-    async def may(_asker: NodeId, _job: JobId) -> Find:
+    async def may(_asker: NodeId, _job: JobId) -> StateLookup:
         await trio.lowlevel.checkpoint()
         return find
 

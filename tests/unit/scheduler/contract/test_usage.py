@@ -52,11 +52,11 @@ def test_an_answer_that_comes_again_in_other_pieces_is_told_once() -> None:
     heard = list[str]()
     answer = MeteredResponse(ask("Hello"), heard.append)
     for pieces in ("ab", "cd"), ("a", "bcde", "f"):
-        answer.again()
+        answer.reset()
         for sequence, text in enumerate(pieces):
             answer.take(Piece(job=bytes(32), number=1, sequence=sequence, text=text, tokens=b""))
     assert heard == ["ab", "cd", "e", "f"]
-    answer.again()
+    answer.reset()
     with pytest.raises(RemoteError, match="different response"):
         answer.take(Piece(job=bytes(32), number=1, sequence=0, text="abd", tokens=b""))
 

@@ -28,4 +28,4 @@ async def test_jobs_that_strangers_name_while_the_chain_is_unanswered_are_forgot
     for number in range(CONTRACTS_KNOWN_MAX + 8):
         with trio.move_on_after(0.1):
             await watcher.recent(JobId(number.to_bytes(32, "big")))
-    assert len(watcher._unanswered) == CONTRACTS_KNOWN_MAX
+    assert len(watcher._jobs_in_outage) == CONTRACTS_KNOWN_MAX

@@ -36,8 +36,8 @@ async def test_a_blob_comes_whole(autojump_clock: MockClock, size: int) -> None:
         data = noise(size)
         cid = await holding(far, data, near.wire.me)
         assert cid == cid_of(data)
-        assert await near.fetch(cid, [far.wire.me], job=JOB, most_bytes=size) == data
-        assert await near.bring(cid, [], job=JOB, most_bytes=size) == size
+        assert await near.fetch(cid, [far.wire.me], job=JOB, max_bytes=size) == data
+        assert await near.bring(cid, [], job=JOB, max_bytes=size) == size
 
 
 async def test_sources_share_the_work(autojump_clock: MockClock) -> None:
@@ -47,7 +47,7 @@ async def test_sources_share_the_work(autojump_clock: MockClock) -> None:
         for other in others:
             cid = await holding(other, data, near.wire.me)
         sent = watched(world)
-        assert await near.fetch(cid, [other.wire.me for other in others], job=JOB, most_bytes=len(data)) == data
+        assert await near.fetch(cid, [other.wire.me for other in others], job=JOB, max_bytes=len(data)) == data
         assert all(sent[other.wire.me] > MIB for other in others)
         assert sum(sent[other.wire.me] for other in others) < 1.01 * len(data)
 
@@ -68,9 +68,9 @@ async def test_a_fetch_goes_on_where_the_last_one_broke(autojump_clock: MockCloc
         async with trio.open_nursery() as nursery:
             nursery.start_soon(cut)
             with pytest.raises(NotFetched, match="cannot be reached") as failed:
-                await near.bring(cid, [far.wire.me], job=JOB, most_bytes=len(data))
+                await near.bring(cid, [far.wire.me], job=JOB, max_bytes=len(data))
         assert FetchCause.UNREACHABLE.value in str(failed.value)
-        assert await near.fetch(cid, [last.wire.me], job=JOB, most_bytes=len(data)) == data
+        assert await near.fetch(cid, [last.wire.me], job=JOB, max_bytes=len(data)) == data
         assert sent[last.wire.me] < 8 * MIB
 
 
@@ -79,10 +79,10 @@ async def test_what_is_damaged_on_the_disk_comes_again(autojump_clock: MockClock
         near, far = await world.node(1), await world.node(2)
         data = noise(4 * MIB)
         cid = await holding(far, data, near.wire.me)
-        await near.bring(cid, [far.wire.me], job=JOB, most_bytes=len(data))
+        await near.bring(cid, [far.wire.me], job=JOB, max_bytes=len(data))
         world.shelves[near.wire.me].write(cid, 5, b"\0\0\0")
         sent = watched(world)
-        assert await near.fetch(cid, [far.wire.me], job=JOB, most_bytes=len(data)) == data
+        assert await near.fetch(cid, [far.wire.me], job=JOB, max_bytes=len(data)) == data
         assert sent[far.wire.me] < 2 * CHUNK_BYTES
 
 
@@ -95,9 +95,9 @@ async def test_each_reason_is_told_apart(autojump_clock: MockClock) -> None:
         gone = await holding(far, noise(11), near.wire.me)
         far.store.drop(gone)
 
-        async def cause(cid: str, node: NodeId, most_bytes: int = 4 * MIB) -> FetchCause:
+        async def cause(cid: str, node: NodeId, max_bytes: int = 4 * MIB) -> FetchCause:
             with pytest.raises(NotFetched) as failed:
-                await near.fetch(cid, [node], job=JOB, most_bytes=most_bytes)
+                await near.fetch(cid, [node], job=JOB, max_bytes=max_bytes)
             assert cid in str(failed.value)
             return next(cause for cause in FetchCause if cause.value in str(failed.value))
 
@@ -106,9 +106,9 @@ async def test_each_reason_is_told_apart(autojump_clock: MockClock) -> None:
         assert await cause(gone, far.wire.me) is FetchCause.ABSENT
         assert await cause(cid, stranger) is FetchCause.UNREACHABLE
         with pytest.raises(NotFetched, match="no peer is known to have"):
-            await near.fetch(cid, [near.wire.me], job=JOB, most_bytes=len(big))
+            await near.fetch(cid, [near.wire.me], job=JOB, max_bytes=len(big))
         with pytest.raises(LocalError) as full:
-            await near.fetch(cid, [far.wire.me], job=JOB, most_bytes=len(big))
+            await near.fetch(cid, [far.wire.me], job=JOB, max_bytes=len(big))
         assert full.value.field == "disk"
         held = await near.store.put(noise(100), until_ms=LATER_MS)
         assert await cause(held, far.wire.me, 99) is FetchCause.TOO_LARGE
@@ -121,7 +121,7 @@ async def test_many_blobs_of_one_node_wait_for_one_another(autojump_clock: MockC
         cids = [await holding(far, data, near.wire.me) for data in blobs]
         async with trio.open_nursery() as nursery:
             for cid in cids:
-                nursery.start_soon(lambda cid=cid: near.bring(cid, [far.wire.me], job=JOB, most_bytes=MIB))
+                nursery.start_soon(lambda cid=cid: near.bring(cid, [far.wire.me], job=JOB, max_bytes=MIB))
         assert [await near.store.read(cid) for cid in cids] == blobs
 
 
@@ -132,7 +132,7 @@ async def test_two_jobs_fetch_the_same_blob_at_once(autojump_clock: MockClock) -
         cid = await holding(far, data, near.wire.me)
         async with trio.open_nursery() as nursery:
             for _ in range(2):
-                nursery.start_soon(lambda: near.bring(cid, [far.wire.me], job=JOB, most_bytes=len(data)))
+                nursery.start_soon(lambda: near.bring(cid, [far.wire.me], job=JOB, max_bytes=len(data)))
         assert await near.store.read(cid) == data
 
 
@@ -141,7 +141,7 @@ async def test_a_fetched_blob_goes_when_no_contract_needs_it(autojump_clock: Moc
         near, far = await world.node(1), await world.node(2)
         cids = [await holding(far, noise(10, seed), near.wire.me) for seed in range(2)]
         for cid in cids:
-            await near.bring(cid, [far.wire.me], job=JOB, most_bytes=10)
+            await near.bring(cid, [far.wire.me], job=JOB, max_bytes=10)
         near.grant(cids[1], [], job=JOB, until_ms=LATER_MS)
         await trio.sleep(FETCHED_KEPT_S + 1)
         near.store.room()
@@ -152,10 +152,10 @@ async def test_what_later_jobs_need_is_not_fetched_again(autojump_clock: MockClo
     async with data_world() as world:
         near, far = await world.node(1), await world.node(2)
         cid = await holding(far, noise(MIB), near.wire.me)
-        assert await near.lend(cid, [far.wire.me], job=JOB, most_bytes=MIB, again=True) == noise(MIB)
+        assert await near.lend(cid, [far.wire.me], job=JOB, max_bytes=MIB, keep_cached=True) == noise(MIB)
         await trio.sleep(FETCHED_KEPT_S + 1)
         near.store.room()
-        assert await near.lend(cid, [], job=JOB, most_bytes=MIB) == noise(MIB)
+        assert await near.lend(cid, [], job=JOB, max_bytes=MIB) == noise(MIB)
 
 
 async def test_who_reads_little_gets_it_in_part(autojump_clock: MockClock, tmp_path: Path) -> None:
@@ -175,4 +175,4 @@ async def test_who_reads_little_gets_it_in_part(autojump_clock: MockClock, tmp_p
         read = lent.path.read_bytes()
         assert read[40 * CHUNK_BYTES : 41 * CHUNK_BYTES] == large[40 * CHUNK_BYTES : 41 * CHUNK_BYTES]
         assert not any(read[41 * CHUNK_BYTES : 42 * CHUNK_BYTES])
-        assert await near.fetch(cid, [far.wire.me], job=JOB, most_bytes=len(large)) == large
+        assert await near.fetch(cid, [far.wire.me], job=JOB, max_bytes=len(large)) == large

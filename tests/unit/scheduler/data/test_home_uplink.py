@@ -98,7 +98,7 @@ async def test_a_job_whose_slot_was_sold_during_the_upload_runs_afterwards(autoj
             nursery.start_soon(take_the_slot)
             result = await slow.service.submit(job_with(8))
         assert result.phase is JobPhase.SETTLED, result.reason
-        assert any(heard.busy_awards for heard in seller.bidder.heard.values())
+        assert any(heard.busy_awards for heard in seller.bidder.announces.values())
 
 
 async def test_a_worker_waits_for_only_a_few_slow_uploads(autojump_clock):

@@ -114,11 +114,11 @@ async def test_a_liar_is_named_in_time_and_an_honest_source_does_its_work(
         liar = await lying(world, 3, lie)
         began = trio.current_time()
         with pytest.raises(NotFetched) as failed:
-            await near.fetch(CID, [liar], job=JOB, most_bytes=len(BLOB))
+            await near.fetch(CID, [liar], job=JOB, max_bytes=len(BLOB))
         assert cause.value in str(failed.value)
         assert trio.current_time() - began < 40.0
         assert near.store.size(CID) is None
-        assert await near.fetch(CID, [liar, honest.wire.me], job=JOB, most_bytes=len(BLOB)) == BLOB
+        assert await near.fetch(CID, [liar, honest.wire.me], job=JOB, max_bytes=len(BLOB)) == BLOB
         assert trio.current_time() - began < 80.0
 
 
@@ -133,11 +133,11 @@ async def test_our_own_stand_still_is_not_blamed_on_a_source(autojump_clock: Moc
     async with data_world() as world:
         near, late = await world.node(1), await lying(world, 2, partial(answer, give=after(2)))
         with pytest.raises(NotFetched, match="too slow"):
-            await near.fetch(CID, [late], job=JOB, most_bytes=len(BLOB))
+            await near.fetch(CID, [late], job=JOB, max_bytes=len(BLOB))
         began = trio.current_time()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(stand_still)
-            assert await near.fetch(CID, [late], job=JOB, most_bytes=len(BLOB)) == BLOB
+            assert await near.fetch(CID, [late], job=JOB, max_bytes=len(BLOB)) == BLOB
             nursery.cancel_scope.cancel()
         assert trio.current_time() - began > 60.0
 
@@ -148,8 +148,8 @@ async def test_a_juror_takes_a_blob_from_its_worker_at_37_kb_a_second(autojump_c
         worker, other = [await lying(world, number, partial(answer, give=after(7))) for number in (2, 3)]
         source.slow_source.set(worker)
         with pytest.raises(NotFetched, match="too slow"):
-            await near.fetch(CID, [other], job=JOB, most_bytes=len(BLOB))
-        assert await near.fetch(CID, [worker], job=JOB, most_bytes=len(BLOB)) == BLOB
+            await near.fetch(CID, [other], job=JOB, max_bytes=len(BLOB))
+        assert await near.fetch(CID, [worker], job=JOB, max_bytes=len(BLOB)) == BLOB
 
 
 async def test_promised_gigabytes_keep_nobody_from_working(autojump_clock: MockClock) -> None:
@@ -159,7 +159,7 @@ async def test_promised_gigabytes_keep_nobody_from_working(autojump_clock: MockC
         for number in range(2, 6):
             liar = await lying(world, number, partial(answer, give=never))
             with pytest.raises(NotFetched):
-                await near.fetch(CID, [liar], job=JOB, most_bytes=len(BLOB))
+                await near.fetch(CID, [liar], job=JOB, max_bytes=len(BLOB))
         assert near.store.room() > room - CHUNK_BYTES
 
 
@@ -179,5 +179,5 @@ async def test_sources_that_share_our_line_owe_a_share_each(
     async with data_world() as world:
         near = await world.node(1)
         sources = [await lying(world, number, partial(answer, give=partial(give, number))) for number in (2, 3, 4)]
-        assert await near.fetch(CID, sources, job=JOB, most_bytes=len(BLOB)) == BLOB
+        assert await near.fetch(CID, sources, job=JOB, max_bytes=len(BLOB)) == BLOB
         assert min(given.values()) > 6, "one was given up"

@@ -71,9 +71,9 @@ async def test_a_chain_that_does_not_answer_refuses_nobody_for_good(autojump_clo
         far.grant(cid, may, job=JOB, until_ms=LATER_MS)
         far.grant(cid, forever, job=OTHER, until_ms=LATER_MS)
         with pytest.raises(NotFetched) as failed:
-            await near.bring(cid, [far.wire.me], job=OTHER, most_bytes=100)
+            await near.bring(cid, [far.wire.me], job=OTHER, max_bytes=100)
         assert FetchCause.BUSY.value in str(failed.value)
-        assert await near.bring(cid, [far.wire.me], job=JOB, most_bytes=100) == 100
+        assert await near.bring(cid, [far.wire.me], job=JOB, max_bytes=100) == 100
 
 
 @pytest.mark.slow
@@ -102,7 +102,7 @@ async def test_askers_that_take_nothing_hold_little_memory_and_no_place_for_long
                 nursery.start_soon(greed)
             await trio.sleep(10.0)
             small = await holding(far, noise(2 * MIB), honest.wire.me)
-            assert await honest.bring(small, [far.wire.me], job=JOB, most_bytes=2 * MIB) == 2 * MIB
+            assert await honest.bring(small, [far.wire.me], job=JOB, max_bytes=2 * MIB) == 2 * MIB
         peak = tracemalloc.get_traced_memory()[1]
         tracemalloc.stop()
         assert answers.count(Given.YES) == SERVED_PER_PEER_MAX and set(answers) == {Given.YES, Given.BUSY}

@@ -47,7 +47,7 @@ async def test_a_node_joins_and_leaves_a_large_pool_by_its_measurement(autojump_
     async with open_world(PLAN) as world:
         peer = await started(world, MACHINE, 300)
         for mflop_per_s, pools in (300_000, {"float32", "float32-large"}), (5_000, {"float32"}):
-            peer.node.bidder.pace.measured(mflop_per_s)
+            peer.node.bidder.throughput.measured(mflop_per_s)
             await trio.sleep(5)
             assert await registered(world, peer) == (pools, 200)
 

@@ -10,7 +10,7 @@ from cyxnode.protocol.limits.presence import PEERS_WANTED
 from cyxnode.protocol.limits.shared import PEER_EXCHANGE_MAX
 from cyxnode.protocol.messages.presence import Capability, PeersRequest
 from cyxnode.protocol.units import NodeId
-from cyxnode.scheduler.presence.answers import ANSWER_MAX_BYTES, ANSWER_NODES_MAX, packed, whom_to_tell
+from cyxnode.scheduler.presence.answers import ANSWER_MAX_BYTES, ANSWER_NODES_MAX, packed, select_members
 from cyxnode.scheduler.presence.cells import place_of
 from cyxnode.scheduler.presence.machine import Member
 from sample_messages import MESSAGES
@@ -36,7 +36,7 @@ def told(
     asked = PeersRequest(
         capability=b"record" if offers else b"", execution_class=execution_class, wanted=wanted, heartbeat=b""
     )
-    chosen = whom_to_tell(ASKER, asked, members, lambda nodes: nodes)
+    chosen = select_members(ASKER, asked, members, lambda nodes: nodes)
     return [int.from_bytes(one.capability_raw, "big") for one in chosen]
 
 

@@ -19,11 +19,13 @@ BEAT = next(message for message in MESSAGES if isinstance(message, Heartbeat))
 def beat(
     state: Presence, sequence: int, now_ms: int, node: NodeId = NODE, *, delay_ms: int = 0, reported_age_ms: int = 0
 ) -> bool:
-    return state.hear(node, msgspec.structs.replace(BEAT, sequence=sequence), b"", now_ms, delay_ms, reported_age_ms)
+    return state.apply_record(
+        node, msgspec.structs.replace(BEAT, sequence=sequence), b"", now_ms, delay_ms, reported_age_ms
+    )
 
 
 def offer(state: Presence, sequence: int, now_ms: int, delay_ms: int = 0) -> bool:
-    return state.hear(NODE, msgspec.structs.replace(OFFER, sequence=sequence), b"raw", now_ms, delay_ms)
+    return state.apply_record(NODE, msgspec.structs.replace(OFFER, sequence=sequence), b"raw", now_ms, delay_ms)
 
 
 def test_keys_that_cost_nothing_keep_nobody_with_stake_out() -> None:
@@ -123,16 +125,16 @@ def test_who_hears_seldom_remembers_the_dead_but_does_not_count_them() -> None:
     offer(state, 1, 0)
     assert state.pass_time(DEAD_AFTER_MS) == [NODE]
     assert NODE in state.members and state.alive() == {}
-    assert state.meet(NODE, DEAD_AFTER_MS + 1) and set(state.alive()) == {NODE}
+    assert state.record_contact(NODE, DEAD_AFTER_MS + 1) and set(state.alive()) == {NODE}
     assert state.pass_time(2 * DEAD_AFTER_MS + 1) == [NODE]
     assert state.pass_time(DEAD_AFTER_MS + 90_001) == [] and state.members == {}
 
 
 def test_a_request_of_its_own_keeps_a_node_alive_and_makes_nobody_known() -> None:
     state = Presence()
-    assert not state.meet(NODE, 5) and state.members == {}
+    assert not state.record_contact(NODE, 5) and state.members == {}
     offer(state, 1, 0)
-    state.meet(NODE, 25_000)
+    state.record_contact(NODE, 25_000)
     assert state.pass_time(DEAD_AFTER_MS) == []
 
 

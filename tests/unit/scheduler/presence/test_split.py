@@ -16,7 +16,7 @@ from cyxnode.protocol.limits.presence import (
 from cyxnode.protocol.limits.shared import DEAD_AFTER_MS, HEARTBEAT_INTERVAL_MS, PEERS_KNOWN_MAX
 from cyxnode.protocol.messages.presence import membership_digest
 from cyxnode.protocol.units import NodeId
-from cyxnode.scheduler.presence.split import Split
+from cyxnode.scheduler.presence.split import PartitionDetector
 
 ME, *OTHERS = [NodeId(bytes([number]) * 32) for number in range(13)]
 HERE, THERE = OTHERS[:6], OTHERS[6:]
@@ -27,7 +27,7 @@ class Watched:
     """A machine and each alarm that it raised, with '' for its end, on a clock of its own."""
 
     def __init__(self) -> None:
-        self.state, self.now_ms, self.said = Split(ME), 0, list[str]()
+        self.state, self.now_ms, self.said = PartitionDetector(ME), 0, list[str]()
 
     def review(self) -> None:
         before = self.state.alarm
@@ -35,18 +35,18 @@ class Watched:
         if bool(before) != bool(self.state.alarm):
             self.said.append(self.state.alarm)
 
-    def hear(self, nodes: Iterable[NodeId], view: Iterable[NodeId], *, is_forwarded: bool = False) -> None:
+    def on_heartbeat(self, nodes: Iterable[NodeId], view: Iterable[NodeId], *, is_forwarded: bool = False) -> None:
         digest = membership_digest(view)
         for node in nodes:
-            self.state.hear(node, digest, self.now_ms, is_forwarded=is_forwarded)
+            self.state.on_heartbeat(node, digest, self.now_ms, is_forwarded=is_forwarded)
 
     def live(self, for_ms: int, nodes: Iterable[NodeId], strangers: Iterable[NodeId] = ()) -> None:
         """Everybody here says that all of us are here; `disagreeing_peers` are told of, and say so of themselves."""
         nodes, strangers = list(nodes), list(strangers)
         for _ in range(for_ms // BEAT):
             self.now_ms += BEAT
-            self.hear(nodes, [ME, *nodes])
-            self.hear(strangers, strangers, is_forwarded=True)
+            self.on_heartbeat(nodes, [ME, *nodes])
+            self.on_heartbeat(strangers, strangers, is_forwarded=True)
             self.review()
 
 
@@ -73,7 +73,7 @@ def test_one_liar_raises_nothing() -> None:
     cell = Watched()
     for _ in range(100):
         cell.live(BEAT, OTHERS)
-        cell.hear(OTHERS[:1], [], is_forwarded=False)
+        cell.on_heartbeat(OTHERS[:1], [], is_forwarded=False)
         cell.review()
     assert cell.said == [] and cell.state.differing == 1
 
@@ -88,15 +88,15 @@ def test_a_view_of_late_and_a_view_to_come_explain_a_digest() -> None:
     cell = Watched()
     cell.live(60_000, HERE)
     before, later = [ME, *HERE], [ME, *HERE, THERE[0]]
-    cell.hear(HERE[:1], later)
+    cell.on_heartbeat(HERE[:1], later)
     assert cell.state.differing == 1
-    cell.hear(THERE[:1], later)
+    cell.on_heartbeat(THERE[:1], later)
     assert cell.state.differing == 0
     cell.now_ms += SPLIT_MEMORY_MS - 1
-    cell.hear(HERE[:1], before)
+    cell.on_heartbeat(HERE[:1], before)
     assert cell.state.differing == 0
     cell.now_ms += 1
-    cell.hear(HERE[:1], before)
+    cell.on_heartbeat(HERE[:1], before)
     assert cell.state.differing == 1
 
 
@@ -134,7 +134,7 @@ def test_who_stood_still_has_lost_nobody_and_hearsay_that_runs_out_is_no_loss() 
     cell.state.lose(OTHERS, cell.now_ms, was_suspended=True)
     cell.review()
     assert cell.said == [] and not cell.state.last_gossip_ms and cell.state.digest == membership_digest([ME])
-    cell.hear(THERE, THERE, is_forwarded=True)
+    cell.on_heartbeat(THERE, THERE, is_forwarded=True)
     cell.state.lose(THERE, cell.now_ms)
     cell.review()
     assert cell.said == [] and not cell.state.missing
@@ -144,15 +144,17 @@ def test_who_stood_still_has_lost_nobody_and_hearsay_that_runs_out_is_no_loss() 
 def test_a_digest_over_another_cell_is_a_voice_and_no_opinion() -> None:
     cell = Watched()
     for node in OTHERS:
-        cell.state.hear(node, None, 0)
+        cell.state.on_heartbeat(node, None, 0)
     assert set(cell.state.last_gossip_ms) == set(OTHERS) and not cell.state.reports
 
 
 def test_everything_that_is_remembered_is_bounded() -> None:
-    full = Split(ME, voices={NodeId(number.to_bytes(32, "big")): 0 for number in range(PEERS_KNOWN_MAX)})
-    full.hear(OTHERS[0], b"", 0)
+    full = PartitionDetector(
+        ME, last_gossip_ms={NodeId(number.to_bytes(32, "big")): 0 for number in range(PEERS_KNOWN_MAX)}
+    )
+    full.on_heartbeat(OTHERS[0], b"", 0)
     assert len(full.last_gossip_ms) == PEERS_KNOWN_MAX and not full.reports
-    state = Split(ME)
+    state = PartitionDetector(ME)
     for number in range(SPLIT_VIEWS_MAX + 10):
-        state.hear(NodeId(number.to_bytes(32, "big")), b"", number)
+        state.on_heartbeat(NodeId(number.to_bytes(32, "big")), b"", number)
     assert len(state.views) == SPLIT_VIEWS_MAX

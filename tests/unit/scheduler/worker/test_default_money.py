@@ -123,7 +123,7 @@ async def test_without_a_faucet_a_node_stakes_nothing_unasked(autojump_clock):
 async def test_without_a_faucet_300_cyx_judge_in_every_pool_and_for_models_added_later(autojump_clock):
     async with without_faucet(A100) as world:
         [peer], models = world.peers, [bytes([number]) * 32 for number in range(6)]
-        peer.node.registrar.want([*peer.node.bidder.pools, *models])
+        peer.node.registrar.set_pools([*peer.node.bidder.pools, *models])
         await trio.sleep(5)
         ledger = world.ledger(peer.key)
         for pool in *PROGRAM_POOLS, *models:

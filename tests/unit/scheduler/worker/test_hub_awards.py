@@ -46,7 +46,7 @@ async def test_who_is_blamed(hub_mb, stalls, said, blamed, autojump_clock) -> No
         one, news = sale(buying, told, WITH_HUB)
         assert isinstance(await one.run(), Unsold) and not made.chain.program.contracts
         assert any(said in fact.hint for _, fact in news if isinstance(fact, Declined))
-        assert bool(seller.bidder.ignored["train"].left_s(buying.party.me, seller.bidder.now_ms())) == blamed
+        assert bool(seller.bidder.ignored["train"].remaining_s(buying.party.me, seller.bidder.now_ms())) == blamed
 
 
 GATED = replace(FILE, gated=True)

@@ -82,7 +82,7 @@ def test_a_gpu_bids_small_steps_at_the_speed_of_its_kernel_launches_and_learns_n
 
     async def learnt():
         pace = Throughput(MemoryJournal(), VirtualClock(), 5_000_000, "cuda")
-        pace.show(announce(**digits), 100_000, 100_000)
+        pace.observe_job(announce(**digits), 100_000, 100_000)
         return pace.mflop_per_s
 
     assert trio.run(learnt) == 5_000_000
@@ -105,7 +105,7 @@ async def test_each_precision_and_device_has_a_throughput_of_its_own(autojump_cl
     pace.measured(4_000)
     assert pace.current("bf16") == 4_000, "until it is measured"
     pace.measured(2_000, "bf16")
-    pace.show(announce(pool=BF16), UNITS, 100_000)  # 1,000 MFLOP a second
+    pace.observe_job(announce(pool=BF16), UNITS, 100_000)  # 1,000 MFLOP a second
     again = Throughput(journal, clock, 1_000)
     assert (again.current("float32"), again.current("bf16"), again.baseline("bf16")) == (4_000, 1_500, 2_000)
     assert Throughput(journal, clock, 1_000, "cuda").current("float32") == 1_000

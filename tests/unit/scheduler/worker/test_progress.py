@@ -61,12 +61,12 @@ async def test_no_epoch_is_lost_between_two_reports_or_on_the_way() -> None:
     reports = reports_to(buyer)
     work(reports, range(2))
     buyer.away = True
-    await reports._tell_progress()
+    await reports._send_progress()
     buyer.away = False
     work(reports, range(2, 3))
     reports.emit(BatchDone(13, 3, (5,), 1, 1))
-    await reports._tell_progress()
-    await reports._tell_progress()
+    await reports._send_progress()
+    await reports._send_progress()
     first, second = buyer.heard
     assert held_out(first) == [(0, (200,)), (1, (199,)), (2, (198,)), (3, ())]
     assert [moment.step for moment in first.moments] == [4, 8, 12, 13]
@@ -79,7 +79,7 @@ async def test_what_is_said_of_any_work_can_be_heard(batch: BatchDone) -> None:
     buyer = Buyer()
     reports = reports_to(buyer)
     reports.emit(batch)
-    await reports._tell_progress()
+    await reports._send_progress()
     (said,) = buyer.heard
     assert codec.decode(codec.encode(said), Progress, max_bytes=GOSSIP_MESSAGE_MAX_BYTES) == said
 
@@ -88,7 +88,7 @@ async def test_more_epochs_than_a_report_has_room_for_are_spread() -> None:
     buyer = Buyer()
     reports = reports_to(buyer)
     work(reports, range(3 * MOMENTS_MAX))
-    await reports._tell_progress()
+    await reports._send_progress()
     epochs = [moment.epoch for moment in cast(Progress, buyer.heard[0]).moments]
     assert MOMENTS_MAX / 2 <= len(epochs) <= MOMENTS_MAX
     assert epochs[0] < MOMENTS_MAX and epochs[-1] == 3 * MOMENTS_MAX - 1

@@ -14,22 +14,22 @@ JURY = tuple("abcdefg")
 def test_a_majority_is_asked_and_another_juror_for_each_that_refuses_or_is_silent():
     tracker = QuorumTracker(JURY, slow_s=900)
     assert tracker.summon(0) == JURY[:4] and tracker.summon(1) == ()
-    tracker.hear("a", "refused", 2)
+    tracker.record_answer("a", "refused", 2)
     assert tracker.summon(2) == ("e",)
     for juror in "bce":
-        tracker.seen(juror, JUROR_SILENT_S)
+        tracker.record_keepalive(juror, JUROR_SILENT_S)
     assert tracker.summon(JUROR_SILENT_S) == ("f",) and not tracker.is_refused()
     for juror in "bce":
-        tracker.hear(juror, "refused", 11)
+        tracker.record_answer(juror, "refused", 11)
     assert tracker.is_refused()
 
 
 def test_signs_of_life_do_not_hold_a_place_for_ever():
     tracker = QuorumTracker(JURY[:3], slow_s=900, paid_s=50)
     tracker.summon(0)
-    tracker.hear("a", "approved", 1)
+    tracker.record_answer("a", "approved", 1)
     for now_s, summoned in (49, ()), (50, ("c",)):
-        tracker.seen("b", now_s)
+        tracker.record_keepalive("b", now_s)
         assert tracker.summon(now_s) == summoned
 
 
@@ -37,7 +37,7 @@ def test_a_juror_without_a_verdict_is_asked_again_ever_later():
     tracker, asked_at = QuorumTracker(("a",), slow_s=900), []
     for now_s in range(200):
         for juror in tracker.summon(now_s):
-            tracker.hear(juror, None, now_s)
+            tracker.record_answer(juror, None, now_s)
             asked_at.append(now_s / JUROR_AGAIN_S[0])
     assert asked_at == [0, 1, 3, 7]
 

@@ -117,6 +117,6 @@ def test_a_session_goes_where_its_fingerprint_is_reproduced_and_takes_its_lease_
 
     slots = [slot("a", b"new"), slot("b", b"old"), slot("c", b"old"), slot("d", b"old", failure="gone")]
     leases = Leases({b"other": Lease(("b",)), b"moved": Lease(("d",))})
-    assert leases.place(b"moved", slots, b"old", 1).slots == leases.held[b"moved"].slots == ("c",)
+    assert leases.place(b"moved", slots, b"old", 1).slots == leases.by_job[b"moved"].slots == ("c",)
     assert leases.place(b"replayed", slots, b"old", 1).slots == ("b",), "although only another model is free"
     assert leases.place(b"replayed", slots, b"unknown", 1).slots == ("a",)

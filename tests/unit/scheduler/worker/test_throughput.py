@@ -38,8 +38,8 @@ async def test_a_machine_that_thought_too_well_of_itself_bids_what_it_can_keep(a
     async with world() as made:
         seller, buying = await made.seller(), await made.buyer()
         offer, seller.compute.attempt = seller.bidder.offer, attempt(500)
-        seller.bidder.pace.measured(1_000)
-        seller.bidder.offer = lambda *asked: replace(offer(*asked), mflop_per_s=seller.bidder.pace.mflop_per_s)
+        seller.bidder.throughput.measured(1_000)
+        seller.bidder.offer = lambda *asked: replace(offer(*asked), mflop_per_s=seller.bidder.throughput.mflop_per_s)
         bids = list[Bid]()
         for number in range(1, 7):
             sold = await sale(buying, announce(number))[0].run()
@@ -52,7 +52,7 @@ async def test_a_machine_that_thought_too_well_of_itself_bids_what_it_can_keep(a
 def test_the_whole_work_counts_too_and_a_restart_forgets_nothing() -> None:
     clock, journal = Clock(), MemoryJournal()
     pace = Throughput(journal, clock, 1_000)
-    pace.show(announce(), UNITS // 4, 100_000)  # 25,000 MFLOP in 100 s
+    pace.observe_job(announce(), UNITS // 4, 100_000)  # 25,000 MFLOP in 100 s
     assert pace.mflop_per_s == Throughput(journal, clock, 5_000).mflop_per_s == (1_000 + 250) // 2
 
 
@@ -61,7 +61,7 @@ def test_odd_orders_price_nobody_out_for_good() -> None:
     clock = Clock()
     pace = Throughput(MemoryJournal(), clock, 1_000)
     for _ in range(50):
-        pace.show(announce(), 1, attempt(1).unit_ms, WORK_MFLOP)
+        pace.observe_job(announce(), 1, attempt(1).unit_ms, WORK_MFLOP)
     assert 1_000 // PACE_WRONG_MOST <= pace.mflop_per_s < 300
     clock.now_ms += round(1_000 * PACE_SHOWN_S)
     assert pace.mflop_per_s == 1_000
@@ -69,8 +69,8 @@ def test_odd_orders_price_nobody_out_for_good() -> None:
 
 def test_what_is_no_training_or_too_short_says_nothing() -> None:
     pace = Throughput(MemoryJournal(), Clock(), 1_000)
-    pace.show(announce(kind="infer"), 1, attempt(1).unit_ms)
-    pace.show(announce(), 1, 1)
-    pace.show(announce(kind="infer"), 1, 1)
-    pace.show(announce(), 0, 1)
+    pace.observe_job(announce(kind="infer"), 1, attempt(1).unit_ms)
+    pace.observe_job(announce(), 1, 1)
+    pace.observe_job(announce(kind="infer"), 1, 1)
+    pace.observe_job(announce(), 0, 1)
     assert pace.mflop_per_s == 1_000

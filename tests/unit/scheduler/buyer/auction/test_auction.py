@@ -72,18 +72,18 @@ class Play:
     def tell(self, change: Callable[..., None] = lambda: None, *about: object) -> None:
         """Something has happened. Purses that are asked for are read at once."""
         change(*about)
-        while effects := self.state.go_on(self.now_ms):
+        while effects := self.state.advance(self.now_ms):
             self.effects += effects
             for node in [one.node for one in effects if isinstance(one, ReadPurse) and not self.held]:
                 number = int.from_bytes(node, "big")
-                self.state.see_purse(node, self.purses.get(number, purse(number)), self.now_ms)
+                self.state.on_purse(node, self.purses.get(number, purse(number)), self.now_ms)
 
     def bid(self, *bids: Signed[Bid]) -> None:
         for one in bids:
-            self.tell(self.state.hear_bid, one, self.now_ms)
+            self.tell(self.state.on_bid, one, self.now_ms)
 
     def refuse(self, number: int, reason: Reason = Reason.BUSY, hint: str = "") -> None:
-        self.tell(self.state.hear_no_bid, node(number), NoBid(job=JOB, reason=reason, hint=hint))
+        self.tell(self.state.on_decline, node(number), NoBid(job=JOB, reason=reason, hint=hint))
 
     def cancel(self) -> None:
         self.state.cancelled = True
@@ -98,7 +98,7 @@ class Play:
         self.now_ms = now_ms
 
     def look(self, contract: Contract | None = None, *, slot: int = 0, newest: int = 0) -> None:
-        self.tell(self.state.see_chain, slot, contract, newest)
+        self.tell(self.state.on_chain_state, slot, contract, newest)
 
     def of(self, kind: type) -> list[Effect]:
         return [effect for effect in self.effects if isinstance(effect, kind)]
@@ -207,17 +207,17 @@ def test_the_next_is_awarded_after_two_seconds_of_silence() -> None:
     play.until(2_299)
     assert play.awarded() == [1]
     play.until(2_300)
-    assert play.awarded() == [1, 2] and play.state.idlers == (node(1),)
+    assert play.awarded() == [1, 2] and play.state.timed_out_winners == (node(1),)
 
 
 def test_who_has_asked_for_the_order_gets_the_time_that_a_trial_may_take() -> None:
     play = Play()
     play.bid(bid(1, 100), bid(2, 110))
     play.until(400)
-    play.tell(play.state.hand_out, node(1), play.now_ms)
+    play.tell(play.state.on_order_fetched, node(1), play.now_ms)
     due_ms = 400 + trial_ms(announce(), bid(1, 100).message)
     play.until(due_ms - 1)
-    play.tell(play.state.hand_out, node(1), play.now_ms)  # asking again and again gains nothing
+    play.tell(play.state.on_order_fetched, node(1), play.now_ms)  # asking again and again gains nothing
     assert play.awarded() == [1]
     play.until(due_ms)
     assert play.awarded() == [1, 2]
@@ -227,8 +227,8 @@ def test_a_silent_winner_that_asks_late_is_tried_beside_the_next_one() -> None:
     play = Play()
     play.bid(bid(1, 100), bid(2, 110))
     play.until(2_500)
-    play.tell(play.state.hand_out, node(1), play.now_ms)
-    assert play.state.under_way == 2 and not play.state.idlers
+    play.tell(play.state.on_order_fetched, node(1), play.now_ms)
+    assert play.state.open_awards == 2 and not play.state.timed_out_winners
 
 
 def test_the_first_start_counts_also_of_somebody_who_was_passed_over() -> None:
@@ -291,7 +291,7 @@ def test_an_army_of_silent_bidders_is_tried_ever_more_at_a_time() -> None:
     play.bid(*(bid(number, number) for number in range(1, 201)), bid(999, 500))
     play.until(60_000)
     assert 999 in play.awarded()
-    assert play.state.under_way <= AWARDS_AT_ONCE_MAX
+    assert play.state.open_awards <= AWARDS_AT_ONCE_MAX
 
 
 def test_strangers_that_the_chain_does_not_know_make_room_and_are_read_a_few_at_a_time() -> None:
@@ -302,7 +302,7 @@ def test_strangers_that_the_chain_does_not_know_make_room_and_are_read_a_few_at_
     play.held = False
     play.purses = dict.fromkeys(range(1, BIDS_HEARD_MAX + 20))
     for one in play.of(ReadPurse):
-        play.tell(play.state.see_purse, one.node, None, play.now_ms)  # type: ignore[union-attr]
+        play.tell(play.state.on_purse, one.node, None, play.now_ms)  # type: ignore[union-attr]
     play.bid(bid(9_999, 300))
     play.until(1_000)
     assert play.awarded() == [9_999] and len(play.state.bidders.bids) == BIDS_HEARD_MAX

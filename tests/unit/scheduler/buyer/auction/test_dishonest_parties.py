@@ -114,7 +114,7 @@ async def test_an_order_that_is_not_what_was_announced_costs_its_buyer_ten_minut
         outcome = await one.run()
         assert isinstance(outcome, Unsold) and not seller.engaged and not made.chain.program.contracts
         assert [one.hint[:12] for _, one in news if isinstance(one, Declined)] == ["it declined:"]
-        ignored_s = seller.bidder.ignored["train"].left_s(buying.party.me, seller.bidder.now_ms())
+        ignored_s = seller.bidder.ignored["train"].remaining_s(buying.party.me, seller.bidder.now_ms())
         assert IGNORED_S - 300 < ignored_s <= IGNORED_S
         compute.attempt, seller.awards.data = honest, ModelData()
         refused = await sale(buying, announce(2))[0].run()
@@ -150,7 +150,7 @@ async def test_a_buyer_that_awards_twice_gets_one_worker_and_the_other_remembers
         assert [one.message.reason for one in heard if isinstance(one.message, NoBid)] == [Reason.CHAIN]
         loser = next(seller for seller in sellers if not seller.engaged)
         assert not loser.bidder.busy and not loser.bidder.ignored["train"].nodes(0)
-        loser.bidder.ignored["train"].came_to_nothing(buyer.me, 0)  # the second time
+        loser.bidder.ignored["train"].record_failure(buyer.me, 0)  # the second time
         assert loser.bidder.ignored["train"].nodes(0) == {buyer.me}
 
 
@@ -205,8 +205,8 @@ async def test_another_award_for_the_job_at_hand_changes_nothing(autojump_clock:
         sold = await sale(await made.buyer(), announce())[0].run()
         assert isinstance(sold, Sold)
         await trio.sleep(1)
-        seller.awards._tried.clear()  # as a thousand other awards do
-        seller.awards._hear_award(open_as(sold.award, CONFIG.genesis, Award))
+        seller.awards._handled_awards.clear()  # as a thousand other awards do
+        seller.awards._on_award(open_as(sold.award, CONFIG.genesis, Award))
         await trio.sleep(60)
         assert seller.bidder.busy and seller.compute.opened == 1
 
@@ -302,7 +302,7 @@ async def test_nobody_bids_in_the_name_of_another(autojump_clock: object) -> Non
         assert isinstance(sold, Sold) and sold.contract.worker == honest.me
         assert [bid.message.price for bid in audit(sold.award, CONFIG.genesis, bytes(32)).ranking] == [CYX, 2 * CYX]
         with pytest.raises(RemoteError, match="signature"):
-            replaced = award(buying.party, one._announced, [Signed(victim.me, low, forged)])
+            replaced = award(buying.party, one._signed_announce, [Signed(victim.me, low, forged)])
             audit(buying.party.wire.seal(replaced), CONFIG.genesis, bytes(32))
 
 
@@ -343,7 +343,7 @@ async def test_a_flood_of_announces_holds_a_few_looks_and_names_and_honest_buyer
         await trio.sleep(3)
         ledger = seller.party.ledger
         assert isinstance(ledger, Counting) and ledger.most <= PURSES_READ_AT_ONCE
-        assert len(seller.bidder.heard) == JOBS_HEARD_MAX
+        assert len(seller.bidder.announces) == JOBS_HEARD_MAX
 
 
 async def test_a_buyer_cannot_have_a_large_pool_answer_at_once(autojump_clock: object) -> None:
