@@ -114,7 +114,7 @@ class Bookkeeper:
         """Update the cost records for an event of any of the buyer's contracts."""
         if isinstance(event, Sent) and (number := number_of(self.journal, job)):
             self.sent(number, event.signature)
-        if isinstance(event, Sent) and event.name == "cancelawards":  # it uses the number up, and starts nothing
+        if isinstance(event, Sent) and event.name == "cancelawards":  # This uses up the number without a contract.
             self.unsold(job)
         if isinstance(event, Paid) or getattr(event, "stage", "") == "carried":
             self._read_soon(number_of(self.journal, job))

@@ -176,5 +176,5 @@ class JuryFinder:
             await exchange.join_bootstrap_nodes()
             await self.party.wire.find(node)
         while not await exchange.ask(node, within_s=JURORS_ASKED_S / 2):
-            await self.party.wire.find(node)  # it may have another address by now
+            await self.party.wire.find(node)  # The juror's address may have changed.
             await trio.sleep(LOOK_AGAIN_S)

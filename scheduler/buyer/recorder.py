@@ -95,7 +95,7 @@ class JobRecorder:
         self.programs.follow(self.told.number)
         description = clipped(request.what)
         process = os.getpid()
-        placed = Placed(
+        event = Placed(
             kind=request.kind,
             what=description,
             price_limit=quote.price_limit,
@@ -106,7 +106,7 @@ class JobRecorder:
             adapter=request.adapter,
             name=clipped(request.terms.name),
         )
-        self.tell(placed)
+        self.tell(event)
 
     def reprice(self, quote: Quote) -> None:
         """Record a change of the default budget."""

@@ -84,7 +84,7 @@ class Term:
     help: str
     kind: type | tuple[str, ...] = str  # the type of the flag's value, or its choices
     metavar: str | None = None
-    repeats: bool = False  # its flag may be given several times
+    repeats: bool = False  # whether the flag may be given several times
     former: str = ""  # an earlier name that still works
 
 

@@ -34,7 +34,7 @@ class Placed(BaseEvent, frozen=True, kw_only=True, tag="placed"):
     """
 
     kind: JobKind
-    what: Text
+    what: Text  # A short description of the job.
     price_limit: Amount
     results: Annotated[str, Meta(max_length=4096)]
     process: Count = 0

@@ -100,7 +100,7 @@ class BlobDownload:
     until_ms: int
     chunk_indices: AbstractSet[int] | None = None  # The chunks to download, or None for all.
     unverified: bool = False  # True if `cid` is a whole-file hash, against which leaves cannot be verified.
-    stored: str = ""  # its CID in the store, once its leaves are known
+    stored: str = ""  # The blob's CID in the store, once its leaves are known.
     size: int = 0
     missing: AbstractSet[int] = frozenset()
     todo: deque[int] = field(default_factory=deque)  # Chunks not yet requested from any source.

@@ -124,7 +124,7 @@ class SignatureCollector:
         try:
             stream = await wire.transport.open_stream(juror, SUMMONS)
         except CyxError:
-            await wire.find(juror)  # it may have another address by now
+            await wire.find(juror)  # The juror's address may have changed.
             stream = await wire.transport.open_stream(juror, SUMMONS)
         try:
             await stream.send(wire.seal(self._summons))

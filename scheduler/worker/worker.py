@@ -158,7 +158,7 @@ class Worker:
         finally:
             self.runs.pop(job, None)
             self.computed(job, 0)
-        self.records.open(job, contract.requester, contract.worker)  # its result is kept for a week from now
+        self.records.open(job, contract.requester, contract.worker)  # Keep the result for a week from now.
         await run.progress.report_end()
 
     def _place(self, job: JobId) -> Placement:

@@ -111,7 +111,7 @@ class Sale:
     sales: Sales
     announce: Announce
     order: bytes
-    tell: Callable[[JobEvent], None]
+    on_event: Callable[[JobEvent], None]
     sellers: Sellers = ANYBODY
     on_upload: Callable[[NodeId, int], None] = lambda node, size: None  # Called with the size of each sent chunk.
     admitted: set[NodeId] = field(default_factory=set)  # Winners that may fetch the order and its data.
@@ -222,7 +222,7 @@ class Sale:
                 should_read = newest >= self.announce.number or slot > self._auction.last_slot
                 contract = await ledger.contract(self.job) if self._awards and should_read else None
             except CyxError as error:
-                self.tell(Troubled(clipped(f"the chain is unreachable: {error}")))
+                self.on_event(Troubled(clipped(f"the chain is unreachable: {error}")))
             else:
                 self._auction.on_chain_state(slot, contract, newest)
                 self._changed.set()
@@ -249,7 +249,7 @@ class Sale:
                     case VoidAwards():
                         start(self._void_awards)
                     case Reached() | Declined():
-                        self.tell(effect)
+                        self.on_event(effect)
                     case _:
                         assert_never(effect)
             if auction.outcome is not None:
@@ -265,12 +265,12 @@ class Sale:
         self._signed_announce = wire.seal(announce)
         await wire.post(trade_topic(announce.pool), self._signed_announce)
         if not repetition:
-            self.tell(Reached("announced", "to all nodes in the job's pool"))
+            self.on_event(Reached("announced", "to all nodes in the job's pool"))
         elif not repetition & (repetition + 1):  # Report only repetitions 1, 3, 7, 15 and so on.
             declines = self._auction.declines.values()
             labels = Counter(decline_text(Reason(decline.reason).name, decline.hint).label for decline in declines)
             declined = "".join(f"; {counted(count, label)}" for label, count in labels.most_common(3))
-            self.tell(Reached("announced", f"{repetition + 1} times, to a growing set of nodes{declined}"))
+            self.on_event(Reached("announced", f"{repetition + 1} times, to a growing set of nodes{declined}"))
 
     async def _void_awards(self) -> None:
         """Cancel the awards on the chain. If a winner has started, this fails and `_watch_chain` finds the contract."""
@@ -301,6 +301,6 @@ class Sale:
         )
         raw = wire.seal(award_record)
         self._awards[award.worker, terms] = raw
-        self.tell(Reached("awarded", clipped(f"{base58(award.worker)[:8]}: {award.why}")))
-        self.tell(Kept("award", raw))
+        self.on_event(Reached("awarded", clipped(f"{base58(award.worker)[:8]}: {award.why}")))
+        self.on_event(Kept("award", raw))
         await wire.post(trade_topic(self.announce.pool), raw)

@@ -121,8 +121,8 @@ class JobLog:
 
     @property
     def limits(self) -> Limits:
-        placed = self.placed
-        return Limits(placed.budget or placed.price_limit, placed.max_cost) if placed is not None else Limits()
+        event = self.placed
+        return Limits(event.budget or event.price_limit, event.max_cost) if event is not None else Limits()
 
     def read_costs(self) -> None:
         """Reload the cost records, which any process that shares the wallet may have updated."""

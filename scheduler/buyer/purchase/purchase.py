@@ -71,7 +71,7 @@ class Unfinished:
 
     work: PaidWork | None
     cause: str
-    has_failed_claim: bool = False  # its last claim was not paid
+    has_failed_claim: bool = False  # the contract's last claim was not paid
     is_unverifiable: bool = False  # at least half of the jury found that claim inconclusive
 
 
@@ -162,7 +162,7 @@ class Purchase:
                     await self._conclude(await self._fetch_checkpoints())
                     with trio.move_on_after(ENDED_WITHIN_S):
                         await self.ended.wait()
-                    if not self.ended.is_set():  # only the rent and any unused units are left in it
+                    if not self.ended.is_set():  # Close the contract to recover its rent and any unused units.
                         await self.give_notice("the work is done")
                         await self.ended.wait()
                     nursery.cancel_scope.cancel()

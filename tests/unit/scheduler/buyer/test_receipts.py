@@ -147,14 +147,15 @@ def test_an_award_of_an_earlier_release_gets_the_receipt_that_it_wrote(release):
         if evidence.answered:
             again = answer_receipt(buyer.told, buyer.chain, evidence.answered, receipt["completed_in_ms"])
         else:
+            order = bytes.fromhex(last.get("order", "")) or FIRST.order
             proof = tuple(map(bytes.fromhex, last.get("first_proof", ())))
             work = SimpleNamespace(
                 contract=SimpleNamespace(signers=contract.right, paid_units=contract.units),
-                order=bytes.fromhex(last.get("order", "")) or FIRST.order,
+                order=order,
                 claims=(SimpleNamespace(file=evidence.file),),
                 former_opinions=(b"junk", *reversed(evidence.opinions)),
                 stored=SimpleNamespace(
-                    fault=False, accepted=bool(evidence.acceptance), first_proof=proof, last_state=None
+                    order=order, fault=False, accepted=bool(evidence.acceptance), first_proof=proof, last_state=None
                 ),
             )
             again = buyer.log.receipt(work)
