@@ -15,6 +15,7 @@ import click
 
 from .. import __version__
 from ..common.platforms import is_linux
+from ..common.postponed import enable_postponing
 from ..common.text import plain, tolerate_encoding
 from ..protocol.errors import (
     ChainUnreachable,
@@ -197,6 +198,7 @@ def _warning_line(
 
 def main() -> None:
     """Run the command line. An expected error prints one line, and an unexpected one prints a traceback."""
+    enable_postponing()
     tolerate_encoding(sys.stdout)
     warnings.formatwarning = _warning_line
     try:

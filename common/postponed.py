@@ -1,87 +1,88 @@
-"""Imports that wait until somebody needs them: what the library loads of itself, and a node never uses.
+"""Postpones the modules that a library imports eagerly and that cyxnode's commands rarely use.
 
-`import libp2p` loads QUIC, TLS, WebSockets, relays, mDNS, DNS and an ACME client (29 MB), since its packages import all
-that they hold. Nothing is replaced here: a postponed module is the library's own, and runs when it is needed. While the
-library itself is imported, a name that it takes from such a module stands for what the module will define (`Name`), and
-loads it when it is called; later, asking for a name does. Submodules of a postponed package are loaded as ever.
-(`importlib.util.LazyLoader` is not enough: looking for a submodule, or for the file of a traceback's line, already
-wakes its modules.)
+`import libp2p` loads QUIC, TLS, WebSockets, relays, mDNS, DNS and an ACME client. That doubles the import time of a
+command that joins a network, and adds 35 MB to an idle node. A postponed module is entered in `sys.modules`, but its
+code runs only when one of its names is used. Its submodules load normally. `importlib.util.LazyLoader` is not enough,
+because looking up a submodule or a traceback's source line already loads its modules.
 
-Without it, the imports of every process that joins a network take twice as long, and an idle node needs 35 MB more.
+This affects every importer in the process, so it is off by default. Only the `cyxnode` command turns it on, and it is
+turned off again before a user's job file runs.
 """
 
 from __future__ import annotations
 
 import sys
+import warnings
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from importlib.abc import Loader, MetaPathFinder
 from importlib.machinery import ModuleSpec, PathFinder
 from operator import attrgetter
-from threading import RLock
+from threading import Event, RLock
 from types import ModuleType
 from typing import Any
 
-_executing = RLock()
+_lock = RLock()
+_enabled = Event()
 
 
-class Name:
-    """What a module will define, or something that hangs on it: `module.path`."""
+class _NameProxy:
+    """A proxy for a name that a library imports from a postponed module. Calling it loads the module."""
 
-    def __init__(self, module: _Module, path: str) -> None:
+    def __init__(self, module: _PostponedModule, path: str) -> None:
         self._module = module
         self._path = path
 
-    def __getattr__(self, name: str) -> Name:
+    def __getattr__(self, name: str) -> _NameProxy:
         if name.startswith("__"):
             raise AttributeError(name)
-        return Name(self._module, f"{self._path}.{name}")
+        return _NameProxy(self._module, f"{self._path}.{name}")
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
-        return self._real()(*args, **kwargs)
+        return self._resolve()(*args, **kwargs)
 
     def __ror__(self, other: Any) -> Any:
-        return other | Any  # in an annotation, which nobody reads
+        return other | Any  # only annotations use this, and nothing reads them
 
     def __instancecheck__(self, instance: object) -> bool:
-        return type(self._module) is ModuleType and isinstance(instance, self._real())
+        return type(self._module) is ModuleType and isinstance(instance, self._resolve())
 
-    def _real(self) -> Any:
-        _run(self._module)
+    def _resolve(self) -> Any:
+        _load(self._module)
         return attrgetter(self._path)(self._module)
 
 
-class _Module(ModuleType):
+class _PostponedModule(ModuleType):
     """A module whose code has not run yet."""
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("__"):
             raise AttributeError(f"module {self.__name__!r} has no attribute {name!r}")
         if any(isinstance(finder, _Finder) for finder in sys.meta_path):
-            return Name(self, name)
-        _run(self)
+            return _NameProxy(self, name)
+        _load(self)
         return getattr(self, name)
 
 
-def _run(module: ModuleType) -> None:
-    """Its code, if that was put off."""
-    with _executing:
-        if type(module) is _Module:
+def _load(module: ModuleType) -> None:
+    """Execute the module's code if it is still postponed."""
+    with _lock:
+        if type(module) is _PostponedModule:
             module.__class__ = ModuleType  # type: ignore[assignment]  # its code may import itself
             assert module.__spec__ is not None and isinstance(module.__spec__.loader, _Loader)
-            module.__spec__.loader.plain.exec_module(module)
+            module.__spec__.loader.original.exec_module(module)
 
 
 class _Loader(Loader):
-    def __init__(self, plain: Loader) -> None:
-        self.plain = plain
+    def __init__(self, original: Loader) -> None:
+        self.original = original
 
     def create_module(self, spec: ModuleSpec) -> None:
-        """The import system makes the module."""
+        """Let the import system create the module."""
 
     def exec_module(self, module: ModuleType) -> None:
-        """Leave that for later."""
-        module.__class__ = _Module
+        """Mark the module as postponed instead of executing it."""
+        module.__class__ = _PostponedModule
 
 
 class _Finder(MetaPathFinder):
@@ -91,25 +92,42 @@ class _Finder(MetaPathFinder):
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """Where a postponed module is; None for all others."""
+        """Return the spec of a module that is to be postponed, or None for any other."""
         spec = PathFinder.find_spec(fullname, path) if fullname in self._modules else None
         if spec is not None and spec.loader is not None:
             spec.loader = _Loader(spec.loader)
         return spec
 
 
+def enable_postponing() -> None:
+    """Let `postponed` take effect in this process. Only the entry point of our own commands may call this."""
+    _enabled.set()
+
+
+def disable_postponing() -> None:
+    """Prepare the process for a user's code: load every postponed module, and replace the proxies of its names."""
+    if not _enabled.is_set():
+        return
+    with _lock, warnings.catch_warnings():
+        warnings.simplefilter("ignore")  # libp2p's dependencies use deprecated APIs
+        _enabled.clear()
+        for module in list(sys.modules.values()):
+            _load(module)
+        for namespace in [vars(module) for module in list(sys.modules.values()) if type(module) is ModuleType]:
+            namespace.update(
+                {name: value._resolve() for name, value in list(namespace.items()) if type(value) is _NameProxy}
+            )
+
+
 @contextmanager
 def postponed(modules: Collection[str]) -> Iterator[None]:
-    """What is imported while the context is open postpones these; what is loaded already stays so."""
+    """Postpone `modules` if the block imports them for the first time. Does nothing without `enable_postponing`."""
+    if not _enabled.is_set():
+        yield
+        return
     finder = _Finder(modules)
     sys.meta_path.insert(0, finder)
     try:
         yield
     finally:
         sys.meta_path.remove(finder)
-
-
-def is_loaded(name: str) -> bool:
-    """Whether a module is there and its code has run. A placeholder that was never imported does not count."""
-    module = sys.modules.get(name)
-    return module is not None and module.__spec__ is not None and type(module) is not _Module

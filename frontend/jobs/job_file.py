@@ -15,6 +15,7 @@ from typing import Any
 
 from torch import nn
 
+from ...common.postponed import disable_postponing
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ...protocol.units import Precision
@@ -78,6 +79,7 @@ def _check_exists(path: Path) -> None:
 
 def _run(path: Path) -> dict[str, Any]:
     _check_exists(path)
+    disable_postponing()
     folder = str(path.resolve().parent)
     sys.path.insert(0, folder)  # Like any script, the file may import modules next to it.
     arguments = sys.argv

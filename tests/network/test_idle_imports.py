@@ -15,10 +15,10 @@ pytestmark = pytest.mark.slow
 NODE = """
 import json, sys, trio
 import cyxnode.cli.main
+cyxnode.cli.main.enable_postponing()
 import cyxnode.cli.node.run, cyxnode.client.compose, cyxnode.scheduler.node, cyxnode.executor.worker.runner
 import cyxnode.bootstrap.discovery, cyxnode.cli.models.text
 from cyxnode.p2p.patches.quiet import MODULES
-from cyxnode.common.postponed import is_loaded
 from cyxnode.p2p.transport import Libp2pTransport
 from cyxnode.protocol.envelope.identity import KeyPair
 
@@ -35,7 +35,8 @@ trio.run(main)
 unwanted = ("torch", "aioquic", "dns", "zeroconf", "Crypto", "httpx", "requests",
             "libp2p.transport.quic.connection", "websockets.asyncio.server",
             "libp2p.transport.websocket.transport", "libp2p.relay.circuit_v2.protocol")
-loaded = [name for name in (*MODULES, *unwanted) if is_loaded(name)]
+loaded = [name for name in (*MODULES, *unwanted) if type(sys.modules.get(name)) is type(sys)
+          and sys.modules[name].__spec__]
 import libp2p, httpx
 import libp2p.kad_dht, libp2p.relay.circuit_v2, libp2p.transport.websocket.transport
 late = [libp2p.new_host, libp2p.kad_dht.KadDHT, libp2p.relay.circuit_v2.CircuitV2Protocol, libp2p.transport.TCP,
@@ -60,12 +61,42 @@ print(json.dumps([name for name in ("torch", "numpy", "transformers") if name in
 """
 
 
+REPORT = """
+import json, sys
+modules = list(sys.modules.values())
+values = [value for module in modules if type(module) is type(sys) for value in list(vars(module).values())]
+print(json.dumps(sum(type(value).__module__ == "cyxnode.common.postponed" for value in modules + values)), flush=True)
+"""
+LIBRARIES = "import cyxnode.p2p.transport, cyxnode.ledger.client.http\n"
+COMMAND = """
+import contextlib, sys, cyxnode.cli.main
+sys.argv = ["cyxnode", "--version"]
+with contextlib.suppress(SystemExit):
+    cyxnode.cli.main.main()
+"""
+
+
 def run(program: str) -> Any:
     done = subprocess.run(
         [sys.executable, "-W", "ignore", "-c", program], capture_output=True, text=True, timeout=HANG_S
     )
     assert done.returncode == 0, done.stderr[-2000:]
     return json.loads(done.stdout.splitlines()[-1])
+
+
+def test_a_command_postpones_imports() -> None:
+    assert run(COMMAND + LIBRARIES + REPORT) > 0
+
+
+def test_nothing_is_postponed_in_a_users_program() -> None:
+    assert run("from cyxnode import Client, local_network, train\n" + LIBRARIES + REPORT) == 0
+
+
+def test_nothing_is_postponed_in_a_job_file(tmp_path) -> None:
+    job_file = tmp_path / "job.py"
+    job_file.write_text(REPORT + "import os; os._exit(0)")
+    arguments = ["cyxnode", "submit", "train", str(job_file), "--dry-run", "--home", str(tmp_path)]
+    assert run(COMMAND + LIBRARIES + f"sys.argv = {arguments}; cyxnode.cli.main.main()") == 0
 
 
 def test_a_gateway_loads_nothing_that_computes() -> None:
