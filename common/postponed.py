@@ -49,7 +49,8 @@ class _NameProxy:
 
     def _resolve(self) -> Any:
         _load(self._module)
-        return attrgetter(self._path)(self._module)
+        value = attrgetter(self._path)(self._module)
+        return value._resolve() if type(value) is _NameProxy else value  # a module may re-export a proxy
 
 
 class _PostponedModule(ModuleType):
@@ -70,7 +71,9 @@ def _load(module: ModuleType) -> None:
         if type(module) is _PostponedModule:
             module.__class__ = ModuleType  # type: ignore[assignment]  # its code may import itself
             assert module.__spec__ is not None and isinstance(module.__spec__.loader, _Loader)
-            module.__spec__.loader.original.exec_module(module)
+            loader = module.__spec__.loader.original
+            module.__loader__ = module.__spec__.loader = loader
+            loader.exec_module(module)
 
 
 class _Loader(Loader):
