@@ -1,6 +1,6 @@
 """cyxnode: a peer-to-peer network that sells verified compute.
 
-What programs use of it is imported when it is first named, so that `import cyxnode` stays quick. Type checkers and
+Each name of the public API is imported when it is first used, so that `import cyxnode` stays quick. Type checkers and
 editors read `__init__.pyi` instead.
 """
 
@@ -25,7 +25,7 @@ _HOMES = {
     "local_network": "client.local.context",
     "predict": "client.training.predict",
     "train": "client.training.train",
-    # what these raise, or warn of
+    # Errors and warnings
     "ChainRejected": "protocol.errors",
     "ChainUnreachable": "protocol.errors",
     "CyxError": "protocol.errors",
@@ -35,7 +35,7 @@ _HOMES = {
     "RemoteError": "protocol.errors",
     "TransientError": "protocol.errors",
 }
-# What the above return. Their attributes are public, and their constructors are not.
+# Types that the API returns. Their attributes are public, but their constructors are not.
 _RETURNED = {
     "Balance": "client.requester.session",
     "ContractMoney": "scheduler.buyer.log.account",

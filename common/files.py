@@ -17,13 +17,16 @@ REPLACE_RETRY_S = 0.01
 
 
 def default_home() -> Path:
-    """CYXNODE_HOME, else ~/.cyxnode"""
-    given = os.environ.get("CYXNODE_HOME")
-    return Path(given) if given else Path.home() / ".cyxnode"
+    """Return the folder that CYXNODE_HOME names, or ~/.cyxnode."""
+    configured_home = os.environ.get("CYXNODE_HOME")
+    return Path(configured_home) if configured_home else Path.home() / ".cyxnode"
 
 
 def read_or_map(path: Path) -> bytes | memoryview:
-    """The file's bytes; of a large file a read-only memory map, which stays valid if it is deleted. Raises OSError."""
+    """Return a file's contents, as a read-only memory map if the file is large.
+
+    The map stays valid if the file is deleted. Raises OSError.
+    """
     if path.stat().st_size <= READ_WHOLE_MAX_BYTES:
         return path.read_bytes()
     with path.open("rb") as file:
@@ -31,25 +34,30 @@ def read_or_map(path: Path) -> bytes | memoryview:
 
 
 def write_atomically(path: Path, data: bytes | memoryview, *, mode: int = 0o666, replace: bool = True) -> None:
-    """After a crash or a power cut `path` is what it was, or holds all of `data`. Raises OSError; without `replace`,
-    FileExistsError when it exists."""
-    draft = path.with_name(f".{path.name[:100]}.{secrets.token_hex(4)}.tmp")
+    """Write a file so that, even after a crash or a power cut, it is either unchanged or complete.
+
+    Raises OSError. Without `replace`, an existing file raises FileExistsError.
+    """
+    temporary_path = path.with_name(f".{path.name[:100]}.{secrets.token_hex(4)}.tmp")
     try:
-        with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
+        with os.fdopen(os.open(temporary_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
             file.write(data)
             file.flush()
             os.fsync(file.fileno())
         if replace:
-            replace_file(draft, path)
+            replace_file(temporary_path, path)
         else:
-            _create_from(draft, path)
+            _create_from(temporary_path, path)
     finally:
-        draft.unlink(missing_ok=True)
+        temporary_path.unlink(missing_ok=True)
     sync_folder(path.parent)
 
 
 def replace_file(source: Path, target: Path) -> None:
-    """`source.replace(target)`. Windows refuses while a reader or a virus scanner has either open, so that waits."""
+    """Rename `source` over `target`.
+
+    Windows refuses this while a reader or a virus scanner has either file open, so it is retried there.
+    """
     for _ in range(REPLACE_TRIES if sys.platform == "win32" else 0):
         with suppress(PermissionError):
             source.replace(target)
@@ -59,7 +67,7 @@ def replace_file(source: Path, target: Path) -> None:
 
 
 def link_or_copy(file: Path, link: Path) -> None:
-    """Give a file a second name. Windows allows symbolic links only to privileged users."""
+    """Link to a file, or copy it if that fails. Windows allows symbolic links only to privileged users."""
     try:
         link.symlink_to(file)
     except OSError:
@@ -70,7 +78,7 @@ def link_or_copy(file: Path, link: Path) -> None:
 
 
 def write_at(descriptor: int, data: bytes | memoryview, offset: int) -> int:
-    """`os.pwrite`. On Windows, which lacks it, this moves the file's position."""
+    """Write at an offset, like `os.pwrite`. On Windows, which lacks that call, this moves the file position."""
     if sys.platform == "win32":
         os.lseek(descriptor, offset, os.SEEK_SET)
         return os.write(descriptor, data)
@@ -78,7 +86,7 @@ def write_at(descriptor: int, data: bytes | memoryview, offset: int) -> int:
 
 
 def sync_folder(folder: Path) -> None:
-    """Make new names in a folder durable, where that can be asked for: Windows and some file systems refuse."""
+    """Flush a folder's entries to disk if possible. Windows and some file systems do not support this."""
     with suppress(OSError):
         directory = os.open(folder, os.O_RDONLY)
         try:
@@ -87,11 +95,11 @@ def sync_folder(folder: Path) -> None:
             os.close(directory)
 
 
-def _create_from(draft: Path, path: Path) -> None:
+def _create_from(temporary_path: Path, path: Path) -> None:
     try:
-        os.link(draft, path)
+        os.link(temporary_path, path)
     except FileExistsError:
         raise
     except OSError:  # a file system without hard links: claim the name first
         path.touch(exist_ok=False)
-        draft.replace(path)
+        temporary_path.replace(path)

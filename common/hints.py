@@ -15,52 +15,54 @@ from pathlib import Path
 from ..install import package_name, pinned_versions, requirements, shell_line, system_install_command
 
 
-def pip_command(*wanted: str) -> str:
-    """Installs these requirements into this environment. One that uv made has no pip."""
+def pip_command(*packages: str) -> str:
+    """Return a command that installs requirements into this environment, which has no pip if uv created it."""
     if util.find_spec("pip") is None and shutil.which("uv"):
-        return shell_line("uv", "pip", "install", "--python", sys.executable, *wanted)
-    command = shell_line(sys.executable, "-m", "pip", "install", *wanted)
+        return shell_line("uv", "pip", "install", "--python", sys.executable, *packages)
+    command = shell_line(sys.executable, "-m", "pip", "install", *packages)
     return command if util.find_spec("pip") else f"{shell_line(sys.executable)} -m ensurepip && {command}"
 
 
 def installer_command(*arguments: str) -> str:
-    """Runs cyxnode's installer on this environment. Unlike pip, it does not try to compile `fastecdsa`."""
+    """Return a command that runs cyxnode's installer here. Unlike pip, it does not try to compile `fastecdsa`."""
     return shell_line(sys.executable, "-m", "cyxnode.install", *arguments)
 
 
 def extra_command(extra: str) -> str:
-    """Installs the packages of one of the extras in pyproject.toml."""
+    """Return a command that installs one of the extras in pyproject.toml."""
     try:
-        wanted = requirements("cyxnode", extra)
+        packages = requirements("cyxnode", extra)
     except metadata.PackageNotFoundError:
-        wanted = []
-    return pip_command(*wanted) if wanted else installer_command("--extras", extra)
+        packages = []
+    return pip_command(*packages) if packages else installer_command("--extras", extra)
 
 
 def pinned_command(package: str) -> str:
-    """Installs the tested version of a package, which may be older than the installed one."""
+    """Return a command that installs the tested version of a package, even if that is a downgrade."""
     version = pinned_versions().get(package)
     return pip_command(f"{package}=={version}" if version else package)
 
 
 def cyxnode_program() -> str:
-    """How to call this installation's `cyxnode`: by name if the PATH leads to it, else by its path."""
+    """Return the command that starts this installation's `cyxnode`: its name if it is on the PATH, else its path."""
     script = Path(sys.executable).with_name("cyxnode")
-    found = shutil.which("cyxnode")
+    script_on_path = shutil.which("cyxnode")
     if not script.exists():
-        return "cyxnode" if found else f"{shell_line(sys.executable)} -m cyxnode.cli.main"
-    return "cyxnode" if found and Path(found).resolve() == script.resolve() else shell_line(str(script))
+        return "cyxnode" if script_on_path else f"{shell_line(sys.executable)} -m cyxnode.cli.main"
+    return (
+        "cyxnode" if script_on_path and Path(script_on_path).resolve() == script.resolve() else shell_line(str(script))
+    )
 
 
 def missing_requirements() -> list[str]:
-    """Packages that every platform requires and that are not installed, as after `pip install --no-deps`."""
-    installed = {package_name(found.metadata["Name"] or "") for found in metadata.distributions()}
+    """Return the required packages that are not installed, ignoring platform-specific ones."""
+    installed = {package_name(distribution.metadata["Name"] or "") for distribution in metadata.distributions()}
     required = requirements("cyxnode") if "cyxnode" in installed else []
     return [name for text in required if ";" not in text and (name := package_name(text)) not in installed]
 
 
 def bubblewrap_fix(settings: Path = Path("/proc/sys")) -> str:
-    """Installs bubblewrap, or lifts the restriction that keeps it from creating a user namespace."""
+    """Return a command that installs bubblewrap, or that allows it to create a user namespace."""
 
     def setting(name: str) -> str:
         try:

@@ -39,25 +39,27 @@ _TLS_HANDSHAKE_TIMEOUT_S = 10.0
 
 @dataclass(frozen=True, slots=True)
 class HttpLimits:
-    """What clients can make one server hold."""
+    """Limits on the connections, memory and time that clients can take from one server."""
 
-    connections: float = math.inf  # further ones are closed at once
-    connections_per_address: float = math.inf  # likewise; the server's own machine is exempt
+    connections: float = math.inf  # further connections are closed immediately
+    connections_per_address: float = math.inf  # clients on the server's own machine are exempt
     header_bytes: int = 16 * 1024
-    idle_s: float = 60.0  # until the headers of the next request are complete
-    request_s: float = math.inf  # from there to the end of the response; a WebSocket has no such limit
-    send_s: float = 10.0  # in which a client must take the next 64 kB
+    idle_s: float = 60.0  # time allowed until the headers of the next request are complete
+    request_s: float = math.inf  # time allowed from the headers to the end of the response, except for WebSockets
+    send_s: float = 10.0  # time allowed for a client to read the next 64 kB
     keep_alive: bool = True
     websocket_message_bytes: int = 65_536
 
 
 async def open_listeners(host: str, port: int, *, field: str) -> list[trio.SocketListener]:
-    """Bind a port; 0 takes a free one. Raises LocalError, which names `field`."""
+    """Listen on a port, or on any free port if it is 0. Raises a LocalError that names `field`."""
     try:
         return list(await trio.open_tcp_listeners(port, host=host))
     except OSError as error:
-        taken = error.errno == errno.EADDRINUSE
-        cause = f"{port} is in use on {host}" if taken else f"cannot listen on {host}:{port}: {error.strerror or error}"
+        is_in_use = error.errno == errno.EADDRINUSE
+        cause = (
+            f"{port} is in use on {host}" if is_in_use else f"cannot listen on {host}:{port}: {error.strerror or error}"
+        )
         raise LocalError(cause, field=field, fix="choose another port; 0 takes any free one") from None
 
 
@@ -89,7 +91,7 @@ async def serve_asgi(
         connections += 1
         by_address[address] += 1
         try:
-            secured = stream if tls is None else await _secured_if_asked(stream, tls)
+            secured = stream if tls is None else await _upgrade_if_tls(stream, tls)
             await _Connection(app, config, context, secured, limits).serve()
         except Exception as error:
             log.info("HTTP connection failed", cause=shortened(repr(error), 200))  # such as a request for a tunnel
@@ -102,7 +104,7 @@ async def serve_asgi(
     await trio.serve_listeners(handle, list(listeners))
 
 
-async def _secured_if_asked(stream: trio.SocketStream, tls: ssl.SSLContext) -> trio.abc.Stream:
+async def _upgrade_if_tls(stream: trio.SocketStream, tls: ssl.SSLContext) -> trio.abc.Stream:
     with trio.fail_after(_TLS_HANDSHAKE_TIMEOUT_S):
         if await stream.socket.recv(1, socket.MSG_PEEK) != _TLS_FIRST_BYTE:
             return stream
@@ -112,9 +114,10 @@ async def _secured_if_asked(stream: trio.SocketStream, tls: ssl.SSLContext) -> t
 
 
 def _remote_group(stream: trio.SocketStream) -> str:
-    """The client's address group; empty if it is on this machine, or has already gone."""
+    """Return the client's address group, or "" if the client is local or has disconnected."""
     try:
-        remote, local = stream.socket.getpeername()[0], stream.socket.getsockname()[0]
+        remote = stream.socket.getpeername()[0]
+        local = stream.socket.getsockname()[0]
         return "" if remote == local else address_group(remote)
     except (OSError, ValueError, IndexError):
         return ""
@@ -151,7 +154,11 @@ class _Connection(TCPServer):
             await self.run()
 
     async def protocol_send(self, event: Event) -> None:
-        """Shielded, since an application that listens for the client's disconnect would cancel its own last write."""
+        """Send an event with a timeout.
+
+        The write is shielded, since an application that listens for the client's disconnect would cancel its own last
+        write.
+        """
         if isinstance(event, RawData) and not event.data:
             return  # the end of a response whose length was declared
         if isinstance(event, Updated):
@@ -164,15 +171,15 @@ class _Connection(TCPServer):
                     for start in range(0, len(event.data), _SEND_BYTES):
                         with trio.fail_after(self._limits.send_s):
                             await self.stream.send_all(memoryview(event.data)[start : start + _SEND_BYTES])
-                    if self._refused_a_message():
+                    if self._has_oversized_message():
                         self._scope.cancel()
                     return
                 except (trio.TooSlowError, trio.BrokenResourceError, trio.ClosedResourceError):
                     await trio.aclose_forcefully(self.stream)
         await self.protocol.handle(Closed())
 
-    def _refused_a_message(self) -> bool:
-        """Hypercorn sends a close frame for a WebSocket message that is too large, but goes on buffering it."""
+    def _has_oversized_message(self) -> bool:
+        """Return whether a WebSocket message was too large. Hypercorn sends a close frame but keeps buffering it."""
         stream = getattr(self.protocol.protocol, "stream", None)
         return isinstance(stream, WSStream) and stream.buffer.length > stream.buffer.max_length
 
@@ -198,7 +205,7 @@ class _Connection(TCPServer):
             return message
 
         async def send_draining(message: Message) -> None:
-            """Hypercorn waits for ever at the end of a response if the request's body still fills its queue."""
+            """Send a message while discarding any unread request body, which would block Hypercorn forever."""
             if not unread or message["type"] != "http.response.body" or message.get("more_body"):
                 return await send(message)
             async with trio.open_nursery() as nursery:

@@ -61,44 +61,49 @@ class Heading(Enum):
     UNLISTED = ""  # see `unlisted`
 
 
-_DEFAULT_HEADINGS = {  # of the flags that many commands declare for themselves
+_DEFAULT_HEADINGS = {  # for flags that many commands declare themselves
     "--json": Heading.OUTPUT, "--output": Heading.OUTPUT, "--faucet": Heading.CHAIN,
     "--until-stdin-closes": Heading.GENERAL, "--help": Heading.GENERAL,
 }  # fmt: skip
 
 
 def heading_of(option: click.Parameter) -> Heading:
-    """Where `--help` lists an option."""
+    """Return the heading under which `--help` lists an option."""
     default = next((_DEFAULT_HEADINGS[flag] for flag in option.opts if flag in _DEFAULT_HEADINGS), Heading.OPTIONS)
     return getattr(option, _HEADING, default)
 
 
 def _declared(command: Command) -> list[click.Parameter]:
-    """The parameters that decorators have given a function so far, the lowest first."""
+    """Return the parameters that decorators have given a function so far, the lowest first."""
     return list(getattr(command, "__click_params__", ()))
 
 
 def grouped(heading: Heading, *decorators: Decorator) -> Decorator:
-    """List the options of `decorators` under `heading`. Without any, it takes the options that are written below it.
-    An option that has a heading already, or one by default, keeps it."""
+    """List the options of `decorators` under `heading`.
+
+    Without `decorators`, this applies to the options written below it. An option that already has an explicit or
+    default heading keeps it.
+    """
 
     def decorate(command: Command) -> Command:
         first = len(_declared(command)) if decorators else 0
         command = stacked(*decorators)(command)
-        for one in _declared(command)[first:]:
-            if heading_of(one) is Heading.OPTIONS:
-                setattr(one, _HEADING, heading)
+        for parameter in _declared(command)[first:]:
+            if heading_of(parameter) is Heading.OPTIONS:
+                setattr(parameter, _HEADING, heading)
         return command
 
     return decorate
 
 
 def unlisted(*flags: str) -> Decorator:
-    """Leave out of `--help` those of the shared options below it that do not apply to this command. They are still
-    accepted and checked, and `config show` still reports them."""
+    """Hide shared options that do not apply to a command from its `--help`.
+
+    Write this decorator above those options. They are still accepted and checked, and `config show` still reports them.
+    """
 
     def decorate(command: Command) -> Command:
-        by_flag = {flag: one for one in _declared(command) for flag in one.opts}
+        by_flag = {flag: parameter for parameter in _declared(command) for flag in parameter.opts}
         for flag in flags:
             setattr(by_flag[flag], _HEADING, Heading.UNLISTED)
         return command
@@ -107,12 +112,12 @@ def unlisted(*flags: str) -> Decorator:
 
 
 def key_of(flag: str) -> str:
-    """The `config.toml` key of a flag: `--min-jurors` gives `min_jurors`."""
+    """Return the `config.toml` key of a flag: `--min-jurors` gives `min_jurors`."""
     return flag.lstrip("-").replace("-", "_")
 
 
 def variable_of(flag: str) -> str:
-    """The environment variable of a flag: `--min-jurors` gives `CYXNODE_MIN_JURORS`."""
+    """Return the environment variable of a flag: `--min-jurors` gives `CYXNODE_MIN_JURORS`."""
     return f"CYXNODE_{key_of(flag).upper()}"
 
 
@@ -132,13 +137,13 @@ class DeclaredOption(click.Option):
         self.shared = shared
 
     def consume_value(self, ctx: click.Context, opts: Mapping[str, Any]) -> tuple[Any, click.core.ParameterSource]:
-        """A former flag counts as this one; if both are given, the current one wins."""
-        given = [opts[key] for flag in self.former if was_given(opts.get(key := key_of(flag)))]
-        if self.multiple and given:
-            own = opts[self.name] if was_given(opts.get(self.name)) else ()
-            opts = {**opts, self.name: [one for values in (*given, own) for one in values]}
-        elif given and not was_given(opts.get(self.name)):
-            opts = {**opts, self.name: given[-1]}
+        """Take the value from the current flag or from a former one. If both are given, the current flag wins."""
+        former_values = [opts[key] for flag in self.former if was_given(opts.get(key := key_of(flag)))]
+        if self.multiple and former_values:
+            current_values = opts[self.name] if was_given(opts.get(self.name)) else ()
+            opts = {**opts, self.name: [value for values in (*former_values, current_values) for value in values]}
+        elif former_values and not was_given(opts.get(self.name)):
+            opts = {**opts, self.name: former_values[-1]}
         return super().consume_value(ctx, opts)
 
     def type_cast_value(self, ctx: click.Context, value: Any) -> Any:
@@ -154,17 +159,17 @@ class FormerOption(click.Option):
     def handle_parse_result(
         self, ctx: click.Context, opts: Mapping[str, Any], args: list[str]
     ) -> tuple[Any, list[str]]:
-        """Nothing to do."""
+        """Leave the parsed value to the `DeclaredOption`."""
         return None, args
 
 
 def was_given(parsed: object) -> bool:
-    """Whether an entry of click's parser result is a value from the command line."""
+    """Return whether an entry of click's parser result is a value from the command line."""
     return isinstance(parsed, str | int | list | tuple)
 
 
 def unparsed_values(ctx: click.Context) -> Mapping[str, Any]:
-    """The values of the declared options of a command, by name, as they were before `parse`."""
+    """Return the values of the declared options of a command, by name, as they were before `parse`."""
     values: Mapping[str, Any] = ctx.meta.get(_UNPARSED, {})
     return values
 
@@ -172,7 +177,7 @@ def unparsed_values(ctx: click.Context) -> Mapping[str, Any]:
 def option(
     *decls: str, former: Sequence[str] = (), env: bool = False, group: Heading | None = None, **attrs: Any
 ) -> Decorator:
-    """`click.option`, with the arguments of `DeclaredOption`.
+    """Declare an option like `click.option`, with the additional arguments of `DeclaredOption`.
 
     `former` lists earlier flags. Each keeps working, with its `config.toml` key and its variable, and is hidden from
     `--help`. With `env` the option reads the CYXNODE_* variable that is named after its first flag. `group` is its
@@ -194,7 +199,7 @@ def option(
 
 
 def stacked(*decorators: Decorator) -> Decorator:
-    """Several decorators as one, as if they were written above a command in this order."""
+    """Combine decorators into one, as if they were written above a command in this order."""
 
     def decorate(command: Command) -> Command:
         for decorator in reversed(decorators):
@@ -205,7 +210,7 @@ def stacked(*decorators: Decorator) -> Decorator:
 
 
 def setting(default: Any, help: str, *, flag: str | None = None, env: bool = True, **attrs: Any) -> Any:
-    """A dataclass field that is an option. `default` is written as a user would write it; False declares a flag.
+    """Declare a dataclass field as an option. `default` is written as a user would type it; False declares a flag.
 
     The flag is the field's name unless `flag` says otherwise. `attrs` are those of `option`. A program that makes the
     dataclass itself gets the parsed default.
@@ -226,12 +231,12 @@ def setting(default: Any, help: str, *, flag: str | None = None, env: bool = Tru
 
 
 def included(options: Decorator) -> Any:
-    """A dataclass field that a decorator fills, under the field's name: options that other commands have too."""
+    """Declare a dataclass field whose value comes from `options`, a decorator that several commands share."""
     return dataclasses.field(metadata={_DECLARATION: lambda _: options})
 
 
 def section(kind: type[Any], group: Heading = Heading.OPTIONS) -> Any:
-    """A dataclass field that is itself a dataclass of settings. Its flags and keys get no prefix."""
+    """Declare a dataclass field that is itself a dataclass of settings. Its flags and keys get no prefix."""
     declaration = {_DECLARATION: lambda name: grouped(group, options_from(kind, name))}
     return dataclasses.field(default_factory=kind, metadata=declaration)
 
@@ -249,8 +254,10 @@ def options_from(kind: type[Any], name: str = "config") -> Decorator:
 
 
 def bundled(name: str, kind: type[Any]) -> Decorator:
-    """Pass the options that are named like fields of the dataclass `kind` as one argument. Goes below those options.
-    A field for which the command has no option keeps its default."""
+    """Collect the options that are named like fields of the dataclass `kind` into one argument.
+
+    Write this decorator below those options. A field for which the command has no option keeps its default.
+    """
     names = [field.name for field in dataclasses.fields(kind)]
 
     def decorate(command: Command) -> Command:
@@ -265,14 +272,16 @@ def bundled(name: str, kind: type[Any]) -> Decorator:
 
 
 def parse_arguments(kind: type[T], arguments: Sequence[str] = ()) -> T:
-    """The `kind` that a command line and the environment give. No settings file is read."""
+    """Build the dataclass `kind` from a command line and the environment, without reading a settings file."""
     command = click.command()(options_from(kind)(lambda config: config))
     config: T = command.main(list(arguments), standalone_mode=False)
     return config
 
 
-def filled_from(kind: type[T], config: Any, **others: Any) -> T:
-    """A dataclass of a lower layer, whose fields take the values of the settings of the same name, or of `others`."""
+def filled_from(kind: type[T], config: Any, **overrides: Any) -> T:
+    """Build the dataclass `kind` from the fields of `config` that have the same names, and from `overrides`."""
     names = {field.name for field in dataclasses.fields(kind)}  # type: ignore[arg-type]
-    same = {field.name: getattr(config, field.name) for field in dataclasses.fields(config) if field.name in names}
-    return kind(**same | others)
+    common_fields = {
+        field.name: getattr(config, field.name) for field in dataclasses.fields(config) if field.name in names
+    }
+    return kind(**common_fields | overrides)

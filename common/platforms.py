@@ -1,4 +1,4 @@
-"""What needs Linux says so. A buyer runs on macOS and Windows too."""
+"""Checks for features that need Linux. Buying compute also works on macOS and Windows."""
 
 from __future__ import annotations
 
@@ -11,6 +11,6 @@ def is_linux() -> bool:
     return sys.platform == "linux"
 
 
-def needs_linux(what: str) -> LocalError:
+def needs_linux(feature: str) -> LocalError:
     fix = "run it on a Linux machine, or in WSL2 on Windows; buying compute works here"
-    return LocalError(f"{what} needs Linux", field="platform", fix=fix)
+    return LocalError(f"{feature} needs Linux", field="platform", fix=fix)

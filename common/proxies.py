@@ -1,4 +1,4 @@
-"""Which proxy an HTTP request goes through, for every HTTP client of the project.
+"""Chooses the proxy of an HTTP request, for every HTTP client of the project.
 
 httpx sets up all proxies of the environment at once, so one that it cannot use breaks requests that would never have
 taken it. Here only the variable that applies to a URL is looked at, and this machine is never reached through a proxy.
@@ -20,7 +20,7 @@ from .hints import pip_command
 
 
 def is_loopback(host: str) -> bool:
-    """Whether a host name or address means this machine."""
+    """Return whether a host name or address means this machine."""
     try:
         address = ip_address(host)
     except ValueError:
@@ -30,8 +30,10 @@ def is_loopback(host: str) -> bool:
 
 
 def proxy_for(url: str) -> tuple[str, str] | None:
-    """The name and the value of the variable that applies to `url`: HTTP_PROXY or HTTPS_PROXY, else ALL_PROXY. None
-    for this machine and for the hosts in NO_PROXY."""
+    """Return the name and value of the proxy variable that applies to `url`.
+
+    That is HTTP_PROXY or HTTPS_PROXY, else ALL_PROXY. Returns None for this machine and for the hosts in NO_PROXY.
+    """
     parts = urlsplit(url)
     if is_loopback(parts.hostname or ""):
         return None
@@ -43,13 +45,13 @@ def proxy_for(url: str) -> tuple[str, str] | None:
 
 
 def async_transport(url: str, **options: Any) -> httpx2.AsyncHTTPTransport:
-    """A connection pool for the origin of `url`. LocalError when its proxy cannot be used."""
+    """Create a connection pool for the origin of `url`. Raises LocalError if its proxy cannot be used."""
     with _route(url) as route:
         return httpx2.AsyncHTTPTransport(**route | options)
 
 
 class AsyncRoutedTransport(httpx2.AsyncBaseTransport):
-    """For a client that follows redirects: each origin gets its own proxy, or none."""
+    """A transport that chooses the proxy separately for each origin, for clients that follow redirects."""
 
     def __init__(self) -> None:
         self._pools: dict[str, httpx2.AsyncHTTPTransport] = {}
@@ -66,7 +68,7 @@ class AsyncRoutedTransport(httpx2.AsyncBaseTransport):
 
 
 class RoutedTransport(httpx2.BaseTransport):
-    """The same for code that blocks."""
+    """The blocking counterpart of `AsyncRoutedTransport`."""
 
     def __init__(self) -> None:
         self._pools: dict[str, httpx2.HTTPTransport] = {}
@@ -84,8 +86,10 @@ class RoutedTransport(httpx2.BaseTransport):
 
 
 def route_hugging_face() -> None:
-    """Make huggingface_hub, and transformers with it, choose proxies in this way. Nothing changes where no proxy is
-    set, or where the program has given huggingface_hub a client of its own."""
+    """Make huggingface_hub and transformers use `RoutedTransport`.
+
+    Nothing changes if no proxy is set, or if the program has given huggingface_hub its own client.
+    """
     from huggingface_hub.utils import _http as hub
 
     if not getproxies().keys() & {"http", "https", "all"}:
@@ -101,19 +105,19 @@ def _origin(request: httpx2.Request) -> str:
 
 @contextmanager
 def _route(url: str) -> Iterator[dict[str, Any]]:
-    """The options of a transport. Errors never repeat the variable's value, which may hold a password."""
+    """Yield the transport options for `url`. Errors never quote the proxy's URL, which may contain a password."""
     variable, proxy = proxy_for(url) or ("", None)
-    otherwise = f"unset {variable}, or add {urlsplit(url).hostname} to NO_PROXY"
+    alternative_fix = f"unset {variable}, or add {urlsplit(url).hostname} to NO_PROXY"
     try:
         if proxy is not None and not (urlsplit(proxy).hostname and urlsplit(proxy).port != 0):
             raise ValueError("no host")
         # loading the certificates takes longer than a call on loopback
         yield {"proxy": proxy, "verify": url.lower().startswith("https:")}
     except ImportError:
-        fix = f"{pip_command('socksio')}, {otherwise}"
+        fix = f"{pip_command('socksio')}, {alternative_fix}"
         raise LocalError("names a SOCKS proxy, which needs another package", field=variable, fix=fix) from None
     except (ValueError, httpx2.InvalidURL):
-        fix = f"write http://HOST:PORT or socks5://HOST:PORT, {otherwise}"
+        fix = f"write http://HOST:PORT or socks5://HOST:PORT, {alternative_fix}"
         raise LocalError("is not a URL of a proxy", field=variable, fix=fix) from None
     except OSError as error:
         text = f"the certificates cannot be loaded: {error.strerror or error}"

@@ -1,6 +1,6 @@
 """Shows progress to the user of a program: as a bar on a terminal or in a notebook, and as lines in a log.
 
-Standard output stays the program's own.
+Nothing is written to standard output, which belongs to the program.
 """
 
 from __future__ import annotations
@@ -20,27 +20,27 @@ from .text import elapsed_text, plain
 if TYPE_CHECKING:
     from rich.console import Console
 
-PHASE_LINES_S = 10.0  # between two lines about how far one phase is
+PHASE_LINES_S = 10.0  # minimum interval between two progress lines of one phase
 BAR_REFRESHES_PER_S = 2
 _start_s: ContextVar[float | None] = ContextVar("start_s", default=None)
 
-Show = Callable[[float, str], None]  # moves a bar to a share from 0 to 1, with a few words beside it
+Show = Callable[[float, str], None]  # sets a bar's completed fraction (0 to 1) and its caption
 
 
 def in_notebook() -> bool:
-    """Whether this process is the kernel of one."""
+    """Return whether this process is a Jupyter kernel."""
     ipython: Any = sys.modules.get("IPython")
     shell = ipython.get_ipython() if ipython is not None else None
     return shell is not None and type(shell).__name__ == "ZMQInteractiveShell"
 
 
 def is_watched() -> bool:
-    """Whether anybody sees what is said on standard error."""
+    """Return whether standard error goes to a terminal or a notebook."""
     return in_notebook() or (sys.stderr is not None and sys.stderr.isatty())
 
 
 def tell(notes: Iterable[str]) -> None:
-    """Write notes to standard error. Unlike a bar, they belong in a log too."""
+    """Write notes to standard error, whether or not it is a terminal."""
     for note in notes if sys.stderr is not None else ():
         sys.stderr.write(f"note: {note}\n")
 
@@ -90,30 +90,30 @@ def showing_phases() -> Iterator[None]:
 
 @contextmanager
 def progress_bar(title: str) -> Iterator[Show]:
-    """A bar while the context is open."""
+    """Show a progress bar in a notebook or on a terminal, and yield the function that updates it."""
     if in_notebook():
         yield _notebook_bar(title)
     elif is_watched():
         with terminal_bar() as show:
             yield show
     else:
-        yield lambda share, text: None
+        yield lambda fraction, text: None
 
 
 def _notebook_bar(title: str) -> Show:
     notebook: Any = import_module("IPython.display")
 
-    def drawn(share: float, text: str) -> Any:
-        bar = f'<progress value="{share:.4f}" max="1" style="width: 20em; vertical-align: middle"></progress>'
-        return notebook.HTML(f"{escape(title)} {bar} {100 * share:.0f} % &nbsp; {escape(text)}")
+    def render(fraction: float, text: str) -> Any:
+        bar = f'<progress value="{fraction:.4f}" max="1" style="width: 20em; vertical-align: middle"></progress>'
+        return notebook.HTML(f"{escape(title)} {bar} {100 * fraction:.0f} % &nbsp; {escape(text)}")
 
-    shown: Any = notebook.display(drawn(0, ""), display_id=True)
-    return lambda share, text: shown.update(drawn(share, text))
+    display_handle: Any = notebook.display(render(0, ""), display_id=True)
+    return lambda fraction, text: display_handle.update(render(fraction, text))
 
 
 @contextmanager
 def terminal_bar(console: Console | None = None) -> Iterator[Show]:
-    """Draw a bar in one line. On a given `console`, whose other lines tell the outcome, it vanishes at the end."""
+    """Draw a one-line progress bar. If the caller passes its own `console`, the bar is erased at the end."""
     from rich.console import Console
     from rich.live import Live
     from rich.text import Text
@@ -123,20 +123,20 @@ def terminal_bar(console: Console | None = None) -> Iterator[Show]:
     full, empty = ("#", "-") if screen.options.ascii_only else ("━", "─")
     state = (0.0, "")
 
-    def line() -> Text:
-        share, text = state
-        filled = round(14 * share)
+    def render_line() -> Text:
+        fraction, text = state
+        filled = round(14 * fraction)
         clock = f"{elapsed_text(time.monotonic() - start_s):>9}  "
         bar = ((full * filled, "green"), (empty * (14 - filled), "dim"))
         return Text.assemble((clock, "dim"), *bar, f" {plain(text)}", no_wrap=True, overflow="ellipsis")
 
-    def show(share: float, text: str) -> None:
+    def show(fraction: float, text: str) -> None:
         nonlocal state
-        state = (share, text)
+        state = (fraction, text)
 
     with Live(
         console=screen,
-        get_renderable=line,
+        get_renderable=render_line,
         refresh_per_second=BAR_REFRESHES_PER_S,
         transient=console is not None,
         redirect_stdout=sys.stdout is not None and sys.stdout.isatty(),

@@ -26,7 +26,8 @@ PASSED_VARIABLES = re.compile(
     r"RAY_(ADDRESS|AUTH_MODE|AUTH_TOKEN|AUTH_TOKEN_PATH|TMPDIR|USE_TLS|TLS_\w+)|"
     r"CYXNODE_UPNP|SSL_CERT_(FILE|DIR)|TZ|(?i:(https?|all|no)_proxy)"
 )
-"""A service does not inherit the shell's environment. Variables that set options are saved with the other choices."""
+"""The environment variables that are copied into a unit, since a service does not inherit the shell's. Variables that
+set options are saved with the other settings instead."""
 
 
 LINGER_ADVICE = "To keep it running after you log out, and to start it at boot, run: loginctl enable-linger"
@@ -39,12 +40,12 @@ class UserUnit(ABC):
     @property
     @abstractmethod
     def unit(self) -> str:
-        """Its name."""
+        """The name of the unit."""
 
     @property
     @abstractmethod
     def arguments(self) -> list[str]:
-        """Of `cyxnode`."""
+        """The arguments with which the unit runs `cyxnode`."""
 
     @property
     @abstractmethod
@@ -52,28 +53,34 @@ class UserUnit(ABC):
         """The unit file, with `{command}` for the lines of the command and its environment."""
 
     @staticmethod
-    def unit_name(home: Path, name: str, usual_name: str, usual: str) -> str:
-        """`usual` for the folder `usual_name` of the default home; every other folder has a name of its own."""
-        if (folder := (home / name).resolve()) == (Path.home() / ".cyxnode" / usual_name).resolve():
-            return usual
+    def unit_name(home: Path, name: str, default_folder: str, default_unit: str) -> str:
+        """Return a unit name that is unique to the folder `home / name`.
+
+        The folder `default_folder` in the default home gets the short name `default_unit`.
+        """
+        if (folder := (home / name).resolve()) == (Path.home() / ".cyxnode" / default_folder).resolve():
+            return default_unit
         label = re.sub(r"[^A-Za-z0-9_-]", "-", name)[:64]
         return f"cyxnode-{label}-{sha256(os.fsencode(folder)).hexdigest()[:8]}.service"
 
     @property
     def path(self) -> Path:
-        """Of the unit file."""
+        """The path of the unit file."""
         return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / "systemd" / "user" / self.unit
 
     def text(self, environment: Mapping[str, str]) -> str:
-        """The unit file."""
+        """Return the contents of the unit file."""
         arguments = ["-P", "-m", "cyxnode.cli.main", *self.arguments]
-        command = " ".join([_quoted(sys.executable), *(_quoted(word).replace("$", "$$") for word in arguments)])
-        passed = {name: value for name, value in environment.items() if PASSED_VARIABLES.fullmatch(name)}
-        variables = (f"Environment={_quoted(f'{name}={value}')}" for name, value in sorted(passed.items()))
+        command = " ".join([_quote(sys.executable), *(_quote(word).replace("$", "$$") for word in arguments)])
+        passed_variables = {name: value for name, value in environment.items() if PASSED_VARIABLES.fullmatch(name)}
+        variables = (f"Environment={_quote(f'{name}={value}')}" for name, value in sorted(passed_variables.items()))
         return self.template.format(command="\n".join([f"ExecStart={command}", *variables]))
 
     def start(self, is_ready: Callable[[], bool], within_s: float, failure: str) -> None:
-        """Install the unit and wait until it is ready. One that cannot start is removed, and `failure` is raised."""
+        """Install the unit and wait until it is ready.
+
+        If it cannot start, remove it and raise a LocalError with the message `failure`.
+        """
         deadline = time.monotonic() + within_s
         try:
             self.install()
@@ -111,9 +118,9 @@ class UserUnit(ABC):
         _systemctl("restart", self.unit)
 
     def has_exited(self) -> bool:
-        """Whether the process that was started has ended, even if systemd is about to restart it."""
-        shown = _systemctl("show", "--property=SubState,NRestarts", self.unit)
-        state = dict(line.partition("=")[::2] for line in shown.splitlines())
+        """Return whether the process that was started has ended, even if systemd is about to restart it."""
+        output = _systemctl("show", "--property=SubState,NRestarts", self.unit)
+        state = dict(line.partition("=")[::2] for line in output.splitlines())
         return state.get("SubState") not in ("start", "running") or state.get("NRestarts", "0") != "0"
 
     def remove(self) -> bool:
@@ -132,7 +139,7 @@ class UserUnit(ABC):
 
 
 def require_systemd(command: str = "cyxnode up") -> None:
-    """Raises LocalError unless this user has a running systemd manager."""
+    """Raise LocalError unless this user has a running systemd manager."""
     if (problem := _manager_problem()) is not None:
         fix = (
             f"log in directly rather than through su or sudo; without systemd, run `{command}` in tmux or a supervisor"
@@ -141,7 +148,7 @@ def require_systemd(command: str = "cyxnode up") -> None:
 
 
 def lingers() -> bool:
-    """Whether the user's services start at boot and survive a logout."""
+    """Return whether the user's services start at boot and survive a logout."""
     import pwd
 
     return (Path("/var/lib/systemd/linger") / pwd.getpwuid(os.getuid()).pw_name).exists()
@@ -158,18 +165,18 @@ def _manager_problem() -> str | None:
 def _systemctl(*arguments: str, check: bool = True) -> str:
     command = ["systemctl", "--user", *arguments]
     try:
-        done = subprocess.run(command, capture_output=True, text=True, timeout=SYSTEMCTL_TIMEOUT_S, check=False)
+        process = subprocess.run(command, capture_output=True, text=True, timeout=SYSTEMCTL_TIMEOUT_S, check=False)
     except FileNotFoundError:
         raise LocalError("systemctl is not installed", field="service", fix="run without --service") from None
     except (OSError, subprocess.TimeoutExpired) as error:
         raise LocalError(str(error), field="service", fix="see `systemctl --user status`") from None
-    if check and done.returncode:
-        said = " ".join(done.stderr.split()) or f"systemctl exited with {done.returncode}"
-        raise LocalError(shortened(said, 300), field="service", fix="see `systemctl --user status`")
-    return done.stdout
+    if check and process.returncode:
+        message = " ".join(process.stderr.split()) or f"systemctl exited with {process.returncode}"
+        raise LocalError(shortened(message, 300), field="service", fix="see `systemctl --user status`")
+    return process.stdout
 
 
-def _quoted(word: str) -> str:
-    """One word of a unit file, in which `%` begins a specifier and a backslash an escape."""
+def _quote(word: str) -> str:
+    """Quote one word of a unit file, in which `%` begins a specifier and a backslash begins an escape."""
     escaped = word.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%")
-    return '"' + re.sub(r"[\x00-\x1f\x7f]", lambda found: f"\\x{ord(found[0]):02x}", escaped) + '"'
+    return '"' + re.sub(r"[\x00-\x1f\x7f]", lambda match: f"\\x{ord(match[0]):02x}", escaped) + '"'

@@ -1,4 +1,4 @@
-"""Text from strangers on a terminal: no control characters, no markup; one line, unless it is an answer."""
+"""Formats text for terminals, and removes control characters and markup from untrusted text."""
 
 from __future__ import annotations
 
@@ -15,44 +15,49 @@ if TYPE_CHECKING:
 
 _ASCII = str.maketrans({"█": "#", "…": "...", "×": "x", "·": ".", "→": "->", "─": "-", "≤": "<=", "≥": ">="})
 _STACKED_MARKS_MAX = 3
-_KEPT = "\n\t\u200c\u200d"  # in answers. The last two join letters, and parts of one emoji.
+_ALLOWED_CONTROLS = (
+    "\n\t\u200c\u200d"  # allowed in multi-line text; the zero-width joiners are part of some scripts and emoji
+)
 
 
 def plain(text: str) -> str:
-    """`text` with everything unprintable replaced: a peer's hint must not move the cursor or colour the screen."""
+    """Replace unprintable characters, so that a peer's text cannot move the cursor or change colours."""
     return "".join(char if char.isprintable() else "·" for char in text)
 
 
 def plain_name(text: str) -> str:
-    """A name that a peer chose: `plain`, with single spaces, and without stacks of accents that cover other lines."""
-    kept = []
+    """Sanitize a name that a peer chose.
+
+    Beyond `plain`, this collapses whitespace and limits stacked accents, which could cover other lines.
+    """
+    chars = []
     marks = 0
     for char in " ".join(plain(text).split()):
         marks = marks + 1 if unicodedata.category(char) in ("Mn", "Me") else 0
         if marks <= _STACKED_MARKS_MAX:
-            kept.append(char)
-    return "".join(kept)
+            chars.append(char)
+    return "".join(chars)
 
 
 def plain_lines(text: str) -> str:
-    """The same for a text of several lines: line ends, tabs and joiners stay."""
-    return "".join(char if char.isprintable() or char in _KEPT else "·" for char in text)
+    """Replace unprintable characters except line breaks, tabs and zero-width joiners."""
+    return "".join(char if char.isprintable() or char in _ALLOWED_CONTROLS else "·" for char in text)
 
 
 def unmarked(text: str) -> Text:
-    """`plain` text for rich. Not a str: no way of escaping brackets withstands whoever chooses the text."""
+    """Return sanitized text that rich will not parse as markup. Escaping brackets is not safe for hostile text."""
     from rich.text import Text
 
     return Text(plain(text))
 
 
 def utc_text(unix_s: int) -> str:
-    """A point in time, e.g. '2026-01-01 10:00:00 UTC'."""
+    """Format a Unix time, such as '2026-01-01 10:00:00 UTC'."""
     return f"{datetime.fromtimestamp(unix_s, UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
 def size_text(size: int) -> str:
-    """Bytes as people read them, e.g. '300 kB' or '1.5 MB'."""
+    """Format a size in bytes, such as '300 kB' or '1.5 MB'."""
     return f"{size / 1e6:.1f} MB" if size >= 1e6 else f"{-(-size // 1000)} kB"
 
 
@@ -67,24 +72,24 @@ def elapsed_text(seconds: float) -> str:
     """Return a measured time, such as '1.25 s' or '1:05:09'."""
     if seconds < 60:
         return f"{seconds:.2f} s"
-    minutes, rest = divmod(round(seconds), 60)
-    return f"{minutes // 60}:{minutes % 60:02}:{rest:02}"
+    minutes, remaining_s = divmod(round(seconds), 60)
+    return f"{minutes // 60}:{minutes % 60:02}:{remaining_s:02}"
 
 
 def aligned(rows: Sequence[tuple[str, ...]]) -> list[str]:
-    """Rows of a table with columns of equal width."""
+    """Format rows as the lines of a table with aligned columns."""
     widths = [max(_width(row[column]) for row in rows) for column in range(len(rows[0]))]
     padded = ((cell + " " * (width - _width(cell)) for cell, width in zip(row, widths, strict=True)) for row in rows)
     return ["  ".join(cells).rstrip() for cells in padded]
 
 
 def _width(text: str) -> int:
-    """In terminal cells: East Asian characters and emoji take two, accents none."""
-    return sum(2 if unicodedata.east_asian_width(one) in "WF" else not unicodedata.combining(one) for one in text)
+    """Return the width in terminal cells: East Asian characters and emoji take two, and accents none."""
+    return sum(2 if unicodedata.east_asian_width(char) in "WF" else not unicodedata.combining(char) for char in text)
 
 
 def svg_text(text: str) -> str:
-    """`text` for an SVG. XML has no way to write most control characters, and one of them would spoil the file."""
+    """Escape text for an SVG file. Control characters are replaced, because XML cannot represent most of them."""
     return escape(plain(text))
 
 

@@ -14,9 +14,12 @@ _LONG_KEY = re.compile(rf"(?:\.[ \t]*+{_KEY_PART}[ \t]*+){{{KEY_PARTS_MAX}}}")
 
 
 def load_toml(text: str) -> dict[str, Any]:
-    """Raises ValueError, with a short message. `tomllib` alone needs gigabytes for one dotted key of 60 kB."""
-    if found := _LONG_KEY.search(text):
-        line = text.count("\n", 0, found.start()) + 1
+    """Parse TOML, or raise ValueError with a short message.
+
+    Long dotted keys are rejected first, because `tomllib` needs gigabytes for a single one of 60 kB.
+    """
+    if match := _LONG_KEY.search(text):
+        line = text.count("\n", 0, match.start()) + 1
         raise ValueError(f"line {line} has a dotted name of more than {KEY_PARTS_MAX} parts")
     try:
         return tomllib.loads(text)

@@ -1,4 +1,4 @@
-"""What a transport counts, for an operator to look at."""
+"""A transport's metrics."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from .reach.figures import ReachFigures
 
 @dataclass(frozen=True, slots=True)
 class TransportFigures:
-    """Gauges, and counts since the start. `gossip` is by (kind of topic, verdict), what is refused by cause."""
+    """Gauges, and counters since startup. `gossip` is keyed by topic kind and verdict, and refusals by cause."""
 
     connected: int = 0
     addresses_known: int = 0
@@ -27,11 +27,11 @@ class TransportFigures:
 
 
 def counted(topic: str, validator: GossipValidator, counts: Counter[tuple[str, str]]) -> GossipValidator:
-    """`validator`, its verdicts counted by the kind of the topic: the third word of 'cyx/1/market/…'."""
-    words = topic.split("/")
-    kind = words[2] if len(words) > 2 else topic
+    """Wrap `validator` to count its verdicts by topic kind, such as 'market' in 'cyx/1/market/…'."""
+    segments = topic.split("/")
+    kind = segments[2] if len(segments) > 2 else topic
 
-    def judge(message: GossipMessage) -> GossipVerdict:
+    def validate(message: GossipMessage) -> GossipVerdict:
         try:
             verdict = validator(message)
         except BaseException:
@@ -40,4 +40,4 @@ def counted(topic: str, validator: GossipValidator, counts: Counter[tuple[str, s
         counts[kind, verdict.value] += 1
         return verdict
 
-    return judge
+    return validate

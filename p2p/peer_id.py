@@ -1,6 +1,6 @@
-"""A peer id is a node id with a prefix: libp2p inlines a 32-byte ed25519 key into an identity multihash.
+"""Converts between node ids and libp2p peer ids, which wrap the ed25519 key in an identity multihash.
 
-Pure bytes and text, without libp2p: the CLI and the in-memory network name peers too.
+This module does not import libp2p, because the CLI and the in-memory network also use it.
 """
 
 from __future__ import annotations
@@ -15,24 +15,24 @@ _ALPHABET = {char: digit for digit, char in enumerate("123456789ABCDEFGHJKLMNPQR
 
 
 def peer_id_bytes(node: NodeId) -> bytes:
-    """The 38 binary bytes of a node's peer id."""
+    """Return the 38 binary bytes of a node's peer id."""
     return _PREFIX + node
 
 
 def peer_id_text(node: NodeId) -> str:
-    """The usual text of a node's peer id: base58, '12D3KooW…'."""
+    """Return a node's peer id in base58, such as '12D3KooW…'."""
     return base58(peer_id_bytes(node))
 
 
 def node_of_bytes(raw: bytes) -> NodeId | None:
-    """The node that a binary peer id names; None when it holds no ed25519 key."""
+    """Return the node that a binary peer id names; None when it holds no ed25519 key."""
     if len(raw) != len(_PREFIX) + 32 or not raw.startswith(_PREFIX):
         return None
     return NodeId(raw[len(_PREFIX) :])
 
 
 def node_of_text(text: str) -> NodeId:
-    """The node that '12D3KooW…' names; LocalError when it is not the peer id of an ed25519 key."""
+    """Parse a peer id such as '12D3KooW…'. Raises LocalError unless it contains an ed25519 key."""
     number = 0
     if len(text) != _TEXT_CHARS or any(char not in _ALPHABET for char in text):
         raise _not_a_peer_id(text)
@@ -48,6 +48,4 @@ def node_of_text(text: str) -> NodeId:
 
 
 def _not_a_peer_id(text: str) -> LocalError:
-    return LocalError(
-        f"{text[:64]!r} is not an ed25519 peer id", field="address", fix="copy the address again, to its end"
-    )
+    return LocalError(f"{text[:64]!r} is not an ed25519 peer id", field="address", fix="copy the whole address again")

@@ -1,8 +1,8 @@
 """The `Transport` port over libp2p: dialling, streams, requests and gossip between nodes named by their keys.
 
-Importing this module imports libp2p (more than a second of CPU), so only what really opens a network does. The
-library runs in one task of ours: whatever ends it comes out of `run` as one error, never as an exception group, and
-leaving `run` disconnects every peer, so that none takes us for alive.
+Importing libp2p takes more than a second of CPU, so only code that joins a network imports this module. The library
+runs in one task, whose failure `run` raises as a single error instead of an exception group. Leaving `run`
+disconnects every peer, so that none considers this node alive.
 """
 
 from __future__ import annotations
@@ -34,23 +34,23 @@ from .admission.blocked import BlockedPeers
 from .admission.deny_list import DenyList
 from .admission.gate import Admission
 from .figures import TransportFigures, counted
-from .gossip import switch as internals
+from .gossip import switch as fast_path
 from .gossip.gossip import Gossip
 from .host.host import (
     ALL_INTERFACES,
     build_host,
-    forget_strangers,
     libp2p_id,
     listen_address,
     node_of,
     reachable_addresses,
     refuse_peers,
+    trim_peer_store,
 )
 from .limits.transport import DRAIN_TIMEOUT_S, KEEPALIVE_INTERVAL_S
-from .patches import install as hardening
+from .patches import install as patches
 from .reach.dialling import bounded
 from .reach.figures import ReachReport
-from .reach.reaching import Reaching
+from .reach.reaching import NatTraversal
 from .streams import requests
 from .streams.inbound import Inbound
 from .streams.open_streams import OpenStreams
@@ -60,11 +60,14 @@ _log = structlog.get_logger()
 
 
 class Libp2pTransport:
-    """A node on the network while `run()` is open. `port` 0 takes any free one; `announce` replaces the addresses
-    that peers are told, for a node behind a forwarded port (multiaddrs without /p2p). With peers on `deny_list` or
-    among `bans` there is no connection, whoever dials; bans that are given may outlive this object. `fast_gossip`
-    chooses between our own path for gossip and the library's; None leaves it to the environment
-    (CYXNODE_FAST_GOSSIP). With `relay` it carries connections between others, and calls back whoever asks."""
+    """A node's connection to the network, which is active while `run()` is open.
+
+    - `port` 0 chooses any free port.
+    - `announce` replaces the advertised addresses (multiaddrs without /p2p), for a node behind a forwarded port.
+    - `deny_list` and `bans` block peers in both directions. The `bans` object may outlive the transport.
+    - `fast_gossip` selects our gossip path instead of the library's. If it is None, CYXNODE_FAST_GOSSIP decides.
+    - `relay` makes this node a circuit relay that always serves dial-backs.
+    """
 
     def __init__(
         self,
@@ -78,20 +81,24 @@ class Libp2pTransport:
         bans: Bans | None = None,
         relay: bool = False,
     ) -> None:
-        hardening.apply()
-        fast = internals.chosen(fast_gossip)
+        patches.apply()
+        fast = fast_path.is_enabled(fast_gossip)
         self._node_id = key.node_id
         self._port = port
         self._is_dual_stack = host in ALL_INTERFACES
         self._listen = listen_address("0.0.0.0" if self._is_dual_stack else host, port)
         self._forwarded: tuple[str, ...] = ()
         self._host, self._network = build_host(key, announce, fast=fast)
-        self._shunned = BlockedPeers(bans if bans is not None else Bans(), deny_list)
-        refuse_peers(self._network, self._shunned.__contains__)
+        self._blocked = BlockedPeers(bans if bans is not None else Bans(), deny_list)
+        refuse_peers(self._network, self._blocked.__contains__)
         self._gossip = Gossip(self._host, self.ban, fast=fast)
-        self._inbound, self._admission, self._streams = Inbound(), Admission(self._network), OpenStreams()
+        self._inbound = Inbound()
+        self._admission = Admission(self._network)
+        self._streams = OpenStreams()
         self._verdicts: Counter[tuple[str, str]] = Counter()
-        self._reaching = Reaching(self._host, self._node_id, self, self._streams.on, self._direct, relay=relay)
+        self._reaching = NatTraversal(
+            self._host, self._node_id, self, self._streams.on, self._direct_addresses, relay=relay
+        )
         self._dialler = self._reaching.dialler
         self.parts = self._host, self._network, self._dialler.book, self._streams  # for `discovery/raw_streams.py`
         self._nursery: trio.Nursery | None = None
@@ -99,12 +106,11 @@ class Libp2pTransport:
 
     @property
     def node_id(self) -> NodeId:
-        """Our key."""
         return self._node_id
 
     @asynccontextmanager
     async def run(self) -> AsyncIterator[Libp2pTransport]:
-        """Listen and serve while the context is open; once. LocalError(field='port') when the port is taken."""
+        """Listen and serve while the context is open, only once. Raises LocalError if the port is in use."""
         if self._stop.is_set() or self._nursery is not None:
             raise LocalError("the transport has already been run", field="transport", fix="create a new transport")
         failure: Exception | None = None
@@ -118,7 +124,7 @@ class Libp2pTransport:
                 finally:
                     self._stop.set()
         except ExceptionGroup as group:
-            failure = failure or _one_of(group)
+            failure = failure or _unwrap_error(group)
         if failure is not None:
             raise failure
 
@@ -134,8 +140,8 @@ class Libp2pTransport:
                 async with self._gossip.run(), trio.open_nursery() as nursery:
                     self._nursery = nursery
                     nursery.start_soon(self._streams.keep_alive)
-                    nursery.start_soon(self._shunned.show_out, self.connected, self._hang_up)
-                    nursery.start_soon(self._forget_strangers)
+                    nursery.start_soon(self._blocked.keep_disconnecting, self.connected, self._close_peer)
+                    nursery.start_soon(self._trim_peer_store)
                     nursery.start_soon(self._reaching.run)
                     task_status.started()
                     await self._stop.wait()
@@ -143,51 +149,51 @@ class Libp2pTransport:
                     await self._disconnect_all()
                     nursery.cancel_scope.cancel()
         except Exception as error:
-            raise _one_of(error) from None
+            raise _unwrap_error(error) from None
         finally:
             self._nursery = None
 
     @property
     def port(self) -> int:
-        """The one that we listen on, while running."""
+        """The port on which the running transport listens."""
         return int(str(next(iter(self._network.listeners.values())).get_addrs()[0]).split("/")[4])
 
     def announce_forwarding(self, forwarding: PortForwarding) -> None:
-        """Tell peers the router's address before our own, while it forwards our port."""
+        """Advertise the router's address ahead of our own while it forwards our port."""
         port = forwarding.ports.get(self.port)
         self._forwarded = () if port is None else (str(PeerAddress("ip4", forwarding.host, port, self._node_id)),)
 
     def addresses(self) -> tuple[str, ...]:
-        """Where peers can dial us: through relays first, while we cannot be dialled otherwise."""
-        return (*self._reaching.reach.circuit_addresses(), *self._direct())[:ADDRESSES_MAX]
+        """Return the addresses at which peers can dial this node, with any relayed ones first."""
+        return (*self._reaching.reach.circuit_addresses(), *self._direct_addresses())[:ADDRESSES_MAX]
 
     @property
     def reach_report(self) -> ReachReport:
-        """Whether others can dial us, as far as that is known."""
+        """The current reachability status."""
         return self._reaching.reach.report
 
     @property
     def reach_changed(self) -> trio.Event:
-        """Set when `reach_report` changes; another one then takes its place."""
+        """An event that is set when `reach_report` changes, and then replaced by a new one."""
         return self._reaching.reach.changed
 
-    def _direct(self) -> tuple[str, ...]:
+    def _direct_addresses(self) -> tuple[str, ...]:
         return tuple(dict.fromkeys((*self._forwarded, *reachable_addresses(map(str, self._host.get_addrs())))))
 
     def connected(self) -> frozenset[NodeId]:
-        """Peers with a live connection."""
+        """Return the peers with a live connection."""
         peers = self._network.connections
-        live = (node_of(peer) for peer in peers if any(not one.is_closed for one in peers[peer]))
-        return frozenset(node for node in live if node is not None)
+        nodes = (node_of(peer) for peer in peers if any(not connection.is_closed for connection in peers[peer]))
+        return frozenset(node for node in nodes if node is not None)
 
     def learn(self, node: NodeId, addresses: Sequence[str]) -> None:
-        """Remember where `node` can be dialled; what is not an address of it is dropped."""
+        """Store the addresses of `node`, dropping invalid ones."""
         dropped = self._dialler.book.learn(node, addresses)
         if dropped:
             _log.info("addresses_dropped", peer=base58(node), count=dropped)
 
     def known_addresses(self, node: NodeId) -> tuple[str, ...]:
-        """Where `node` can be dialled, the newest address first."""
+        """Return the stored addresses of `node`, newest first."""
         return tuple(map(str, self._dialler.book.of(node)))
 
     async def connect(self, address: str) -> NodeId:
@@ -198,7 +204,7 @@ class Libp2pTransport:
         return target.node
 
     def figures(self) -> TransportFigures:
-        """What goes on here, in numbers."""
+        """Return the current metrics."""
         return TransportFigures(
             connected=len(self.connected()),
             addresses_known=len(self._dialler.book),
@@ -208,12 +214,12 @@ class Libp2pTransport:
             streams_served=dict(self._inbound.served),
             streams_refused=dict(self._inbound.refused),
             gossip=dict(self._verdicts),
-            banned=len(self._shunned.bans.nodes),
+            banned=len(self._blocked.bans.nodes),
             reach=self._reaching.figures(),
         )
 
     async def drain(self) -> None:
-        """Let nobody in any more, and finish what is being served, within DRAIN_TIMEOUT_S. Connections stay open."""
+        """Refuse new connections, and wait up to DRAIN_TIMEOUT_S for open streams. Existing connections stay open."""
         self._admission.limits.draining = True
         with trio.move_on_after(DRAIN_TIMEOUT_S):
             while self._inbound.open:  # noqa: ASYNC110 -- it ends once in a process, within seconds
@@ -226,33 +232,33 @@ class Libp2pTransport:
 
     async def disconnect(self, node: NodeId) -> None:
         """Close all connections to `node`; streams to it break. A relay through which others reach us is kept."""
-        if not self._reaching.reach.is_held(node):
-            await self._hang_up(node)
+        if not self._reaching.reach.is_own_relay(node):
+            await self._close_peer(node)
 
-    async def _hang_up(self, node: NodeId) -> None:
+    async def _close_peer(self, node: NodeId) -> None:
         with trio.move_on_after(SHUTDOWN_TIMEOUT_S):
             await self._network.close_peer(libp2p_id(node))
 
     def subscribe(self, topic: str, validator: GossipValidator) -> AbstractAsyncContextManager[None]:
-        """Join a topic while the context is open; LocalError when it is joined already."""
+        """Subscribe to a topic while the context is open. Raises LocalError if it is already subscribed."""
         return self._gossip.subscribe(topic, counted(topic, validator, self._verdicts))
 
     async def publish(self, topic: str, data: bytes) -> None:
-        """Gossip `data`; logged as unheard when no connected peer has joined the topic."""
+        """Publish `data`, and log it if no connected peer subscribes to the topic."""
         await self._gossip.publish(topic, data)
 
     def serve(self, protocol: str, handler: RequestHandler) -> None:
-        """Answer requests of `protocol`; once per protocol."""
+        """Register the only request handler of `protocol`."""
         self._inbound.serve(protocol, handler)
         self._accept(protocol)
 
     def serve_stream(self, protocol: str, handler: StreamHandler) -> None:
-        """Serve streams of `protocol`; once per protocol."""
+        """Register the only stream handler of `protocol`."""
         self._inbound.serve_stream(protocol, handler)
         self._accept(protocol)
 
     async def request(self, node: NodeId, protocol: str, payload: bytes, *, timeout_s: float) -> bytes:
-        """Ask `node`, dialling it when needed."""
+        """Send a request to `node`, dialling it if necessary, and return the response."""
         return await requests.ask(self.open_stream, node, protocol, payload, timeout_s)
 
     async def open_stream(self, node: NodeId, protocol: str) -> Stream:
@@ -260,7 +266,7 @@ class Libp2pTransport:
         return self._streams.track(node, await self.open_raw(node, protocol))
 
     async def open_raw(self, node: NodeId, protocol: str) -> NetStream:
-        """As `open_stream`, for a protocol of the library's that has frames of its own."""
+        """Open an unframed stream, for a libp2p protocol that does its own framing."""
         self._check_peer(node)
         await self._dialler.reach(node)
         raw = await bounded(
@@ -269,16 +275,16 @@ class Libp2pTransport:
         return cast(NetStream, raw)
 
     def accept_raw(self, protocol: str, handler: Callable[[NodeId, NetStream], Awaitable[None]]) -> None:
-        """Give the streams of `protocol` to `handler`; peers that are refused here get none."""
+        """Register a handler for unframed streams. Streams from blocked peers are reset."""
 
-        async def accepted(stream: INetStream) -> None:
+        async def handle_stream(stream: INetStream) -> None:
             peer = node_of(stream.muxed_conn.peer_id)
-            if peer is None or peer in self._shunned:
+            if peer is None or peer in self._blocked:
                 await stream.reset()
                 return
             await handler(peer, cast(NetStream, stream))
 
-        self._host.set_stream_handler(TProtocol(protocol), accepted)
+        self._host.set_stream_handler(TProtocol(protocol), handle_stream)
 
     def _accept(self, protocol: str) -> None:
         self.accept_raw(protocol, lambda peer, raw: self._inbound.handle(protocol, self._streams.track(peer, raw)))
@@ -288,31 +294,32 @@ class Libp2pTransport:
             raise LocalError("the peer is this node itself", field="node", fix="use another peer")
         if self._nursery is None:
             raise LocalError("the transport is not running", field="transport", fix="enter run() first")
-        if cause := self._shunned.cause(node):
+        if cause := self._blocked.cause(node):
             raise PeerUnreachable(f"{base58(node)} {cause}")
 
     def ban(self, node: NodeId) -> None:
-        """Hang up on a forwarder that must go, and let it in no more until its ban ends; then it begins anew.
+        """Disconnect a peer, and refuse its connections until the ban expires.
 
-        The library's own blacklist is not used: it has no end, and takes the network down when the peer leaves first.
+        The library's blacklist is not used, because it never expires and crashes the swarm if the peer disconnects
+        first.
         """
-        self._shunned.bans.add(node)
+        self._blocked.bans.add(node)
         if self._nursery is not None:
-            self._nursery.start_soon(self._hang_up, node)
+            self._nursery.start_soon(self._close_peer, node)
 
-    async def _forget_strangers(self) -> None:
-        """Peers of long ago."""
+    async def _trim_peer_store(self) -> None:
+        """Periodically evict disconnected peers from the peer store."""
         while True:
             await trio.sleep(KEEPALIVE_INTERVAL_S)
-            forget_strangers(self._network)
+            trim_peer_store(self._network)
 
     async def _disconnect_all(self) -> None:
         async with trio.open_nursery() as nursery:
             for node in self.connected():
-                nursery.start_soon(self._hang_up, node)
+                nursery.start_soon(self._close_peer, node)
 
 
-def _one_of(error: BaseException) -> Exception:
-    """Our own error inside nested groups, or a TransientError that names the library's."""
-    first = first_error(error)
-    return first if isinstance(first, CyxError) else TransientError(shortened(f"the network stopped: {first!r}", 300))
+def _unwrap_error(error: BaseException) -> Exception:
+    """Return the first CyxError in nested exception groups, or else a TransientError for the library's error."""
+    cause = first_error(error)
+    return cause if isinstance(cause, CyxError) else TransientError(shortened(f"the network stopped: {cause!r}", 300))

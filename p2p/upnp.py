@@ -1,7 +1,7 @@
-"""Has the home router forward TCP ports, by UPnP (the Internet Gateway Device protocol).
+"""Forwards TCP ports on a home router with UPnP (the Internet Gateway Device protocol).
 
 A mapping is a lease, so one that a crash leaves behind ends by itself. A mapping that somebody else made is never
-changed. The library blocks, so it runs in a thread that nobody has to wait for.
+changed. The library blocks, so it runs in a thread that is abandoned on cancellation.
 """
 
 from __future__ import annotations
@@ -23,14 +23,17 @@ from ..protocol.errors import LocalError, TransientError
 from .limits import reach as limits
 
 SWITCH = "CYXNODE_UPNP"
-DESCRIPTION = "cyxnode"  # by which our mappings are known, also in the router's own list
+DESCRIPTION = "cyxnode"  # identifies our mappings, and appears in the router's own list
 NO_ROUTER = "no router has answered"
 _log = structlog.get_logger()
 
 
 @dataclass(frozen=True, slots=True)
 class PortForwarding:
-    """The router's public address and its port for each of ours; or why there is none. Empty where nothing is asked."""
+    """The router's public address and the external port for each local port, or the reason why there are none.
+
+    All fields are empty if forwarding was not attempted.
+    """
 
     host: str = ""
     ports: Mapping[int, int] = field(default_factory=dict)
@@ -39,7 +42,7 @@ class PortForwarding:
     def __str__(self) -> str:
         if self.problem:
             return f"UPnP opened no port: {self.problem}"
-        ports = " and ".join(f"{self.host}:{outer}" for outer in self.ports.values())
+        ports = " and ".join(f"{self.host}:{external_port}" for external_port in self.ports.values())
         return f"the router forwards {ports} to this machine (UPnP; --no-upnp turns that off)" if ports else ""
 
 
@@ -54,36 +57,38 @@ async def forward_ports(
 ) -> AsyncIterator[PortForwarding]:
     """Keep all of `ports` forwarded while the context is open, or none of them.
 
-    Yields what is known after UPNP_START_S at most; `on_change` hears of everything later. `enabled` None leaves the
-    choice to CYXNODE_UPNP. With `same_ports` the router may not use other numbers where ours are taken.
+    Yields the status after at most UPNP_START_S, and calls `on_change` for later changes. If `enabled` is None,
+    CYXNODE_UPNP decides. With `same_ports`, the external ports must equal the local ones.
     """
-    if not (_switched_on() if enabled is None else enabled) or not _may_be_behind_router(listen_host):
+    if not (_enabled_by_environment() if enabled is None else enabled) or not _may_be_behind_router(listen_host):
         yield PortForwarding()
         return
     router = _Router(listen_host, ports, 1 if same_ports else limits.UPNP_PORTS_TRIED)
-    known, asked, is_open = PortForwarding(problem=NO_ROUTER), trio.Event(), False
+    forwarding = PortForwarding(problem=NO_ROUTER)
+    first_result = trio.Event()
+    is_open = False
 
-    async def keep() -> None:
-        nonlocal known
+    async def maintain() -> None:
+        nonlocal forwarding
         while True:
-            found = await trio.to_thread.run_sync(router.refresh, abandon_on_cancel=True)  # type: ignore[call-arg]
-            if found != known:
-                known = found
-                _log.info("port_forwarding", host=found.host, ports=dict(found.ports), problem=found.problem)
+            status = await trio.to_thread.run_sync(router.refresh, abandon_on_cancel=True)  # type: ignore[call-arg]
+            if status != forwarding:
+                forwarding = status
+                _log.info("port_forwarding", host=status.host, ports=dict(status.ports), problem=status.problem)
                 if is_open:
-                    on_change(found)
-            asked.set()
+                    on_change(status)
+            first_result.set()
             await trio.sleep(limits.UPNP_CHECK_S if router.has_answered else limits.UPNP_SEARCH_S)
 
     failure: Exception | None = None
     try:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(keep)
+            nursery.start_soon(maintain)
             with trio.move_on_after(limits.UPNP_START_S):
-                await asked.wait()
+                await first_result.wait()
             is_open = True
             try:
-                yield known
+                yield forwarding
             except Exception as error:
                 failure = error  # raised below: the nursery would wrap it
             nursery.cancel_scope.cancel()
@@ -94,11 +99,11 @@ async def forward_ports(
         raise failure
 
 
-def _switched_on() -> bool:
-    given = os.environ.get(SWITCH) or "1"
-    if given not in ("0", "1"):
-        raise LocalError(f"{given[:32]!r} is neither 0 nor 1", field=SWITCH, fix="set it to 0 to turn UPnP off")
-    return given == "1"
+def _enabled_by_environment() -> bool:
+    value = os.environ.get(SWITCH) or "1"
+    if value not in ("0", "1"):
+        raise LocalError(f"{value[:32]!r} is neither 0 nor 1", field=SWITCH, fix="set it to 0 to turn UPnP off")
+    return value == "1"
 
 
 def _may_be_behind_router(listen_host: str) -> bool:
@@ -110,7 +115,7 @@ def _may_be_behind_router(listen_host: str) -> bool:
 
 
 def _find_gateway(interface: str | None) -> Any:
-    """Returns the router, or None if none answers."""
+    """Return the router, or None if none answers."""
     try:
         import miniupnpc
     except ImportError:
@@ -130,20 +135,20 @@ def _find_gateway(interface: str | None) -> Any:
 
 
 class _Router:
-    """The blocking side. miniupnpc raises plain Exceptions, whose text is the name of the UPnP error."""
+    """A blocking client for the router. miniupnpc raises plain Exceptions whose text is the UPnP error's name."""
 
     def __init__(self, listen_host: str, ports: Sequence[int], tries: int) -> None:
         self._interface = None if ipaddress.ip_address(listen_host).is_unspecified else listen_host
         self._ports = ports
         self._tries = tries
         self._gateway: Any = None
-        self._renew_at_s: dict[int, float] = {}  # by the external port, of the mappings that we have made
+        self._renew_at_s: dict[int, float] = {}  # the renewal times of our mappings, by external port
         self._lock = threading.Lock()
         self._closed = False
         self.has_answered = False
 
     def refresh(self) -> PortForwarding:
-        """Make or renew what is due. A router that has restarted may answer at another URL, so it is searched anew."""
+        """Create or renew the mappings. After an error, search again, since a restarted router may have a new URL."""
         with self._lock:
             if self._closed:
                 return PortForwarding()
@@ -180,38 +185,38 @@ class _Router:
         except ValueError:
             host = None  # some routers hide an address that is not public
         if host is None or not host.is_global:
-            own = "it has no public address" if host is None else f"its own address {host} is not public"
-            raise TransientError(f"the router is behind a carrier's NAT or another router, or offline ({own})")
+            detail = "it has no public address" if host is None else f"its own address {host} is not public"
+            raise TransientError(f"the router is behind a carrier's NAT or another router, or offline ({detail})")
         return PortForwarding(str(host), {port: self._map(port) for port in self._ports})
 
     def _map(self, port: int) -> int:
-        """The external port that leads to `port`."""
+        """Make sure that `port` is forwarded, and return its external port."""
         candidates = range(port, min(port + self._tries, 65_536))
-        for outer in sorted(candidates, key=lambda one: one not in self._renew_at_s):
-            entry = self._gateway.getspecificportmapping(outer, "TCP")
+        for external_port in sorted(candidates, key=lambda candidate: candidate not in self._renew_at_s):
+            entry = self._gateway.getspecificportmapping(external_port, "TCP")
             if entry is not None and entry[:2] != (self._gateway.lanaddr, port):
-                self._renew_at_s.pop(outer, None)
+                self._renew_at_s.pop(external_port, None)
                 continue
-            is_due = time.monotonic() >= self._renew_at_s.get(outer, 0.0)
+            is_due = time.monotonic() >= self._renew_at_s.get(external_port, 0.0)
             if (entry is None or (entry[2] == DESCRIPTION and is_due)) and not self._closed:
-                self._add(outer, port)
-            return outer
+                self._add(external_port, port)
+            return external_port
         raise TransientError(f"the router forwards port {port} to another machine or program")
 
-    def _add(self, outer: int, port: int) -> None:
-        mapping = outer, "TCP", self._gateway.lanaddr, port, DESCRIPTION, ""
+    def _add(self, external_port: int, port: int) -> None:
+        mapping = external_port, "TCP", self._gateway.lanaddr, port, DESCRIPTION, ""
         try:
             self._gateway.addportmapping(*mapping, limits.UPNP_LEASE_S)
         except Exception as error:
             if "OnlyPermanentLeases" not in str(error):
                 raise
             self._gateway.addportmapping(*mapping, 0)
-        self._renew_at_s[outer] = time.monotonic() + limits.UPNP_LEASE_S / 2
+        self._renew_at_s[external_port] = time.monotonic() + limits.UPNP_LEASE_S / 2
 
     def _remove_all(self) -> None:
         while self._renew_at_s:
-            outer, _ = self._renew_at_s.popitem()
+            external_port, _ = self._renew_at_s.popitem()
             try:
-                self._gateway.deleteportmapping(outer, "TCP")
+                self._gateway.deleteportmapping(external_port, "TCP")
             except Exception as error:
-                _log.info("port_mapping_not_removed", port=outer, cause=str(error))
+                _log.info("port_mapping_not_removed", port=external_port, cause=str(error))

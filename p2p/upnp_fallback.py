@@ -31,7 +31,7 @@ class UpnpClientGateway:
         return self._client.call("GetExternalIPAddress")["NewExternalIPAddress"] or ""
 
     def getspecificportmapping(self, external_port: int, protocol: str) -> tuple[str, int, str] | None:
-        """Returns the host, port and description of a mapping, or None if the port is free."""
+        """Return the host, port and description of a mapping, or None if the port is free."""
         try:
             entry = self._client.call("GetSpecificPortMappingEntry", _mapping_key(external_port, protocol))
         except soap.SOAPError as error:
@@ -57,7 +57,7 @@ class UpnpClientGateway:
 
 
 def find_gateway() -> UpnpClientGateway | None:
-    """Searches the local networks for a router. A connection that is online is preferred."""
+    """Search the local networks for a router. A connection that is online is preferred."""
     offline_gateway = None
     for address, url in _local_devices()[: limits.UPNP_DEVICES_MAX]:
         try:
@@ -74,7 +74,7 @@ def find_gateway() -> UpnpClientGateway | None:
 
 
 def _local_devices() -> list[tuple[IPv4Address, str]]:
-    """Returns the address and the description's URL of each device. The lowest address is usually the router's."""
+    """Return the address and the description's URL of each device. The lowest address is usually the router's."""
     devices = set()
     for answer in ssdp.scan(timeout=ssdp.SSDP_MX):
         with suppress(ValueError):  # the URL is malformed, or has a host name

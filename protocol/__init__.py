@@ -1,1 +1,1 @@
-"""What peers must agree on: message types, port interfaces and shared limits."""
+"""The definitions that all peers share: message types, contract rules, port interfaces and limits."""

@@ -1,4 +1,4 @@
-"""A bounded mapping, for what untrusted peers can make a node remember."""
+"""A mapping of bounded size, for state that untrusted peers can make a node store."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ V = TypeVar("V")
 
 
 class BoundedDict(OrderedDict[K, V]):
-    """A mapping of at most `most` entries: the one that was written the longest ago makes room."""
+    """A mapping that evicts its least recently written entry when it grows beyond `max_size` entries."""
 
-    def __init__(self, most: int) -> None:
+    def __init__(self, max_size: int) -> None:
         super().__init__()
-        self.most = most
+        self.max_size = max_size
 
     def __setitem__(self, key: K, value: V) -> None:
         super().__setitem__(key, value)
         self.move_to_end(key)
-        if len(self) > self.most:
+        if len(self) > self.max_size:
             self.popitem(last=False)

@@ -1,7 +1,7 @@
-"""Who may call a port that this machine serves to itself: its own programs, and pages that it serves itself.
+"""Restricts a local HTTP port to programs on this machine and to pages that this machine serves.
 
-A page of another site reaches such a port in two ways. It sends a request from where it is, and its browser names it as
-the Origin; or it has its own name lead to this machine, and the browser names that as the Host. So both are looked at.
+A page of another site can reach such a port in two ways: with a cross-origin request, which the Origin header reveals,
+or by DNS rebinding, which the Host header reveals. Both headers are therefore checked.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 
 def is_loopback(host: str) -> bool:
-    """Whether a name or an address can only mean this machine."""
+    """Return whether a name or an address can only mean this machine."""
     try:
         return host == "localhost" or ipaddress.ip_address(host).is_loopback
     except ValueError:
@@ -19,7 +19,7 @@ def is_loopback(host: str) -> bool:
 
 
 def address_group(host: str) -> str:
-    """What counts as one client for limits: an IPv4 address, or the /64 of an IPv6 address."""
+    """Return the key by which limits count a client: its IPv4 address, or the /64 of its IPv6 address."""
     address = ipaddress.ip_address(host.partition("%")[0])
     if isinstance(address, ipaddress.IPv6Address):
         return str(address.ipv4_mapped or ipaddress.ip_network((address, 64), strict=False))
@@ -27,7 +27,7 @@ def address_group(host: str) -> str:
 
 
 def refusal_reason(host: str, origin: str) -> str:
-    """Why a request with these headers is not served, or ''. No `origin`: it comes from a program."""
+    """Return why a request with these headers is refused, or "". Clients other than browsers send no `origin`."""
     if not is_loopback(_host(f"//{host}")):
         return "this port accepts only local requests: use 127.0.0.1 or localhost"
     if origin and not (origin.startswith(("http://", "https://")) and is_loopback(_host(origin))):

@@ -12,13 +12,13 @@ from __future__ import annotations
 from .errors import OrderAtFault
 
 ACTIVE_SHARE_OF_RMS = 1e-3
-WORKER_FLOOR, JUROR_FLOOR = 1 / 8, 1 / 10
-"""Shares of the reference. A worker stops before a step below the first, and jurors reject one below the second."""
-ROUNDING_MARGIN = JUROR_FLOOR / WORKER_FLOOR  # by which two honest machines may count differently
+WORKER_FLOOR = 1 / 8  # a worker stops before a step with less than this fraction of the reference
+JUROR_FLOOR = 1 / 10  # jurors reject a step with less than this fraction of the reference
+ROUNDING_MARGIN = JUROR_FLOOR / WORKER_FLOOR  # the factor by which the counts of two honest machines may differ
 
 
 def dead_step(step: int, active: int, reference: int) -> OrderAtFault | None:
-    """Why a worker must stop before this step, if it must. The text reaches the buyer."""
+    """Return the error that the buyer gets if the worker must stop before this step, or None."""
     if active >= WORKER_FLOOR * reference:
         return None
     return OrderAtFault(

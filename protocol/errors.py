@@ -1,7 +1,8 @@
-"""The three kinds of failure, told apart because they are answered differently.
+"""The errors that cyxnode raises, grouped by how a caller should react.
 
-LocalError: we, or our user, got it wrong: fix the named field. RemoteError: a peer misbehaved: it is scored.
-TransientError: try again later. Each carries one line that names the cause, and where there is one, the fix.
+A LocalError is a mistake on this side, and names the field to correct. A RemoteError means that a peer misbehaved, and
+counts against that peer. A TransientError is worth a retry. Each message is one line with the cause and, if there is
+one, the fix.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ class LocalError(CyxError):
 
 
 class ChainReset(LocalError):
-    """The chain that answers is another one than at the start: a local chain lost its disk, or the RPC server moved."""
+    """The chain's genesis hash has changed: a local chain lost its data, or the RPC server serves another chain."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -52,20 +53,23 @@ class DamagedRecord(LocalError):
 
 
 class RemoteError(CyxError):
-    """A peer broke the protocol. `peer` is its 32-byte id, or empty when it is not known. The text may be the peer's:
-    it moves no cursor, wherever it is shown."""
+    """A peer broke the protocol.
+
+    `peer` is its 32-byte id, or empty if it is unknown. The message may come from the peer, so unprintable characters
+    are replaced.
+    """
 
     exit_code = 3
 
     def __init__(self, message: str, *, peer: bytes = b"") -> None:
         self.peer = peer
         if not message.isprintable():
-            message = "".join(one if one.isprintable() else "·" for one in message)
+            message = "".join(char if char.isprintable() else "·" for char in message)
         super().__init__(message)
 
 
 class Refusal(RemoteError):
-    """A peer, or the chain, answered no. A request handler raises it to send the text to the asker."""
+    """A peer or the chain refused a request. A request handler raises this to send the message to the requester."""
 
 
 class NotReady(Refusal):
@@ -88,16 +92,21 @@ def decode_refusal(text: str, *, peer: bytes = b"") -> Refusal:
 class VersionMismatch(Refusal):
     """A peer speaks another protocol version. It has done nothing wrong and is not penalised."""
 
-    def __init__(self, theirs: int, ours: int, *, peer: bytes = b"") -> None:
-        self.theirs = theirs
-        text = f"a message of protocol version {theirs} reached a node of protocol version {ours}"
-        super().__init__(f"{text}: update cyxnode on the side that has version {min(theirs, ours)}", peer=peer)
+    def __init__(self, peer_version: int, own_version: int, *, peer: bytes = b"") -> None:
+        self.theirs = peer_version
+        text = f"a message of protocol version {peer_version} reached a node of protocol version {own_version}"
+        super().__init__(
+            f"{text}: update cyxnode on the side that has version {min(peer_version, own_version)}", peer=peer
+        )
 
     @staticmethod
     def refuser_version(refusal: Refusal) -> int | None:
-        """The version of a peer that sent this error's text as its refusal. Every later version keeps the wording."""
-        named = re.search(r" reached a node of protocol version ([0-9]{1,5}):", str(refusal))
-        return int(named[1]) if named else None
+        """Return the protocol version of a peer that refused with a VersionMismatch, or None for other refusals.
+
+        The matched text is part of the protocol and must never be reworded.
+        """
+        match = re.search(r" reached a node of protocol version ([0-9]{1,5}):", str(refusal))
+        return int(match[1]) if match else None
 
 
 class TransientError(CyxError):
@@ -132,7 +141,7 @@ class TransactionUnknown(ChainUnreachable):
 
 
 class NotFinalYet(ChainUnreachable):
-    """Something is confirmed, and the cluster has not finalized it in time."""
+    """A transaction is confirmed, but the cluster has not finalized it in time."""
 
 
 class ChainRejected(CyxError):
@@ -158,21 +167,21 @@ class DeviceFailed(ExecutionFailed):
 
 
 class SlotLost(DeviceFailed):
-    """The machine of a slot is gone. What it computed until then is sound, so its job continues from a checkpoint."""
+    """The machine that hosts a slot is gone. Its earlier work is valid, so the job resumes from a checkpoint."""
 
 
 class OrderAtFault(ExecutionFailed):
-    """A step of an order cannot be done on any machine: a label that does not exist, numbers that are not finite."""
+    """A step of an order would fail on any machine, for example on an invalid label or a non-finite value."""
 
 
 def causes(error: BaseException) -> list[BaseException]:
-    """What nested exception groups hold."""
+    """Flatten nested exception groups into a list of their exceptions."""
     if not isinstance(error, BaseExceptionGroup):
         return [error]
     return [cause for inner in error.exceptions for cause in causes(inner)]
 
 
 def first_error(error: BaseException) -> BaseException:
-    """The cause inside nested exception groups: an error of ours if there is one."""
-    found = causes(error)
-    return next((one for one in found if isinstance(one, CyxError)), found[0])
+    """Return the first CyxError in nested exception groups, or else their first exception."""
+    errors = causes(error)
+    return next((cause for cause in errors if isinstance(cause, CyxError)), errors[0])

@@ -24,14 +24,14 @@ REPOSITORY_PATTERN = rf"^{_SEGMENT}(/{_SEGMENT})?\Z"
 PATH_PATTERN = rf"^({_SEGMENT}/){{0,4}}{_SEGMENT}\.safetensors\Z"
 StoredType = Literal["float32", "bfloat16", "float16"]
 _RAW_CID = b"\x01\x55\x12\x20"  # version 1, raw bytes, a SHA-256 of 32 bytes
-GATED = "bgated"  # how the name of a gated file begins, and no CID
+GATED = "bgated"  # the prefix of a gated file's name; no real CID begins with it
 
 
 class HubTensor(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Where one frozen tensor of the captured graph lies in a file. The graph has its shape."""
+    """The location of one frozen tensor in a file. Its shape is in the captured graph."""
 
-    index: Annotated[int, Meta(ge=0, lt=2**31)]  # among the graph's tensors
-    dtype: StoredType  # in the file; the tensor is cast if the graph uses another one
+    index: Annotated[int, Meta(ge=0, lt=2**31)]  # position among the graph's tensors
+    dtype: StoredType  # the type in the file; the tensor is cast if the graph uses another one
     offset: Annotated[int, Meta(ge=0, lt=STORED_MAX_BYTES)]  # in bytes, from the start of the file
 
 
@@ -46,8 +46,8 @@ class HubFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     tensors: Annotated[tuple[HubTensor, ...], Meta(min_length=1)]
     gated: Literal[True] | UnsetType = UNSET  # the hub gives it only to accounts that were granted access
     parts: tuple[Annotated[int, Meta(ge=0, lt=2**31)], ...] | UnsetType = UNSET
-    """A tensor may be stored in equal parts, such as one for each expert, which are numbered from 0 over all files.
-    This has the number of each of `tensors`, and is absent if all are 0."""
+    """The part number of each of `tensors`, absent if all are 0. A tensor may be stored in equal parts, such as one per
+    expert, which are numbered from 0 across all files."""
 
     def __post_init__(self) -> None:
         if self.parts is not UNSET and len(self.parts) != len(self.tensors):
@@ -55,14 +55,18 @@ class HubFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
 
     @property
     def cid(self) -> str:
-        """The name under which nodes store and exchange it. An order that calls a gated file public cannot find it."""
+        """The name under which nodes store and exchange the file.
+
+        Gated files have a prefix, so an order cannot obtain one by declaring it public.
+        """
         return (GATED if self.gated else "") + digest_cid(self.sha256)
 
     def samples(self, secret: bytes) -> list[tuple[int, int]]:
-        """Start and length of the bytes that the buyer of the order with this `secret` has to know."""
+        """Return the offsets and lengths of the samples that prove access for the order with this `secret`."""
         count = min(ACCESS_SAMPLE_BYTES, self.size)
         draws = (
-            sha256(b"cyx/hub/sample" + secret + self.sha256 + bytes([at])).digest() for at in range(ACCESS_SAMPLES)
+            sha256(b"cyx/hub/sample" + secret + self.sha256 + bytes([index])).digest()
+            for index in range(ACCESS_SAMPLES)
         )
         return [(int.from_bytes(draw, "big") % (self.size - count + 1), count) for draw in draws]
 
@@ -74,15 +78,15 @@ HubFiles = Annotated[tuple[HubFile, ...], Meta(min_length=1, max_length=HUB_FILE
 
 
 def access_key(samples: Iterable[bytes]) -> bytes:
-    """Of the samples of all gated files of an order, in their order. It never leaves the buyer's machine."""
+    """Hash the samples of all gated files of an order, in order. The key never leaves the buyer's machine."""
     return sha256(b"".join(samples)).digest()
 
 
 def access_proof(key: bytes, job: bytes) -> bytes:
-    """What an announcement says. A job's id follows from its buyer's key, so nobody else can use the proof."""
+    """Return the proof of access for an announcement. It is bound to the job id, so no other buyer can reuse it."""
     return sha256(b"cyx/hub/access" + key + job).digest()
 
 
 def digest_cid(digest: bytes) -> str:
-    """The CID of a file taken as one raw block. Unlike that of its chunks, it follows from the hub's metadata."""
+    """Return the CID of a file as one raw block. Unlike a chunked CID, it follows from the hub's metadata."""
     return "b" + b32encode(_RAW_CID + digest).decode().lower().rstrip("=")

@@ -12,7 +12,7 @@ _ESCAPES = re.compile(
 
 
 def as_utf8(document: bytes) -> bytes:
-    """Without a byte order mark, and converted if it is UTF-16, as PowerShell saves it. Raises UnicodeError."""
+    """Convert JSON to UTF-8 without a byte order mark. PowerShell saves UTF-16. Raises UnicodeError."""
     encoding = json.detect_encoding(document)
     return document if encoding == "utf-8" else document.decode(encoding).encode()
 

@@ -12,30 +12,36 @@ LOSS_MAX = 1e9
 LOSS_POINTS_MAX = 128
 LossPoint = tuple[int, int, int | None]  # the step, its batch loss, and the validation loss if measured; scale 10^6
 LossCurve = tuple[LossPoint, ...]
-MetricPoint = tuple[int, int | None, int | None]  # the same for another metric, which may lack either value
+MetricPoint = tuple[int, int | None, int | None]  # a point of another metric, which may lack either value
 Point = TypeVar("Point", bound=tuple[int, float | None, float | None])
 
 
 def extended(curve: tuple[Point, ...], point: Point) -> tuple[Point, ...]:
-    """`curve` with one more point. A job that resumes from an earlier checkpoint overwrites what came after it."""
-    points = [*(one for one in curve if one[0] < point[0]), point]
+    """Return `curve` with a new last point, thinned if necessary.
+
+    Later points are dropped, since a job may resume from an earlier checkpoint.
+    """
+    points = [*(earlier_point for earlier_point in curve if earlier_point[0] < point[0]), point]
     if len(points) <= LOSS_POINTS_MAX:
         return tuple(points)
-    first = points[0][0]
+    first_step = points[0][0]
     span = point[0] - points[0][0]
-    kept: dict[int, Point] = {}  # one for each of equal ranges of steps; a validation loss is preferred
-    for one in points[1:-1]:
-        index = (one[0] - first) * (LOSS_POINTS_MAX // 2) // span
-        if index not in kept or one[2] is not None:
-            kept[index] = one
-    return points[0], *kept.values(), point
+    buckets: dict[int, Point] = {}  # one point per range of steps, preferably with a validation loss
+    for earlier_point in points[1:-1]:
+        index = (earlier_point[0] - first_step) * (LOSS_POINTS_MAX // 2) // span
+        if index not in buckets or earlier_point[2] is not None:
+            buckets[index] = earlier_point
+    return points[0], *buckets.values(), point
 
 
 def with_claimed(
     curve: LossCurve, first_step: int, steps: int, losses: bytes, validation: Mapping[int, int] | None = None
 ) -> LossCurve:
-    """`curve` with the losses of a claim, which are float32 at evenly spread steps after `first_step`, and with its
-    `validation` losses by step. Points that the curve has are kept, since they may have validation losses."""
+    """Return `curve` merged with a claim's losses and its `validation` losses by step.
+
+    `losses` are float32 values at evenly spaced steps after `first_step`. Existing points take precedence, since they
+    may have validation losses.
+    """
     count = len(losses) // 4
     points = dict[int, LossPoint]()
     for index, (loss,) in enumerate(struct.iter_unpack("<f", losses[: 4 * count])):
@@ -44,7 +50,7 @@ def with_claimed(
             points[step] = step, round(loss * MICRO), None
     points |= {point[0]: point for point in curve}
     for step, loss_micro in (validation or {}).items() if points else ():
-        nearest = step if step in points else min(points, key=lambda at: abs(at - step))
+        nearest = step if step in points else min(points, key=lambda other_step: abs(other_step - step))
         points[step] = step, points[nearest][1], loss_micro
     ordered = tuple(points[step] for step in sorted(points))
     return extended(ordered[:-1], ordered[-1]) if ordered else ()

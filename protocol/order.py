@@ -1,9 +1,8 @@
-"""What is ordered: all that a worker and its jurors need to compute the same thing.
+"""Orders: everything that a worker and its jurors need to compute the same result.
 
-An order travels only to those who compute; everybody else sees its hash, and `secret` keeps that from telling anything.
-No floats: hyper-parameters are integers with scale 10^6 (`_micro`) or 10^9 (`_nano`). Steps of a training are numbered
-from 0 over the whole of it; an order may begin at any of them, from a state that it names. That is how a training goes
-on elsewhere.
+Only the worker and the jurors receive an order. Other nodes see its hash, which `secret` salts. Hyperparameters are
+integers scaled by 10^6 (`_micro`) or 10^9 (`_nano`). Training steps are numbered from 0 across the whole job. An order
+may start at any step from a given state, which is how a job resumes on another worker.
 """
 
 from __future__ import annotations
@@ -38,13 +37,13 @@ TokenUnits = Annotated[int, Meta(ge=1, le=TOKEN_UNITS_MAX)]
 
 
 class _Order(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_field="kind"):
-    """Root of all orders."""
+    """The base class of all orders."""
 
-    kind: ClassVar[JobKind]  # as an announce says it
+    kind: ClassVar[JobKind]  # the job kind in the announcement
 
     @property
     def blobs(self) -> tuple[str, ...]:
-        """CIDs of all that the buyer uploads, each once."""
+        """The distinct CIDs of the blobs that the buyer uploads."""
         fields = ("program", "fixed", "train", "validation", "data", "first_state", "first_outputs", "optimizer_table")
         return tuple(dict.fromkeys(cid for name in fields if isinstance(cid := getattr(self, name, None), str)))
 
@@ -55,7 +54,7 @@ class _Order(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_field=
 
     @property
     def hub_bytes(self) -> int:
-        """Their size together."""
+        """The total size of the hub files."""
         return sum(file.size for file in self.hub_files)
 
     @property
@@ -65,17 +64,20 @@ class _Order(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_field=
 
     @property
     def public_hub_bytes(self) -> int:
-        """The size of the others. Jurors may have to fetch gated files from the worker, at the price of an upload."""
+        """The total size of the ungated hub files.
+
+        Jurors may have to fetch gated files from the worker, so those are priced like an upload.
+        """
         return self.hub_bytes - sum(file.size for file in self.gated_files)
 
     @property
     def before(self) -> int:
-        """Units that were done before this order, which goes on there."""
+        """The number of units that were completed before this order."""
         return getattr(self, "first_step", 0) + getattr(self, "first_batch", 0)
 
     @property
     def precision(self) -> Precision:
-        """The arithmetic of a training or of predictions. An order that names none is float32."""
+        """The precision of a training or prediction job, float32 by default."""
         return "bf16" if getattr(self, "mixed_precision", UNSET) == "bf16" else "float32"
 
     @property
@@ -85,26 +87,26 @@ class _Order(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_field=
 
 
 class TrainOrder(_Order, frozen=True, kw_only=True, tag="train"):
-    """One training, or what is left of one."""
+    """A training job, or its remaining steps."""
 
     kind = "train"
-    program: CidText  # what a step computes (`executor/program/document.py`)
-    fixed: CidText | None = None  # safetensors blob with the tensors that no step changes
-    train: CidText  # safetensors blob with a column for each input of the program, one row an example
-    validation: CidText | None = None  # the same, held out
+    program: CidText  # the captured graph of one step (`executor/program/document.py`)
+    fixed: CidText | None = None  # safetensors blob with the frozen tensors
+    train: CidText  # safetensors blob with one column per input of the graph and one row per example
+    validation: CidText | None = None  # the validation set, in the format of `train`
     optimizer: OptimizerName
-    learning_rate_nano: Annotated[int, Meta(ge=1, le=LEARNING_RATE_NANO_MAX)]  # the highest one, scale 10^9
-    schedule: Literal["constant", "linear", "cosine"] = "constant"  # how it falls to nothing after the warm-up
-    warmup: Annotated[int, Meta(ge=0, lt=STEPS_MAX)] = 0  # steps in which it rises
+    learning_rate_nano: Annotated[int, Meta(ge=1, le=LEARNING_RATE_NANO_MAX)]  # the peak learning rate
+    schedule: Literal["constant", "linear", "cosine"] = "constant"  # the decay to zero after the warm-up
+    warmup: Annotated[int, Meta(ge=0, lt=STEPS_MAX)] = 0  # warm-up steps
     weight_decay_micro: Annotated[int, Meta(ge=0, le=1_000_000)] = 0
-    beta1_micro: Annotated[int, Meta(ge=0, le=999_999)] = 900_000  # what moments keep at each step: SGD's momentum
-    beta2_micro: Annotated[int, Meta(ge=1, le=999_999)] = 999_000  # the same of squares; SGD has none
-    clip_micro: Annotated[int, Meta(ge=0, le=10**12)] = 0  # longest gradient that is not shortened; 0: any
+    beta1_micro: Annotated[int, Meta(ge=0, le=999_999)] = 900_000  # Adam's beta1, or SGD's momentum
+    beta2_micro: Annotated[int, Meta(ge=1, le=999_999)] = 999_000  # Adam's beta2; unused by SGD
+    clip_micro: Annotated[int, Meta(ge=0, le=10**12)] = 0  # maximum gradient norm; 0 disables clipping
     accumulation: Annotated[int, Meta(ge=1, le=ACCUMULATION_MAX)] = 1  # batches whose gradients make one step
     epochs: Annotated[int, Meta(ge=1, le=10_000)]
-    steps: Annotated[int, Meta(ge=1, le=STEPS_MAX)]  # in all; the last epoch may end early
+    steps: Annotated[int, Meta(ge=1, le=STEPS_MAX)]  # total steps; the last epoch may end early
     first_step: Annotated[int, Meta(ge=0, lt=STEPS_MAX)] = 0  # steps that are done already
-    first_state: CidText  # the state that they led to. At step 0 its moments are zero, and left out.
+    first_state: CidText  # the state at `first_step`; at step 0 the optimizer state is zero and omitted
     seed: Annotated[int, Meta(ge=0, le=2**53)]
     secret: Bytes32
     mixed_precision: Literal["bf16"] | UnsetType = UNSET  # absent for float32; read it as `precision`
@@ -116,7 +118,7 @@ class TrainOrder(_Order, frozen=True, kw_only=True, tag="train"):
     """Absent for one device; read it as `ranks`. The `accumulation` batches of a step are dealt out to the ranks in
     turn. `Computation.rank_sum` (`executor/steps/computation.py`) defines such a step."""
     optimizer_steps: Annotated[int, Meta(ge=1, le=STEPS_MAX)] | UnsetType = UNSET
-    """Steps that the optimizer made before step 0, in earlier jobs. With it, the first state has its moments."""
+    """The optimizer's step count from earlier jobs. If it is set, the first state includes the optimizer state."""
     also_deliver: Literal["optimizer_state"] | UnsetType = UNSET  # beside the weights, for a job that follows
     reference_entries: Annotated[int, Meta(ge=0, le=2**53)] | UnsetType = UNSET
     """The reference for dead steps (`dead_steps.py`); 0 allows them. Absent: this order's first step sets it."""
@@ -129,9 +131,9 @@ class TrainOrder(_Order, frozen=True, kw_only=True, tag="train"):
     """The form of `train` and `validation` (`executor/data/token_stream.py`). Absent: they have columns."""
 
     def __post_init__(self) -> None:
-        for name, most in ("eval_steps", EVALUATIONS_MAX), ("save_steps", SAVED_MAX):
-            if (interval := getattr(self, name)) and self.steps > most * interval:
-                raise ValueError(f"{name} is {interval}, which is more than {most} times in {self.steps} steps")
+        for name, max_count in ("eval_steps", EVALUATIONS_MAX), ("save_steps", SAVED_MAX):
+            if (interval := getattr(self, name)) and self.steps > max_count * interval:
+                raise ValueError(f"{name} is {interval}, which is more than {max_count} times in {self.steps} steps")
         if self.accumulation % self.ranks:
             raise ValueError(f"a step has {self.accumulation} batches, which {self.ranks} GPUs cannot share equally")
         if self.first_step >= self.steps:
@@ -139,39 +141,46 @@ class TrainOrder(_Order, frozen=True, kw_only=True, tag="train"):
 
     @property
     def units(self) -> int:
-        """What is paid for and drawn: steps, numbered from 1."""
+        """The number of remaining steps. As units of payment and verification, they are numbered from 1."""
         return self.steps - self.first_step
 
     @property
     def evaluations(self) -> int:
-        """How many are left to do, if there is a validation set."""
+        """The number of remaining evaluations, if there is a validation set."""
         if self.eval_steps:
             return -(-self.steps // self.eval_steps) - self.first_step // self.eval_steps
         return -(-self.units * self.epochs // self.steps)
 
     @property
     def has_intervals(self) -> bool:
-        """Whether it evaluates or saves by steps."""
+        """Whether `eval_steps` or `save_steps` is set."""
         return bool(self.eval_steps or self.save_steps)
 
     def saved_steps(self, after: int = 0, units: int = STEPS_MAX) -> range:
-        """The steps whose weights are saved, among the `units` that follow step `after`, or `first_step` if that is
-        later. The last step is never one of them: its weights are the result."""
+        """Return the steps whose weights are saved, among the `units` that follow step `after`, or `first_step` if that
+        is later.
+
+        The last step is never one of them: its weights are the result.
+        """
         after = max(after, self.first_step)
-        every = self.save_steps
-        return range(after - after % every + every, min(after + units + 1, self.steps), every) if every else range(0)
+        interval = self.save_steps
+        return (
+            range(after - after % interval + interval, min(after + units + 1, self.steps), interval)
+            if interval
+            else range(0)
+        )
 
 
 class PredictOrder(_Order, frozen=True, kw_only=True, tag="predict"):
-    """What a program gives for each example, or for those that are left: a unit is a batch."""
+    """A prediction job, or its remaining batches."""
 
     kind = "predict"
-    program: CidText  # a model that is only used (`executor/program/document.py`)
+    program: CidText  # the captured forward pass (`executor/program/document.py`)
     fixed: CidText | None = None  # safetensors blob with its tensors
-    data: CidText  # safetensors blob with a column for each input of the program, one row an example
-    batches: Annotated[int, Meta(ge=1, le=STEPS_MAX)]  # of all examples; the last one overlaps, to be whole
+    data: CidText  # safetensors blob with one column per input of the graph and one row per example
+    batches: Annotated[int, Meta(ge=1, le=STEPS_MAX)]  # total batches; the last is filled by overlapping
     first_batch: Annotated[int, Meta(ge=0, lt=STEPS_MAX)] = 0  # batches that are done already
-    first_outputs: CidText | None = None  # what they gave: the result begins with it
+    first_outputs: CidText | None = None  # the outputs of the completed batches, with which the result begins
     secret: Bytes32
     mixed_precision: Literal["bf16"] | UnsetType = UNSET  # absent for float32; read it as `precision`
     hub: HubFiles | UnsetType = UNSET  # absent if all frozen weights are in `fixed`; read it as `hub_files`
@@ -182,15 +191,15 @@ class PredictOrder(_Order, frozen=True, kw_only=True, tag="predict"):
 
     @property
     def units(self) -> int:
-        """What is paid for and drawn: batches, numbered from 1."""
+        """The number of remaining batches. As units of payment and verification, they are numbered from 1."""
         return self.batches - self.first_batch
 
 
 class AnswerOrder(_Order, frozen=True, kw_only=True, tag="answers"):
-    """Prompts for one model of text, judged like a training, and paid by the tokens that came of them."""
+    """An inference job: prompts for one language model, verified by jurors and paid per token."""
 
     kind = "infer"
-    model: Bytes32  # `model_id`: the pool is named after it, since who has the same file can judge
+    model: Bytes32  # the `model_id`, which also names the pool, since jurors need the same file
     task: InferTask
     secret: Bytes32
 
@@ -200,42 +209,50 @@ class AnswerOrder(_Order, frozen=True, kw_only=True, tag="answers"):
 
     @property
     def units(self) -> int:
-        """What is drawn: answers, numbered from 1."""
+        """The number of prompts. As units of verification, they are numbered from 1."""
         return len(self.task.prompts)
 
 
 class ConversationOrder(_Order, frozen=True, kw_only=True, tag="conversation"):
-    """One model for as many prompts as the buyer thinks of, until the contract's units are used up. No jury judges it:
-    the buyer signs for each answer before it gets the next one."""
+    """A conversation: any number of prompts for one model, until the contract's units are used up.
+
+    There is no jury. The buyer signs for each response before it gets the next one.
+    """
 
     kind = "converse"
     model: Bytes32
-    prompt_units: TokenUnits = PROMPT_TOKEN_UNITS  # units of the contract for a token that is read
-    generated_units: TokenUnits = GENERATED_TOKEN_UNITS  # the same for one that is written
+    prompt_units: TokenUnits = PROMPT_TOKEN_UNITS  # contract units per input token
+    generated_units: TokenUnits = GENERATED_TOKEN_UNITS  # contract units per output token
     secret: Bytes32
 
     def units_of(self, prompt_tokens: int, generated_tokens: int) -> int:
-        """What an answer counts for."""
+        """Return the contract units that a response costs."""
         return prompt_tokens * self.prompt_units + generated_tokens * self.generated_units
 
     def units_most(self, task: InferTask) -> int:
-        """What the longest answer to a task counts for."""
+        """Return the contract units that the longest possible response to a task would cost."""
         return self.units_of(max_prompt_tokens(task), 0 if task.dimensions else task.num_predict)
 
 
-ProgramOrder = TrainOrder | PredictOrder  # what any machine can compute and judge that computes in float32
+ProgramOrder = TrainOrder | PredictOrder  # the orders that run a captured graph
 AnyOrder = ProgramOrder | AnswerOrder | ConversationOrder
 _DECODER = msgspec.msgpack.Decoder(AnyOrder)
 
 
 def mixed_precision_of(precision: Precision) -> Literal["bf16"] | UnsetType:
-    """The value of an order's `mixed_precision`. A float32 order leaves it out, so each order has one encoding."""
+    """Return the value of an order's `mixed_precision`.
+
+    A float32 order leaves it out, so each order has one encoding.
+    """
     return UNSET if precision == "float32" else precision
 
 
 def continued(order: ProgramOrder, units: int, state: str, reference: int | UnsetType = UNSET) -> ProgramOrder:
-    """What is left of an order after `units`, which have led to `state`: a training state, or the outputs so far. A
-    training keeps the `reference` for dead steps that its first claim has stated."""
+    """Return the remainder of an order after `units` are done.
+
+    `state` is the resulting training state, or the outputs so far. A training job keeps the `reference` for dead steps
+    from its first claim.
+    """
     if isinstance(order, PredictOrder):
         return replace(order, first_batch=order.first_batch + units, first_outputs=state)
     reference = reference if order.reference_entries is UNSET else order.reference_entries
@@ -243,19 +260,19 @@ def continued(order: ProgramOrder, units: int, state: str, reference: int | Unse
 
 
 def as_judged(order: AnyOrder) -> AnyOrder:
-    """What jurors need of it: no held-out data, and of what was done before only its name."""
+    """Return the order without the blobs that jurors do not need: the validation set and earlier outputs."""
     if isinstance(order, PredictOrder):
         return replace(order, first_outputs=None)
     return replace(order, validation=None) if isinstance(order, TrainOrder) else order
 
 
 def encode_order(order: AnyOrder) -> bytes:
-    """The bytes that travel and are hashed."""
+    """Return the canonical encoding of an order, which is sent and hashed."""
     return msgspec.msgpack.encode(order)
 
 
 def decode_order(encoded: bytes) -> AnyOrder:
-    """An order of any kind from hostile bytes. Raises RemoteError."""
+    """Decode an order of any kind from untrusted bytes. Raises RemoteError."""
     if len(encoded) > SPEC_MAX_BYTES:
         raise RemoteError(f"the order has {len(encoded)} bytes, at most {SPEC_MAX_BYTES} are allowed")
     try:
@@ -268,5 +285,5 @@ def decode_order(encoded: bytes) -> AnyOrder:
 
 
 def order_hash(encoded: bytes) -> bytes:
-    """sha256 of an encoded order: what the contract names."""
+    """Return the hash by which a contract names an encoded order."""
     return sha256(encoded).digest()

@@ -24,12 +24,12 @@ _GUARANTEES: dict[Precision, str] = {
 
 
 def guarantee(precision: Precision) -> str:
-    """What a paid, judged job in this precision guarantees to its buyer."""
+    """Describe what the verification of a job in this precision guarantees to its buyer."""
     return _GUARANTEES[precision]
 
 
 def parse_precision(value: object, *, field: str = "precision") -> Precision:
-    """A precision as a user wrote it. Raises LocalError that names `field`."""
+    """Validate a precision that a user gave. Raises a LocalError that names `field`."""
     for precision in PRECISIONS:
         if isinstance(value, str) and value == precision:
             return precision

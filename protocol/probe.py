@@ -13,18 +13,20 @@ from hashlib import sha256
 
 PROBE_BINS = 64
 PROBE_BYTES = 4 * PROBE_BINS  # float32, little-endian
-DISTANCE_MAX = 0.5  # in norms of the worker's probe; zeros have 1, and a guess has 1.4
+DISTANCE_MAX = 0.5  # relative to the norm of the worker's probe; all zeros score 1, and a random guess 1.4
 _BINS = struct.Struct(f"<{PROBE_BINS}f")
 
 
 def probe_key(seed: bytes, digest: bytes, juror: bytes) -> bytes:
-    """Seeds one juror's signs for the claim with this seed and digest."""
+    """Return the seed of one juror's random signs for a claim."""
     return sha256(b"cyx/probe" + seed + digest + juror).digest()
 
 
-def probe_matches(expected: bytes, given: bytes) -> bool:
-    """Whether a juror's probe is close to the worker's. Any probe matches where the worker has none."""
+def probe_matches(expected: bytes, received: bytes) -> bool:
+    """Return whether a juror's probe is close to the worker's. Any probe matches where the worker has none."""
     if len(expected) != PROBE_BYTES:
         return True
-    own = _BINS.unpack(expected)
-    return len(given) == PROBE_BYTES and math.dist(own, _BINS.unpack(given)) <= DISTANCE_MAX * math.hypot(*own)
+    expected_bins = _BINS.unpack(expected)
+    return len(received) == PROBE_BYTES and math.dist(
+        expected_bins, _BINS.unpack(received)
+    ) <= DISTANCE_MAX * math.hypot(*expected_bins)

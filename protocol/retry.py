@@ -12,8 +12,8 @@ from typing import TypeVar
 from .errors import TransientError
 
 T = TypeVar("T")
-NODE_DELAYS_S = (1.0, 2.0, 4.0, 8.0, 16.0)  # before each retry of a node, which can queue what still fails
-CLIENT_DELAYS_S = NODE_DELAYS_S[:3]  # of a client, whose user is waiting
+NODE_DELAYS_S = (1.0, 2.0, 4.0, 8.0, 16.0)  # retry delays of a node, which can queue a call that still fails
+CLIENT_DELAYS_S = NODE_DELAYS_S[:3]  # retry delays of a client, whose user is waiting
 
 
 async def retry(
@@ -28,7 +28,7 @@ async def retry(
 
 
 def retry_blocking(action: Callable[[], T], delays_s: Sequence[float], sleep: Callable[[float], object]) -> T:
-    """`retry` for ordinary code."""
+    """Call a blocking `action`, and again after each delay while it fails. Raises its last error."""
     for delay_s in delays_s:
         with suppress(TransientError):
             return action()

@@ -1,7 +1,7 @@
-"""The weights of a step before the last, as a worker delivers them with a claim (`TrainOrder.save_steps`).
+"""The format of an intermediate checkpoint that a worker delivers with a claim (`TrainOrder.save_steps`).
 
-A blob has the length of its head, the head, and the bytes of the state's weights and buffers. The head proves them
-against the claim's Merkle root, so jurors and buyer check a blob without knowing the model.
+A blob consists of the header's length, the header, the weights and the buffers. The header proves the data against the
+claim's Merkle root, so jurors and buyer can check a blob without knowing the model.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from .tree import Hash, Part, PartHashes, ShownState
 from .units import Buffer
 
 SAVED_PARTS = Part.WEIGHTS, Part.BUFFERS
-HEAD_MAX_BYTES = 2_048  # with its length
+HEAD_MAX_BYTES = 2_048  # including the length prefix
 _LENGTH_BYTES = 2
 
 
@@ -29,22 +29,24 @@ class _SavedHeader(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
 
 
 def pack_saved(weights: ShownState, buffers: ShownState) -> list[Buffer]:
-    """The pieces of a blob, from the two parts of one state."""
+    """Return the pieces of a checkpoint blob, given the weights and the buffers of one state."""
     data = weights.parts[Part.WEIGHTS]
-    head = msgspec.msgpack.encode(_SavedHeader(len(data), weights.hashes, weights.proof))
-    return [len(head).to_bytes(_LENGTH_BYTES, "little") + head, data, buffers.parts[Part.BUFFERS]]
+    header = msgspec.msgpack.encode(_SavedHeader(len(data), weights.hashes, weights.proof))
+    return [len(header).to_bytes(_LENGTH_BYTES, "little") + header, data, buffers.parts[Part.BUFFERS]]
 
 
 def check_saved(blob: Buffer, root: bytes, units: int, leaf: int) -> tuple[int, int]:
-    """The sizes of its weights and buffers. Raises RemoteError unless they are those of `leaf` in a claim of `units`
-    under `root`."""
+    """Verify a checkpoint blob, and return the sizes of its weights and buffers.
+
+    Raises RemoteError unless it matches `leaf` in the claim with this `root` and these `units`.
+    """
     view = memoryview(blob)
     start = _LENGTH_BYTES + int.from_bytes(view[:_LENGTH_BYTES], "little")
     try:
-        head = msgspec.msgpack.decode(view[_LENGTH_BYTES : min(start, HEAD_MAX_BYTES)], type=_SavedHeader)
+        header = msgspec.msgpack.decode(view[_LENGTH_BYTES : min(start, HEAD_MAX_BYTES)], type=_SavedHeader)
     except msgspec.MsgspecError as error:
         raise RemoteError(f"its head cannot be read: {cause_of(error, 200)}") from None
-    weights = view[start : start + head.weights_bytes]
-    buffers = view[start + head.weights_bytes :]
-    ShownState({Part.WEIGHTS: weights, Part.BUFFERS: buffers}, head.hashes, head.proof).check(root, units + 1, leaf)
+    weights = view[start : start + header.weights_bytes]
+    buffers = view[start + header.weights_bytes :]
+    ShownState({Part.WEIGHTS: weights, Part.BUFFERS: buffers}, header.hashes, header.proof).check(root, units + 1, leaf)
     return len(weights), len(buffers)

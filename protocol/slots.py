@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 SlotKind = Literal["cpu", "cuda"]
-SLOT_MEMORY_MIN_MB = 1_024  # the least that a training job announces
+SLOT_MEMORY_MIN_MB = 1_024  # the minimum memory that a training job announces
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,20 +22,20 @@ class DeviceSlot:
     kind: SlotKind
     devices: tuple[str, ...]  # as torch names them in the slot's sandbox: ("cpu",) or ("cuda:0",)
     ram_mb: int
-    judging_mb: int  # of the largest job that this node judges
+    judging_mb: int  # the memory of the largest job that this node verifies
     vram_mb: int = 0
     fingerprint: bytes = b""  # slots with equal fingerprints compute equal bits; empty where that holds for all
     mflop_per_s: Mapping[str, int] = field(default_factory=dict)  # by precision; one that is missing is not measured
-    precisions: tuple[str, ...] = ("float32",)  # in which it takes jobs and judges them
+    precisions: tuple[str, ...] = ("float32",)  # the precisions in which it computes and verifies jobs
     uplink_bytes_per_s: int = 0  # 0: not measured
     utilization: float | None = None  # share of the last second in which it computed; None where unreadable
     name: str = "cpu0"  # unique within the node
-    model: str = ""  # of the GPU
+    model: str = ""  # the GPU model
     gpu_id: str = ""  # as CUDA_VISIBLE_DEVICES takes it
     cores: tuple[int, ...] = ()  # the logical CPUs that its jobs are pinned to; empty: any
     threads: int = 1
-    host: str = ""  # the machine that it is in; empty for the node's own
-    reserved_ram_mb: int = 0  # by open sessions
+    host: str = ""  # the machine that hosts the slot; empty for the node's own
+    reserved_ram_mb: int = 0  # reserved by open sessions
     reserved_vram_mb: int = 0
     failure: str = ""  # why it takes no jobs; empty while it works
     also_computes: frozenset[bytes] = frozenset()  # fingerprints that it reproduces with another number of threads
@@ -47,16 +47,16 @@ class DeviceSlot:
         return self.vram_mb if self.kind == "cuda" else self.ram_mb
 
     def reproduces(self, fingerprint: bytes) -> bool:
-        """Whether it can compute the same bits as a slot with this fingerprint."""
+        """Return whether this slot can compute the same bits as a slot with this fingerprint."""
         return fingerprint in (b"", self.fingerprint) or fingerprint in self.also_computes
 
 
 @dataclass(frozen=True, slots=True)
 class Placement:
-    """Where a session runs. Several slots are of one fingerprint and one host, and compute one job together."""
+    """The slots on which a session runs. Slots that share a job have the same fingerprint and host."""
 
-    slots: tuple[str, ...] = ()  # by name; empty: the node's first
-    fingerprint: bytes = b""  # of the contract, for a session that resumes or replays it
+    slots: tuple[str, ...] = ()  # slot names; empty for the node's first slot
+    fingerprint: bytes = b""  # the contract's hardware fingerprint, for a session that resumes or replays it
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +80,7 @@ class SlotStatus:
 
 
 def cpu_slot(memory_mb: int) -> DeviceSlot:
-    """A CPU slot that always has `memory_mb`, for work and for judging."""
+    """Return a CPU slot that always has `memory_mb`, for work and for judging."""
     return DeviceSlot("cpu", ("cpu",), ram_mb=memory_mb, judging_mb=memory_mb)
 
 
@@ -88,20 +88,22 @@ NO_SLOT = DeviceSlot("cpu", (), ram_mb=0, judging_mb=0, name="", failure="this n
 
 
 def main_slot(slots: Sequence[DeviceSlot]) -> DeviceSlot:
-    """The one that stands for a node where a single figure is needed: the first that works."""
+    """Return the slot that represents a node where a single figure is needed: the first one that works."""
     return next((slot for slot in slots if not slot.failure), slots[0] if slots else NO_SLOT)
 
 
 def judging_mb(slots: Sequence[DeviceSlot], precision: str | None = None) -> int:
-    """The memory of the largest job that a node judges in a precision. Where it has GPUs for that, they count.
-    0 if it cannot judge: it then leaves the pool."""
-    able = [slot for slot in slots if not slot.failure and (precision is None or precision in slot.precisions)]
-    gpus = [slot for slot in able if slot.kind == "cuda"]
-    return max((slot.judging_mb for slot in gpus or able), default=0)
+    """Return the memory of the largest job that a node can verify in a precision.
+
+    If any GPUs support the precision, only they count. With a result of 0 the node cannot verify, and leaves the pool.
+    """
+    usable_slots = [slot for slot in slots if not slot.failure and (precision is None or precision in slot.precisions)]
+    gpus = [slot for slot in usable_slots if slot.kind == "cuda"]
+    return max((slot.judging_mb for slot in gpus or usable_slots), default=0)
 
 
 def device_text(slot: DeviceSlot) -> str:
-    """The hardware in a few words."""
+    """Describe a slot's hardware in a few words."""
     if slot.kind == "cuda":
         return slot.model or "GPU"
     if not slot.cores:

@@ -21,16 +21,19 @@ def encode(record: msgspec.Struct) -> bytes:
     return msgspec.msgpack.encode(record)
 
 
-def decode(data: bytes, kind: type[T], what: str) -> T:
-    """Read a record that this program wrote earlier. `what` names it in the DamagedRecord error."""
+def decode(data: bytes, kind: type[T], description: str) -> T:
+    """Read a record that this program wrote earlier. `description` names it in the DamagedRecord error."""
     try:
         return msgspec.msgpack.decode(data, type=kind)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
-        raise DamagedRecord(what, error) from None
+        raise DamagedRecord(description, error) from None
 
 
-def refuse_newer(what: str, found: int, supported: int, *, field: str) -> None:
-    """Raise LocalError if a later release wrote `what`. Call it before anything is written there."""
-    if found > supported:
-        text = f"{what} has format version {found}, and this cyxnode reads up to version {supported}"
+def refuse_newer(description: str, stored_version: int, supported_version: int, *, field: str) -> None:
+    """Raise LocalError if a later release wrote `description`. Call it before anything is written there."""
+    if stored_version > supported_version:
+        text = (
+            f"{description} has format version {stored_version}, and this cyxnode "
+            f"reads up to version {supported_version}"
+        )
         raise LocalError(f"{text}; it was left unchanged", field=field, fix="update cyxnode")

@@ -1,9 +1,9 @@
-"""What a worker binds itself to: one hash over all states of its training, from which each can be proven alone.
+"""The Merkle tree by which a worker commits to all states of a training job.
 
-A state has four parts, and each part its own hash, so that weights can be shown without moments. The first leaf is the
-hash of those four. Each later leaf of a training also covers the step that led there: the hash of the gradient that
-entered the optimizer, and the loss. The root stands over all leaves; a node without a partner is carried up. Leaves and
-inner nodes are hashed under different prefixes, so that none can be shown as the other. All hashes are blake3.
+A state has four separately hashed parts, so that weights can be revealed without the optimizer state. The first leaf is
+the hash of those four hashes. Each later leaf also covers the step that produced the state: its loss, and the hash of
+the gradient that entered the optimizer. A node without a sibling moves up unchanged. Leaves and inner nodes are hashed
+with different prefixes, so that neither can pass for the other. All hashes are BLAKE3.
 """
 
 from __future__ import annotations
@@ -23,20 +23,20 @@ from .units import Buffer
 HASH_BYTES = 32
 LOSS_BYTES = 4
 Hash = Annotated[bytes, Meta(min_length=HASH_BYTES, max_length=HASH_BYTES)]
-SHARED_FROM_BYTES = 4_000_000  # less is not worth the start of threads
+SHARED_FROM_BYTES = 4_000_000  # smaller inputs are not worth hashing with several threads
 
 
 class Part(Enum):
-    """What is shown of a leaf. Those of the state begin the names of its tensors."""
+    """A part of a leaf that a juror can request. The values of the state's parts prefix its tensor names."""
 
     WEIGHTS = "w"
-    MOMENTS = "m"  # first moments; of momentum SGD, its velocity
+    MOMENTS = "m"  # Adam's first moments, or SGD's momentum buffer
     SQUARES = "v"  # second moments; empty for SGD
     BUFFERS = "b"
-    GRADIENT = "g"  # of the step that led there, laid out as the weights are; empty at the first leaf
+    GRADIENT = "g"  # the preceding step's gradient, laid out like the weights; empty at the first leaf
     SIDES = "s"
-    """None of the state: on which side of an edge numbers fell in the step that led there. No leaf covers it, and
-    whoever judges takes it only where rounding decides."""
+    """The preceding step's activation masks. No leaf covers them, so a juror uses them only where rounding decides
+    which branch is taken."""
 
 
 STATE = Part.WEIGHTS, Part.MOMENTS, Part.SQUARES, Part.BUFFERS  # in the order in which a leaf covers them
@@ -44,8 +44,10 @@ HASHED = *STATE, Part.GRADIENT
 
 
 class PartHashes(NamedTuple):
-    """What a leaf covers: the hashes of a state's four parts and, if a training step led there, the hash of that step's
-    gradient and its loss (float32, little-endian)."""
+    """The contents of a leaf: the hashes of a state's four parts.
+
+    After a training step it also has the hash of that step's gradient, and its loss as little-endian float32.
+    """
 
     weights: Hash
     moments: Hash
@@ -63,32 +65,32 @@ class PartHashes(NamedTuple):
 
 
 def part_hash(data: bytes | memoryview, threads: int = 1) -> bytes:
-    """With up to so many threads; blake3.AUTO stands for one a core."""
+    """Hash one part with up to `threads` threads. `blake3.AUTO` uses one per core."""
     return blake3(data, max_threads=threads if len(data) >= SHARED_FROM_BYTES else 1).digest()
 
 
 def state_hash(hashes: PartHashes) -> bytes:
-    """Raises RemoteError when a hash has another length: their border would not be certain."""
+    """Combine the hashes of a state's parts. Raises RemoteError for a wrong length, which would be ambiguous."""
     if any(len(value) != HASH_BYTES for value in hashes.state):
         raise RemoteError("a checkpoint must have four hashes of 32 bytes")
     return blake3(b"".join(hashes.state)).digest()
 
 
 def step_leaf(state: bytes, gradient: bytes, loss: bytes) -> bytes:
-    """The leaf after a training step, from the hashes of its state and gradient. Raises RemoteError."""
+    """Return the leaf after a training step, from the hashes of its state and gradient. Raises RemoteError."""
     if (len(gradient), len(loss)) != (HASH_BYTES, LOSS_BYTES):
         raise RemoteError("a step must have a gradient hash of 32 bytes and a loss of 4")
     return blake3(state + gradient + loss).digest()
 
 
 def leaf_hash(hashes: PartHashes) -> bytes:
-    """Raises RemoteError."""
+    """Return the hash of a leaf. Raises RemoteError if a field has the wrong length."""
     state = state_hash(hashes)
     return step_leaf(state, hashes.gradient, hashes.loss) if hashes.gradient or hashes.loss else state
 
 
 def single(data: bytes | memoryview) -> PartHashes:
-    """Of a leaf that has one part only, the first."""
+    """Return the hashes of a leaf whose first part is `data` and whose other parts are empty."""
     empty = part_hash(b"")
     return PartHashes(part_hash(data), empty, empty, empty)
 
@@ -98,39 +100,39 @@ class Tree:
 
     def __init__(self, leaves: Sequence[bytes]) -> None:
         self._levels = [[blake3(b"\0" + leaf).digest() for leaf in leaves]]
-        while len(below := self._levels[-1]) > 1:
-            level = [_join(left, right) for left, right in zip(below[::2], below[1::2], strict=False)]
-            self._levels.append(level + below[2 * len(level) :])
+        while len(children := self._levels[-1]) > 1:
+            level = [_join(left, right) for left, right in zip(children[::2], children[1::2], strict=False)]
+            self._levels.append(level + children[2 * len(level) :])
 
     @property
     def root(self) -> bytes:
-        """What the claim names."""
+        """The root hash, which the claim contains."""
         return self._levels[-1][0]
 
     def proof(self, index: int) -> tuple[bytes, ...]:
-        """The partners on the way from leaf `index` to the root."""
-        return tuple(self._levels[depth][place] for depth, place in _partners(index, len(self._levels[0])))
+        """Return the sibling hashes on the path from leaf `index` to the root."""
+        return tuple(self._levels[depth][position] for depth, position in _siblings(index, len(self._levels[0])))
 
 
 def check_proof(root: bytes, count: int, index: int, leaf: bytes, proof: Sequence[bytes]) -> None:
-    """Hold leaf `index` of `count` against the root. Raises RemoteError."""
+    """Verify that `leaf` is at `index` in a tree of `count` leaves with this root. Raises RemoteError."""
     if not 0 <= index < count:
         raise RemoteError(f"there is no leaf {index} among {count}")
-    partners = [place for _, place in _partners(index, count)]
-    if len(proof) != len(partners) or any(len(value) != HASH_BYTES for value in proof):
+    positions = [position for _, position in _siblings(index, count)]
+    if len(proof) != len(positions) or any(len(value) != HASH_BYTES for value in proof):
         raise RemoteError(f"the length of the Merkle proof of leaf {index} does not match the tree's depth")
     node = blake3(b"\0" + leaf).digest()
-    for place, partner in zip(partners, proof, strict=True):
-        node = _join(node, partner) if place % 2 else _join(partner, node)
+    for position, sibling in zip(positions, proof, strict=True):
+        node = _join(node, sibling) if position % 2 else _join(sibling, node)
     if node != root:
         raise RemoteError(f"leaf {index} is not in the claimed Merkle tree")
 
 
 @dataclass(frozen=True, slots=True)
 class ShownState:
-    """What a worker shows of a state: some of its parts, and how they hang together with what it claimed.
+    """Parts of a state that a worker reveals, with the proof that they belong to its claim.
 
-    Where slices were asked for, each part is their opening (`evidence/slices.py`), which `check` knows nothing of.
+    If slices were requested, each part is an opening (`evidence/slices.py`), which `check` cannot verify.
     """
 
     parts: Mapping[Part, Buffer]
@@ -138,7 +140,7 @@ class ShownState:
     proof: Annotated[tuple[Hash, ...], Meta(max_length=PROOF_MAX)]  # empty for a state between two leaves
 
     def check(self, root: bytes, count: int, index: int) -> None:
-        """Hold it against leaf `index` of `count` under `root`. Raises RemoteError."""
+        """Verify the parts against leaf `index` in a tree of `count` leaves with this root. Raises RemoteError."""
         check_proof(root, count, index, leaf_hash(self.hashes), self.proof)
         for part, data in self.parts.items():
             if part in HASHED and part_hash(data) != (self.hashes.of(part) or part_hash(b"")):
@@ -149,8 +151,8 @@ def _join(left: bytes, right: bytes) -> bytes:
     return blake3(b"\1" + left + right).digest()
 
 
-def _partners(index: int, count: int) -> Iterator[tuple[int, int]]:
-    """Depth and place of each partner on the way up."""
+def _siblings(index: int, count: int) -> Iterator[tuple[int, int]]:
+    """Yield the depth and position of each sibling on the path to the root."""
     depth = 0
     while count > 1:
         if index ^ 1 < count:

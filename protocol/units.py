@@ -1,4 +1,4 @@
-"""Names for the quantities that must not be mixed up, and their text forms.
+"""The types of ids and amounts, with their parsers and formatters.
 
 Money is an unsigned integer of micro-CYX (10^-6 CYX). Ids are 32 bytes; their text form is base58, as on Solana.
 """
@@ -21,23 +21,23 @@ CidText = Annotated[str, Meta(max_length=128, pattern=r"^b[a-z2-7]{20,120}\Z")]
 MicroCyx = NewType("MicroCyx", int)
 Lamports = NewType("Lamports", int)
 JobKind = Literal["train", "predict", "infer", "converse"]
-Precision = Literal["float32", "bf16"]  # of a training or of predictions: see `protocol/precision.py`
+Precision = Literal["float32", "bf16"]  # see `protocol/precision.py`
 if TYPE_CHECKING:
-    Buffer = bytes | memoryview  # what may be large is a view of a mapped file
+    Buffer = bytes | memoryview  # large data is a view of a memory-mapped file
 else:
-    Buffer = bytes  # msgspec encodes both, and takes no union of them
+    Buffer = bytes  # msgspec encodes both types, but does not accept their union
 
 _ALPHABET = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
 
 
 @lru_cache(maxsize=PEERS_KNOWN_MAX)
 def base58(data: bytes) -> str:
-    """Encode public bytes as base58 (Bitcoin alphabet); the latest are remembered, since logs name them often."""
+    """Encode public bytes as base58 (Bitcoin alphabet). Results are cached, since logs repeat the same ids."""
     number = int.from_bytes(data, "big")
     digits = ""
     while number:
-        number, rest = divmod(number, 58)
-        digits = _ALPHABET[rest] + digits
+        number, remainder = divmod(number, 58)
+        digits = _ALPHABET[remainder] + digits
     return "1" * (len(data) - len(data.lstrip(b"\0"))) + digits
 
 
@@ -64,11 +64,11 @@ def parse_cyx(text: str, *, field: str) -> MicroCyx:
     return MicroCyx(amount)
 
 
-def parse_max_cost(given: object) -> MicroCyx:
-    """5, "5" or "5 CYX"; 0 if it is None. A limit of zero is an error, since it would read as no limit."""
-    if given is None:
+def parse_max_cost(value: object) -> MicroCyx:
+    """Parse a cost limit such as 5, "5" or "5 CYX". None gives 0, which means no limit, so zero itself is refused."""
+    if value is None:
         return MicroCyx(0)
-    amount = parse_cyx(str(given).removesuffix("CYX").strip(), field="max_cost")
+    amount = parse_cyx(str(value).removesuffix("CYX").strip(), field="max_cost")
     if not amount:
         raise LocalError("is zero, and no job is free", field="max_cost", fix="allow more, or omit it")
     return amount
@@ -90,7 +90,7 @@ def format_sol(lamports: int) -> str:
 
 
 def _parse(text: str, unit: str, places: int, field: str, fix: str) -> int:
-    """Ten digits before the point: in lamports they fit 64 bits."""
+    """Parse a decimal amount. At most ten digits may precede the point, so that lamports fit into 64 bits."""
     match = re.fullmatch(rf"([0-9]{{1,10}})(?:\.([0-9]{{1,{places}}}))?", text.strip())
     if match is None:
         raise LocalError(f"{text!r} is not an amount in {unit}", field=field, fix=fix)
@@ -98,5 +98,5 @@ def _parse(text: str, unit: str, places: int, field: str, fix: str) -> int:
 
 
 def _format(amount: int, places: int) -> str:
-    whole, rest = divmod(abs(amount), 10**places)
-    return f"{'-' if amount < 0 else ''}{whole}.{rest:0{places}d}"
+    integer_part, remainder = divmod(abs(amount), 10**places)
+    return f"{'-' if amount < 0 else ''}{integer_part}.{remainder:0{places}d}"

@@ -1,4 +1,4 @@
-"""Peers with whom there is no connection, whoever dials: those that are banned, and those of an operator's list."""
+"""Blocks inbound and outbound connections with peers that are banned or on the operator's deny list."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class BlockedPeers:
-    """Both of one node."""
+    """The union of a node's bans and its deny list."""
 
     bans: Bans
     denied: DenyList | None
@@ -27,20 +27,20 @@ class BlockedPeers:
         return bool(self.cause(node))
 
     def cause(self, node: NodeId) -> str:
-        """Why `node` is one of them; empty if it is not."""
+        """Return why `node` is blocked, or "" if it is not."""
         if node in self.bans:
             return "is banned here"
         return "is on the deny list" if self.denied is not None and node in self.denied else ""
 
-    async def show_out(
-        self, connected: Callable[[], Collection[NodeId]], hang_up: Callable[[NodeId], Awaitable[None]]
+    async def keep_disconnecting(
+        self, connected: Callable[[], Collection[NodeId]], disconnect: Callable[[NodeId], Awaitable[None]]
     ) -> None:
-        """Cut the connections of whoever has become one of them, and came in before."""
+        """Keep disconnecting peers that have become blocked since they connected."""
         async with trio.open_nursery() as nursery:
             while True:
                 if self.denied is not None and self.denied.refresh():
                     _log.info("deny_list_changed", peers=len(self.denied.nodes))
                 for node in connected():
                     if node in self:
-                        nursery.start_soon(hang_up, node)
+                        nursery.start_soon(disconnect, node)
                 await trio.sleep(KEEPALIVE_INTERVAL_S if self.denied is None else DENY_LIST_POLL_S)

@@ -1,4 +1,4 @@
-"""Token buckets: how often each of many may do something, and how often at once. Pure: `now_s` is the caller's."""
+"""Token buckets for rate limits by key. The caller passes the current time."""
 
 from __future__ import annotations
 
@@ -10,30 +10,33 @@ from typing import Generic, TypeVar
 from ...protocol.limits.shared import PEERS_KNOWN_MAX
 
 K = TypeVar("K", bound=Hashable)
-Rate = tuple[float, int]  # tokens a second, and how many may be used at once
+Rate = tuple[float, int]  # tokens per second, and burst size
 
 
 @dataclass(slots=True)
 class Buckets(Generic[K]):
-    """Tokens by peer, host or whoever. Who is forgotten begins with a full bucket: so those go whose bucket is full
-    again, and of more than PEERS_KNOWN_MAX those that have not used any for longest."""
+    """One token bucket for each key, such as a peer or a host.
+
+    An unknown key has a full bucket, so buckets that have refilled are deleted. Beyond PEERS_KNOWN_MAX keys, the least
+    recently used one is evicted.
+    """
 
     rate: Rate
     _tokens: dict[K, tuple[float, float]] = field(default_factory=dict)
 
     def left(self, key: K, now_s: float) -> float:
-        """Tokens of one of them."""
+        """Return the tokens that are available to `key`."""
         per_s, burst = self.rate
-        known = self._tokens.get(key)
-        return burst if known is None else min(burst, known[0] + (now_s - known[1]) * per_s)
+        bucket = self._tokens.get(key)
+        return burst if bucket is None else min(burst, bucket[0] + (now_s - bucket[1]) * per_s)
 
     def take(self, key: K, now_s: float, count: int = 1) -> bool:
-        """Use tokens up; False when there are too few."""
-        left = self.left(key, now_s)
-        if left < count:
+        """Take `count` tokens, or return False if there are too few."""
+        tokens = self.left(key, now_s)
+        if tokens < count:
             return False
         self._tokens.pop(key, None)
-        self._tokens[key] = (left - count, now_s)
+        self._tokens[key] = (tokens - count, now_s)
         for oldest in list(islice(self._tokens, 2)):
             if len(self._tokens) > PEERS_KNOWN_MAX or self.left(oldest, now_s) >= self.rate[1]:
                 del self._tokens[oldest]

@@ -1,7 +1,7 @@
-"""Who may open a connection to us: bounds for all, for each host, and for how often a host may knock. Pure.
+"""Limits inbound connections in total, per host, and by each host's connection rate.
 
-Programs of this machine (loopback) share one host and are bounded only together with all others. An IPv6 host is its
-/64: whoever has one address of it has them all.
+Only the total limit applies to loopback. An IPv6 host is identified by its /64, since one owner usually controls that
+whole range.
 """
 
 from __future__ import annotations
@@ -14,23 +14,21 @@ from .buckets import Buckets
 
 
 class ConnectionLimits:
-    """The inbound connections of one node that stand or are being made, by host."""
+    """Counts a node's established and pending inbound connections by host."""
 
     def __init__(self) -> None:
         self._open: Counter[str] = Counter()
-        self._knocks = Buckets[str](CONNECTIONS_PER_HOST)
-        self.refused: Counter[str] = Counter()
-        """How many were refused, by cause."""
-        self.draining = False
-        """Whether nobody is let in any more."""
+        self._attempts = Buckets[str](CONNECTIONS_PER_HOST)
+        self.refused: Counter[str] = Counter()  # the number of refused connections, by cause
+        self.draining = False  # refuse all new connections
 
     @property
     def open(self) -> int:
-        """Inbound connections that stand or are being made."""
+        """The number of established and pending inbound connections."""
         return self._open.total()
 
     def enter(self, host: str, now_s: float) -> str:
-        """Let `host` in, which is to `leave` later: empty; or why it may not come in now."""
+        """Admit a connection and return "", or return why it is refused. Call `leave` when an admitted one ends."""
         cause = self._refusal(host, now_s)
         if cause:
             self.refused[cause] += 1
@@ -39,7 +37,7 @@ class ConnectionLimits:
         return cause
 
     def leave(self, host: str) -> None:
-        """A connection of `host` has ended."""
+        """Record that a connection from `host` has ended."""
         self._open[host] -= 1
         if self._open[host] <= 0:
             del self._open[host]
@@ -54,11 +52,11 @@ class ConnectionLimits:
             return ""
         if CONNECTIONS_SHARE * self._open[host] >= free:
             return "host"
-        return "" if self._knocks.take(host, now_s) else "rate"
+        return "" if self._attempts.take(host, now_s) else "rate"
 
 
 def host_of(remote: tuple[str, int] | None) -> str:
-    """The host that a remote socket address counts for."""
+    """Return the host against whose limits a remote socket address counts."""
     try:
         address = ipaddress.ip_address((remote or ("", 0))[0].partition("%")[0])
     except ValueError:
@@ -72,7 +70,7 @@ def host_of(remote: tuple[str, int] | None) -> str:
 
 
 def is_own_machine(host: str) -> bool:
-    """Whether a host is loopback."""
+    """Return whether a host is loopback."""
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:

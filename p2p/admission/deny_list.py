@@ -1,8 +1,8 @@
-"""An operator's list of peers with whom a node has nothing to do: no connection in either direction.
+"""The operator's deny list: a file of peers with which no connection is allowed in either direction.
 
-One peer a line, as `cyxnode` prints it ('12D3KooW…' or the base58 node id); `#` begins a comment. The file is looked at
-every DENY_LIST_POLL_S: what is added is cut off then, what is removed may come back. A change that cannot be read
-keeps the list as it was, since half a list would let in whom the operator shut out.
+Each line has one peer, as '12D3KooW…' or as a base58 node id, and `#` begins a comment. The file is polled every
+DENY_LIST_POLL_S. If a changed file cannot be read, the previous list stays in force, since a partial list would admit
+peers that the operator has blocked.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ _log = structlog.get_logger()
 
 
 class DenyList:
-    """The peers that a file names. LocalError when it cannot be read at the start."""
+    """The peers listed in a file. The constructor raises LocalError if the file cannot be read."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._stamp = self._stamped()
+        self._stamp = self._read_stamp()
         self._nodes = read_peers(path)
 
     def __contains__(self, node: object) -> bool:
@@ -33,31 +33,31 @@ class DenyList:
 
     @property
     def nodes(self) -> frozenset[NodeId]:
-        """Who is listed."""
         return self._nodes
 
     def refresh(self) -> bool:
-        """Read the file again if it has changed; whether the list is another now."""
-        stamp = self._stamped()
+        """Reload the file if it was modified, and return whether the list has changed."""
+        stamp = self._read_stamp()
         if stamp == self._stamp:
             return False
-        self._stamp, before = stamp, self._nodes
+        self._stamp = stamp
+        previous_nodes = self._nodes
         try:
             self._nodes = read_peers(self._path)
         except LocalError as error:
-            _log.error("deny_list_unreadable", path=str(self._path), cause=str(error), peers=len(before))
-        return self._nodes != before
+            _log.error("deny_list_unreadable", path=str(self._path), cause=str(error), peers=len(previous_nodes))
+        return self._nodes != previous_nodes
 
-    def _stamped(self) -> tuple[int, ...]:
+    def _read_stamp(self) -> tuple[int, ...]:
         try:
-            found = self._path.stat()
+            status = self._path.stat()
         except OSError:
             return ()
-        return found.st_mtime_ns, found.st_size, found.st_ino
+        return status.st_mtime_ns, status.st_size, status.st_ino
 
 
 def read_peers(path: Path) -> frozenset[NodeId]:
-    """The peers that a file lists; LocalError names the line that is none."""
+    """Read the peers listed in a file. Raises a LocalError that names the first invalid line."""
     try:
         lines = path.read_text(encoding="utf-8").splitlines()
     except (OSError, UnicodeDecodeError) as error:
@@ -66,13 +66,13 @@ def read_peers(path: Path) -> frozenset[NodeId]:
     for number, line in enumerate(lines, 1):
         text = line.partition("#")[0].strip()
         if text:
-            nodes.add(_peer(text, f"{path}, line {number}"))
+            nodes.add(_parse_peer(text, f"{path}, line {number}"))
     if len(nodes) > DENY_LIST_MAX:
         raise LocalError(f"{path} lists {len(nodes)} peers", field=_FIELD, fix=f"at most {DENY_LIST_MAX}")
     return frozenset(nodes)
 
 
-def _peer(text: str, where: str) -> NodeId:
+def _parse_peer(text: str, location: str) -> NodeId:
     try:
         return node_of_text(text)
     except LocalError:
@@ -81,4 +81,4 @@ def _peer(text: str, where: str) -> NodeId:
         return NodeId(parse_id(text, field=_FIELD))
     except LocalError:
         fix = "write one peer id per line, 12D3KooW… or a node id in base58"
-        raise LocalError(f"{where}: {text[:64]!r} is not a peer id", field=_FIELD, fix=fix) from None
+        raise LocalError(f"{location}: {text[:64]!r} is not a peer id", field=_FIELD, fix=fix) from None

@@ -1,9 +1,9 @@
-"""One node's part in the DHT: it serves, when it can be reached, and looks up, within bounds.
+"""A node's DHT client and server.
 
-Serving is the library's handler behind `gate.py`, with our routing table and stores. Looking up is ours
-(`lookup.py`): the library's look-ups ask on as long as anybody names new peers, open a connection to each and leave it
-open, and give up the network when they find one provider at home. A look-up here asks DHT_QUESTIONS_MAX peers at most,
-one look-up runs at a time, and connections that it opened and nobody needs are closed at its end.
+The server is py-libp2p's handler behind `gate.py`, with our own routing table and provider store. The lookup is our own
+(`lookup.py`), because the library's follows new peers without limit, leaves its connections open, and stops as soon as
+it finds a provider locally. Here one lookup runs at a time, queries at most DHT_QUESTIONS_MAX peers, and afterwards
+closes the connections that only it needed.
 """
 
 from __future__ import annotations
@@ -51,8 +51,11 @@ _log = structlog.get_logger()
 
 
 class Dht:
-    """`keeps` names peers whose connections are to stay. `width` is Kademlia's k: tests of long
-    ways choose a small one."""
+    """Serves and queries one network's Kademlia DHT.
+
+    `keeps` returns whether the connection to a peer should stay open after a lookup. `width` is Kademlia's k, which
+    tests lower to get longer paths.
+    """
 
     def __init__(
         self,
@@ -64,64 +67,69 @@ class Dht:
     ) -> None:
         self._raw = raw
         self.protocol = dht_protocol(genesis)
-        self._keeps = keeps
+        self._keeps_connection = keeps
         self._width = width
         self._answered_at_s: dict[NodeId, float] = {}
         host: Any = DhtHost(raw, self.protocol)
-        self.table = Table(host, width, keeps=self._is_fresh, serves=self._may_serve, remote_host=raw.remote_host)
+        self.table = Table(host, width, keeps=self._is_fresh, serves=self._is_server, remote_host=raw.remote_host)
         self.providers = Providers(raw.node_id)
-        # Its `run` is never called: the refresh in there connects everybody with everybody (docs/adr/0016).
+        # KadDHT.run is never called, since its refresh connects every node to every other (docs/adr/0016).
         self._library = KadDHT(host, DHTMode.SERVER, validator=NamespacedValidator({}), validator_changed=True)
         self._library.routing_table = self.table
         self._library.provider_store = ProviderStore(self.providers, raw)  # type: ignore[assignment]
-        self.gate = Gate(self._judge, self._library.handle_stream, request_max_bytes=DHT_REQUEST_MAX_BYTES, ban=raw.ban)
-        self.serving = False
-        """Whether others may ask us; `serve` changes it."""
-        self._one_at_a_time = trio.Lock()
+        self.gate = Gate(
+            self._validate, self._library.handle_stream, request_max_bytes=DHT_REQUEST_MAX_BYTES, ban=raw.ban
+        )
+        self.serving = False  # set by `serve`
+        self._lookup_lock = trio.Lock()
         self._opened: set[NodeId] = set()
         self._newcomers: set[NodeId] = set()
 
     # serving --------------------------------------------------------------------------------------------------------
 
-    def serve(self, on: bool) -> None:
-        """Answer others, or be a mere client, as who cannot be reached has to be."""
-        if on:
-            self._raw.accept(self.protocol, self._answer)
+    def serve(self, enabled: bool) -> None:
+        """Switch between server mode and client mode. An unreachable node must be a client."""
+        if enabled:
+            self._raw.accept(self.protocol, self._handle_stream)
         elif self.serving:
             self._raw.refuse(self.protocol)
-        self.serving = on
+        self.serving = enabled
 
-    async def _answer(self, peer: NodeId, stream: NetStream) -> None:
-        """Serve a stream; whoever asks for the first time is entered once it has said that it serves, too."""
+    async def _handle_stream(self, peer: NodeId, stream: NetStream) -> None:
+        """Serve a stream, and add a new peer to the routing table once it has advertised that it serves the DHT."""
         await self.gate.handle(peer, stream)
         if self.table.holds(peer) or peer in self._newcomers or len(self._newcomers) >= DHT_NEWCOMERS_MAX:
             return
         self._newcomers.add(peer)
         with trio.move_on_after(DHT_LINGER_S):
-            while peer in self._raw.connected() and not self._may_serve(peer):  # noqa: ASYNC110 -- no event for it
+            while peer in self._raw.connected() and not self._is_server(peer):  # noqa: ASYNC110 -- no event for it
                 await trio.sleep(DHT_LINGER_S / 10)
         self._newcomers.discard(peer)
-        if self._may_serve(peer):
+        if self._is_server(peer):
             await self.table.admit(peer)
 
-    def _judge(self, peer: NodeId, raw: bytes) -> AdmittedRequest | DiscoveryRefusal:
+    def _validate(self, peer: NodeId, raw: bytes) -> AdmittedRequest | DiscoveryRefusal:
         return requests.judge(peer, raw)
 
-    def _may_serve(self, node: NodeId) -> bool:
-        return node in self._raw.connected() and self._raw.speaks(node, self.protocol) and bool(self._raw.known(node))
+    def _is_server(self, node: NodeId) -> bool:
+        return (
+            node in self._raw.connected()
+            and self._raw.supports_protocol(node, self.protocol)
+            and bool(self._raw.known(node))
+        )
 
     def _is_fresh(self, node: NodeId) -> bool:
         age_s = trio.current_time() - self._answered_at_s.get(node, float("-inf"))
         return age_s < DHT_FRESH_S or node in self._raw.connected()
 
     async def meet(self) -> None:
-        """Enter connected peers that serve the DHT into the table; asks nobody, so it may be done often."""
+        """Add the connected DHT servers to the routing table. This sends nothing, so it is cheap to call often."""
         for node in sorted(self._raw.connected()):
-            if not self.table.holds(node) and self._may_serve(node):
+            if not self.table.holds(node) and self._is_server(node):
                 await self.table.admit(node)
 
     def tidy(self) -> None:
-        """Forget what is out of date."""
+        """Remove expired provider records, and the response times of peers that have left the table."""
         self.providers.expire(trio.current_time())
         for node in self._answered_at_s.keys() - set(self.table.nodes()):
             del self._answered_at_s[node]
@@ -129,99 +137,100 @@ class Dht:
     # looking up -----------------------------------------------------------------------------------------------------
 
     async def find_closest(self, key: bytes) -> LookupResult:
-        """Who is closest to `key` in the network."""
-        async with self._visit():
-            return await self._walk(key, Message.FIND_NODE)
+        """Look up the peers that are closest to `key`."""
+        async with self._lookup_scope():
+            return await self._run_lookup(key, Message.FIND_NODE)
 
     async def find_providers(self, key: bytes, enough: int = FOUND_PEERS_MAX) -> LookupResult:
-        """Who provides `key`, without ourselves."""
-        async with self._visit():
-            return await self._walk(key, Message.GET_PROVIDERS, lambda found: len(found.providers) >= enough)
+        """Look up the providers of `key`, excluding this node."""
+        async with self._lookup_scope():
+            return await self._run_lookup(key, Message.GET_PROVIDERS, lambda result: len(result.providers) >= enough)
 
     async def provide(self, key: bytes) -> int:
-        """Be a provider of `key`; returns how many of the closest peers took it."""
+        """Advertise this node as a provider of `key`, and return how many of the closest peers accepted that."""
         addresses = self._raw.addresses()
         self.providers.add(key, self._raw.node_id, addresses, "", trio.current_time())
-        return await self._hand_out(key, requests.provide(key, self._raw.node_id, addresses))
+        return await self._send_to_closest(key, requests.provide(key, self._raw.node_id, addresses))
 
-    async def _hand_out(self, key: bytes, message: Message) -> int:
-        taken = 0
+    async def _send_to_closest(self, key: bytes, message: Message) -> int:
+        accepted_count = 0
 
-        async def give(node: NodeId, places: trio.CapacityLimiter) -> None:
-            nonlocal taken
-            async with places:
+        async def send_to(node: NodeId, limiter: trio.CapacityLimiter) -> None:
+            nonlocal accepted_count
+            async with limiter:
                 try:
-                    await self._ask(node, message)
-                    taken += 1
+                    await self._request(node, message)
+                    accepted_count += 1
                 except CyxError as error:
                     _log.info("dht_store_failed", peer=base58(node), cause=cause_of(error, 200))
 
-        async with self._visit():
-            found = await self._walk(key, Message.FIND_NODE)
-            places = trio.CapacityLimiter(DHT_PARALLEL)
+        async with self._lookup_scope():
+            result = await self._run_lookup(key, Message.FIND_NODE)
+            limiter = trio.CapacityLimiter(DHT_PARALLEL)
             with trio.move_on_after(DHT_LOOKUP_TIMEOUT_S):
                 async with trio.open_nursery() as nursery:
-                    for node in found.lookup.closest():
-                        nursery.start_soon(give, node, places)
-        return taken
+                    for node in result.lookup.closest():
+                        nursery.start_soon(send_to, node, limiter)
+        return accepted_count
 
-    async def _walk(
-        self, key: bytes, kind: int, enough: Callable[[LookupResult], bool] = lambda found: False
+    async def _run_lookup(
+        self, key: bytes, kind: int, is_sufficient: Callable[[LookupResult], bool] = lambda result: False
     ) -> LookupResult:
-        """Ask towards `key` until all is known or `enough` is; DHT_LOOKUP_TIMEOUT_S at most."""
+        """Run a lookup until it converges, `is_sufficient` returns True, or DHT_LOOKUP_TIMEOUT_S has passed."""
         await self.meet()
-        near = self.table.find_local_closest_peers(key, self._width)
-        found = LookupResult(Lookup(key, self._raw.node_id, self._width))
-        found.lookup.begin([node for peer in near if (node := node_of(peer)) is not None])
-        question = requests.question(kind, key)
-        news, began_s = trio.Event(), trio.current_time()
+        closest_peers = self.table.find_local_closest_peers(key, self._width)
+        result = LookupResult(Lookup(key, self._raw.node_id, self._width))
+        result.lookup.begin([node for peer in closest_peers if (node := node_of(peer)) is not None])
+        query = requests.question(kind, key)
+        progress = trio.Event()
+        start_s = trio.current_time()
 
-        async def work() -> None:
-            nonlocal news
-            while not (found.lookup.over or enough(found)):
-                node = found.lookup.next()
+        async def query_peers() -> None:
+            nonlocal progress
+            while not (result.lookup.over or is_sufficient(result)):
+                node = result.lookup.next()
                 if node is None:
-                    await news.wait()
+                    await progress.wait()
                     continue
-                await self._ask_on(node, question, found)
-                news.set()
-                news = trio.Event()
+                await self._query(node, query, result)
+                progress.set()
+                progress = trio.Event()
 
         with trio.move_on_after(DHT_LOOKUP_TIMEOUT_S):
             async with trio.open_nursery() as nursery:
                 for _ in range(DHT_PARALLEL):
-                    nursery.start_soon(work)
-        found.took_s = trio.current_time() - began_s
-        return found
+                    nursery.start_soon(query_peers)
+        result.took_s = trio.current_time() - start_s
+        return result
 
-    async def _ask_on(self, node: NodeId, question: Message, found: LookupResult) -> None:
-        """One question of a look-up, and what follows from its answer."""
-        if node in found.contacts:
-            self._raw.learn(node, found.contacts[node])
+    async def _query(self, node: NodeId, query: Message, result: LookupResult) -> None:
+        """Query one peer, and merge its response into the lookup."""
+        if node in result.contacts:
+            self._raw.learn(node, result.contacts[node])
         try:
-            answer = await self._ask(node, question)
+            answer = await self._request(node, query)
         except CyxError as error:
             _log.debug("dht_question_failed", peer=base58(node), cause=cause_of(error, 200))
-            found.lookup.failed(node)
+            result.lookup.failed(node)
             self.table.drop(node)
             return
         for contact in answer.closer:
-            found.contacts.setdefault(contact.node, contact.addresses)
-        self._take(answer, found)
-        found.lookup.answered(node, (contact.node for contact in answer.closer))
+            result.contacts.setdefault(contact.node, contact.addresses)
+        self._add_providers(answer, result)
+        result.lookup.answered(node, (contact.node for contact in answer.closer))
 
-    def _take(self, answer: DhtAnswer, found: LookupResult) -> None:
+    def _add_providers(self, answer: DhtAnswer, result: LookupResult) -> None:
         for provider in answer.providers:
-            if provider.node != self._raw.node_id and len(found.providers) < FOUND_PEERS_MAX:
-                found.providers.setdefault(provider.node, provider.addresses)
+            if provider.node != self._raw.node_id and len(result.providers) < FOUND_PEERS_MAX:
+                result.providers.setdefault(provider.node, provider.addresses)
 
-    async def _ask(self, node: NodeId, message: Message) -> DhtAnswer:
-        """One request. PeerUnreachable, or RemoteError when the answer is none."""
-        known = node in self._raw.connected()
+    async def _request(self, node: NodeId, message: Message) -> DhtAnswer:
+        """Send one request. Raises PeerUnreachable, or RemoteError if the response is invalid."""
+        was_connected = node in self._raw.connected()
         raw = b""
         with trio.move_on_after(DHT_QUESTION_TIMEOUT_S):
             raw = await self._exchange(node, message.SerializeToString())
-        if not known and node in self._raw.connected():
+        if not was_connected and node in self._raw.connected():
             self._opened.add(node)
         if not raw:
             raise PeerUnreachable(f"{base58(node)} did not answer in the DHT")
@@ -232,33 +241,34 @@ class Dht:
 
     async def _exchange(self, node: NodeId, frame: bytes) -> bytes:
         stream = await self._raw.open(node, self.protocol)
-        whole = False
+        completed = False
         try:
             await stream.write(varint.encode(len(frame)) + frame)
             raw = await read_varint_prefixed_bytes_limited(stream, DHT_ANSWER_MAX_BYTES)
             await stream.close()
-            whole = True
+            completed = True
             return raw
         except Exception as error:
-            # Reset, end, garbage: the library has many words for it.
+            # The library has many exception types for resets, early ends and malformed frames.
             raise PeerUnreachable(shortened(f"the DHT query to {base58(node)} failed: {error!r}", 200)) from None
         finally:
-            if not whole:
+            if not completed:
                 with trio.CancelScope(shield=True, deadline=trio.current_time() + 1), suppress(Exception):
                     await stream.reset()
 
     @asynccontextmanager
-    async def _visit(self) -> AsyncIterator[None]:
-        """One look-up at a time; connections that it opened and nobody needs are closed after it."""
-        async with self._one_at_a_time:
+    async def _lookup_scope(self) -> AsyncIterator[None]:
+        """Hold the lookup lock, and afterwards close the connections that only the lookup needed."""
+        async with self._lookup_lock:
             try:
                 yield
             finally:
                 if self._opened:
-                    await trio.sleep(DHT_LINGER_S)  # for the last ones to learn who we are
-                opened, self._opened = self._opened, set()
+                    await trio.sleep(DHT_LINGER_S)  # let the last peers finish identifying this node
+                opened = self._opened
+                self._opened = set()
                 with trio.CancelScope(shield=True):  # `disconnect` is bounded
                     async with trio.open_nursery() as nursery:
                         for node in opened:
-                            if not (self._keeps(node) or self._raw.busy(node)):
+                            if not (self._keeps_connection(node) or self._raw.busy(node)):
                                 nursery.start_soon(self._raw.disconnect, node)

@@ -1,8 +1,8 @@
 """Admission control for the library's DHT and rendezvous: untrusted requests are bounded and validated first.
 
-The library's handlers read up to 4 MiB a request, wait for ever for its end, check signatures that prove nothing here,
-and hold one of a dozen places while a slow reader takes the answer. Behind this gate a handler gets one whole request
-that was judged to be what an honest peer sends, and its answer is sent after it has ended.
+The library's handlers read up to 4 MiB per request without a timeout, check signatures that are unnecessary here, and
+occupy one of a dozen slots while a slow peer reads the response. Behind this gate, a handler gets one complete,
+validated request, and its response is sent after it has returned.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ _log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class AdmittedRequest:
-    """A request that may be served: what it is, and its bytes without what is of no use to us."""
+    """A validated request, with its kind and its encoding without the unused fields."""
 
     kind: str
     raw: bytes
@@ -51,98 +51,99 @@ class AdmittedRequest:
 
 @dataclass(frozen=True, slots=True)
 class DiscoveryRefusal:
-    """Why a request is not served. Nobody sends a `malformed` one by accident."""
+    """The reason for refusing a request. `malformed` means that no honest peer would send it."""
 
     cause: str
     malformed: bool = True
 
 
-Judge = Callable[[NodeId, bytes], AdmittedRequest | DiscoveryRefusal]
+RequestValidator = Callable[[NodeId, bytes], AdmittedRequest | DiscoveryRefusal]
 
 
 class Gate:
-    """Of one protocol: `judge` decides about a request (its frame without the length), `serve` is the library's
-    handler, `ban` shuts out who sends DISCOVERY_REJECTS_MAX malformed ones."""
+    """Limits and validates the requests of one protocol.
+
+    `judge` checks a request without its length prefix, and `serve` is the library's handler. `ban` is called for a peer
+    that has sent DISCOVERY_REJECTS_MAX malformed requests.
+    """
 
     def __init__(
         self,
-        judge: Judge,
+        validate: RequestValidator,
         serve: Callable[[Any], Awaitable[None]],
         *,
         request_max_bytes: int,
         ban: Callable[[NodeId], None],
     ) -> None:
-        self._judge = judge
+        self._validate = validate
         self._serve = serve
         self._max_bytes = request_max_bytes
         self._ban = ban
         self._open: Counter[NodeId] = Counter()
         self._rates: Buckets[NodeId] = Buckets(DISCOVERY_REQUESTS_PER_PEER)
         self._malformed: Counter[NodeId] = Counter()
-        self.served: Counter[str] = Counter()
-        """Requests that were given to the handler, by kind."""
-        self.refused: Counter[str] = Counter()
-        """Requests that were not, by cause."""
+        self.served: Counter[str] = Counter()  # the number of served requests, by kind
+        self.refused: Counter[str] = Counter()  # the number of refused requests, by cause
 
     async def handle(self, peer: NodeId, stream: NetStream) -> None:
         """Serve the one request of a stream; raises nothing but cancellation."""
-        cause = self._crowded(peer)
+        cause = self._check_limits(peer)
         if cause:
             self.refused[cause] += 1
             await _reset(stream)
             return
         self._open[peer] += 1
-        answered = False
+        was_answered = False
         try:
-            with trio.move_on_after(DHT_REQUEST_TIMEOUT_S) as patience:
-                answered = await self._one(peer, stream)
-            if patience.cancelled_caught:
+            with trio.move_on_after(DHT_REQUEST_TIMEOUT_S) as timeout_scope:
+                was_answered = await self._serve_request(peer, stream)
+            if timeout_scope.cancelled_caught:
                 self.refused["slow"] += 1
         except Exception as error:
-            # Whatever a stranger's bytes provoke in the library ends its stream, never the node.
+            # Any error that untrusted input causes in the library must end only this stream.
             self.refused["broken"] += 1
             _log.info("discovery_request_broke", peer=base58(peer), cause=shortened(repr(error), 200))
         finally:
             self._open[peer] -= 1
             if not self._open[peer]:
                 del self._open[peer]
-            if not answered:
+            if not was_answered:
                 await _reset(stream)
 
-    async def _one(self, peer: NodeId, stream: NetStream) -> bool:
-        """Whether the request was answered."""
+    async def _serve_request(self, peer: NodeId, stream: NetStream) -> bool:
+        """Read, validate and serve one request. Returns whether it was answered."""
         try:
             raw = await read_varint_prefixed_bytes_limited(stream, self._max_bytes)
         except (MessageTooLarge, ParseError):
-            self._blame(peer, "oversized")
+            self._record_malformed(peer, "oversized")
             return False
-        judged = self._judge(peer, raw)
-        if isinstance(judged, DiscoveryRefusal):
-            if judged.malformed:
-                self._blame(peer, judged.cause)
+        verdict = self._validate(peer, raw)
+        if isinstance(verdict, DiscoveryRefusal):
+            if verdict.malformed:
+                self._record_malformed(peer, verdict.cause)
             else:
-                self.refused[judged.cause] += 1
+                self.refused[verdict.cause] += 1
             return False
-        exchange = Exchange(stream, judged.raw)
+        exchange = Exchange(stream, verdict.raw)
         await self._serve(exchange)
-        if exchange.given_up:
+        if exchange.was_reset:
             self.refused["handler"] += 1
             return False
-        self.served[judged.kind] += 1
+        self.served[verdict.kind] += 1
         if exchange.answer:
             await stream.write(bytes(exchange.answer))
         await stream.close()
         return True
 
-    def _crowded(self, peer: NodeId) -> str:
-        """Why no stream of a peer is served now; empty when it is."""
+    def _check_limits(self, peer: NodeId) -> str:
+        """Charge a new stream to the peer's rate limit. Returns the limit that it exceeds, or ""."""
         if self._open.total() >= DISCOVERY_STREAMS_MAX:
             return "total"
         if self._open[peer] >= DISCOVERY_STREAMS_PER_PEER_MAX:
             return "peer"
         return "" if self._rates.take(peer, trio.current_time()) else "rate"
 
-    def _blame(self, peer: NodeId, cause: str) -> None:
+    def _record_malformed(self, peer: NodeId, cause: str) -> None:
         self.refused[cause] += 1
         self._malformed[peer] += 1
         _log.info("discovery_request_refused", peer=base58(peer), cause=cause)
@@ -154,7 +155,7 @@ class Gate:
 
 
 class Exchange:
-    """What a handler of the library sees of a stream: one request, then its end; it writes into memory."""
+    """An in-memory stream for a library handler, which yields one request and buffers the response."""
 
     metric_send_channel = None
 
@@ -162,27 +163,27 @@ class Exchange:
         self.muxed_conn = stream.muxed_conn
         self._unread = memoryview(varint.encode(len(request)) + request)
         self.answer = bytearray()
-        self.given_up = False
+        self.was_reset = False
 
     async def read(self, n: int | None = None) -> bytes:
-        """Up to `n` bytes of the request; b'' at its end."""
+        """Return up to `n` bytes of the request; b'' at its end."""
         count = len(self._unread) if n is None else n
         part = bytes(self._unread[:count])
         self._unread = self._unread[count:]
         return part
 
     async def write(self, data: bytes) -> None:
-        """Part of the answer, which is bounded."""
+        """Append to the response. Raises ValueError if it becomes too large."""
         self.answer += data
         if len(self.answer) > DHT_ANSWER_MAX_BYTES:
             raise ValueError("the response is too large")
 
     async def close(self) -> None:
-        """The handler has ended."""
+        """Do nothing, since the gate closes the real stream."""
 
     async def reset(self) -> None:
-        """The handler refuses."""
-        self.given_up = True
+        """Record that the handler has refused the request."""
+        self.was_reset = True
 
 
 async def _reset(stream: NetStream) -> None:

@@ -1,9 +1,9 @@
-"""Peers on the same LAN, by mDNS: the library announces us, and what others announce is read here.
+"""Discovers peers on the LAN by mDNS, with py-libp2p's broadcaster and our own listener.
 
-The library's own listener stores what any machine says into the table of addresses from a thread of its own, waits up
-to 18 s for each name, lets a goodbye take away a stranger's addresses, and remembers every service of the LAN for ever.
-Here a name costs a token and at most LAN_ASK_TIMEOUT_S, only addresses that name their own peer count, and when more
-records than LAN_RECORDS_MAX are held, listening ends for LAN_PAUSE_S.
+The library's listener writes unvalidated addresses to the peer store from another thread, waits up to 18 s per name,
+lets any goodbye message delete a peer's addresses, and caches every service forever. Here names are rate-limited and
+time out after LAN_ASK_TIMEOUT_S, and all addresses of an announcement must name the same peer. If more than
+LAN_RECORDS_MAX records are cached, listening pauses for LAN_PAUSE_S.
 """
 
 from __future__ import annotations
@@ -32,24 +32,26 @@ from ..limits.discovery import LAN_ASK_TIMEOUT_S, LAN_NAMES, LAN_PAUSE_S, LAN_QU
 from ..peer_id import peer_id_text
 
 _log = structlog.get_logger()
-_EVERYBODY = NodeId(bytes(32))
-Heard = Callable[[NodeId, tuple[str, ...]], None]
-"""Called in trio's thread with a peer and where it says that it can be dialled."""
+_SHARED_BUCKET = NodeId(bytes(32))
+PeerCallback = Callable[[NodeId, tuple[str, ...]], None]
+"""Called in trio's thread with a discovered peer and the addresses that it advertises."""
 
 
 class Lan:
-    """Announces `node` at `addresses()` as a `service`, and tells of others, until cancelled."""
+    """Advertises `node` and its addresses as a DNS-SD `service`, and reports the peers that it discovers."""
 
-    def __init__(self, service: str, node: NodeId, addresses: Callable[[], Sequence[str]], heard: Heard) -> None:
+    def __init__(
+        self, service: str, node: NodeId, addresses: Callable[[], Sequence[str]], on_peer: PeerCallback
+    ) -> None:
         self._service = service
         self._node = node
         self._addresses = addresses
-        self._heard = heard
+        self._on_peer = on_peer
         self.counts: Counter[str] = Counter()
-        """Announcements: 'heard', or why they were passed over: 'rate', 'malformed', 'unanswered', 'queue'."""
+        """Announcements by outcome: 'heard', or dropped as 'rate', 'malformed', 'unanswered' or 'queue'."""
 
     async def run(self) -> None:
-        """Stays away when this machine has no multicast, and says so."""
+        """Advertise and listen until cancelled. Without multicast on this machine, log a warning and return."""
         while True:
             send, receive = trio.open_memory_channel[tuple[NodeId, tuple[str, ...]] | None](LAN_QUEUE_MAX)
             try:
@@ -58,13 +60,13 @@ class Lan:
                 _log.warning("lan_not_available", cause=str(error), fix="--no-mdns, or enable multicast")
                 return
             try:
-                async for news in receive:
-                    if news is None:
+                async for announcement in receive:
+                    if announcement is None:
                         break
                     self.counts["heard"] += 1
-                    self._heard(*news)
+                    self._on_peer(*announcement)
             finally:
-                with trio.CancelScope(shield=True):  # zeroconf bounds its own end
+                with trio.CancelScope(shield=True):  # zeroconf's shutdown has its own timeout
                     await trio.to_thread.run_sync(session.close)
             _log.warning("lan_flooded", records=LAN_RECORDS_MAX, pause_s=LAN_PAUSE_S)
             await trio.sleep(LAN_PAUSE_S)
@@ -76,7 +78,7 @@ class Lan:
 
 
 class _ZeroconfSession(ServiceListener, RecordUpdateListener):
-    """Lives in threads of zeroconf's; everything is called there but `close`, which may block for a second."""
+    """One zeroconf instance. Its callbacks run in zeroconf's threads."""
 
     def __init__(
         self,
@@ -91,12 +93,12 @@ class _ZeroconfSession(ServiceListener, RecordUpdateListener):
         self._counts = counts
         self._send = send
         self._token = token
-        self._names: Buckets[NodeId] = Buckets(LAN_NAMES)
+        self._rate_limit: Buckets[NodeId] = Buckets(LAN_NAMES)
         self._records = 0
         self._flooded = False
         self._zeroconf = Zeroconf()
         name = f"{stringGen(32)}.{service}"
-        self._voice = PeerBroadcaster(
+        self._broadcaster = PeerBroadcaster(
             self._zeroconf,
             service,
             name,
@@ -107,67 +109,69 @@ class _ZeroconfSession(ServiceListener, RecordUpdateListener):
         self._zeroconf.add_listener(self, None)
         self._browser = ServiceBrowser(self._zeroconf, service, listener=self)
         if addresses:
-            self._voice.register()
+            self._broadcaster.register()
 
     def close(self) -> None:
-        """Say goodbye and end the threads."""
+        """Withdraw the advertisement and stop the threads, which may block for a second."""
         self._browser.cancel()
-        self._voice.unregister()
+        self._broadcaster.unregister()
         self._zeroconf.close()
 
     def async_update_records(self, zc: Zeroconf, now: float, records: list[RecordUpdate]) -> None:
-        """Every packet comes by here: look from time to time how much is held."""
+        """Count the records of each packet, and periodically check whether the cache is too large."""
         self._records += len(records)
         if self._records >= LAN_RECORDS_MAX // 8 and not self._flooded:
             self._records = 0
-            held = sum(len(zc.cache.entries_with_name(name)) for name in zc.cache.names())
-            if held + len(records) > LAN_RECORDS_MAX:
+            cached_count = sum(len(zc.cache.entries_with_name(name)) for name in zc.cache.names())
+            if cached_count + len(records) > LAN_RECORDS_MAX:
                 self._flooded = True
-                self._tell(None)
+                self._report(None)
 
     def async_update_records_complete(self) -> None:
         """Nothing to do."""
 
     def add_service(self, zc: Zeroconf, type_: str, name: str) -> None:
-        """Somebody announces itself."""
-        if self._flooded or not self._names.take(_EVERYBODY, time.monotonic()):
+        """Resolve an announcement, and report its peer."""
+        if self._flooded or not self._rate_limit.take(_SHARED_BUCKET, time.monotonic()):
             self._counts["rate"] += 1
             return
         info = ServiceInfo(type_, name)
         if not info.load_from_cache(zc) and not info.request(zc, LAN_ASK_TIMEOUT_S * 1000):
             self._counts["unanswered"] += 1
             return
-        found = announced(value for key, value in info.properties.items() if key.startswith(b"dnsaddr"))
-        if found is None:
+        announcement = announced(value for key, value in info.properties.items() if key.startswith(b"dnsaddr"))
+        if announcement is None:
             self._counts["malformed"] += 1
-        elif found[0] != self._node:
-            self._tell(found)
+        elif announcement[0] != self._node:
+            self._report(announcement)
 
     def update_service(self, zc: Zeroconf, type_: str, name: str) -> None:
-        """Its addresses changed."""
+        """Treat a changed announcement like a new one."""
         self.add_service(zc, type_, name)
 
     def remove_service(self, zc: Zeroconf, type_: str, name: str) -> None:
-        """A goodbye proves nothing: connections tell who is there."""
+        """Ignore a goodbye message, which is not authenticated."""
 
-    def _tell(self, news: tuple[NodeId, tuple[str, ...]] | None) -> None:
-        def pass_on() -> None:
+    def _report(self, announcement: tuple[NodeId, tuple[str, ...]] | None) -> None:
+        def enqueue() -> None:
             try:
-                self._send.send_nowait(news)
+                self._send.send_nowait(announcement)
             except (trio.WouldBlock, trio.BrokenResourceError):
                 self._counts["queue"] += 1
 
         try:
-            self._token.run_sync_soon(pass_on)
+            self._token.run_sync_soon(enqueue)
         except trio.RunFinishedError:
             self._counts["queue"] += 1
 
 
 def announced(values: Iterable[bytes | None]) -> tuple[NodeId, tuple[str, ...]] | None:
-    """The peer that the TXT record of an announcement names, and its addresses; None when they do not name one peer, or
-    none well. Names of hosts do not count: they would have us ask others."""
+    """Return the peer and the addresses in an announcement's TXT values, or None unless they name exactly one peer.
+
+    Host names are ignored, since they would make this node send DNS queries.
+    """
     node: NodeId | None = None
-    fit: list[str] = []
+    addresses: list[str] = []
     for value in list(values)[: 2 * ADDRESSES_MAX]:
         try:
             address = parse_address((value or b"")[: ADDRESS_MAX_CHARS + 1].decode("ascii"))
@@ -177,5 +181,5 @@ def announced(values: Iterable[bytes | None]) -> tuple[NodeId, tuple[str, ...]] 
             if node not in (None, address.node):
                 return None
             node = address.node
-            fit.append(str(address))
-    return None if node is None else (node, tuple(dict.fromkeys(fit))[:ADDRESSES_MAX])
+            addresses.append(str(address))
+    return None if node is None else (node, tuple(dict.fromkeys(addresses))[:ADDRESSES_MAX])

@@ -1,8 +1,8 @@
-"""One iterative look-up as a pure machine: whom to ask next, and when it is over.
+"""An iterative Kademlia lookup, as a state machine without I/O.
 
-Rule 1: the closest ones that were not asked yet come first, at most DHT_PARALLEL at a time.
-Rule 2: it is over when the `width` closest of all that did not fail have answered, or DHT_QUESTIONS_MAX were asked.
-Rule 3: of one answer at most `width` names count, so that nobody can lead a look-up through names without end.
+The closest unqueried peers are queried first, at most DHT_PARALLEL at a time. The lookup ends when the `width` closest
+peers that have not failed have all answered, or after DHT_QUESTIONS_MAX queries. Only `width` peers are taken from each
+response, so that a malicious peer cannot prolong the lookup.
 """
 
 from __future__ import annotations
@@ -17,53 +17,53 @@ from ..peer_id import peer_id_bytes
 
 
 def distance(node: NodeId, target: bytes) -> int:
-    """How far a node is from a key, as libp2p's DHT measures it: XOR of the SHA-256 of both."""
+    """Return the XOR distance between a node and `target`, the SHA-256 of a key, as libp2p's DHT defines it."""
     return int.from_bytes(sha256(peer_id_bytes(node)).digest(), "big") ^ int.from_bytes(target, "big")
 
 
 @dataclass(slots=True)
 class Lookup:
-    """Of `key` (its bytes as they travel), by `me`, who is never asked."""
+    """The state of one lookup for `key`. `me` is the local node, which is never queried."""
 
     key: bytes
     me: NodeId
     width: int = DHT_BUCKET_SIZE
-    questions: int = DHT_QUESTIONS_MAX
-    asked: int = 0
+    questions: int = DHT_QUESTIONS_MAX  # the maximum number of queries
+    asked: int = 0  # the number of queries so far
     hops: dict[NodeId, int] = field(default_factory=dict)
-    """Everybody heard of: 0 for who was known at the start, else one more than who told."""
+    """The number of referrals that led to each discovered peer, which is 0 for the initial ones."""
     _distance: dict[NodeId, int] = field(default_factory=dict)
     _waiting: set[NodeId] = field(default_factory=set)
     _answered: set[NodeId] = field(default_factory=set)
     _failed: set[NodeId] = field(default_factory=set)
 
-    def begin(self, known: Iterable[NodeId]) -> None:
-        """From whom the look-up starts."""
-        for node in known:
-            self._hear_of(node, 0)
+    def begin(self, peers: Iterable[NodeId]) -> None:
+        """Add the initial peers."""
+        for node in peers:
+            self._add_peer(node, 0)
 
     def next(self) -> NodeId | None:
-        """Whom to ask now; None when nobody is to be asked until an answer comes, or it is over."""
+        """Return the next peer to query, or None if the lookup must wait for a response or has ended."""
         if self.over or len(self._waiting) >= DHT_PARALLEL or self.asked >= self.questions:
             return None
-        unasked = (node for node in self._nearest() if node not in self._answered | self._waiting)
-        chosen = next(unasked, None)
-        if chosen is not None:
-            self._waiting.add(chosen)
+        candidates = (node for node in self._nearest() if node not in self._answered | self._waiting)
+        next_peer = next(candidates, None)
+        if next_peer is not None:
+            self._waiting.add(next_peer)
             self.asked += 1
-        return chosen
+        return next_peer
 
     def answered(self, node: NodeId, closer: Iterable[NodeId]) -> None:
-        """`node` has told whom it knows near the key."""
+        """Record the response of `node`, with the closer peers that it listed."""
         self._waiting.discard(node)
         self._answered.add(node)
-        for count, told in enumerate(dict.fromkeys(closer)):
+        for count, peer in enumerate(dict.fromkeys(closer)):
             if count >= self.width:
                 break
-            self._hear_of(told, self.hops[node] + 1)
+            self._add_peer(peer, self.hops[node] + 1)
 
     def failed(self, node: NodeId) -> None:
-        """`node` did not answer."""
+        """Record that `node` did not answer."""
         self._waiting.discard(node)
         self._failed.add(node)
 
@@ -75,13 +75,13 @@ class Lookup:
         return self.asked >= self.questions or all(node in self._answered for node in self._nearest())
 
     def closest(self) -> list[NodeId]:
-        """Who answered, the closest first, at most `width`."""
+        """Return up to `width` of the peers that answered, closest first."""
         return sorted(self._answered, key=self._distance.__getitem__)[: self.width]
 
     def _nearest(self) -> list[NodeId]:
         return sorted(self._distance.keys() - self._failed, key=self._distance.__getitem__)[: self.width]
 
-    def _hear_of(self, node: NodeId, hops: int) -> None:
+    def _add_peer(self, node: NodeId, hops: int) -> None:
         if node != self.me and node not in self.hops:
             self.hops[node] = hops
             self._distance[node] = distance(node, sha256(self.key).digest())
@@ -89,7 +89,7 @@ class Lookup:
 
 @dataclass(slots=True)
 class LookupResult:
-    """What a look-up brought: who is closest to its key, where, after how many questions and hops."""
+    """A lookup's state and duration, with the addresses of the peers and providers that it found."""
 
     lookup: Lookup
     contacts: dict[NodeId, tuple[str, ...]] = field(default_factory=dict)

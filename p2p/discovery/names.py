@@ -1,4 +1,4 @@
-"""How peers find one another: the names under which a network and its classes are looked for.
+"""The keys, namespaces and protocol ids under which a network's peers are discovered.
 
 Every name holds the genesis hash, so that two networks on the same machines, LAN or bootstrap nodes do not mix.
 """
@@ -9,30 +9,30 @@ from hashlib import sha256
 
 
 def class_key(genesis: bytes, execution_class: bytes) -> bytes:
-    """The key in the DHT (32 bytes) whose providers are the nodes of an execution class."""
+    """Return the key in the DHT (32 bytes) whose providers are the nodes of an execution class."""
     return sha256(b"cyx/1/class" + genesis + execution_class[:8]).digest()
 
 
 def class_namespace(genesis: bytes, execution_class: bytes) -> str:
-    """Where the nodes of an execution class register at a rendezvous point."""
+    """Return the rendezvous namespace of an execution class."""
     return f"{namespace_prefix(genesis)}{execution_class[:8].hex()}"
 
 
 def namespace_prefix(genesis: bytes) -> str:
-    """With which every namespace of a network begins; 16 hexadecimal digits follow."""
+    """Return the prefix of a network's rendezvous namespaces, which 16 hexadecimal digits follow."""
     return f"cyx/1/class/{genesis[:8].hex()}/"
 
 
 def dht_protocol(genesis: bytes) -> str:
-    """The protocol of a network's DHT; its frames are those of libp2p's kad-DHT."""
+    """Return the protocol of a network's DHT; its frames are those of libp2p's kad-DHT."""
     return f"/cyx/1/{genesis[:8].hex()}/kad/1.0.0"
 
 
 def rendezvous_protocol(genesis: bytes) -> str:
-    """The protocol of a network's rendezvous points; its frames are libp2p's."""
+    """Return the protocol of a network's rendezvous points; its frames are libp2p's."""
     return f"/cyx/1/{genesis[:8].hex()}/rendezvous/1.0.0"
 
 
 def lan_service(genesis: bytes) -> str:
-    """The DNS-SD service type of a network's nodes on a LAN; a label has 15 characters at most."""
+    """Return the DNS-SD service type of a network's nodes on a LAN; a label has 15 characters at most."""
     return f"_cyx-{genesis[:4].hex()}._udp.local."

@@ -1,7 +1,7 @@
-"""Who provides which key, for a while: bounded in keys, in providers of a key, in keys of a provider, and per subnet.
+"""The DHT's provider records, with expiry and with limits per key, provider and subnet.
 
-The library keeps whoever comes first for 48 hours, without a bound on keys, and believes what other peers tell of third
-ones. Pure: `now_s` is the caller's monotonic clock, `rng` its randomness.
+py-libp2p's store keeps the earliest providers for 48 hours, has no limit on keys, and accepts records about third
+parties. Here the caller supplies the monotonic time and the randomness.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from .lookup import distance
 
 @dataclass(frozen=True, slots=True)
 class ProviderRecord:
-    """One entry: where it can be dialled, from which subnet it came, until when it holds."""
+    """A provider's addresses, the subnet from which it connected, and the record's expiry time."""
 
     addresses: tuple[str, ...]
     subnet: str
@@ -35,18 +35,18 @@ class ProviderRecord:
 
 @dataclass(slots=True)
 class Providers:
-    """`me` is whose place in the key space decides which keys are kept when there are too many."""
+    """Stores provider records. If there are too many keys, those closest to the local node `me` are kept."""
 
     me: NodeId
     rng: Random = field(default_factory=Random)
     _keys: dict[bytes, dict[NodeId, ProviderRecord]] = field(default_factory=dict)
-    _of: Counter[NodeId] = field(default_factory=Counter)
+    _key_counts: Counter[NodeId] = field(default_factory=Counter)
 
     def __len__(self) -> int:
         return sum(map(len, self._keys.values()))
 
     def add(self, key: bytes, node: NodeId, addresses: tuple[str, ...], host: str, now_s: float) -> bool:
-        """Enter `node`, connected from `host`, or renew it; False when there is no place for it."""
+        """Add or renew the record of `node`, which connected from `host`. Returns False if a limit is reached."""
         entries = self._keys.get(key, {})
         if node not in entries and not self._fits(key, entries, node, host):
             self.expire(now_s)
@@ -54,55 +54,57 @@ class Providers:
             if not self._fits(key, entries, node, host):
                 return False
         if node not in entries:
-            self._of[node] += 1
+            self._key_counts[node] += 1
         self._keys.setdefault(key, {})[node] = ProviderRecord(
             addresses, subnet_of(host), now_s + DHT_PROVIDER_EXPIRES_S
         )
         return True
 
     def of(self, key: bytes, now_s: float) -> dict[NodeId, tuple[str, ...]]:
-        """Some of the providers of a key, drawn anew each time, and their addresses."""
-        living = [(node, one.addresses) for node, one in self._keys.get(key, {}).items() if one.expires_s > now_s]
-        # Not always the same ones: who crowds a key would hide the others for good (docs/adr/0016).
-        return dict(self.rng.sample(living, min(len(living), DHT_PROVIDERS_TOLD_MAX)))
+        """Return a random sample of a key's providers, with their addresses."""
+        providers = [
+            (node, record.addresses) for node, record in self._keys.get(key, {}).items() if record.expires_s > now_s
+        ]
+        # With a fixed selection, an attacker who floods a key could hide the other providers (docs/adr/0016).
+        return dict(self.rng.sample(providers, min(len(providers), DHT_PROVIDERS_TOLD_MAX)))
 
     def expire(self, now_s: float) -> None:
-        """Forget what is out of date."""
+        """Remove the expired records."""
         for key, entries in list(self._keys.items()):
-            for node in [node for node, one in entries.items() if one.expires_s <= now_s]:
-                self._forget(key, node)
+            for node in [node for node, record in entries.items() if record.expires_s <= now_s]:
+                self._remove(key, node)
 
     def _fits(self, key: bytes, entries: dict[NodeId, ProviderRecord], node: NodeId, host: str) -> bool:
-        if self._of[node] >= DHT_KEYS_PER_PROVIDER_MAX or len(entries) >= DHT_PROVIDERS_PER_KEY_MAX:
+        if self._key_counts[node] >= DHT_KEYS_PER_PROVIDER_MAX or len(entries) >= DHT_PROVIDERS_PER_KEY_MAX:
             return False
         subnet = subnet_of(host)
-        if subnet and sum(one.subnet == subnet for one in entries.values()) >= DHT_PROVIDERS_PER_SUBNET_MAX:
+        if subnet and sum(record.subnet == subnet for record in entries.values()) >= DHT_PROVIDERS_PER_SUBNET_MAX:
             return False
         return bool(entries) or len(self._keys) < DHT_PROVIDED_KEYS_MAX or self._make_room(key)
 
     def _make_room(self, key: bytes) -> bool:
-        """Give up the key that is farthest from us, unless that is the new one."""
-        farthest = max(self._keys, key=self._far)
-        if self._far(farthest) <= self._far(key):
+        """Evict the key that is farthest from this node. Returns False if the new key is at least as far."""
+        farthest = max(self._keys, key=self._distance)
+        if self._distance(farthest) <= self._distance(key):
             return False
         for node in list(self._keys[farthest]):
-            self._forget(farthest, node)
+            self._remove(farthest, node)
         return True
 
-    def _far(self, key: bytes) -> int:
+    def _distance(self, key: bytes) -> int:
         return distance(self.me, sha256(key).digest())
 
-    def _forget(self, key: bytes, node: NodeId) -> None:
+    def _remove(self, key: bytes, node: NodeId) -> None:
         del self._keys[key][node]
         if not self._keys[key]:
             del self._keys[key]
-        self._of[node] -= 1
-        if not self._of[node]:
-            del self._of[node]
+        self._key_counts[node] -= 1
+        if not self._key_counts[node]:
+            del self._key_counts[node]
 
 
 def subnet_of(host: str) -> str:
-    """The /24 (IPv6 /64) of a public IP address; empty for any other host, which is not bounded by its subnet."""
+    """Return the /24 (IPv6: /64) of a public IP address, or "" for other hosts, which have no subnet limit."""
     try:
         address = ip_address(host.partition("/")[0])
     except ValueError:

@@ -1,7 +1,7 @@
-"""What may be asked of our DHT, and what its answers may hold: libp2p's messages, checked and cut to what counts here.
+"""Builds and validates DHT messages, which are libp2p's without the fields that this network does not use.
 
-No values are stored. A provider speaks for itself alone and carries no signed addresses: the connection has proven who
-speaks, and who is dialled proves itself again. Keys are those of `names.py`.
+The DHT stores no values, only providers of the keys in `names.py`. A peer may advertise only itself. Signed address
+records are unnecessary, because every connection authenticates its peer.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ from ..addresses import parse_address
 from ..limits.discovery import DHT_BUCKET_SIZE, DHT_PROVIDERS_TOLD_MAX
 from ..peer_id import node_of_bytes, peer_id_bytes
 from .gate import AdmittedRequest, DiscoveryRefusal
-from .raw_streams import dialable_addresses, in_text, with_peer
+from .raw_streams import decode_addresses, dialable_addresses, with_peer
 
 KINDS = {kind: name.lower() for name, kind in Message.MessageType.items()}
-_KEY_BYTES_OF_A_LOOKUP = (2, 50)  # what the library's handler accepts: peer ids, and keys of classes
+_LOOKUP_KEY_BYTES = (2, 50)  # what the library's handler accepts: peer ids, and keys of classes
 
 
 @dataclass(frozen=True, slots=True)
 class Contact:
-    """A peer that another one told of: not believed, only worth a try."""
+    """A peer and its unverified addresses, as another peer reported them."""
 
     node: NodeId
     addresses: tuple[str, ...]
@@ -37,14 +37,14 @@ class Contact:
 
 @dataclass(frozen=True, slots=True)
 class DhtAnswer:
-    """What counts of an answer."""
+    """The validated contents of a DHT response."""
 
     closer: tuple[Contact, ...] = ()
     providers: tuple[Contact, ...] = ()
 
 
 def judge(peer: NodeId, raw: bytes) -> AdmittedRequest | DiscoveryRefusal:
-    """Decide about one request of `peer`."""
+    """Validate a request from `peer`, and strip its unused fields."""
     message = Message()
     try:
         message.ParseFromString(raw)
@@ -55,28 +55,28 @@ def judge(peer: NodeId, raw: bytes) -> AdmittedRequest | DiscoveryRefusal:
     message.DiscardUnknownFields()
     for name in ("senderRecord", "closerPeers", "record"):
         message.ClearField(name)
-    cause = _flaw(peer, message)
+    cause = _sanitize(peer, message)
     return DiscoveryRefusal(cause) if cause else AdmittedRequest(KINDS[message.type], message.SerializeToString())
 
 
-def _flaw(peer: NodeId, message: Message) -> str:
-    """What is wrong with a request, in a word; empty when nothing is. Cuts it to what counts."""
+def _sanitize(peer: NodeId, message: Message) -> str:
+    """Strip a request's unused fields in place. Returns a one-word cause if it is invalid, or ""."""
     if message.type != Message.ADD_PROVIDER:
         message.ClearField("providerPeers")
     match message.type:
         case Message.PING:
             return ""
         case Message.FIND_NODE:
-            low, high = _KEY_BYTES_OF_A_LOOKUP
+            low, high = _LOOKUP_KEY_BYTES
             return "" if low <= len(message.key) <= high else "key"
         case Message.GET_PROVIDERS:
             return "" if len(message.key) == ID_BYTES else "key"
         case Message.ADD_PROVIDER:
-            return _flaw_of_provider(peer, message)
+            return _sanitize_provider(peer, message)
     return "kind"
 
 
-def _flaw_of_provider(peer: NodeId, message: Message) -> str:
+def _sanitize_provider(peer: NodeId, message: Message) -> str:
     if len(message.key) != ID_BYTES:
         return "key"
     if len(message.providerPeers) != 1 or message.providerPeers[0].id != peer_id_bytes(peer):
@@ -89,51 +89,51 @@ def _flaw_of_provider(peer: NodeId, message: Message) -> str:
     return "" if addresses else "address"
 
 
-def _addresses(node: NodeId, raws: Iterable[bytes]) -> tuple[str, ...]:
-    """The addresses among `raws` that can be one of `node`'s."""
-    fit: list[str] = []
-    for text in in_text(raws):
-        with suppress(Exception):  # a text may still be no address that we know
+def _addresses(node: NodeId, encoded_addresses: Iterable[bytes]) -> tuple[str, ...]:
+    """Return the valid addresses of `node` among binary multiaddrs."""
+    addresses: list[str] = []
+    for text in decode_addresses(encoded_addresses):
+        with suppress(Exception):  # a well-formed multiaddr may still be unsupported
             address = parse_address(with_peer(text, node))
-            fit += [str(address)] if address.node == node else []
-    return tuple(fit[:ADDRESSES_MAX])
+            addresses += [str(address)] if address.node == node else []
+    return tuple(addresses[:ADDRESSES_MAX])
 
 
 def question(kind: int, key: bytes) -> Message:
-    """A request without further content."""
+    """Build a request that has only a type and a key."""
     message = Message(key=key)
     message.type = kind  # type: ignore[assignment]
     return message
 
 
-def provide(key: bytes, me: NodeId, addresses: Iterable[str]) -> Message:
-    """The request by which `me` becomes a provider of `key`."""
+def provide(key: bytes, node: NodeId, addresses: Iterable[str]) -> Message:
+    """Return the request by which `node` becomes a provider of `key`."""
     message = Message(type=Message.ADD_PROVIDER, key=key)
-    message.providerPeers.add(id=peer_id_bytes(me), addrs=[Multiaddr(text).to_bytes() for text in addresses])
+    message.providerPeers.add(id=peer_id_bytes(node), addrs=[Multiaddr(text).to_bytes() for text in addresses])
     return message
 
 
-def read_answer(raw: bytes, asked: Message, told_from: str) -> DhtAnswer:
-    """What counts of an answer to `asked` by a peer at host `told_from`. RemoteError when it is none."""
+def read_answer(raw: bytes, request: Message, sender_host: str) -> DhtAnswer:
+    """Parse the response to `request` from a peer at `sender_host`. Raises RemoteError if it is invalid."""
     message = Message()
     try:
         message.ParseFromString(raw)
     except DecodeError:
         raise RemoteError("a DHT response is malformed") from None
-    if message.type != asked.type:
+    if message.type != request.type:
         raise RemoteError("a DHT response does not match the query")
     return DhtAnswer(
-        closer=_contacts(message.closerPeers, DHT_BUCKET_SIZE + 1, told_from),
-        providers=_contacts(message.providerPeers, DHT_PROVIDERS_TOLD_MAX, told_from),
+        closer=_contacts(message.closerPeers, DHT_BUCKET_SIZE + 1, sender_host),
+        providers=_contacts(message.providerPeers, DHT_PROVIDERS_TOLD_MAX, sender_host),
     )
 
 
-def _contacts(peers: Iterable[Message.Peer], most: int, told_from: str) -> tuple[Contact, ...]:
-    found: dict[NodeId, Contact] = {}
+def _contacts(peers: Iterable[Message.Peer], max_count: int, sender_host: str) -> tuple[Contact, ...]:
+    contacts: dict[NodeId, Contact] = {}
     for count, peer in enumerate(peers):
-        if count >= most:
+        if count >= max_count:
             break
         node = node_of_bytes(peer.id)
-        if node is not None and (addresses := dialable_addresses(_addresses(node, peer.addrs), node, told_from)):
-            found[node] = Contact(node, addresses)
-    return tuple(found.values())
+        if node is not None and (addresses := dialable_addresses(_addresses(node, peer.addrs), node, sender_host)):
+            contacts[node] = Contact(node, addresses)
+    return tuple(contacts.values())

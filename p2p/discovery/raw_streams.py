@@ -1,5 +1,6 @@
-"""What the library's own services need of a transport: streams that are not framed as ours are, and what is known of a
-peer. They go through the same dialling, bans and deny list as everything else.
+"""Gives py-libp2p's discovery services unframed streams and information about peers.
+
+These streams are subject to the same dialling rules, bans and deny list as all others.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ RawHandler = Callable[[NodeId, NetStream], Awaitable[None]]
 
 
 class RawStreams:
-    """Of one transport."""
+    """A view of a transport for protocols that do their own framing."""
 
     def __init__(self, transport: Libp2pTransport) -> None:
         self._transport = transport
@@ -42,7 +43,6 @@ class RawStreams:
 
     @property
     def node_id(self) -> NodeId:
-        """Our key."""
         return self._transport.node_id
 
     @property
@@ -51,23 +51,23 @@ class RawStreams:
         return self._transport.reach_report.verdict is ReachVerdict.UNREACHABLE
 
     def connected(self) -> frozenset[NodeId]:
-        """Peers with a live connection."""
+        """Return the peers with a live connection."""
         return self._transport.connected()
 
     def addresses(self) -> tuple[str, ...]:
-        """Where peers can dial us, as many as they take."""
+        """Return this node's addresses, up to the number that peers accept."""
         return self._transport.addresses()[:ADDRESSES_MAX]
 
     def accept(self, protocol: str, handler: RawHandler) -> None:
-        """Give the streams of `protocol` to `handler`, until `refuse`; peers that are refused here get none."""
+        """Pass inbound streams of `protocol` to `handler` until `refuse` is called, except from blocked peers."""
         self._transport.accept_raw(protocol, handler)
 
     def refuse(self, protocol: str) -> None:
-        """Serve `protocol` no more."""
+        """Stop serving `protocol`."""
         self._host.remove_stream_handler(TProtocol(protocol))
 
     async def open(self, node: NodeId, protocol: str) -> NetStream:
-        """A stream to `node`, which is dialled when needed. PeerUnreachable."""
+        """Open a stream to `node`, dialling it if necessary. Raises PeerUnreachable."""
         return await self._transport.open_raw(node, protocol)
 
     async def disconnect(self, node: NodeId) -> None:
@@ -75,11 +75,11 @@ class RawStreams:
         await self._transport.disconnect(node)
 
     def ban(self, node: NodeId) -> None:
-        """As for bad gossip."""
+        """Ban a peer and disconnect it."""
         self._transport.ban(node)
 
     def busy(self, node: NodeId) -> bool:
-        """Whether a stream of ours to or from `node` is open."""
+        """Return whether a framed stream to or from `node` is open."""
         return any(self._framed.on(link) for link in links(self._network, node))
 
     def learn(self, node: NodeId, addresses: Sequence[str]) -> None:
@@ -87,29 +87,29 @@ class RawStreams:
         self._transport.learn(node, addresses)
 
     def known(self, node: NodeId) -> tuple[PeerAddress, ...]:
-        """Where `node` can be dialled; of a connected one also what it says of itself."""
-        known = self._book.of(node)
-        if known or node not in self.connected():
-            return known
-        with suppress(Exception):  # the library raises when it knows nothing
-            told = islice(self._host.get_peerstore().addrs(libp2p_id(node)), 2 * ADDRESSES_MAX)
-            self._book.learn(node, [with_peer(str(address), node) for address in told])
+        """Return the addresses of `node` from the address book, or else those that it advertised on connecting."""
+        addresses = self._book.of(node)
+        if addresses or node not in self.connected():
+            return addresses
+        with suppress(Exception):  # the peer store raises for an unknown peer
+            advertised_addresses = islice(self._host.get_peerstore().addrs(libp2p_id(node)), 2 * ADDRESSES_MAX)
+            self._book.learn(node, [with_peer(str(address), node) for address in advertised_addresses])
         return self._book.of(node)
 
-    def speaks(self, node: NodeId, protocol: str) -> bool:
-        """Whether a peer said when it connected that it serves `protocol`."""
-        with suppress(Exception):  # the library raises when it knows nothing
+    def supports_protocol(self, node: NodeId, protocol: str) -> bool:
+        """Return whether a peer advertised `protocol` when it connected."""
+        with suppress(Exception):  # the peer store raises for an unknown peer
             return protocol in self._host.get_peerstore().get_protocols(libp2p_id(node))
         return False
 
     def remote_host(self, node: NodeId) -> str:
-        """The IP address (an IPv6 /64) from which `node` is connected; empty when it is not."""
-        seen = (remote_of(link) for link in links(self._network, node))
-        return next((host_of(remote) for remote in seen if remote is not None), "")
+        """Return the IP address (an IPv6 /64) from which `node` is connected; empty when it is not."""
+        remotes = (remote_of(link) for link in links(self._network, node))
+        return next((host_of(remote) for remote in remotes if remote is not None), "")
 
 
 def with_peer(address: str, node: NodeId) -> str:
-    """A multiaddr that ends in its peer's id. The library strips that id, and leaves a relay's in place."""
+    """Append the peer id to a multiaddr that lacks it. The library strips that id, but not a relay's."""
     return (
         address
         if "/p2p/" in address and not address.endswith("/p2p-circuit")
@@ -117,29 +117,31 @@ def with_peer(address: str, node: NodeId) -> str:
     )
 
 
-def in_text(raws: Iterable[bytes]) -> list[str]:
-    """A stranger's binary multiaddrs as texts, without what is none; 2 * ADDRESSES_MAX are looked at."""
+def decode_addresses(encoded_addresses: Iterable[bytes]) -> list[str]:
+    """Convert up to 2 * ADDRESSES_MAX untrusted binary multiaddrs to text, skipping invalid ones."""
     texts: list[str] = []
-    for raw in islice(raws, 2 * ADDRESSES_MAX):
-        with suppress(Exception):  # the library has a dozen ways to refuse them
+    for raw in islice(encoded_addresses, 2 * ADDRESSES_MAX):
+        with suppress(Exception):  # the library has many exception types for an invalid address
             texts += [str(Multiaddr(raw))] if len(raw) <= ADDRESS_MAX_CHARS else []
     return texts
 
 
-def dialable_addresses(addresses: Sequence[str], node: NodeId, told_from: str) -> tuple[str, ...]:
-    """Which of the addresses that a peer tells of another one are worth dialling: well-formed ones of that node, and no
-    private ones when the teller (`told_from`: its host) is not private itself, since it cannot know ours."""
-    fit: list[str] = []
+def dialable_addresses(addresses: Sequence[str], node: NodeId, sender_host: str) -> tuple[str, ...]:
+    """Return the valid addresses of `node` among those that a peer at `sender_host` reported.
+
+    Private addresses are accepted only from a sender that is on a private network itself.
+    """
+    valid_addresses: list[str] = []
     for text in addresses[: 2 * ADDRESSES_MAX]:
         with suppress(Exception):
             address = parse_address(with_peer(text, node))
-            if address.node == node and (is_private(told_from) or not is_private(address.host)):
-                fit.append(str(address))
-    return tuple(dict.fromkeys(fit))[:ADDRESSES_MAX]
+            if address.node == node and (is_private(sender_host) or not is_private(address.host)):
+                valid_addresses.append(str(address))
+    return tuple(dict.fromkeys(valid_addresses))[:ADDRESSES_MAX]
 
 
 def is_private(host: str) -> bool:
-    """Whether an IP address (or the /64 of one) is not for the internet; a name is none."""
+    """Return whether an IP address or /64 is private. A host name is never private."""
     try:
         return ipaddress.ip_address(host.partition("/")[0]).is_private
     except ValueError:
@@ -147,5 +149,5 @@ def is_private(host: str) -> bool:
 
 
 def is_loopback(address: str) -> bool:
-    """Whether a multiaddr (/ip4/HOST/…) means the machine on which it is dialled."""
+    """Return whether a multiaddr (/ip4/HOST/…) means the machine on which it is dialled."""
     return is_own_machine(address.split("/")[2])

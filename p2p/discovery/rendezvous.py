@@ -1,8 +1,7 @@
-"""Rendezvous: nodes register under the name of their class at well-known nodes, and find others there.
+"""Rendezvous discovery: nodes register their execution class at well-known nodes, and find each other there.
 
-The library's service and client, behind bounds: its service makes an entry for every name that anybody asks about, has
-no bound on names, on a peer's registrations or on their addresses, and waits for ever for a request; its client
-believes 4 MiB of whatever it is told.
+This adds limits to py-libp2p's implementation. Its service creates every namespace that a peer queries, has no limit on
+namespaces, registrations or addresses, and has no read timeout. Its client accepts 4 MiB without validation.
 """
 
 from __future__ import annotations
@@ -47,7 +46,7 @@ from ..peer_id import peer_id_bytes
 from .gate import AdmittedRequest, DiscoveryRefusal, Gate
 from .names import namespace_prefix, rendezvous_protocol
 from .providers import subnet_of
-from .raw_streams import RawStreams, dialable_addresses, in_text
+from .raw_streams import RawStreams, decode_addresses, dialable_addresses
 
 _REGISTER = Message.REGISTER
 _UNREGISTER = Message.UNREGISTER
@@ -55,29 +54,29 @@ _DISCOVER = Message.DISCOVER
 
 
 class RendezvousPoint:
-    """Serves one network's registrations from now on."""
+    """The rendezvous server of one network. It starts serving when it is created."""
 
     def __init__(self, raw: RawStreams, genesis: bytes) -> None:
         self._raw = raw
         self._prefix = namespace_prefix(genesis)
         self._service = RendezvousService(_Host(raw))  # type: ignore[arg-type]
-        self.gate = Gate(self._judge, self._handle, request_max_bytes=RENDEZVOUS_REQUEST_MAX_BYTES, ban=raw.ban)
+        self.gate = Gate(self._validate, self._handle, request_max_bytes=RENDEZVOUS_REQUEST_MAX_BYTES, ban=raw.ban)
         raw.accept(rendezvous_protocol(genesis), self.gate.handle)
 
     def __len__(self) -> int:
-        return sum(map(len, self._spaces.values()))
+        return sum(map(len, self._namespaces.values()))
 
     @property
-    def _spaces(self) -> dict[str, dict[ID, RegistrationRecord]]:
+    def _namespaces(self) -> dict[str, dict[ID, RegistrationRecord]]:
         return self._service.registrations
 
     async def _handle(self, exchange: Any) -> None:
         await self._service._handle_stream(exchange)
-        # The library keeps every name that anybody asked about.
-        for name in [name for name, entries in self._spaces.items() if not entries]:
-            del self._spaces[name]
+        # The library creates an empty namespace for every query.
+        for name in [name for name, entries in self._namespaces.items() if not entries]:
+            del self._namespaces[name]
 
-    def _judge(self, peer: NodeId, raw: bytes) -> AdmittedRequest | DiscoveryRefusal:
+    def _validate(self, peer: NodeId, raw: bytes) -> AdmittedRequest | DiscoveryRefusal:
         message = Message()
         try:
             message.ParseFromString(raw)
@@ -85,55 +84,59 @@ class RendezvousPoint:
             return DiscoveryRefusal("malformed")
         match message.type:
             case Message.REGISTER:
-                refused = self._flaw_of_registration(peer, message.register)
+                refusal = self._check_registration(peer, message.register)
             case Message.UNREGISTER:
-                mine = message.unregister.id == peer_id_bytes(peer)
-                refused = None if mine and self._is_name(message.unregister.ns) else DiscoveryRefusal("unregister")
+                is_own = message.unregister.id == peer_id_bytes(peer)
+                refusal = (
+                    None if is_own and self._is_namespace(message.unregister.ns) else DiscoveryRefusal("unregister")
+                )
             case Message.DISCOVER:
-                refused = self._flaw_of_question(message.discover)
+                refusal = self._check_query(message.discover)
             case _:
-                refused = DiscoveryRefusal("kind")
+                refusal = DiscoveryRefusal("kind")
         kind = {_REGISTER: "register", _UNREGISTER: "unregister", _DISCOVER: "discover"}.get(message.type, "")
-        return refused or AdmittedRequest(kind, message.SerializeToString())
+        return refusal or AdmittedRequest(kind, message.SerializeToString())
 
-    def _is_name(self, name: str) -> bool:
+    def _is_namespace(self, name: str) -> bool:
         digits = name.removeprefix(self._prefix)
         return name.startswith(self._prefix) and len(digits) == 16 and not set(digits) - set("0123456789abcdef")
 
-    def _flaw_of_question(self, question: Message.Discover) -> DiscoveryRefusal | None:
-        if not self._is_name(question.ns):
+    def _check_query(self, query: Message.Discover) -> DiscoveryRefusal | None:
+        if not self._is_namespace(query.ns):
             return DiscoveryRefusal("namespace")
-        if len(question.cookie) > 4:
+        if len(query.cookie) > 4:
             return DiscoveryRefusal("cookie")
-        self._shuffle(question.ns)
-        question.limit = min(question.limit or RENDEZVOUS_TOLD_MAX, RENDEZVOUS_TOLD_MAX)
+        self._shuffle(query.ns)
+        query.limit = min(query.limit or RENDEZVOUS_TOLD_MAX, RENDEZVOUS_TOLD_MAX)
         return None
 
     def _shuffle(self, name: str) -> None:
-        """Whoever came first is not told first."""
-        if name in self._spaces:
-            entries = list(self._spaces[name].items())
+        """Shuffle a namespace, so that responses do not favour the earliest registrations."""
+        if name in self._namespaces:
+            entries = list(self._namespaces[name].items())
             SystemRandom().shuffle(entries)
-            self._spaces[name] = dict(entries)
+            self._namespaces[name] = dict(entries)
 
-    def _flaw_of_registration(self, peer: NodeId, entry: Message.Register) -> DiscoveryRefusal | None:
-        """Cuts its addresses to those that can be the peer's."""
+    def _check_registration(self, peer: NodeId, entry: Message.Register) -> DiscoveryRefusal | None:
+        """Remove a registration's invalid addresses in place. Returns the reason to refuse it, or None."""
         if entry.peer.id != peer_id_bytes(peer):
             return DiscoveryRefusal("peer")
-        if not self._is_name(entry.ns):
+        if not self._is_namespace(entry.ns):
             return DiscoveryRefusal("namespace")
         if not RENDEZVOUS_TTL_MIN_S <= entry.ttl <= RENDEZVOUS_TTL_S:
             return DiscoveryRefusal("ttl", malformed=False)
-        told = in_text(entry.peer.addrs)
-        fit = dialable_addresses(told, peer, self._raw.remote_host(peer) or "127.0.0.1")
+        advertised_addresses = decode_addresses(entry.peer.addrs)
+        addresses = dialable_addresses(advertised_addresses, peer, self._raw.remote_host(peer) or "127.0.0.1")
         del entry.peer.addrs[:]
-        entry.peer.addrs.extend(Multiaddr(text).to_bytes() for text in fit)
-        if not fit:  # an honest node behind a NAT has only private addresses until it finds a relay
-            return DiscoveryRefusal("address", malformed=not dialable_addresses(told, peer, "127.0.0.1"))
+        entry.peer.addrs.extend(Multiaddr(text).to_bytes() for text in addresses)
+        if not addresses:  # an honest node behind a NAT has only private addresses until it finds a relay
+            return DiscoveryRefusal(
+                "address", malformed=not dialable_addresses(advertised_addresses, peer, "127.0.0.1")
+            )
         return None if self._has_room(libp2p_id(peer), entry.ns) else DiscoveryRefusal("full", malformed=False)
 
     def _has_room(self, peer: ID, name: str) -> bool:
-        entries = self._spaces.get(name, {})
+        entries = self._namespaces.get(name, {})
         if peer in entries:
             return True
         if not self._fits(peer, name):
@@ -141,14 +144,17 @@ class RendezvousPoint:
         return self._fits(peer, name)
 
     def _fits(self, peer: ID, name: str) -> bool:
-        entries = self._spaces.get(name, {})
+        entries = self._namespaces.get(name, {})
         subnet = self._subnet(peer)
         return (
             len(self) < RENDEZVOUS_REGISTRATIONS_MAX
             and len(entries) < RENDEZVOUS_PER_NAMESPACE_MAX
-            and (bool(entries) or len(self._spaces) < RENDEZVOUS_NAMESPACES_MAX)
-            and sum(peer in others for others in self._spaces.values()) < RENDEZVOUS_PER_PEER_MAX
-            and (not subnet or sum(self._subnet(one) == subnet for one in entries) < RENDEZVOUS_PER_SUBNET_MAX)
+            and (bool(entries) or len(self._namespaces) < RENDEZVOUS_NAMESPACES_MAX)
+            and sum(peer in registrations for registrations in self._namespaces.values()) < RENDEZVOUS_PER_PEER_MAX
+            and (
+                not subnet
+                or sum(self._subnet(other_peer) == subnet for other_peer in entries) < RENDEZVOUS_PER_SUBNET_MAX
+            )
         )
 
     def _subnet(self, peer: ID) -> str:
@@ -156,39 +162,44 @@ class RendezvousPoint:
         return subnet_of(self._raw.remote_host(node)) if node is not None else ""
 
     def tidy(self) -> None:
-        """Forget what is out of date."""
+        """Remove the expired registrations."""
         self._service.cleanup_all_expired()
 
 
 async def register(raw: RawStreams, genesis: bytes, point: NodeId, namespace: str) -> None:
-    """Register ourselves with `point` for RENDEZVOUS_TTL_S. PeerUnreachable when it does not take us."""
-    await _bounded(point, partial(_client(raw, genesis, point).register, namespace, RENDEZVOUS_TTL_S))
+    """Register this node at `point` for RENDEZVOUS_TTL_S. Raises PeerUnreachable if that fails or is refused."""
+    await _call_with_timeout(point, partial(_client(raw, genesis, point).register, namespace, RENDEZVOUS_TTL_S))
 
 
 async def discover(raw: RawStreams, genesis: bytes, point: NodeId, namespace: str) -> dict[NodeId, tuple[str, ...]]:
-    """Who is registered with `point`, RENDEZVOUS_TOLD_MAX at most, and where; without ourselves. PeerUnreachable."""
-    peers, _ = await _bounded(point, partial(_client(raw, genesis, point).discover, namespace, RENDEZVOUS_TOLD_MAX))
-    found: dict[NodeId, tuple[str, ...]] = {}
+    """Return up to RENDEZVOUS_TOLD_MAX other nodes registered at `point`, with their addresses.
+
+    Raises PeerUnreachable.
+    """
+    peers, _ = await _call_with_timeout(
+        point, partial(_client(raw, genesis, point).discover, namespace, RENDEZVOUS_TOLD_MAX)
+    )
+    addresses_by_node: dict[NodeId, tuple[str, ...]] = {}
     for peer in peers[:RENDEZVOUS_TOLD_MAX]:
         node = node_of(peer.peer_id)
         if node is not None and node != raw.node_id:
-            told = [str(address) for address in peer.addrs[: 2 * ADDRESSES_MAX]]
-            if addresses := dialable_addresses(told, node, raw.remote_host(point)):
-                found[node] = addresses
-    return found
+            advertised_addresses = [str(address) for address in peer.addrs[: 2 * ADDRESSES_MAX]]
+            if addresses := dialable_addresses(advertised_addresses, node, raw.remote_host(point)):
+                addresses_by_node[node] = addresses
+    return addresses_by_node
 
 
 def _client(raw: RawStreams, genesis: bytes, point: NodeId) -> RendezvousClient:
     return RendezvousClient(_Host(raw, rendezvous_protocol(genesis)), libp2p_id(point))  # type: ignore[arg-type]
 
 
-async def _bounded(point: NodeId, attempt: Callable[[], Any]) -> Any:
+async def _call_with_timeout(point: NodeId, attempt: Callable[[], Any]) -> Any:
     cause: object = "it timed out"
     with trio.move_on_after(REQUEST_TIMEOUT_S):
         try:
             return await attempt()
         except Exception as error:
-            # The library raises what it met: refusals, broken streams, addresses that are none.
+            # The library has many exception types for refusals, broken streams and invalid addresses.
             cause = error
     raise PeerUnreachable(
         shortened(f"the request to the rendezvous point {base58(point)} failed: {cause_of(cause)}", 300)
@@ -196,7 +207,7 @@ async def _bounded(point: NodeId, attempt: Callable[[], Any]) -> Any:
 
 
 class _Host:
-    """Just as much of a host as the library's rendezvous uses."""
+    """The part of a libp2p host that the library's rendezvous code uses."""
 
     def __init__(self, raw: RawStreams, protocol: str = "") -> None:
         self._raw = raw
@@ -208,26 +219,26 @@ class _Host:
     def get_addrs(self) -> list[Multiaddr]:
         return [Multiaddr(address) for address in self._raw.addresses()]
 
-    async def new_stream(self, peer: ID, protocols: list[TProtocol]) -> _Bounded:
+    async def new_stream(self, peer: ID, protocols: list[TProtocol]) -> _LimitedStream:
         node = node_of(peer)
         assert node is not None and protocols
-        return _Bounded(await self._raw.open(node, self._protocol))
+        return _LimitedStream(await self._raw.open(node, self._protocol))
 
     def set_stream_handler(self, protocol: str, handler: Any) -> None:
-        """Our gate calls the handler."""
+        """Ignore the handler, which the gate calls directly."""
 
 
-class _Bounded:
-    """A stream of which DHT_ANSWER_MAX_BYTES are read at most."""
+class _LimitedStream:
+    """A stream that fails once more than DHT_ANSWER_MAX_BYTES have been read."""
 
     def __init__(self, stream: NetStream) -> None:
         self._stream = stream
-        self._left = DHT_ANSWER_MAX_BYTES
+        self._remaining_bytes = DHT_ANSWER_MAX_BYTES
 
     async def read(self, n: int | None = None) -> bytes:
         part = await self._stream.read(n)
-        self._left -= len(part)
-        if self._left < 0:
+        self._remaining_bytes -= len(part)
+        if self._remaining_bytes < 0:
             raise ValueError("the response is too large")
         return part
 

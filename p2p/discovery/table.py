@@ -1,9 +1,8 @@
-"""The routing table: the library's buckets, with only those in it who have shown that they serve.
+"""The DHT's routing table, which admits only peers that are known to serve the DHT.
 
-The library enters everybody that any answer names, and everybody that asks something; and before it drops somebody
-from a full bucket it dials and pings him while the bucket is locked. Here who is entered has a connection to us and
-said, or showed by an answer, that it serves our DHT; and a place in a full bucket is kept by who is connected or
-answered lately.
+py-libp2p's table adds every peer that a response mentions or that sends a request, and holds a full bucket's lock while
+it dials and pings a peer to evict. Here a new peer must be connected, and must have advertised the protocol or answered
+a query. A peer stays in a full bucket while it is connected or has answered recently.
 """
 
 from __future__ import annotations
@@ -20,13 +19,13 @@ from ...protocol.units import NodeId
 from ..host.host import libp2p_id, node_of
 from ..limits.discovery import DHT_SUBNET_BUCKET_MAX, DHT_SUBNET_TABLE_MAX, DHT_TABLE_MAX
 
-Keeps = Callable[[NodeId], bool]
+PeerPredicate = Callable[[NodeId], bool]
 
 
 class Bucket(KBucket):
-    """`keeps` tells whether a peer keeps its place without being asked."""
+    """A k-bucket that calls `keeps` instead of pinging a peer to decide whether it stays."""
 
-    def __init__(self, host: Any, size: int, low: int, high: int, keeps: Keeps) -> None:
+    def __init__(self, host: Any, size: int, low: int, high: int, keeps: PeerPredicate) -> None:
         super().__init__(host, size, low, high, DHT_SUBNET_BUCKET_MAX)
         self._keeps = keeps
 
@@ -35,21 +34,25 @@ class Bucket(KBucket):
         return node is not None and self._keeps(node)
 
     def split(self) -> tuple[KBucket, KBucket]:
-        """Two buckets of half the range each."""
+        """Split the bucket into two that each cover half of its range."""
         lower, upper = super().split()
-        return self._like(lower), self._like(upper)
+        return self._convert(lower), self._convert(upper)
 
-    def _like(self, plain: KBucket) -> Bucket:
-        bucket = Bucket(self.host, self.bucket_size, plain.min_range, plain.max_range, self._keeps)
-        bucket.peers = plain.peers
+    def _convert(self, library_bucket: KBucket) -> Bucket:
+        bucket = Bucket(self.host, self.bucket_size, library_bucket.min_range, library_bucket.max_range, self._keeps)
+        bucket.peers = library_bucket.peers
         return bucket
 
 
 class Table(RoutingTable):
-    """`serves` says whether a connected peer serves our DHT, `host_of` from which IP address it is connected."""
+    """A routing table with limits on its size and on peers per subnet.
+
+    `serves` returns whether a connected peer serves our DHT, and `remote_host` returns the IP address of its
+    connection.
+    """
 
     def __init__(
-        self, host: Any, size: int, *, keeps: Keeps, serves: Keeps, remote_host: Callable[[NodeId], str]
+        self, host: Any, size: int, *, keeps: PeerPredicate, serves: PeerPredicate, remote_host: Callable[[NodeId], str]
     ) -> None:
         super().__init__(
             host.get_id(),
@@ -63,13 +66,15 @@ class Table(RoutingTable):
         self.buckets = [Bucket(host, size, 0, 2**256, keeps)]
 
     async def add_peer(self, peer_obj: PeerInfo | ID, *, skip_server_mode_check: bool = False) -> bool:
-        """The library's way in: what it thinks of a peer does not count."""
+        """Add a peer that the library proposes, if it passes our own check."""
         node = node_of(peer_obj.peer_id if isinstance(peer_obj, PeerInfo) else peer_obj)
         return node is not None and self._serves(node) and await self.admit(node)
 
     async def admit(self, node: NodeId) -> bool:
-        """Enter a connected peer that serves; False when there is no place for it. For the bounds of subnets counts
-        where it is connected from, not what it says."""
+        """Add a connected DHT server, or return False if there is no room.
+
+        Subnet limits use the address of its connection, not the addresses that it advertises.
+        """
         peer = libp2p_id(node)
         if self.size() >= DHT_TABLE_MAX and not self.peer_in_table(peer):
             return False
@@ -80,15 +85,15 @@ class Table(RoutingTable):
         self.remove_peer(libp2p_id(node))
 
     def holds(self, node: NodeId) -> bool:
-        """Whether a peer is in it."""
+        """Return whether a peer is in the table."""
         return self.peer_in_table(libp2p_id(node))
 
     def nodes(self) -> list[NodeId]:
-        """All in it."""
+        """Return all peers in the table."""
         return [node for peer in self.get_peer_ids() if (node := node_of(peer)) is not None]
 
     def find_local_closest_peers(self, key: bytes, count: int = 20) -> list[ID]:
-        """At most a bucket full."""
+        """Return the closest peers, at most as many as a bucket holds."""
         return super().find_local_closest_peers(key, min(count, self.bucket_size))
 
 

@@ -1,9 +1,9 @@
-"""Pubsub and router that judge, deliver and forward a message in the step that read it.
+"""The gossip fast path, which validates, delivers and forwards a message in the task that read it.
 
-The rules are the library's, in its order: known messages and strangers' topics first, signatures late, validators last.
-Left out are its features that this network does not use: IDONTWANT (GossipSub 1.2), topic observers, peer scores (ours
-are reputation and bans), validators that wait, and a queue for peers whose topics are not known yet: as soon as they
-are, the messages of the last heartbeats are sent to them.
+The checks are py-libp2p's, in the same order: topics and duplicates first, then signatures, then validators. Features
+that this network does not use are omitted: IDONTWANT (GossipSub 1.2), topic observers, peer scores and async
+validators. There is also no queue for peers whose subscriptions are still unknown, since they receive the recent
+messages as soon as they subscribe.
 """
 
 from __future__ import annotations
@@ -45,14 +45,14 @@ _SIGNED_PREFIX = PUBSUB_SIGNING_PREFIX.encode()
 
 
 class FastRouter(FloodingRouter):
-    """The library's router: its meshes, heartbeats and control messages, with our own bounded cache."""
+    """The GossipSub router with a size-limited message cache."""
 
     def __init__(self, **parameters: Any) -> None:
         super().__init__(**parameters)
         self.mcache = BoundedCache(self.mcache.window_size, self.mcache.history_size)
 
     def recipients(self, message: Any, forwarder: ID | None) -> set[ID]:
-        """Who gets `message`: everyone in the topic when it is our own (no forwarder), else the mesh."""
+        """Return the recipients of `message`: all subscribers if it is our own (no forwarder), otherwise the mesh."""
         pubsub = self.pubsub
         topics = message.topicIDs
         if pubsub is None:
@@ -66,106 +66,106 @@ class FastRouter(FloodingRouter):
 
 
 class FastPubsub(QuietPubsub):
-    """The library's pubsub with its own ways in (`_Inlet`) and out (`GossipOutbox`)."""
+    """A pubsub that reads through `_InboundStream` and writes through `GossipOutbox`."""
 
     def __init__(self, host: IHost, router: FastRouter) -> None:
         super().__init__(host, router, strict_signing=True)
         self._fast_router = router
-        self._own = self.my_id
+        self._own_id = self.my_id
         self.seen_messages.stop()
         self.seen_messages = SeenIds(time.monotonic)  # type: ignore[assignment]
-        self._inlets: dict[ID, int] = {}
+        self._inbound_counts: dict[ID, int] = {}
         self._outboxes: dict[ID, GossipOutbox] = {}
 
     def set_topic_validator(self, topic: str, validator: Any, is_async_validator: bool) -> None:
-        """Validators are functions that do not wait."""
+        """Register a validator, which must be synchronous."""
         if is_async_validator:
             raise LocalError("it must not be async", field="validator", fix="give a synchronous function")
         super().set_topic_validator(topic, validator, is_async_validator)
 
     async def push_msg(self, msg_forwarder: ID, msg: Any) -> None:
-        """Publish a message of ours, or take one that came by the library's way. Cancelled, nothing of it is sent."""
+        """Publish our own message, or handle one that the library has read. If cancelled, nothing is sent."""
         await trio.lowlevel.checkpoint()
-        if msg_forwarder == self._own:
+        if msg_forwarder == self._own_id:
             self.seen_messages.add(msg.from_id + msg.seqno)
             if self._validators_accept(msg_forwarder, msg):
                 self._send(msg, None)
         else:
-            self._take(msg_forwarder, msg)
+            self._handle_message(msg_forwarder, msg)
 
-    # in
+    # receiving
 
     async def continuously_read_stream(self, stream: INetStream) -> None:
-        """Serve one inbound gossip stream until it ends; RemoteError when its peer must lose it."""
+        """Serve an inbound gossip stream until it ends. Raises RemoteError if the peer misbehaves."""
         connection = stream.muxed_conn
         if not isinstance(connection, FastYamux) or connection.reader is None:
             await super().continuously_read_stream(stream)
             return
         peer = connection.peer_id
-        open_streams = self._inlets.get(connection.peer_id, 0)
+        open_streams = self._inbound_counts.get(connection.peer_id, 0)
         if self.is_peer_blacklisted(peer):
             raise RemoteError("a banned peer opened a gossip stream")
         if open_streams >= GOSSIP_STREAMS_PER_PEER_MAX:
             await stream.reset()
             return
-        self._inlets[peer] = open_streams + 1
-        inlet = _Inlet(self, connection, connection.reader, stream)
+        self._inbound_counts[peer] = open_streams + 1
+        inbound = _InboundStream(self, connection, connection.reader, stream)
         try:
-            with connection.reader.sink(inlet.muxed, inlet.feed):
-                await inlet.serve()
+            with connection.reader.sink(inbound.muxed, inbound.feed):
+                await inbound.serve()
         finally:
-            self._inlets[peer] -= 1
-            if not self._inlets[peer]:
-                del self._inlets[peer]
+            self._inbound_counts[peer] -= 1
+            if not self._inbound_counts[peer]:
+                del self._inbound_counts[peer]
 
     def take_rpc(self, peer: ID, rpc: Any) -> None:
-        """Handle the messages and subscriptions of an RPC; its control message is the caller's."""
+        """Handle the messages and subscriptions of an RPC. The caller handles its control message."""
         for message in rpc.publish:
             try:
-                self._take(peer, message)
+                self._handle_message(peer, message)
             except Exception as error:
-                # Of any shape: whoever wrote it, its forwarder may be honest, and the node must live on.
+                # The forwarder of a malformed message may be honest, so only the message is dropped.
                 _log.warning("gossip_message_bad", peer=str(peer), cause=shortened(repr(error), 200))
         if len(rpc.subscriptions) <= self.max_subscriptions_per_rpc:
             for subscription in rpc.subscriptions:
                 self.handle_subscription(peer, subscription)
 
-    def _take(self, peer: ID, message: Any) -> None:
+    def _handle_message(self, peer: ID, message: Any) -> None:
         topics = self.subscribed_topics_receive
-        name = message.from_id + message.seqno
-        # [IGNORE] the topic is one that we have joined
+        message_id = message.from_id + message.seqno
+        # [IGNORE] a topic to which this node is not subscribed
         if not any(topic in topics for topic in message.topicIDs):
             return
-        # [IGNORE] the message is new, and not our own come back
-        if self.seen_messages.has(name) or message.from_id == self._own.to_bytes():
+        # [IGNORE] a duplicate, or an echo of our own message
+        if self.seen_messages.has(message_id) or message.from_id == self._own_id.to_bytes():
             return
-        # [IGNORE] neither its forwarder nor its author is banned
+        # [IGNORE] a banned forwarder or author
         if self.blacklisted_peers and not self.blacklisted_peers.isdisjoint((peer, ID(message.from_id))):
             return
-        # [IGNORE] it carries no ballast beside its data
+        # [IGNORE] oversized metadata
         message.DiscardUnknownFields()
         if message.ByteSize() - len(message.data) > GOSSIP_ENVELOPE_MAX_BYTES:
             return
-        # [IGNORE] its author has signed it; only then may its name be remembered
-        if not _signed(message):
+        # [IGNORE] an invalid signature; checked before the id is stored, so a forgery cannot block the original
+        if not _has_valid_signature(message):
             return
-        self.seen_messages.add(name)
-        # [IGNORE/REJECT] our validator accepts it
+        self.seen_messages.add(message_id)
+        # [IGNORE/REJECT] as the topic's validator decides
         if self._validators_accept(peer, message):
             self._send(message, peer)
 
     def _validators_accept(self, forwarder: ID, message: Any) -> bool:
-        return all(one.validator(forwarder, message) for one in self.get_msg_validators(message))
+        return all(entry.validator(forwarder, message) for entry in self.get_msg_validators(message))
 
-    # out
+    # sending
 
     def _send(self, message: Any, forwarder: ID | None) -> None:
         self._fast_router.mcache.put(message)
         rpc = rpc_pb2.RPC(publish=[message])
         if forwarder is None:
-            # a peer that has missed that we listen, or forgot it with an older connection of ours, would not answer us
-            joined = (topic for topic in message.topicIDs if topic in self.topic_ids)
-            rpc.subscriptions.extend(rpc_pb2.RPC.SubOpts(subscribe=True, topicid=topic) for topic in joined)
+            # Repeat the subscription. A peer that missed it, or lost it with an old connection, would not reply.
+            subscribed_topics = (topic for topic in message.topicIDs if topic in self.topic_ids)
+            rpc.subscriptions.extend(rpc_pb2.RPC.SubOpts(subscribe=True, topicid=topic) for topic in subscribed_topics)
         frame = encode_varint_prefixed(rpc.SerializeToString())
         for peer in self._fast_router.recipients(message, forwarder):
             queue = self.peer_queues.get(peer)
@@ -175,17 +175,17 @@ class FastPubsub(QuietPubsub):
                 queue.push(rpc)
 
     async def write_msg(self, stream: INetStream, rpc_msg: Any) -> bool:
-        """Send an RPC in its turn; False when it was dropped."""
+        """Queue an RPC for sending. Returns False if it was dropped."""
         queue = self.peer_queues.get(stream.muxed_conn.peer_id)
         return queue is not None and queue.push(rpc_msg)
 
     async def handle_sending_messages(self, peer_id: ID, stream: INetStream, queue: RpcQueue) -> None:
-        """Serve the outbox of one peer until it is closed; a peer that takes nothing is disconnected."""
+        """Serve a peer's outbox until it is closed, and disconnect the peer if it stops reading."""
         if self.peer_queues.get(peer_id) is not queue:
-            return  # gone, or a second stream has taken its place
+            return  # the peer is gone, or a newer stream has replaced this one
         outbox = self.peer_queues[peer_id] = GossipOutbox(stream)
-        if (replaced := self._outboxes.get(peer_id)) is not None:
-            replaced.close()
+        if (previous_outbox := self._outboxes.get(peer_id)) is not None:
+            previous_outbox.close()
         self._outboxes[peer_id] = outbox
         while (rpc := queue._queue.pop()) is not None:
             outbox.push(rpc)
@@ -197,7 +197,7 @@ class FastPubsub(QuietPubsub):
             with trio.move_on_after(SHUTDOWN_TIMEOUT_S):
                 await self.host.get_network().close_peer(peer_id)
         except Exception as error:
-            # The stream broke, in one of the library's dozen ways.
+            # The library has many exception types for a broken stream.
             _log.info("gossip_stream_ended", peer=str(peer_id), cause=shortened(repr(error), 200))
         finally:
             outbox.close()
@@ -209,10 +209,13 @@ class FastPubsub(QuietPubsub):
             self._handle_dead_peer(peer_id)  # opens another stream when there is another connection
 
 
-class _Inlet:
-    """One inbound gossip stream. `feed` runs in the task that reads the connection, and never raises; what is more than
-    _RPCS_PER_STEP at once is left to the task of the stream, between whose steps others have their turns, and the
-    peer's window stays shut until it is done. So are control messages, in a bounded queue."""
+class _InboundStream:
+    """Processes one inbound gossip stream.
+
+    `feed` runs in the connection's reader task, never raises, and handles at most _RPCS_PER_STEP RPCs. The stream's own
+    task handles the rest, yielding between batches, and the peer's window is not reopened until it has caught up. That
+    task also handles control messages, from a bounded queue.
+    """
 
     def __init__(self, pubsub: FastPubsub, connection: FastYamux, reader: FrameReader, stream: Any) -> None:
         self._pubsub = pubsub
@@ -221,8 +224,8 @@ class _Inlet:
         self.muxed = stream.muxed_stream
         self._peer = connection.peer_id
         self._rpcs = RpcStream(pubsub.max_inbound_rpc_size)
-        self._behind = False
-        self._owed = 0
+        self._has_backlog = False
+        self._unreleased_bytes = 0
         self._control: deque[Any] = deque()
         self._error: Exception | None = None
         self.dropped = 0
@@ -230,9 +233,9 @@ class _Inlet:
     def feed(self, data: bytes) -> None:
         """Handle the RPCs that `data` completes, now or in a later step."""
         if self._error is None:
-            self._owed += len(data)
+            self._unreleased_bytes += len(data)
             self._rpcs.add(data)
-            if not self._behind:
+            if not self._has_backlog:
                 self._step()
 
     def _step(self) -> None:
@@ -240,26 +243,26 @@ class _Inlet:
             for _ in range(_RPCS_PER_STEP):
                 raw = self._rpcs.take()
                 if raw is None:
-                    self._behind = False
-                    owed = self._owed
-                    self._owed = 0
-                    self._reader.give_back(self.muxed, owed)
+                    self._has_backlog = False
+                    window_bytes = self._unreleased_bytes
+                    self._unreleased_bytes = 0
+                    self._reader.release_window(self.muxed, window_bytes)
                     return
                 rpc = rpc_pb2.RPC.FromString(raw)
                 self._pubsub.take_rpc(self._peer, rpc)
                 if rpc.HasField("control"):
                     self._queue_control(rpc)
         except Exception as error:
-            # Whatever the peer has sent: its stream ends with it, the connection's other streams do not.
+            # Bad input ends this stream, but not the connection's other streams.
             self._error = error
             self._wake()
             return
-        if not self._behind:
-            self._behind = True
+        if not self._has_backlog:
+            self._has_backlog = True
             self._wake()
 
     async def serve(self) -> None:
-        """Handle control messages until the stream ends; raises what `feed` has met."""
+        """Handle control messages and any backlog until the stream ends. Re-raises an error from `feed`."""
         stream_id = self.muxed.stream_id
         muxed = self.muxed
         router = self._pubsub._fast_router
@@ -269,7 +272,7 @@ class _Inlet:
                 await router.handle_rpc(self._control.popleft(), self._peer)
             if self._error is not None:
                 raise self._error
-            if self._behind:
+            if self._has_backlog:
                 await trio.lowlevel.checkpoint()
                 self._step()
                 continue
@@ -293,8 +296,8 @@ class _Inlet:
             event.set()
 
 
-def _signed(message: Any) -> bool:
-    """Whether the ed25519 key that its author's id holds has signed the message."""
+def _has_valid_signature(message: Any) -> bool:
+    """Return whether the message is signed by the ed25519 key in its author's id."""
     author = node_of_bytes(message.from_id)
     if author is None:
         return False

@@ -1,7 +1,8 @@
-"""GossipSub with our parameters: signed messages, a heartbeat of one second, no silent spam filter of the library.
+"""GossipSub with signed messages, a one-second heartbeat, and py-libp2p's silent spam filter turned off.
 
-The library's validators know only yes and no; IGNORE and REJECT both say no to it, and REJECT is counted here. Messages
-are delivered from the validator, where the forwarder is still known; our own are accepted unseen and not delivered.
+The library's validators return only a bool, so IGNORE and REJECT both map to False, and rejections are counted here.
+Messages are delivered from the validator, where the forwarder is still known. A node's own messages are neither
+validated nor delivered.
 """
 
 from __future__ import annotations
@@ -33,12 +34,15 @@ _log = structlog.get_logger()
 
 
 class Gossip:
-    """Topics of one host. `on_ban` is called, synchronously, with a forwarder that must go. `fast` for a host whose
-    connections are those of the fast path."""
+    """Publishes and subscribes to topics for one host.
+
+    `on_ban` is called synchronously with a forwarder that must be banned. Set `fast` if the host's connections use the
+    fast path.
+    """
 
     def __init__(self, host: IHost, on_ban: Callable[[NodeId], None], *, fast: bool = False) -> None:
         self._on_ban = on_ban
-        self._own = host.get_id()
+        self._own_id = host.get_id()
         self._subscriptions = TopicSubscriptions()
         self.misbehaviour = Misbehaviour()
         self._router: FloodingRouter
@@ -50,7 +54,7 @@ class Gossip:
         else:
             self._router = FloodingRouter(**_router_parameters())
             self._pubsub = QuietPubsub(host, self._router, strict_signing=True)
-        # Sequence numbers name messages: they must not repeat after a restart within the same second.
+        # Sequence numbers identify messages, so they must not repeat after a restart within the same second.
         self._pubsub.counter = time.time_ns()
 
     @asynccontextmanager
@@ -58,7 +62,7 @@ class Gossip:
         """Serve while the context is open; the host must be running."""
         async with background_trio_service(self._pubsub), background_trio_service(self._router):
             await self._pubsub.wait_until_ready()
-            self._pubsub.manager.run_task(self._pubsub.keep_joined)
+            self._pubsub.manager.run_task(self._pubsub.keep_announcing_topics)
             yield
 
     @asynccontextmanager
@@ -78,17 +82,17 @@ class Gossip:
     async def publish(self, topic: str, data: bytes) -> None:
         """Gossip `data`. A topic that no connected peer has joined is logged, since the message may reach nobody."""
         check_message(topic, data)
-        heard = len(self._pubsub.peer_topics.get(topic, ()))
+        subscriber_count = len(self._pubsub.peer_topics.get(topic, ()))
         await self._pubsub.publish(topic, data)
-        if not heard:
+        if not subscriber_count:
             _log.info("gossip_unheard", topic=topic, peers=len(self._pubsub.peers))
 
     def _validate(self, forwarder: ID, message: Any) -> bool:
-        if forwarder == self._own:
+        if forwarder == self._own_id:
             return True
         author = node_of_bytes(message.from_id)
         sender = node_of(forwarder)
-        if author is None or sender is None or author == node_of(self._own):
+        if author is None or sender is None or author == node_of(self._own_id):
             return False
         if len(message.topicIDs) != 1 or len(message.data) > GOSSIP_MESSAGE_MAX_BYTES:
             return self._reject(sender)

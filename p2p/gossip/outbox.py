@@ -1,6 +1,8 @@
-"""What waits for one gossip peer. Most messages never do: they are sent at once, and only what the peer's window or
-the socket does not take is queued, in order, up to a bound in messages and in bytes; beyond it messages are dropped
-and counted, as gossip may lose some."""
+"""The outbound queue of one gossip peer.
+
+Messages are sent immediately unless the peer's window or the socket is full. The queue is limited in messages and in
+bytes. Messages beyond the limit are dropped and counted, since gossip tolerates loss.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +21,7 @@ _log = structlog.get_logger()
 
 
 class GossipOutbox(RpcQueue):
-    """Has the methods of the library's queue, which its router fills. `stream` is our gossip stream to the peer."""
+    """A replacement for py-libp2p's `RpcQueue` that writes to our outbound gossip `stream`."""
 
     def __init__(self, stream: Any) -> None:
         super().__init__()
@@ -35,13 +37,13 @@ class GossipOutbox(RpcQueue):
         return len(self._frames)
 
     def push(self, rpc: Any, priority: bool = False) -> bool:
-        """Send an RPC of the router; False when it was dropped."""
+        """Send an RPC from the router. Returns False if it was dropped."""
         if not rpc.senderRecord:
-            rpc.ClearField("senderRecord")  # an empty one is no record, but is looked at as one
+            rpc.ClearField("senderRecord")  # the receiver would try to parse an empty record
         return self.send(encode_varint_prefixed(rpc.SerializeToString()))
 
     def send(self, frame: bytes) -> bool:
-        """Send an RPC that is encoded already, with its length; False when it was dropped."""
+        """Send an encoded, length-prefixed RPC. Returns False if it was dropped."""
         if self._closed:
             return False
         connection = None if self._writing or self._frames else self._connection
@@ -58,8 +60,10 @@ class GossipOutbox(RpcQueue):
         return True
 
     async def serve(self) -> None:
-        """Send what waits, until the box is closed; TooSlowError when the peer takes nothing for GOSSIP_STALL_S,
-        and whatever the library raises when the stream breaks under a write."""
+        """Send queued frames until the outbox is closed.
+
+        Raises TooSlowError if a write blocks for GOSSIP_STALL_S, or the library's error if the stream breaks.
+        """
         while not self._closed:
             while self._frames:
                 frame = self._frames.popleft()
@@ -75,7 +79,7 @@ class GossipOutbox(RpcQueue):
                 await self._notify.wait()
 
     async def close_with_stream(self) -> None:
-        """Close the box when the stream ends: otherwise only the next message would notice, if there is one."""
+        """Close the outbox when its stream ends, which otherwise only the next write would detect."""
         events = self._muxed.conn.stream_events
         stream_id = self._muxed.stream_id
         while not (self._closed or self._muxed.closed or self._muxed.reset_received):
@@ -88,7 +92,7 @@ class GossipOutbox(RpcQueue):
         self.close()
 
     def close(self) -> None:
-        """Nothing is sent any more."""
+        """Stop sending, and wake `close_with_stream`."""
         super().close()
         if (event := self._muxed.conn.stream_events.get(self._muxed.stream_id)) is not None:
             event.set()

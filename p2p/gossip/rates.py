@@ -1,12 +1,11 @@
-"""How much gossip anybody may cause: token buckets per author and kind of topic, and per forwarder.
+"""Rate limits for gossip: token buckets per forwarder, and per author and kind of topic.
 
-Rule 1: what a forwarder hands us beyond GOSSIP_PER_FORWARDER is dropped unread.
-Rule 2: what an author says beyond its topic's rate is neither delivered nor passed on, so a flood ends at the flooder's
-own neighbours. Only what the validator accepts is charged: old words played again by others use up nobody's tokens.
-Rule 3: an author that hands us GOSSIP_GROSS times as much of its own is no accident and costs it, as garbage does.
-A forwarder is never charged for what others wrote: it may have let pass what it could not know to be too much for us.
-Rule 4: what counts are records, and bytes: a message of several records, or of heavy ones, counts for several.
-Pure: `now_s` is the caller's clock.
+- Messages beyond a forwarder's limit are dropped without validation.
+- Messages beyond an author's limit are neither delivered nor forwarded, so a flood stops at the author's neighbours.
+  Only accepted messages are charged, so replaying old ones cannot use up an author's tokens.
+- An author that directly sends GOSSIP_GROSS times its limit is penalised as for invalid messages. A forwarder is never
+  penalised for another author's rate, since it cannot know our counts.
+- A message costs one token per record, or more if its records are large.
 """
 
 from __future__ import annotations
@@ -25,63 +24,62 @@ from ..limits.transport import (
     GOSSIP_RECORD_BYTES,
 )
 
-TOPICS_REMEMBERED = 64
+TOPIC_CACHE_SIZE = 64
 
 
 @dataclass(slots=True)
-class _Authors:
-    """Of one kind of topic."""
+class _AuthorBuckets:
+    """The authors' buckets for one kind of topic."""
 
     accepted: Buckets[NodeId]
-    own: Buckets[NodeId]  # what authors hand us themselves
+    direct: Buckets[NodeId]  # messages that an author sends to this node directly
 
 
 class GossipRates:
-    """The buckets of one node."""
+    """The gossip rate limits of one node. The caller passes the current time."""
 
     def __init__(self) -> None:
         self._forwarders = Buckets[NodeId](GOSSIP_PER_FORWARDER)
-        self._authors: dict[str, _Authors] = {}
-        self._by_topic: dict[str, _Authors] = {}
+        self._authors: dict[str, _AuthorBuckets] = {}
+        self._by_topic: dict[str, _AuthorBuckets] = {}
 
     def admit(self, message: GossipMessage, now_s: float) -> GossipVerdict:
-        """ACCEPT when the message may be judged."""
-        authors = self._of(message.topic)
+        """Return ACCEPT if the message is within all limits and may be validated."""
+        authors = self._buckets_for(message.topic)
         author = message.author
         count = weight(message.data)
-        # [REJECT] from an author that hands us far more of its own than it may say
-        if author == message.forwarder and not authors.own.take(author, now_s, count):
+        # [REJECT] an author that directly sends far more than its limit
+        if author == message.forwarder and not authors.direct.take(author, now_s, count):
             return GossipVerdict.REJECT
-        # [IGNORE] more than one peer may hand us
+        # [IGNORE] beyond the forwarder's limit
         if not self._forwarders.take(message.forwarder, now_s, count):
             return GossipVerdict.IGNORE
-        # [IGNORE] more than one author may say
+        # [IGNORE] beyond the author's limit
         return GossipVerdict.ACCEPT if authors.accepted.left(author, now_s) >= count else GossipVerdict.IGNORE
 
     def charge(self, message: GossipMessage, now_s: float) -> None:
-        """The message was accepted."""
-        self._of(message.topic).accepted.take(message.author, now_s, weight(message.data))
+        """Charge an accepted message to its author."""
+        self._buckets_for(message.topic).accepted.take(message.author, now_s, weight(message.data))
 
-    def _of(self, topic: str) -> _Authors:
-        """The buckets of a topic's kind; they are looked up by the topic as long as those are few."""
-        found = self._by_topic.get(topic)
-        if found is not None:
-            return found
+    def _buckets_for(self, topic: str) -> _AuthorBuckets:
+        """Return the buckets for a topic's kind, through a small cache by topic."""
+        buckets = self._by_topic.get(topic)
+        if buckets is not None:
+            return buckets
         kind = topic.split("/", 3)[2] if topic.count("/") > 1 else ""
         kind = kind if kind in GOSSIP_PER_AUTHOR else ""
         if kind not in self._authors:
             per_s, burst = GOSSIP_PER_AUTHOR.get(kind, GOSSIP_PER_AUTHOR_ELSEWHERE)
-            gross = (per_s * GOSSIP_GROSS, burst * GOSSIP_GROSS)
-            self._authors[kind] = _Authors(Buckets((per_s, burst)), Buckets(gross))
-        if len(self._by_topic) >= TOPICS_REMEMBERED:
+            abuse_rate = (per_s * GOSSIP_GROSS, burst * GOSSIP_GROSS)
+            self._authors[kind] = _AuthorBuckets(Buckets((per_s, burst)), Buckets(abuse_rate))
+        if len(self._by_topic) >= TOPIC_CACHE_SIZE:
             self._by_topic.clear()
         self._by_topic[topic] = self._authors[kind]
         return self._authors[kind]
 
 
 def weight(data: bytes) -> int:
-    """For how many records a message counts: those that it says it holds, and not fewer than
-    its bytes are worth. Looks at its first byte alone."""
+    """Return a message's cost in tokens, from the record count in its first byte or, if more, from its size."""
     count = 1
     if data and data[0] & 0xF0 == 0x90:
         count = data[0] & 0x0F

@@ -1,4 +1,4 @@
-"""The library's pubsub and router with the few rules of ours that hold on every path."""
+"""Changes to py-libp2p's pubsub and router that apply with and without the fast path."""
 
 from __future__ import annotations
 
@@ -25,40 +25,42 @@ _log = structlog.get_logger()
 
 
 class QuietPubsub(Pubsub):
-    """The library's pubsub, whose own delivery queue is not used, and which remembers no endless topic names."""
+    """A pubsub that bypasses the library's delivery queue, and limits peers' subscriptions."""
 
-    def __init__(self, *arguments: Any, **named: Any) -> None:
-        super().__init__(*arguments, **named)
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
         self._joins = Buckets[ID](GOSSIP_JOINS_PER_PEER)
 
     def notify_subscriptions(self, publish_message: Any) -> None:
-        """Delivered already, by the validator."""
+        """Do nothing, since the validator has already delivered the message."""
 
     def handle_subscription(self, origin_id: ID, sub_message: Any) -> None:
-        """Take note of what a peer has joined or left. A name that cannot be a topic of ours is passed over, and so is
-        one join too many: whoever joins is sent what was said last."""
+        """Record a peer's subscription change, unless the topic name is too long.
+
+        New subscriptions are rate-limited, because each makes this node resend the topic's recent messages.
+        """
         if len(sub_message.topicid) > TOPIC_MAX_CHARS:
             return
         if sub_message.subscribe and origin_id in self.peer_topics.get(sub_message.topicid, ()):
-            return  # it is said with everything that a peer publishes there
+            return  # peers repeat their subscription with every message that they publish
         if sub_message.subscribe and not self._joins.take(origin_id, trio.current_time()):
             _log.info("gossip_joins_too_many", peer=str(origin_id))
             return
         super().handle_subscription(origin_id, sub_message)
 
     async def _handle_new_peer(self, peer_id: ID) -> None:
-        """Greet a peer, and say again which topics we have joined: a greeting lacks one that is joined while it is
-        written."""
-        known = peer_id in self.peers
+        """Greet a peer and then resend our subscriptions, in case one was added while the greeting was written."""
+        was_known = peer_id in self.peers
         await super()._handle_new_peer(peer_id)
         queue = self.peer_queues.get(peer_id)
-        if queue is not None and not known:
+        if queue is not None and not was_known:
             queue.push(self.get_hello_packet())
 
-    async def keep_joined(self) -> None:
-        """Say again now and then which topics we have joined, until cancelled.
+    async def keep_announcing_topics(self) -> None:
+        """Periodically resend our subscriptions, until cancelled.
 
-        The library says it once for each connection. Peers forget it when another process with our key leaves them.
+        The library sends them once per connection, but a peer forgets them when another process with our key
+        disconnects from it.
         """
         while True:
             await trio.sleep(GOSSIP_JOINED_AGAIN_S)
@@ -67,7 +69,7 @@ class QuietPubsub(Pubsub):
                 queue.push(hello)
 
     async def _teardown_if_connected(self, peer_id: ID) -> None:
-        """Forget a banned peer; the library trips over one that leaves in the same moment."""
+        """Forget a banned peer. The library's version fails if the peer disconnects at the same moment."""
         stream = self.peers.pop(peer_id, None)
         queue = self.peer_queues.pop(peer_id, None)
         self._forget_all_subscriptions(peer_id)
@@ -87,15 +89,15 @@ class FloodingRouter(GossipSub):
     """
 
     def _add_back_off(self, peer: ID, topic: str, is_unsubscribe: bool, backoff_duration: int = 0) -> None:
-        """Note until when a peer is not grafted; the library forgets that only when it looks at the peer again."""
+        """Record a graft backoff, and limit their number. The library removes one only on seeing its peer again."""
         super()._add_back_off(peer, topic, is_unsubscribe, backoff_duration)
-        waiting = self.back_off[topic]
-        if len(waiting) > GOSSIP_BACKOFFS_MAX:
+        backoffs = self.back_off[topic]
+        if len(backoffs) > GOSSIP_BACKOFFS_MAX:
             now_s = int(time.time())
-            for over in [one for one, until_s in waiting.items() if until_s <= now_s]:
-                del waiting[over]
-            while len(waiting) > GOSSIP_BACKOFFS_MAX:
-                del waiting[next(iter(waiting))]
+            for expired_peer in [other_peer for other_peer, until_s in backoffs.items() if until_s <= now_s]:
+                del backoffs[expired_peer]
+            while len(backoffs) > GOSSIP_BACKOFFS_MAX:
+                del backoffs[next(iter(backoffs))]
 
     def _get_peers_to_send(
         self, topic_ids: Iterable[str], msg_forwarder: ID, origin: ID, msg_id: bytes | None = None

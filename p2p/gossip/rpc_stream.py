@@ -1,4 +1,4 @@
-"""Cuts the bytes of a gossip stream into RPCs. Pure: bytes in, bytes out.
+"""Splits the bytes of a gossip stream into RPCs, without doing I/O.
 
 On the wire every RPC is preceded by its length, an unsigned varint. A length that is too large or too long ends the
 stream before any of its body is kept.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from ...protocol.errors import RemoteError
 
-_VARINT_BYTES_MAX = 10  # of a 64-bit number
+_VARINT_BYTES_MAX = 10  # enough for 64 bits
 
 
 class RpcStream:
@@ -17,40 +17,40 @@ class RpcStream:
     def __init__(self, max_bytes: int) -> None:
         self._max_bytes = max_bytes
         self._pending = bytearray()
-        self._at = 0
+        self._offset = 0
 
     def __len__(self) -> int:
-        """Bytes that were added and not taken."""
-        return len(self._pending) - self._at
+        """Return the number of buffered bytes."""
+        return len(self._pending) - self._offset
 
     def add(self, data: bytes) -> None:
-        """Bytes of the stream, in their order."""
+        """Append received bytes to the buffer."""
         self._pending += data
 
     def take(self) -> bytes | None:
-        """The next RPC, without its length; None while it is not complete. RemoteError when it cannot be one."""
+        """Return the next RPC, or None if it is still incomplete. Raises RemoteError for an invalid length."""
         pending = self._pending
-        head = _read_length(pending, self._at)
-        if head is not None:
-            length, start = head
+        header = _read_length(pending, self._offset)
+        if header is not None:
+            length, start = header
             if length > self._max_bytes:
                 raise RemoteError(f"a gossip RPC of {length} bytes is more than {self._max_bytes}")
             if len(pending) - start >= length:
-                self._at = start + length
-                return bytes(pending[start : self._at])
-        if self._at:
-            del pending[: self._at]
-            self._at = 0
+                self._offset = start + length
+                return bytes(pending[start : self._offset])
+        if self._offset:
+            del pending[: self._offset]
+            self._offset = 0
         return None
 
 
-def _read_length(data: bytearray, at: int) -> tuple[int, int] | None:
-    """The varint at `at` and the place after it; None while it is incomplete."""
+def _read_length(data: bytearray, offset: int) -> tuple[int, int] | None:
+    """Return the varint at `offset` and the offset after it, or None if it is still incomplete."""
     length = 0
-    for place, byte in enumerate(data[at : at + _VARINT_BYTES_MAX]):
-        length |= (byte & 0x7F) << (7 * place)
+    for index, byte in enumerate(data[offset : offset + _VARINT_BYTES_MAX]):
+        length |= (byte & 0x7F) << (7 * index)
         if byte < 0x80:
-            return length, at + place + 1
-    if len(data) - at >= _VARINT_BYTES_MAX:
+            return length, offset + index + 1
+    if len(data) - offset >= _VARINT_BYTES_MAX:
         raise RemoteError("the length of a gossip RPC has more than 64 bits")
     return None

@@ -1,6 +1,6 @@
-"""What a gossip node remembers of messages: their names for two minutes, their bytes for a few heartbeats.
+"""The gossip caches: message ids for two minutes, and message contents for a few heartbeats.
 
-Both are bounded by size as well as by age: who floods us with valid messages costs no more memory than that.
+Both are limited by size as well as by age, so a flood of valid messages cannot exhaust memory.
 """
 
 from __future__ import annotations
@@ -14,42 +14,41 @@ from ..limits.transport import GOSSIP_CACHE_MAX_BYTES, GOSSIP_SEEN_IDS_MAX, GOSS
 
 
 class SeenIds:
-    """The names of messages that were seen, in two generations; the older one goes when the newer one is full or old.
+    """A set of recent message ids, in two generations that rotate when the newer one is full or old.
 
-    Has the methods of the library's own, which needs a thread of its own for each node and has no bound.
+    It replaces py-libp2p's cache, which is unbounded and needs a thread for each node.
     """
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._new: set[bytes] = set()
         self._old: set[bytes] = set()
-        self._turned = clock()
+        self._rotated_at_s = clock()
 
-    def has(self, name: bytes) -> bool:
-        """Whether `name` was added in the last GOSSIP_SEEN_S seconds (at most twice that)."""
-        return name in self._new or name in self._old
+    def has(self, message_id: bytes) -> bool:
+        """Return whether `message_id` was added in the last GOSSIP_SEEN_S seconds (at most twice that)."""
+        return message_id in self._new or message_id in self._old
 
-    def add(self, name: bytes) -> bool:
-        """Remember `name`; whether it is new."""
-        is_new = not self.has(name)
+    def add(self, message_id: bytes) -> bool:
+        """Add a message id, and return whether it is new."""
+        is_new = not self.has(message_id)
         now = self._clock()
-        if len(self._new) >= GOSSIP_SEEN_IDS_MAX // 2 or now - self._turned >= GOSSIP_SEEN_S:
-            self._old = self._new if now - self._turned < 2 * GOSSIP_SEEN_S else set()
+        if len(self._new) >= GOSSIP_SEEN_IDS_MAX // 2 or now - self._rotated_at_s >= GOSSIP_SEEN_S:
+            self._old = self._new if now - self._rotated_at_s < 2 * GOSSIP_SEEN_S else set()
             self._new = set()
-            self._turned = now
-        self._new.add(name)
+            self._rotated_at_s = now
+        self._new.add(message_id)
         return is_new
 
     def length(self) -> int:
-        """How many names are remembered."""
         return len(self._new) + len(self._old)
 
     def stop(self) -> None:
-        """Nothing to stop."""
+        """Do nothing, since there is no thread to stop."""
 
 
 class BoundedCache(MessageCache):
-    """The library's cache of recent messages, of at most GOSSIP_CACHE_MAX_BYTES; what does not fit is not kept."""
+    """A message cache that stops accepting messages at GOSSIP_CACHE_MAX_BYTES."""
 
     _bytes = 0
 
@@ -61,6 +60,6 @@ class BoundedCache(MessageCache):
             super().put(msg)
 
     def shift(self) -> None:
-        """A heartbeat has passed: the oldest messages go."""
+        """Drop the oldest messages. This is called at each heartbeat."""
         super().shift()
-        self._bytes = sum(len(one.data) for one in self.msgs.values())
+        self._bytes = sum(len(message.data) for message in self.msgs.values())

@@ -1,8 +1,8 @@
-"""Gossip on our side of the wire: who has joined what, and what a rejected message costs its forwarder.
+"""A node's topic subscriptions, and the penalty for forwarding invalid messages.
 
-A message is heard and judged at once, before it is forwarded, unless there are too many (`rates.py`). IGNORE
-drops it silently; REJECT, or a validator that raises, also counts against the peer that handed it to us, and
-GOSSIP_REJECTS_MAX of those ban it.
+A message within the rate limits (`rates.py`) is validated and delivered before it is forwarded. IGNORE drops it
+silently. REJECT, or an exception in the validator, also counts against its forwarder, which is banned after
+GOSSIP_REJECTS_MAX rejections.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ _log = structlog.get_logger()
 
 @dataclass(slots=True)
 class Misbehaviour:
-    """Rejected messages per forwarder; the oldest entries go."""
+    """Counts rejected messages per forwarder, evicting the least recently updated counts."""
 
     rejects: OrderedDict[NodeId, int] = field(default_factory=OrderedDict)
 
     def count(self, peer: NodeId) -> bool:
-        """Count one rejected message; True when this one bans the peer, whose count then begins anew."""
+        """Count one rejected message. If the peer must now be banned, reset its count and return True."""
         self.rejects[peer] = self.rejects.get(peer, 0) + 1
         self.rejects.move_to_end(peer)
         while len(self.rejects) > PEERS_KNOWN_MAX:
@@ -69,8 +69,7 @@ class TopicSubscriptions:
             del self._topics[topic]
 
     def judge(self, message: GossipMessage) -> GossipVerdict:
-        """Run the topic's validator; a raising one rejects. IGNORE for a topic that we have not joined, and for what
-        is too much of somebody."""
+        """Apply the rate limits and the topic's validator. A topic without a subscription gives IGNORE."""
         validator = self._topics.get(message.topic)
         now_s = trio.current_time()
         if validator is None:
@@ -82,7 +81,7 @@ class TopicSubscriptions:
         try:
             verdict = validator(message)
         except Exception:
-            # The message that breaks a validator must not break the node, nor travel on.
+            # A message that crashes a validator must neither stop the node nor be forwarded.
             _log.exception("validator_raised", topic=message.topic, peer=base58(message.forwarder))
             return GossipVerdict.REJECT
         if verdict is GossipVerdict.ACCEPT:
@@ -91,13 +90,13 @@ class TopicSubscriptions:
 
 
 def check_topic(topic: str) -> None:
-    """LocalError when `topic` is not a printable ASCII name of at most TOPIC_MAX_CHARS."""
+    """Raise LocalError if `topic` is not a printable ASCII name of at most TOPIC_MAX_CHARS."""
     if not topic or len(topic) > TOPIC_MAX_CHARS or not (topic.isascii() and topic.isprintable()):
         raise LocalError(f"{topic[:64]!r} is not a topic name", field="topic", fix="use 'cyx/1/name'")
 
 
 def check_message(topic: str, data: bytes) -> None:
-    """LocalError when a message cannot be published."""
+    """Raise LocalError if a message cannot be published."""
     check_topic(topic)
     if len(data) > GOSSIP_MESSAGE_MAX_BYTES:
         raise LocalError(

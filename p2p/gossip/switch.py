@@ -1,8 +1,7 @@
-"""The switch, and the check before it: the fast path knows one version of the library by the digest of its source.
+"""Decides whether the gossip fast path is safe to use with the installed py-libp2p.
 
-It overrides some of the library's private functions and relies on what others do. Another version, a patched copy or a
-function that somebody has replaced may do something else: then every transport goes the library's own way, and the log
-says so once.
+The fast path overrides some of the library's private functions and relies on the behaviour of others. If the version or
+the hash of their source differs from the known one, transports use the library's own path and log one warning.
 """
 
 from __future__ import annotations
@@ -63,49 +62,55 @@ KNOWN_DIGEST = "4689841de2cf542c38bc3018b174ea8595d23fc3485487c4b1522c5d48b03266
 _log = structlog.get_logger()
 
 
-def chosen(argument: bool | None) -> bool:
-    """Whether a transport shall go the fast path: `argument`, else the environment, else yes; never over internals
-    that are not the known ones."""
-    wanted = _environment() if argument is None else argument
-    if not wanted:
+def is_enabled(argument: bool | None) -> bool:
+    """Return whether a transport should use the fast path.
+
+    `argument` overrides the environment variable, and the default is True. With an incompatible library the result is
+    always False.
+    """
+    is_requested = _enabled_by_environment() if argument is None else argument
+    if not is_requested:
         return False
-    reason = doubt()
+    reason = incompatibility()
     if reason is not None:
         _say_once(reason)
     return reason is None
 
 
-def _environment() -> bool:
-    given = os.environ.get(SWITCH, "1")
-    if given not in ("0", "1"):
+def _enabled_by_environment() -> bool:
+    value = os.environ.get(SWITCH, "1")
+    if value not in ("0", "1"):
         raise LocalError(
-            f"{given[:32]!r} is neither 0 nor 1", field=SWITCH, fix="set it to 0 to switch the fast path off"
+            f"{value[:32]!r} is neither 0 nor 1", field=SWITCH, fix="set it to 0 to switch the fast path off"
         )
-    return given == "1"
+    return value == "1"
 
 
 @cache
-def doubt() -> str | None:
-    """Why the library must not be gone around; None when it is the known one."""
-    for package, known in KNOWN_VERSIONS.items():
-        if (found := version(package)) != known:
-            return f"{package} is {found}, the fast path was written for {known}"
+def incompatibility() -> str | None:
+    """Return why the installed library is incompatible with the fast path, or None if it is compatible."""
+    for package, known_version in KNOWN_VERSIONS.items():
+        if (installed_version := version(package)) != known_version:
+            return f"{package} is {installed_version}, the fast path was written for {known_version}"
     try:
-        found = digest(_sources())
+        source_digest = digest(_sources())
     except (OSError, TypeError, AttributeError) as error:
         return f"the library's source cannot be read: {error}"
-    return None if found == KNOWN_DIGEST else f"the library's functions differ from the known versions: {found}"
+    if source_digest != KNOWN_DIGEST:
+        return f"the library's functions differ from the known versions: {source_digest}"
+    return None
 
 
 def digest(sources: Iterator[str]) -> str:
-    """Of the functions in RELIED_ON, as the library ships them: our own patches are looked through."""
-    total = hashlib.sha256()
+    """Hash the source texts of functions."""
+    hasher = hashlib.sha256()
     for source in sources:
-        total.update(source.encode() + b"\0")
-    return total.hexdigest()
+        hasher.update(source.encode() + b"\0")
+    return hasher.hexdigest()
 
 
 def _sources() -> Iterator[str]:
+    """Yield the source of each function in RELIED_ON, without our own patches."""
     for owner, names in RELIED_ON.items():
         for name in names:
             function: Callable[..., Any] = hardening.original(owner, name)

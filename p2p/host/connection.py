@@ -1,6 +1,6 @@
 """A yamux connection over Noise and TCP that reads and writes through `FrameReader` and `FrameWriter`.
 
-Over anything else, a `FastYamux` is the library's Yamux and nothing more.
+Over any other transport, a `FastYamux` behaves exactly like py-libp2p's `Yamux`.
 """
 
 from __future__ import annotations
@@ -25,20 +25,21 @@ from .writer import FrameWriter
 
 _DATA_MAX = yamux.MAX_MESSAGE_SIZE - yamux.HEADER_SIZE
 _CONTROL_BACKLOG_BYTES = 4 * CONNECTION_BACKLOG_BYTES
-"""Answers of the reading task wait later than data does: two nodes that fill each other's sockets must read on."""
+"""Control frames get a larger backlog than data, because the reader task sends them. Two nodes that fill each other's
+sockets must keep reading."""
 
 
 class FastMuxer(MuxerMultistream):
-    """Negotiates as the library does and makes a FastYamux of it."""
+    """A muxer negotiator that creates `FastYamux` connections."""
 
     async def new_conn(self, conn: ISecureConn, peer_id: ID) -> IMuxedConn:
-        """A connection that is not started yet."""
+        """Negotiate the muxer, and return a connection that is not started yet."""
         protocol, _ = await self._selector.select(conn, conn.is_initiator, self.negotiate_timeout)
         return self._annotate_connection(FastYamux(conn, peer_id, conn.is_initiator), conn, protocol)
 
 
 class FastYamux(yamux.Yamux):
-    """The library's connection, with another way to the socket and from it."""
+    """A yamux connection that uses its socket directly instead of through the library's layers."""
 
     reader: FrameReader | None = None
     _writer: FrameWriter | None = None
@@ -46,14 +47,14 @@ class FastYamux(yamux.Yamux):
 
     async def handle_incoming(self) -> None:
         """Serve frames until the connection ends."""
-        self._take_over()
+        self._install_fast_path()
         try:
             await super().handle_incoming()
         finally:
             if self._socket is not None:
                 self._socket.close()  # the library may be cancelled before it does so
 
-    def _take_over(self) -> None:
+    def _install_fast_path(self) -> None:
         session: Any = self.secured_conn
         # A write that is under way would encrypt out of order; there is none before the connection is started.
         if type(session) is not SecureSession or self._write_lock.locked() or self._nursery is None:
@@ -74,7 +75,7 @@ class FastYamux(yamux.Yamux):
 
     @property
     def moved_at_s(self) -> float:
-        """When the socket last took some of what had to wait for it."""
+        """The last time that the socket accepted part of the backlog."""
         return -math.inf if self._writer is None else self._writer.moved_at_s
 
     async def _write_frame(self, data: bytes) -> None:
@@ -91,7 +92,7 @@ class FastYamux(yamux.Yamux):
         await trio.lowlevel.checkpoint()
 
     def send_now(self, frame: bytes) -> None:
-        """Send a frame of control without waiting; a dead connection is left to its reader."""
+        """Send a frame without waiting. A closed connection is ignored, since its reader handles that."""
         if self._writer is not None:
             try:
                 self._writer.put(frame)
@@ -99,7 +100,7 @@ class FastYamux(yamux.Yamux):
                 return
 
     def send_data_now(self, stream: Any, data: bytes) -> bool:
-        """Send `data` on `stream` without waiting, whole; False when it has to wait."""
+        """Send all of `data` on `stream` without waiting. Returns False, having sent nothing, if that is impossible."""
         writer = self._writer
         if writer is None or writer.backlog > CONNECTION_BACKLOG_BYTES or not 0 < len(data) <= _DATA_MAX:
             return False

@@ -1,6 +1,6 @@
 """The libp2p host of a node: TCP, Noise and yamux, and nothing else.
 
-The defaults of the library also accept TLS, secio and plaintext, mplex, automatic dialling of strangers and limits that
+The defaults of the library also accept TLS, secio and plaintext, mplex, dialling of unknown peers, and limits that
 shrink when they are hit; all of that is switched off here.
 """
 
@@ -53,23 +53,26 @@ _CONNECTIONS_MAX = 2 * PEERS_CONNECTED_MAX  # two peers that dial each other at 
 
 
 def listen_address(host: str, port: int) -> Multiaddr:
-    """The multiaddr of an IP address and a TCP port (0: any free port)."""
+    """Return the multiaddr of an IP address and a TCP port (0: any free port)."""
     return Multiaddr(f"/{'ip6' if ':' in host else 'ip4'}/{host}/tcp/{port}")
 
 
 def build_host(key: KeyPair, announce: Sequence[str], *, fast: bool = False) -> tuple[IHost, Swarm]:
-    """A host that is not running yet, and its network: what the library's `new_host` builds, from its modules alone.
-    `announce` replaces the listening addresses, if given; `fast` gives it the connections of the fast path."""
-    pair = create_new_key_pair(key.seed)
+    """Build a host and its swarm without starting them.
+
+    This mirrors the library's `new_host`, whose package is slow to import. `announce` replaces the listening addresses
+    if it is given, and `fast` enables the fast path.
+    """
+    key_pair = create_new_key_pair(key.seed)
     peer = libp2p_id(key.node_id)
     resources = HostResources(_CONNECTIONS_MAX)
-    noise = NoiseTransport(pair, noise_privkey=create_noise_key_pair().private_key)
+    noise = NoiseTransport(key_pair, noise_privkey=create_noise_key_pair().private_key)
     upgrader = TransportUpgrader({NOISE_ID: noise}, {TProtocol(YAMUX_ID): Yamux})
     if fast:
         upgrader.muxer_multistream = FastMuxer({TProtocol(YAMUX_ID): Yamux})
     network = Swarm(
         peer,
-        PeerTable(peer, pair),
+        PeerTable(peer, key_pair),
         upgrader,
         transports=[TCP()],
         retry_config=RetryConfig(max_retries=0),
@@ -77,8 +80,8 @@ def build_host(key: KeyPair, announce: Sequence[str], *, fast: bool = False) -> 
         transport_manager=TransportManager(),
     )
     network.set_resource_manager(resources)
-    network.auto_connector.maybe_connect = _dial_nobody  # type: ignore[method-assign]
-    network.auto_connector.record_disconnect = _remember_nobody  # type: ignore[method-assign]
+    network.auto_connector.maybe_connect = _skip_auto_connect  # type: ignore[method-assign]
+    network.auto_connector.record_disconnect = _skip_disconnect_record  # type: ignore[method-assign]
     host = BasicHost(
         network,
         resource_manager=resources,
@@ -86,68 +89,77 @@ def build_host(key: KeyPair, announce: Sequence[str], *, fast: bool = False) -> 
         disable_identify_address_discovery=True,
     )
     pings: Any = host.multiselect.handlers[PING_ID]
-    pings.__self__._inbound_streams = BoundedDict(PEERS_REMEMBERED_MAX)  # it would remember whoever has ever asked
+    pings.__self__._inbound_streams = BoundedDict(PEERS_REMEMBERED_MAX)  # the library never evicts a peer
     return host, network
 
 
-def forget_strangers(network: Swarm) -> None:
-    """Keep the library's table of peers within its bound."""
+def trim_peer_store(network: Swarm) -> None:
+    """Evict disconnected peers from the peer store if it is over its limit."""
     assert isinstance(network.peerstore, PeerTable)
     network.peerstore.make_room(network.connections)
 
 
-async def _dial_nobody() -> None:
-    """The library would dial whoever it has heard of until half of `high_watermark` connections stand."""
+async def _skip_auto_connect() -> None:
+    """Disable automatic dialling, which would connect to any known peer up to half of `high_watermark`."""
 
 
-def _remember_nobody(peer_id: ID) -> None:
-    """The library would note who has gone, so as not to dial it at once, for ever."""
+def _skip_disconnect_record(peer_id: ID) -> None:
+    """Disable the library's record of disconnected peers, which grows without limit."""
 
 
-def refuse_peers(network: Swarm, refused: Callable[[NodeId], bool]) -> None:
-    """Let no connection with a refused peer stand, whoever dialled. It is closed when the peer has proven who it is,
-    which is the first moment at which that is known, and before any stream of it is served. A peer whose key is not
-    ed25519 is always refused: it can be neither a node nor banned."""
-    plain = network.add_conn
+def refuse_peers(network: Swarm, is_refused: Callable[[NodeId], bool]) -> None:
+    """Make the swarm close inbound and outbound connections with peers for which `is_refused` returns True.
+
+    The check runs as soon as the peer is authenticated, before any stream is served. A peer without an ed25519 key is
+    always refused, since it can be neither a node nor banned.
+    """
+    add_connection = network.add_conn
 
     async def admit(muxed_conn: IMuxedConn, direction: str = "unknown") -> SwarmConn:
         node = node_of(muxed_conn.peer_id)
-        if node is None or refused(node):
+        if node is None or is_refused(node):
             with trio.CancelScope(shield=True, deadline=trio.current_time() + SHUTDOWN_TIMEOUT_S):
                 await muxed_conn.close()
             raise SwarmException("the peer is refused here")
-        return await plain(muxed_conn, direction)
+        return await add_connection(muxed_conn, direction)
 
     network.add_conn = admit  # type: ignore[method-assign]
 
 
 def reachable_addresses(listening: Iterable[str]) -> list[str]:
-    """The multiaddrs, with those that name every interface replaced by the addresses of this machine. Peers are told
-    only the first few, so public ones come first, and loopback last."""
-    named: list[str] = []
-    found: dict[object, tuple[ipaddress.IPv4Address | ipaddress.IPv6Address, str]] = {}
+    """Expand wildcard listening addresses to this machine's interface addresses.
+
+    Only the first few are advertised, so public addresses come first and loopback last.
+    """
+    explicit_addresses: list[str] = []
+    by_subnet: dict[object, tuple[ipaddress.IPv4Address | ipaddress.IPv6Address, str]] = {}
     for address in listening:
-        _, network, wild, rest = address.split("/", 3)
-        if wild not in ALL_INTERFACES:
-            named.append(address)
+        _, network, listen_host, suffix = address.split("/", 3)
+        if listen_host not in ALL_INTERFACES:
+            explicit_addresses.append(address)
             continue
         family = socket.AF_INET if network == "ip4" else socket.AF_INET6
-        for one in (one for interface in psutil.net_if_addrs().values() for one in interface if one.family == family):
-            host = ipaddress.ip_address(one.address)
-            if not host.is_link_local and one.address != "::1":
-                subnet = host if host.version == 4 else host.packed[:8]  # a machine has many temporary ones in its /64
-                found.setdefault(subnet, (host, f"/{network}/{host}/{rest}"))
-    ranked = sorted(found.values(), key=lambda one: (one[0].is_loopback, not one[0].is_global, one[0].version))
-    return [*named, *(address for _, address in ranked)]
+        for entry in (
+            entry for interface in psutil.net_if_addrs().values() for entry in interface if entry.family == family
+        ):
+            host = ipaddress.ip_address(entry.address)
+            if not host.is_link_local and entry.address != "::1":
+                # A machine has many temporary IPv6 addresses in its /64.
+                subnet = host if host.version == 4 else host.packed[:8]
+                by_subnet.setdefault(subnet, (host, f"/{network}/{host}/{suffix}"))
+    ranked = sorted(
+        by_subnet.values(), key=lambda entry: (entry[0].is_loopback, not entry[0].is_global, entry[0].version)
+    )
+    return [*explicit_addresses, *(address for _, address in ranked)]
 
 
 def libp2p_id(node: NodeId) -> ID:
-    """The library's name of a node."""
+    """Convert a node id to a libp2p peer id."""
     return ID(peer_id_bytes(node))
 
 
 def node_of(peer: ID) -> NodeId | None:
-    """The node that a library's peer id names; None when its key is not ed25519."""
+    """Convert a libp2p peer id to a node id. Returns None if its key is not ed25519."""
     return node_of_bytes(peer.to_bytes())
 
 

@@ -1,4 +1,4 @@
-"""What stands behind the library's connections: the remote socket, and whether a relay lies between."""
+"""Inspects py-libp2p's connections: their remote address, and whether they are relayed."""
 
 from __future__ import annotations
 
@@ -13,22 +13,22 @@ from .host import libp2p_id
 
 
 def links(network: Swarm, node: NodeId) -> list[Any]:
-    """The live connections with `node`."""
-    return [one for one in network.connections.get(libp2p_id(node), ()) if not one.is_closed]
+    """Return the live connections with `node`."""
+    return [connection for connection in network.connections.get(libp2p_id(node), ()) if not connection.is_closed]
 
 
 def is_relayed(link: Any) -> bool:
-    """Whether a relay carries this connection."""
+    """Return whether a relay carries this connection."""
     return link.get_connection_type() is ConnectionType.RELAYED
 
 
 def has_direct(network: Swarm, node: NodeId) -> bool:
-    """Whether there is a connection with `node` that no relay carries."""
+    """Return whether there is a connection with `node` that no relay carries."""
     return any(not is_relayed(link) for link in links(network, node))
 
 
 def remote_of(link: Any) -> tuple[str, int] | None:
-    """The remote socket of a direct connection, an IPv4 address inside IPv6 unwrapped; None of a relayed one."""
+    """Return the canonical remote address and port of a direct connection, or None for a relayed one."""
     if is_relayed(link):
         return None
     remote = link.muxed_conn.get_remote_address()
@@ -36,7 +36,7 @@ def remote_of(link: Any) -> tuple[str, int] | None:
 
 
 def plain_host(host: str) -> str:
-    """An IP address in its one canonical form; anything else as it is."""
+    """Return an IP address in canonical form, unwrapping IPv4-mapped ones. Other hosts are returned unchanged."""
     try:
         address = ipaddress.ip_address(host.partition("%")[0])
     except ValueError:

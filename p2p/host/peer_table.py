@@ -1,8 +1,7 @@
-"""What the library remembers of peers: bounded, for it forgets nobody by itself.
+"""A peer store of limited size.
 
-Its peerstore keeps keys, protocols, addresses and signed records of whoever has ever been connected. Those that are not
-connected make room, the ones known for longest first, beyond PEERS_REMEMBERED_MAX; our own entry, and the connected
-ones, stay. Where a node dials, it says so itself (see `p2p/addresses.py`).
+py-libp2p keeps the keys, protocols, addresses and signed records of every peer that has ever connected. Evicting them
+is safe, because a node dials from its own address book (`p2p/addresses.py`).
 """
 
 from __future__ import annotations
@@ -17,20 +16,20 @@ from ..limits.transport import PEERS_REMEMBERED_MAX
 
 
 class PeerTable(PeerStore):
-    """The peerstore of a network."""
+    """A peer store that can be trimmed to PEERS_REMEMBERED_MAX entries."""
 
-    def __init__(self, own: ID, pair: KeyPair) -> None:
+    def __init__(self, own_id: ID, key_pair: KeyPair) -> None:
         super().__init__()
-        self._own = own
-        self.add_key_pair(own, pair)
+        self._own_id = own_id
+        self.add_key_pair(own_id, key_pair)
 
     def make_room(self, connected: Container[ID]) -> None:
-        """Forget the oldest of those that are too many, but nobody `connected`."""
+        """Evict the oldest entries beyond the limit, except for this node and the `connected` peers."""
         surplus = len(self.peer_data_map) - PEERS_REMEMBERED_MAX
         if surplus <= 0:
             return
-        gone = [peer for peer in self.peer_data_map if peer != self._own and peer not in connected]
-        for peer in gone[:surplus]:
+        disconnected_peers = [peer for peer in self.peer_data_map if peer != self._own_id and peer not in connected]
+        for peer in disconnected_peers[:surplus]:
             self.clear_peerdata(peer)
         for peer in [peer for peer in self.peer_record_map if peer not in self.peer_data_map]:
             del self.peer_record_map[peer]

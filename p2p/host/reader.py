@@ -1,9 +1,8 @@
-"""The receiving half of a fast connection: all that the socket holds is decrypted and handled at once.
+"""The receiving half of a fast connection, which decrypts and handles all available data in one pass.
 
-Stands where the library has the secure session of a yamux connection, and serves its reader: plain data and window
-updates are handled here and never seen by it, every other frame is handed on unchanged. A stream with a sink gives its
-data to that function, in this task, and the function gives the window back; the data of other streams goes into the
-library's buffers.
+It replaces the secure session from which py-libp2p's yamux reads. Data frames and window updates without flags are
+handled here, and all other frames are passed to the library unchanged. If a stream has a sink, its data goes to that
+callback in the reader's task, and the callback must release the window. Other data goes to the library's buffers.
 """
 
 from __future__ import annotations
@@ -26,11 +25,11 @@ from .writer import plain_socket
 Sink = Callable[[bytes], None]
 HEADER = struct.Struct(yamux.YAMUX_HEADER_FORMAT)
 _DATA_MAX = 2 * yamux.MAX_MESSAGE_SIZE  # larger data frames are legal but rare: the library takes them
-_TURNS_MAX = 64
+_DRAIN_YIELDS_MAX = 64
 
 
 class Muxer(Protocol):
-    """What a reader needs of the connection that it reads for."""
+    """The part of a yamux connection that a `FrameReader` uses."""
 
     streams: dict[int, Any]
     stream_buffers: dict[int, bytearray]
@@ -42,7 +41,7 @@ class Muxer(Protocol):
 
 
 class FrameReader:
-    """Frames of one connection. `decrypt` opens one Noise packet and raises when it is forged."""
+    """Reads the frames of one connection. `decrypt` decrypts one Noise packet, and raises if it is forged."""
 
     def __init__(
         self, connection: Muxer, session: Any, socket: trio.socket.SocketType, decrypt: Callable[[bytes], bytes]
@@ -51,17 +50,17 @@ class FrameReader:
         self._session = session
         self._socket = socket
         self._decrypt = decrypt
-        self._cipher = bytearray()
-        self._plain = bytearray(session._drain(None))
-        self._body = 0
-        self._foreign = False
+        self._ciphertext = bytearray()
+        self._plaintext = bytearray(session._drain(None))
+        self._remaining_body_bytes = 0
+        self._library_frame_is_next = False
         self._deadline = math.inf
         self._heard_at_s = -math.inf
         self._sinks: dict[int, Sink] = {}
 
     @property
     def heard_at_s(self) -> float:
-        """When the peer last said something, or took more of a backlog."""
+        """The last time that the peer sent data or read part of our backlog."""
         return max(self._heard_at_s, self._connection.moved_at_s)
 
     def __getattr__(self, name: str) -> Any:
@@ -69,11 +68,11 @@ class FrameReader:
 
     @contextmanager
     def sink(self, stream: Any, sink: Sink) -> Iterator[None]:
-        """Give the data of `stream` to `sink`, what has arrived already first. `sink` must not raise."""
-        waiting = self._connection.stream_buffers.get(stream.stream_id)
-        if waiting:
-            data = bytes(waiting)
-            waiting.clear()
+        """Pass the data of `stream` to `sink`, starting with any that is buffered. `sink` must not raise."""
+        buffer = self._connection.stream_buffers.get(stream.stream_id)
+        if buffer:
+            data = bytes(buffer)
+            buffer.clear()
             sink(data)
         self._sinks[stream.stream_id] = sink
         try:
@@ -82,62 +81,64 @@ class FrameReader:
             del self._sinks[stream.stream_id]
 
     async def read(self, n: int) -> bytes:
-        """`n` bytes of a frame that is for the library: its header first, then its body."""
+        """Return the next header, or up to `n` bytes of the body, of a frame that the library must handle."""
         while True:
-            if self._body:
-                if len(self._plain) >= (count := min(n, self._body)):
-                    self._body -= count
-                    return self._take(count)
+            if self._remaining_body_bytes:
+                if len(self._plaintext) >= (count := min(n, self._remaining_body_bytes)):
+                    self._remaining_body_bytes -= count
+                    return self._consume(count)
             else:
-                self._take_frames()
-                if self._foreign:
-                    self._foreign = False
-                    header = self._take(HEADER.size)
+                self._handle_frames()
+                if self._library_frame_is_next:
+                    self._library_frame_is_next = False
+                    header = self._consume(HEADER.size)
                     _, kind, flags, stream_id, length = HEADER.unpack(header)
-                    self._body = length if kind == yamux.TYPE_DATA else 0
+                    self._remaining_body_bytes = length if kind == yamux.TYPE_DATA else 0
                     if flags & yamux.FLAG_RST or kind == yamux.TYPE_GO_AWAY:
-                        await self._let_read(stream_id)
+                        await self._let_readers_drain(stream_id)
                     return header
             await self._receive()
 
-    async def _let_read(self, stream_id: int) -> None:
-        """Give readers a few turns to take what has arrived: the library throws it away with the stream (all streams:
-        0), and here both may have come in one packet."""
+    async def _let_readers_drain(self, stream_id: int) -> None:
+        """Yield a few times so that readers can drain a stream's buffer, or all buffers for stream 0.
+
+        The library discards a buffer when its stream ends, and the data and the end may have arrived in one packet.
+        """
         buffers = self._connection.stream_buffers
-        for _ in range(_TURNS_MAX):
+        for _ in range(_DRAIN_YIELDS_MAX):
             if not (any(buffers.values()) if stream_id == 0 else buffers.get(stream_id)):
                 return
             await trio.lowlevel.checkpoint()
 
-    def _take(self, count: int) -> bytes:
-        taken = bytes(self._plain[:count])
-        del self._plain[:count]
+    def _consume(self, count: int) -> bytes:
+        data = bytes(self._plaintext[:count])
+        del self._plaintext[:count]
         self._deadline = math.inf
-        return taken
+        return data
 
-    def _take_frames(self) -> None:
-        """Handle whole plain frames, as far as they go; `_foreign` says that one for the library comes next."""
-        buffer = self._plain
-        at = 0
+    def _handle_frames(self) -> None:
+        """Handle all complete frames up to the first that is for the library, which sets `_library_frame_is_next`."""
+        buffer = self._plaintext
+        offset = 0
         streams = self._connection.streams
-        while len(buffer) - at >= HEADER.size:
-            _, kind, flags, stream_id, length = HEADER.unpack_from(buffer, at)
-            body = at + HEADER.size
+        while len(buffer) - offset >= HEADER.size:
+            _, kind, flags, stream_id, length = HEADER.unpack_from(buffer, offset)
+            body_offset = offset + HEADER.size
             if kind == yamux.TYPE_DATA and not flags and length <= _DATA_MAX:
-                if len(buffer) - body < length:
+                if len(buffer) - body_offset < length:
                     break
                 if (stream := streams.get(stream_id)) is not None:
-                    self._deliver(stream, bytes(buffer[body : body + length]))
-                at = body + length
+                    self._deliver(stream, bytes(buffer[body_offset : body_offset + length]))
+                offset = body_offset + length
             elif kind == yamux.TYPE_WINDOW_UPDATE and not flags:
                 if (stream := streams.get(stream_id)) is not None:
                     stream.send_window += length
-                at = body
+                offset = body_offset
             else:
-                self._foreign = True
+                self._library_frame_is_next = True
                 break
-        if at:
-            del buffer[:at]
+        if offset:
+            del buffer[:offset]
             self._deadline = math.inf
 
     def _deliver(self, stream: Any, data: bytes) -> None:
@@ -156,7 +157,7 @@ class FrameReader:
             connection.stream_buffers[stream_id].extend(data)
             connection.stream_events[stream_id].set()
 
-    def give_back(self, stream: Any, count: int) -> None:
+    def release_window(self, stream: Any, count: int) -> None:
         """Open the window again for `count` bytes that a sink has handled, half a window at a time."""
         stream._pending_recv_release += count
         if stream._pending_recv_release * 2 >= stream.target_recv_window:
@@ -166,9 +167,11 @@ class FrameReader:
             self._connection.send_now(HEADER.pack(0, yamux.TYPE_WINDOW_UPDATE, 0, stream.stream_id, increment))
 
     async def _receive(self) -> None:
-        """Wait for bytes of the socket and decrypt all packets that they complete. A frame that has begun must be
-        whole after WINDOW_WAIT_S (TooSlowError)."""
-        if self._deadline == math.inf and (self._cipher or self._plain or self._body):
+        """Read from the socket and decrypt all complete packets.
+
+        Raises TooSlowError if a frame stays incomplete for WINDOW_WAIT_S.
+        """
+        if self._deadline == math.inf and (self._ciphertext or self._plaintext or self._remaining_body_bytes):
             self._deadline = trio.current_time() + WINDOW_WAIT_S
         try:
             with trio.fail_at(self._deadline):
@@ -179,17 +182,17 @@ class FrameReader:
         except (OSError, trio.ClosedResourceError) as error:
             raise RawConnError(f"connection closed: {error}") from error
         if not received:
-            await self._let_read(0)
-            unfinished = len(self._cipher) + len(self._plain) + self._body
+            await self._let_readers_drain(0)
+            unfinished = len(self._ciphertext) + len(self._plaintext) + self._remaining_body_bytes
             raise IncompleteReadError("the peer has closed the connection", HEADER.size, unfinished)
         self._heard_at_s = trio.current_time()
-        cipher = self._cipher
-        at = 0
-        cipher += received
-        while len(cipher) - at > 2:
-            end = at + 2 + (cipher[at] << 8 | cipher[at + 1])
-            if end > len(cipher):
+        ciphertext = self._ciphertext
+        offset = 0
+        ciphertext += received
+        while len(ciphertext) - offset > 2:
+            end = offset + 2 + (ciphertext[offset] << 8 | ciphertext[offset + 1])
+            if end > len(ciphertext):
                 break
-            self._plain += self._decrypt(bytes(cipher[at + 2 : end]))
-            at = end
-        del cipher[:at]
+            self._plaintext += self._decrypt(bytes(ciphertext[offset + 2 : end]))
+            offset = end
+        del ciphertext[:offset]

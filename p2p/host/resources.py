@@ -1,7 +1,6 @@
-"""How many streams peers may hold open here, whatever they are for.
+"""Limits each peer's inbound streams, across all protocols.
 
-The library bounds the streams of all peers together, and ours among them: one peer that opened as many as there may be,
-and said nothing, would have left none to anybody else, nor to us.
+py-libp2p has only one total for inbound and outbound streams, which a single peer could exhaust with idle streams.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from ..limits.transport import STREAMS_OF_ANY_KIND_MAX, STREAMS_SHARE
 
 
 class HostResources(ResourceManager):
-    """What the library may use for its connections and streams. Nobody gets a stream beyond its share."""
+    """A resource manager that limits each peer to a share of the free inbound streams."""
 
     def __init__(self, connections_max: int) -> None:
         # Every connection is counted twice while it is upgraded; our own bounds are reached first.
@@ -29,7 +28,7 @@ class HostResources(ResourceManager):
         self._inbound: Counter[str] = Counter()
 
     def acquire_stream(self, peer_id: str, direction: Direction) -> bool:
-        """Whether there is room for one more; it is to be released."""
+        """Reserve a stream, or return False if a limit is reached. The caller must release it."""
         if direction is not Direction.INBOUND:
             return super().acquire_stream(peer_id, direction)
         if STREAMS_SHARE * self._inbound[peer_id] >= STREAMS_OF_ANY_KIND_MAX - self._inbound.total():
@@ -40,7 +39,7 @@ class HostResources(ResourceManager):
         return acquired
 
     def release_stream(self, peer_id: str, direction: Direction) -> None:
-        """It has ended."""
+        """Release the reservation of a stream that has ended."""
         super().release_stream(peer_id, direction)
         if direction is Direction.INBOUND:
             self._inbound[peer_id] -= 1

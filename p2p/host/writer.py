@@ -1,8 +1,8 @@
-"""The sending half of a fast connection: yamux frames are encrypted and given to the socket at once, without waiting.
+"""The sending half of a fast connection, which encrypts yamux frames and writes them without blocking.
 
-A frame is either on its way whole or not at all, whatever is cancelled: nothing between encrypting and sending waits.
-What the socket does not take at once is finished by one task, in order, which sends everything that came meanwhile as
-few packets as possible. A socket that takes nothing for CONNECTION_WRITE_TIMEOUT_S ends the connection.
+There is no checkpoint between encrypting and sending, so cancellation never leaves a partial frame. If the socket is
+full, one task flushes the backlog in order, coalescing frames into as few packets as possible. The connection ends if
+the socket accepts nothing for CONNECTION_WRITE_TIMEOUT_S.
 """
 
 from __future__ import annotations
@@ -24,14 +24,20 @@ _COALESCED_BYTES = 4 * MAX_PLAINTEXT_LENGTH
 
 
 def plain_socket(socket: trio.socket.SocketType) -> PlainSocket:
-    """The non-blocking socket inside trio's. `os.read` and `os.write` would not take its descriptor on Windows."""
+    """Return the non-blocking socket inside trio's.
+
+    `os.read` and `os.write` would not take its descriptor on Windows.
+    """
     inner: PlainSocket = socket._sock  # type: ignore[attr-defined]
     return inner
 
 
 class FrameWriter:
-    """Frames of one connection. `encrypt` makes one Noise packet of at most MAX_PLAINTEXT_LENGTH bytes; `spawn`
-    starts a task that lives no longer than the connection."""
+    """Writes the frames of one connection.
+
+    `encrypt` turns up to MAX_PLAINTEXT_LENGTH bytes into one Noise packet. `spawn` starts a task that ends with the
+    connection.
+    """
 
     def __init__(
         self,
@@ -46,17 +52,16 @@ class FrameWriter:
         self._frames: deque[bytes] = deque()
         self._frame_bytes = 0
         self._flushing = self._broken = False
-        self.moved_at_s = -math.inf
-        """When the socket last took some of what had to wait for it."""
+        self.moved_at_s = -math.inf  # the last time that the socket accepted part of the backlog
         self._progress = trio.Event()
 
     @property
     def backlog(self) -> int:
-        """Bytes that wait for the socket."""
+        """The number of bytes that are waiting to be written."""
         return len(self._unsent) + self._frame_bytes
 
     def put(self, frame: bytes) -> None:
-        """Send `frame`, now or as soon as the socket takes it; ConnectionClosedError when it never will."""
+        """Send or queue a frame. Raises ConnectionClosedError if the connection is broken."""
         if self._broken:
             raise ConnectionClosedError("the connection is closed for sending", transport="tcp")
         if self._flushing:
@@ -69,32 +74,32 @@ class FrameWriter:
             self._spawn(self._flush)
 
     async def room(self, backlog_max: int) -> None:
-        """Return when at most `backlog_max` bytes wait, or none ever will be sent."""
+        """Wait until the backlog is at most `backlog_max` bytes, or the connection is broken."""
         while self.backlog > backlog_max and not self._broken:
             await self._progress.wait()
 
-    def _seal(self, plain: bytes) -> bytes:
-        if len(plain) <= MAX_PLAINTEXT_LENGTH:
-            packet = self._encrypt(plain)
+    def _seal(self, plaintext: bytes) -> bytes:
+        if len(plaintext) <= MAX_PLAINTEXT_LENGTH:
+            packet = self._encrypt(plaintext)
             return len(packet).to_bytes(2, "big") + packet
-        pieces = range(0, len(plain), MAX_PLAINTEXT_LENGTH)
-        return b"".join(self._seal(plain[start : start + MAX_PLAINTEXT_LENGTH]) for start in pieces)
+        offsets = range(0, len(plaintext), MAX_PLAINTEXT_LENGTH)
+        return b"".join(self._seal(plaintext[start : start + MAX_PLAINTEXT_LENGTH]) for start in offsets)
 
     def _send(self, packets: bytes) -> bytes:
-        """What the socket did not take."""
+        """Write as much as the socket accepts, and return the remainder."""
         try:
             return packets[plain_socket(self._socket).send(packets) :]
         except BlockingIOError:
             return packets
         except OSError as error:
-            self._break()
+            self._mark_broken()
             raise ConnectionClosedError(f"could not send: {error}", transport="tcp") from error
 
     async def _flush(self) -> None:
         try:
             while self.backlog:
                 if not self._unsent:
-                    self._unsent = self._send(self._seal(self._coalesced()))
+                    self._unsent = self._send(self._seal(self._pop_coalesced()))
                     self._wake()
                     continue
                 with trio.fail_after(CONNECTION_WRITE_TIMEOUT_S):
@@ -110,19 +115,19 @@ class FrameWriter:
             pass  # the reader sees the same end and cleans up
         finally:
             if self._flushing:
-                self._break()
+                self._mark_broken()
 
-    def _coalesced(self) -> bytes:
-        taken = []
+    def _pop_coalesced(self) -> bytes:
+        frames = []
         size = 0
         while self._frames and size < _COALESCED_BYTES:
             frame = self._frames.popleft()
             size += len(frame)
-            taken.append(frame)
+            frames.append(frame)
         self._frame_bytes -= size
-        return b"".join(taken)
+        return b"".join(frames)
 
-    def _break(self) -> None:
+    def _mark_broken(self) -> None:
         self._broken = True
         self._unsent = b""
         self._frame_bytes = 0

@@ -1,7 +1,7 @@
-"""A `Stream` between two nodes of the in-memory network: same bounds and endings as a framed libp2p stream.
+"""An in-memory `Stream` with the same limits and closing behaviour as a framed libp2p stream.
 
-What one end does reaches the other in order and after the link's delay. Unread bytes are bounded, so a slow reader
-holds its sender back; a sender waits WINDOW_WAIT_S at most.
+Frames arrive in order after the link's delay. Unread bytes are limited, so a slow reader blocks its sender, for at most
+WINDOW_WAIT_S.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ import trio
 from ...protocol.errors import PeerUnreachable
 from ...protocol.units import NodeId
 from ..limits.transport import STREAM_WINDOW_MAX_BYTES, WINDOW_WAIT_S
-from ..streams.ends import Ends
+from ..streams.ends import StreamState
 
 Post = Callable[[Callable[[], None]], None]  # runs an action at the other end, after the delay and in order
-Meter = Callable[[NodeId, NodeId, bytes], None]  # told of each frame that is sent: from whom, to whom, what
+Meter = Callable[[NodeId, NodeId, bytes], None]  # called with the sender, receiver and contents of each frame
 
 
-class MemoryStream(Ends):
-    """One end. `post` carries an action to the other end, which `join` names."""
+class MemoryStream(StreamState):
+    """One end of an in-memory stream. Create both ends with `pair`."""
 
     def __init__(self, peer: NodeId, post: Post, meter: Callable[[bytes], None]) -> None:
         super().__init__(peer)
@@ -34,11 +34,12 @@ class MemoryStream(Ends):
 
     @staticmethod
     def pair(near: NodeId, far: NodeId, to_near: Post, to_far: Post, meter: Meter) -> tuple[MemoryStream, MemoryStream]:
-        """The two ends of a new stream: what `near` holds, and what `far` holds."""
-        ours = MemoryStream(far, to_far, lambda frame: meter(near, far, frame))
-        theirs = MemoryStream(near, to_near, lambda frame: meter(far, near, frame))
-        ours._other, theirs._other = theirs, ours
-        return ours, theirs
+        """Create a stream, and return the ends that belong to `near` and to `far`."""
+        near_end = MemoryStream(far, to_far, lambda frame: meter(near, far, frame))
+        far_end = MemoryStream(near, to_near, lambda frame: meter(far, near, frame))
+        near_end._other = far_end
+        far_end._other = near_end
+        return near_end, far_end
 
     async def send(self, frame: bytes) -> None:
         """Send one frame, waiting for the reader when the window is full."""
@@ -51,7 +52,7 @@ class MemoryStream(Ends):
             self._post(lambda: self._other._arrive(data))
 
     async def receive(self) -> bytes | None:
-        """The next frame, or None after the peer's clean end."""
+        """Return the next frame, or None after the peer's clean end."""
         await trio.lowlevel.checkpoint()
         while not self._received_end:
             if self._arrived:
@@ -80,7 +81,7 @@ class MemoryStream(Ends):
         self._post(self._other.break_off)
 
     def break_off(self) -> None:
-        """This end is broken: what has arrived can still be read."""
+        """Mark this end as broken. Frames that have already arrived can still be read."""
         self._broken = True
         self._notify()
 
@@ -88,8 +89,8 @@ class MemoryStream(Ends):
         await trio.lowlevel.checkpoint()
         with trio.move_on_after(WINDOW_WAIT_S):
             while not self._broken:
-                waiting = self._other._unread_bytes
-                if not waiting or waiting + count <= STREAM_WINDOW_MAX_BYTES:
+                unread_bytes = self._other._unread_bytes
+                if not unread_bytes or unread_bytes + count <= STREAM_WINDOW_MAX_BYTES:
                     return
                 await self._changed.wait()
         await self.reset()

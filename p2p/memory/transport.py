@@ -1,8 +1,8 @@
 """The `Transport` port in memory: for simulations and tests, on virtual time, without sockets and libp2p.
 
-It has the semantics of the libp2p transport (errors, bounds, endings, validators, bans), which one shared test-suite
-holds both to. What a node publishes goes to all connected nodes of the topic; what it forwards, along a mesh of about
-GOSSIP_DEGREE of its connections, as with GossipSub 1.1. A copy that would come later than another is not sent.
+Its errors, limits, validators and bans behave like those of the libp2p transport, and one test suite checks both. As
+in GossipSub 1.1, a node publishes to all connected subscribers, and forwards along a mesh of about GOSSIP_DEGREE
+peers. A copy of a message that would arrive after another copy is not sent.
 """
 
 from __future__ import annotations
@@ -41,14 +41,16 @@ _log = structlog.get_logger()
 
 @dataclass(slots=True, eq=False)
 class _Flood:
-    """A published message on its way: the earliest time at which it reaches each node, and who has heard it. It is
-    forgotten with its last copy in flight, so nobody need remember it by name."""
+    """A message in flight, with its earliest arrival time at each node and the nodes that have received it.
+
+    It is freed with its last copy, so nodes need no cache of seen messages.
+    """
 
     author: NodeId
     topic: str
     data: bytes
     arrivals: dict[NodeId, float] = field(default_factory=dict)
-    heard: set[MemoryTransport] = field(default_factory=set)
+    received_by: set[MemoryTransport] = field(default_factory=set)
 
 
 class MemoryTransport:
@@ -65,19 +67,18 @@ class MemoryTransport:
         self._connection_limits = ConnectionLimits()
         self._bans = Bans(now_ms=lambda: round(1000 * trio.current_time()))
         self._links: dict[NodeId, Link[MemoryTransport]] = {}
-        self._picks: dict[str, frozenset[NodeId]] = {}
-        self._meshes: dict[str, _Ears] = {}
+        self._grafts: dict[str, frozenset[NodeId]] = {}
+        self._meshes: dict[str, _Subscribers] = {}
         self._handlers: trio.Nursery | None = None
         self._ran = False
 
     @property
     def node_id(self) -> NodeId:
-        """Our name."""
         return self._node_id
 
     @asynccontextmanager
     async def run(self) -> AsyncIterator[MemoryTransport]:
-        """Serve while the context is open; once."""
+        """Serve while the context is open. A transport can be run only once."""
         if self._ran:
             raise LocalError("the transport has already been run", field="transport", fix="create a new transport")
         self._ran = True
@@ -107,15 +108,15 @@ class MemoryTransport:
             self._handlers = None
 
     def addresses(self) -> tuple[str, ...]:
-        """Where peers can dial us."""
+        """Return the addresses at which peers can dial this node."""
         return (str(self.address),)
 
     def connected(self) -> frozenset[NodeId]:
-        """Peers with a live connection."""
+        """Return the peers with a live connection."""
         return frozenset(self._links)
 
     def learn(self, node: NodeId, addresses: Sequence[str]) -> None:
-        """Remember where `node` can be dialled; what is not an address of it is dropped."""
+        """Store the addresses of `node`, dropping invalid ones."""
         dropped = self._book.learn(node, addresses)
         if dropped:
             _log.info("addresses_dropped", peer=base58(node), count=dropped)
@@ -143,48 +144,48 @@ class MemoryTransport:
     async def _subscribe(self, topic: str, validator: GossipValidator) -> AsyncIterator[None]:
         try:
             with self._subscriptions.open(topic, validator):
-                self._forget_meshes()
+                self._invalidate_meshes()
                 await trio.lowlevel.checkpoint()
                 yield
         finally:
-            self._forget_meshes()
+            self._invalidate_meshes()
 
     async def publish(self, topic: str, data: bytes) -> None:
-        """Gossip `data`; logged as unheard when no connected peer has joined the topic."""
+        """Publish `data`, and log it if no connected peer subscribes to the topic."""
         check_message(topic, data)
         await trio.lowlevel.checkpoint()
-        flood = _Flood(self._node_id, topic, bytes(data), heard={self})
-        everyone = self._ears(topic)
-        self._spread(flood, everyone)
-        if not everyone:
+        flood = _Flood(self._node_id, topic, bytes(data), received_by={self})
+        subscribers = self._subscribers(topic)
+        self._forward(flood, subscribers)
+        if not subscribers:
             _log.info("gossip_unheard", topic=topic, peers=len(self._links))
 
     def serve(self, protocol: str, handler: RequestHandler) -> None:
-        """Answer requests of `protocol`; once per protocol."""
+        """Register the only request handler of `protocol`."""
         self._inbound.serve(protocol, handler)
 
     def serve_stream(self, protocol: str, handler: StreamHandler) -> None:
-        """Serve streams of `protocol`; once per protocol."""
+        """Register the only stream handler of `protocol`."""
         self._inbound.serve_stream(protocol, handler)
 
     async def request(self, node: NodeId, protocol: str, payload: bytes, *, timeout_s: float) -> bytes:
-        """Ask `node`, dialling it when needed."""
+        """Send a request to `node`, dialling it if necessary, and return the response."""
         return await requests.ask(self.open_stream, node, protocol, payload, timeout_s)
 
     async def open_stream(self, node: NodeId, protocol: str) -> Stream:
         """Open a stream to `node`, dialling it when needed."""
         self._check_peer(node)
-        link = self._links.get(node) or await self._reach(node)
+        link = self._links.get(node) or await self._dial(node)
         network = self._network
         await trio.sleep(2 * network.delay_s(self._node_id, node) + network.stalled_s(self._node_id, node))
-        far = link.other(self._node_id)
-        if not link.alive or protocol not in far._inbound.protocols or far._handlers is None:
+        remote = link.other(self._node_id)
+        if not link.alive or protocol not in remote._inbound.protocols or remote._handlers is None:
             raise PeerUnreachable(f"could not open {protocol} to {base58(node)}")
-        ours, theirs = link.open_stream(self._node_id)
-        far._handlers.start_soon(far._inbound.handle, protocol, theirs)
-        return ours
+        local_end, remote_end = link.open_stream(self._node_id)
+        remote._handlers.start_soon(remote._inbound.handle, protocol, remote_end)
+        return local_end
 
-    async def _reach(self, node: NodeId) -> Link[MemoryTransport]:
+    async def _dial(self, node: NodeId) -> Link[MemoryTransport]:
         cause = "no address is known"
         for address in self._book.of(node):
             try:
@@ -194,35 +195,35 @@ class MemoryTransport:
         raise PeerUnreachable(f"{base58(node)} cannot be reached: {cause}")
 
     def links(self) -> tuple[Link[MemoryTransport], ...]:
-        """Our connections, the oldest first."""
+        """Return our connections, the oldest first."""
         return tuple(self._links.values())
 
     def link_to(self, node: NodeId) -> Link[MemoryTransport] | None:
-        """The connection to `node`, if there is one."""
+        """Return the connection to `node`, if there is one."""
         return self._links.get(node)
 
     def accepts(self, node: NodeId) -> bool:
-        """Whether one more connection, to `node`, is welcome, whoever dials."""
+        """Return whether another connection with `node` is allowed, in either direction."""
         return node not in self._bans and len(self._links) < 2 * PEERS_CONNECTED_MAX
 
-    def lets_in(self, host: str) -> bool:
-        """Whether one more connection may come from a host; it leaves when the connection ends."""
+    def admit_inbound(self, host: str) -> bool:
+        """Count an inbound connection against the limits of `host`, and return whether it is admitted."""
         return not self._connection_limits.enter(host, trio.current_time())
 
     def remember_link(self, node: NodeId, link: Link[MemoryTransport]) -> None:
-        """A connection to `node` stands."""
+        """Record a new connection with `node`."""
         self._links[node] = link
         if self._subscriptions and link.other(self._node_id)._subscriptions:
-            self._forget_meshes()
+            self._invalidate_meshes()
 
     def forget_link(self, node: NodeId, link: Link[MemoryTransport]) -> None:
-        """The connection to `node` has ended."""
+        """Record that a connection with `node` has ended."""
         if self._links.get(node) is link:
             del self._links[node]
             if link.dialled_by != self._node_id:
                 self._connection_limits.leave(link.other(self._node_id).address.host)
             if self._subscriptions and link.other(self._node_id)._subscriptions:
-                self._forget_meshes()
+                self._invalidate_meshes()
 
     def _check_peer(self, node: NodeId) -> None:
         if node == self._node_id:
@@ -234,75 +235,79 @@ class MemoryTransport:
 
     # gossip ---------------------------------------------------------------------------------------------------------
 
-    def _forget_meshes(self) -> None:
-        """A connection or a subscription changed here: neighbours pick anew, and theirs may be picked no longer."""
+    def _invalidate_meshes(self) -> None:
+        """Clear the cached meshes that a changed connection or subscription can affect, up to two hops away."""
         self._meshes.clear()
-        for near in (self, *self._neighbours()):
-            if near._picks:
-                near._picks.clear()
-                near._meshes.clear()
-                for far in near._neighbours():
-                    far._meshes.clear()
+        for neighbour in (self, *self._neighbours()):
+            if neighbour._grafts:
+                neighbour._grafts.clear()
+                neighbour._meshes.clear()
+                for remote in neighbour._neighbours():
+                    remote._meshes.clear()
 
     def _neighbours(self) -> list[MemoryTransport]:
-        """Connected nodes that have joined any topic: others are in no mesh."""
+        """Return the connected nodes that subscribe to any topic. Other nodes are in no mesh."""
         ends = (link.other(self._node_id) for link in self._links.values())
         return [end for end in ends if end._subscriptions]
 
-    def _ears(self, topic: str) -> _Ears:
-        """Connected nodes that have joined a topic."""
+    def _subscribers(self, topic: str) -> _Subscribers:
+        """Return the connected nodes that subscribe to `topic`."""
         ends = ((node, link.other(self._node_id), link) for node, link in self._links.items())
-        return tuple(ear for ear in ends if topic in ear[1]._subscriptions)
+        return tuple(subscriber for subscriber in ends if topic in subscriber[1]._subscriptions)
 
-    def _picked(self, topic: str) -> frozenset[NodeId]:
-        """The GOSSIP_DEGREE neighbours that we graft: those next to us in an order of the topic's own."""
-        picks = self._picks.get(topic)
-        if picks is None:
-            me = int.from_bytes(self._node_id, "big")
+    def _grafted_peers(self, topic: str) -> frozenset[NodeId]:
+        """Return the GOSSIP_DEGREE neighbours that this node grafts, in a pseudo-random choice for each topic."""
+        grafts = self._grafts.get(topic)
+        if grafts is None:
+            own_id = int.from_bytes(self._node_id, "big")
             salt = int.from_bytes(sha256(topic.encode()).digest(), "big")
-            nodes = [node for node, _, _ in self._ears(topic)]
-            nodes.sort(key=lambda node: (int.from_bytes(node, "big") ^ me) * salt % (2**127 - 1))
-            picks = self._picks[topic] = frozenset(nodes[:GOSSIP_DEGREE])
-        return picks
+            nodes = [node for node, _, _ in self._subscribers(topic)]
+            nodes.sort(key=lambda node: (int.from_bytes(node, "big") ^ own_id) * salt % (2**127 - 1))
+            grafts = self._grafts[topic] = frozenset(nodes[:GOSSIP_DEGREE])
+        return grafts
 
-    def _mesh(self, topic: str) -> _Ears:
-        """Those that we forward to: either end has grafted the other."""
+    def _mesh(self, topic: str) -> _Subscribers:
+        """Return the peers to forward to, which are those where either side has grafted the other."""
         mesh = self._meshes.get(topic)
         if mesh is None:
-            me = self._node_id
-            picked = self._picked(topic)
-            mesh = tuple(ear for ear in self._ears(topic) if ear[0] in picked or me in ear[1]._picked(topic))
+            own_id = self._node_id
+            grafts = self._grafted_peers(topic)
+            mesh = tuple(
+                subscriber
+                for subscriber in self._subscribers(topic)
+                if subscriber[0] in grafts or own_id in subscriber[1]._grafted_peers(topic)
+            )
             self._meshes[topic] = mesh
         return mesh
 
-    def _spread(self, flood: _Flood, ears: _Ears) -> None:
-        """Send to whoever would not have it sooner."""
-        me = self._node_id
+    def _forward(self, flood: _Flood, subscribers: _Subscribers) -> None:
+        """Send a message to each subscriber that would not receive it sooner by another path."""
+        own_id = self._node_id
         now = trio.current_time()
         network = self._network
         arrivals = flood.arrivals
-        for node, far, link in ears:
-            earlier = arrivals.get(node)
-            if (earlier is not None and earlier <= now) or node == flood.author or network.lost():
+        for node, remote, link in subscribers:
+            earliest_s = arrivals.get(node)
+            if (earliest_s is not None and earliest_s <= now) or node == flood.author or network.lost():
                 continue
-            at = now + network.gossip_delay_s(me, node)
-            if earlier is None or at < earlier:
-                arrivals[node] = at
-                network.traffic("gossip", me, node, flood.topic, flood.data)
-                network.post(at, partial(far._hear, flood, me, link))
+            arrival_s = now + network.gossip_delay_s(own_id, node)
+            if earliest_s is None or arrival_s < earliest_s:
+                arrivals[node] = arrival_s
+                network.traffic("gossip", own_id, node, flood.topic, flood.data)
+                network.post(arrival_s, partial(remote._receive, flood, own_id, link))
 
-    def _hear(self, flood: _Flood, forwarder: NodeId, link: Link[MemoryTransport]) -> None:
-        if self in flood.heard or not link.alive or self._handlers is None:
+    def _receive(self, flood: _Flood, forwarder: NodeId, link: Link[MemoryTransport]) -> None:
+        if self in flood.received_by or not link.alive or self._handlers is None:
             return
-        flood.heard.add(self)
+        flood.received_by.add(self)
         message = GossipMessage(flood.topic, flood.author, forwarder, flood.data)
         verdict = self._subscriptions.judge(message)
         if verdict is GossipVerdict.ACCEPT:
-            self._spread(flood, self._mesh(flood.topic))
+            self._forward(flood, self._mesh(flood.topic))
         elif verdict is GossipVerdict.REJECT and self._misbehaviour.count(forwarder):
             self._bans.add(forwarder)
             link.cut()
 
 
-_Ears = tuple[tuple[NodeId, MemoryTransport, Link[MemoryTransport]], ...]
-"""Who hears a topic next door: its name, its transport, and the connection to it."""
+_Subscribers = tuple[tuple[NodeId, MemoryTransport, Link[MemoryTransport]], ...]
+"""The node id, transport and link of each connected subscriber of a topic."""

@@ -1,4 +1,4 @@
-"""Attributes of the library that are replaced, so that a test can take them back."""
+"""Reversible monkey-patching of py-libp2p."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _ABSENT = object()
 
 
 class Patches:
-    """Replaced attributes of the library, so that a test can take them back."""
+    """Replaces attributes and remembers their original values, so that tests can restore them."""
 
     def __init__(self) -> None:
         self._originals: list[tuple[Any, str, Any]] = []
@@ -24,14 +24,14 @@ class Patches:
         setattr(owner, name, value)
 
     def original(self, owner: type, name: str) -> Any:
-        """`owner.name` as it was before it was replaced here; what somebody else has put there since is no original."""
-        now = getattr(owner, name)
-        if self._replaced.get((owner, name)) is now:
+        """Return `owner.name` without our patch. If other code has replaced it since, return that replacement."""
+        current_value = getattr(owner, name)
+        if self._replaced.get((owner, name)) is current_value:
             return next(value for patched, attribute, value in self._originals if (patched, attribute) == (owner, name))
-        return now
+        return current_value
 
     def revert(self) -> None:
-        """Put every original back, the last replaced first."""
+        """Restore all original values, in reverse order."""
         while self._originals:
             owner, name, value = self._originals.pop()
             if value is _ABSENT:

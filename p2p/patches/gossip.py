@@ -1,7 +1,4 @@
-"""Patches for pubsub.
-
-Rules: a malformed message costs its sender, never us; queues hold a burst; records do not travel with every message.
-"""
+"""Patches for py-libp2p's pubsub, which contain errors, limit control messages and reduce overhead."""
 
 from __future__ import annotations
 
@@ -34,7 +31,7 @@ _log = structlog.get_logger()
 
 
 def contain_rpc_errors(patches: Patches) -> None:
-    """An RPC that cannot be parsed or handled ends the gossip stream of its sender, nothing else."""
+    """Make an invalid RPC end only its sender's gossip stream, instead of the host."""
     handle: Any = Pubsub.stream_handler
 
     async def contained_handler(self: Any, stream: Any) -> None:
@@ -42,7 +39,7 @@ def contain_rpc_errors(patches: Patches) -> None:
         try:
             await handle(self, stream)
         except Exception as error:
-            # Any shape of garbage may arrive here; the sender loses its gossip stream for it.
+            # Malformed input can raise any exception.
             _log.warning("gossip_rpc_bad", peer=str(peer), cause=shortened(repr(error), 200))
             with suppress(Exception):
                 await stream.reset()
@@ -52,7 +49,7 @@ def contain_rpc_errors(patches: Patches) -> None:
 
 
 def contain_message_errors(patches: Patches) -> None:
-    """A message whose key, author or validator raises is dropped; only our own publishing may raise."""
+    """Drop a received message whose key, author or validator raises. Errors in our own messages still propagate."""
     push: Any = Pubsub.push_msg
 
     async def contained_push(self: Any, forwarder: Any, message: Any) -> None:
@@ -67,48 +64,56 @@ def contain_message_errors(patches: Patches) -> None:
 
 
 def bound_control(patches: Patches) -> None:
-    """A control message is cut to what an honest peer sends: a message is asked for once, and no more of them than
-    GOSSIP_ANSWER_MAX_BYTES; topics that we have not joined leave no trace; a prune brings no strangers to dial."""
+    """Truncate control messages to what an honest peer would send.
+
+    Each message can be requested once, up to GOSSIP_ANSWER_MAX_BYTES in total. PRUNE and IHAVE entries for unsubscribed
+    topics are dropped, as are the peers that a PRUNE suggests.
+    """
     handle: Any = GossipSub.handle_rpc
 
     async def bounded_rpc(self: Any, rpc: Any, sender: Any) -> None:
-        rpc.control.CopyFrom(_bounded(rpc.control, self.mesh, self.mcache))
+        rpc.control.CopyFrom(_truncate_control(rpc.control, self.mesh, self.mcache))
         await handle(self, rpc, sender)
 
     patches.set(GossipSub, "handle_rpc", bounded_rpc)
 
 
-def _bounded(control: Any, joined: Any, cache: Any) -> Any:
+def _truncate_control(control: Any, subscribed_topics: Any, cache: Any) -> Any:
     bounded = rpc_pb2.ControlMessage(
-        graft=[one for one in control.graft if len(one.topicID) <= TOPIC_MAX_CHARS][:GOSSIP_CONTROL_ENTRIES_MAX],
+        graft=[entry for entry in control.graft if len(entry.topicID) <= TOPIC_MAX_CHARS][:GOSSIP_CONTROL_ENTRIES_MAX],
         idontwant=control.idontwant[:GOSSIP_CONTROL_ENTRIES_MAX],
     )
-    for prune in [one for one in control.prune if one.topicID in joined][:GOSSIP_CONTROL_ENTRIES_MAX]:
+    for prune in [entry for entry in control.prune if entry.topicID in subscribed_topics][:GOSSIP_CONTROL_ENTRIES_MAX]:
         bounded.prune.add(topicID=prune.topicID, backoff=min(prune.backoff, GOSSIP_BACKOFF_MAX_S))
-    left = GOSSIP_CONTROL_IDS_MAX
-    for ihave in [one for one in control.ihave if one.topicID in joined][:GOSSIP_CONTROL_ENTRIES_MAX]:
-        bounded.ihave.add(topicID=ihave.topicID, messageIDs=ihave.messageIDs[:left])
-        left -= min(left, len(ihave.messageIDs))
-    wanted: dict[bytes, None] = {}  # keeps the order, and each name once
+    remaining_ids = GOSSIP_CONTROL_IDS_MAX
+    for ihave in [entry for entry in control.ihave if entry.topicID in subscribed_topics][:GOSSIP_CONTROL_ENTRIES_MAX]:
+        bounded.ihave.add(topicID=ihave.topicID, messageIDs=ihave.messageIDs[:remaining_ids])
+        remaining_ids -= min(remaining_ids, len(ihave.messageIDs))
+    requested_ids: dict[bytes, None] = {}  # an ordered set
     size = 0
-    for name in islice((name for one in control.iwant for name in one.messageIDs), GOSSIP_CONTROL_IDS_MAX):
-        message = None if name in wanted else cache.get(name)
-        if message is not None and (size := size + len(message.data)) <= GOSSIP_ANSWER_MAX_BYTES:
-            wanted[name] = None
-    if wanted:
-        bounded.iwant.add(messageIDs=wanted)
+    for message_id in islice(
+        (message_id for entry in control.iwant for message_id in entry.messageIDs), GOSSIP_CONTROL_IDS_MAX
+    ):
+        message = None if message_id in requested_ids else cache.get(message_id)
+        if message is None:
+            continue
+        size += len(message.data)
+        if size <= GOSSIP_ANSWER_MAX_BYTES:
+            requested_ids[message_id] = None
+    if requested_ids:
+        bounded.iwant.add(messageIDs=requested_ids)
     return bounded
 
 
-def longer_queues(patches: Patches) -> None:
-    """GOSSIP_OUTBOUND_QUEUE_MAX messages may wait for one peer, and as many for one subscriber."""
+def enlarge_queues(patches: Patches) -> None:
+    """Enlarge the queues of peers and subscribers to GOSSIP_OUTBOUND_QUEUE_MAX messages."""
     _, message_bytes = RpcQueue.__init__.__defaults__ or (0, 0)
     patches.set(RpcQueue.__init__, "__defaults__", (GOSSIP_OUTBOUND_QUEUE_MAX, message_bytes))
     patches.set(pubsub_module, "SUBSCRIPTION_CHANNEL_SIZE", GOSSIP_OUTBOUND_QUEUE_MAX)
 
 
-def no_records(patches: Patches) -> None:
-    """Signed peer records are neither attached nor verified here: the connection has authenticated the peer already."""
+def skip_peer_records(patches: Patches) -> None:
+    """Stop attaching and verifying signed peer records, since the connection has already authenticated the peer."""
 
     def without_record(host: Any) -> tuple[bytes, bool]:
         return b"", False

@@ -1,9 +1,8 @@
-"""The patches of py-libp2p 0.8.1, under one `apply()`.
+"""Lists and applies the patches for py-libp2p 0.8.1.
 
-The library is sound on a good day, but one malformed message, one cancelled write or one slow reader of a stranger
-could end a node. Each patch names one weakness and replaces as little of the library as it takes; docs/p2p.md lists
-weakness, patch and test. What can be fixed by configuration (Noise and yamux only, the gossip heartbeat) stands in
-`p2p/host/host.py` and `p2p/gossip/gossip.py` instead.
+Without them, one malformed message, cancelled write or slow reader could stop a node. Each patch fixes one weakness and
+replaces as little of the library as possible. Weaknesses that configuration can fix are handled in `p2p/host/host.py`
+and `p2p/gossip/gossip.py` instead.
 """
 
 from __future__ import annotations
@@ -21,10 +20,10 @@ from typing import Any
 import structlog
 
 from ...protocol.errors import LocalError
-from . import gossip as hardening_gossip
-from . import keepalive as pulse
-from . import randomness as chance
-from . import streams as hardening_streams
+from . import gossip as gossip_patches
+from . import keepalive as keepalive_patches
+from . import randomness as random_patches
+from . import streams as stream_patches
 
 KNOWN_VERSION = "0.8.1"
 _log = structlog.get_logger()
@@ -32,7 +31,7 @@ _log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class LibraryPatch:
-    """One weakness, in a few words, and how it is patched: `install(patches)`."""
+    """One weakness of the library, and the function that patches it."""
 
     name: str
     weakness: str
@@ -40,36 +39,36 @@ class LibraryPatch:
 
 
 PATCHES = (
-    LibraryPatch("stream_errors", "an exception in a stream handler ends the host", hardening_streams.contain_errors),
+    LibraryPatch("stream_errors", "an exception in a stream handler ends the host", stream_patches.contain_errors),
     LibraryPatch(
-        "whole_writes", "a cancelled write leaves half an encrypted frame on the wire", hardening_streams.whole_writes
+        "whole_writes", "a cancelled write leaves half an encrypted frame on the wire", stream_patches.shield_writes
     ),
-    LibraryPatch("window_wait", "a reader that pauses for 5 s breaks the stream", hardening_streams.patient_writes),
-    LibraryPatch("window_updates", "every read sends a window update", hardening_streams.fewer_updates),
+    LibraryPatch("window_wait", "a reader that pauses for 5 s breaks the stream", stream_patches.extend_window_wait),
+    LibraryPatch("window_updates", "every read sends a window update", stream_patches.batch_window_updates),
+    LibraryPatch("window_overrun", "a sender that ignores the window fills our memory", stream_patches.enforce_window),
+    LibraryPatch("unread_data", "unread stream data stays in memory", stream_patches.discard_unread_data),
     LibraryPatch(
-        "window_overrun", "a sender that ignores the window fills our memory", hardening_streams.enforce_window
+        "silent_peers", "a peer that vanished stays connected for ever", keepalive_patches.detect_dead_connections
     ),
-    LibraryPatch("unread_data", "unread stream data stays in memory", hardening_streams.forget_unread),
-    LibraryPatch("silent_peers", "a peer that vanished stays connected for ever", pulse.notice_silence),
-    LibraryPatch("close_sockets", "sockets stay open after the host has ended", hardening_streams.close_sockets),
-    LibraryPatch("dial_wait", "every dial waits 250 ms", hardening_streams.no_dial_wait),
-    LibraryPatch("exclusive_port", "two processes may listen on one port", hardening_streams.exclusive_port),
+    LibraryPatch("close_sockets", "sockets stay open after the host has ended", stream_patches.close_sockets),
+    LibraryPatch("dial_wait", "every dial waits 250 ms", stream_patches.remove_dial_delay),
+    LibraryPatch("exclusive_port", "two processes may listen on one port", stream_patches.exclusive_port),
     LibraryPatch(
         "own_chance",
         "the library's random draws use and advance the application's random number generator",
-        chance.own_chance,
+        random_patches.use_system_random,
     ),
-    LibraryPatch("quiet_logs", "the library configures and fills the root logger", hardening_streams.quiet_logs),
-    LibraryPatch("rpc_errors", "a malformed gossip RPC ends the host", hardening_gossip.contain_rpc_errors),
+    LibraryPatch("quiet_logs", "the library configures and fills the root logger", stream_patches.quiet_logs),
+    LibraryPatch("rpc_errors", "a malformed gossip RPC ends the host", gossip_patches.contain_rpc_errors),
     LibraryPatch(
-        "message_errors", "a malformed key or a raising validator ends gossip", hardening_gossip.contain_message_errors
+        "message_errors", "a malformed key or a raising validator ends gossip", gossip_patches.contain_message_errors
     ),
+    LibraryPatch("control_bounds", "one control message asks for more than memory holds", gossip_patches.bound_control),
+    LibraryPatch("queues", "a burst of 32 messages overflows the outbound queue", gossip_patches.enlarge_queues),
     LibraryPatch(
-        "control_bounds", "one control message asks for more than memory holds", hardening_gossip.bound_control
-    ),
-    LibraryPatch("queues", "a burst of 32 messages overflows the outbound queue", hardening_gossip.longer_queues),
-    LibraryPatch(
-        "sender_record", "every message carries a signed record that is verified again", hardening_gossip.no_records
+        "sender_record",
+        "every message carries a signed record that is verified again",
+        gossip_patches.skip_peer_records,
     ),
 )
 _applied: Patches | None = None
@@ -83,9 +82,9 @@ def apply(*, without: Collection[str] = ()) -> None:
     unknown = set(without) - {patch.name for patch in PATCHES}
     if unknown:
         raise LocalError(f"unknown patches: {sorted(unknown)}", field="without")
-    found = version("libp2p")
-    if found != KNOWN_VERSION:
-        _log.warning("libp2p_version_unknown", found=found, patches_written_for=KNOWN_VERSION)
+    installed_version = version("libp2p")
+    if installed_version != KNOWN_VERSION:
+        _log.warning("libp2p_version_unknown", found=installed_version, patches_written_for=KNOWN_VERSION)
     _applied = Patches()
     for patch in PATCHES:
         if patch.name not in without:
@@ -93,12 +92,12 @@ def apply(*, without: Collection[str] = ()) -> None:
 
 
 def original(owner: type, name: str) -> Any:
-    """A function of the library as it ships, whatever patches are applied."""
+    """Return a function of the library without our patches."""
     return getattr(owner, name) if _applied is None else _applied.original(owner, name)
 
 
 def revert() -> None:
-    """Take all patches back; for tests. No host may be running."""
+    """Remove all patches, for tests. No host may be running."""
     global _applied
     if _applied is not None:
         _applied.revert()

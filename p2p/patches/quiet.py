@@ -1,6 +1,8 @@
-"""Imports libp2p without the deprecation warnings of its own dependencies, which are not ours to mend, and without the
-parts of it that a node does not use (see postponed.py). Names come from the library's modules, not from its packages:
-asking a package for one loads all that it holds."""
+"""Imports libp2p without its dependencies' deprecation warnings.
+
+In cyxnode's own commands, the parts that a node does not use are postponed (`common/postponed.py`). Always import names
+from the library's modules, because taking one from a package loads everything in that package.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +48,7 @@ with warnings.catch_warnings(), postponed(MODULES):
     import libp2p.tools.anyio_service
     import libp2p.transport.tcp.tcp
 
-# each network makes one, which loads all of dnspython, and never asks it
+# Each swarm creates a resolver, which imports all of dnspython and is never used here.
 libp2p.network.swarm.DNSResolver = object  # type: ignore[attr-defined]
 
 __all__ = ["libp2p"]

@@ -1,5 +1,8 @@
-"""The library draws from Python's one generator, which belongs to the program that uses the network: whoever seeds it
-would have its peers chosen predictably, and whoever counts on its state would find it moved."""
+"""Keeps py-libp2p from using Python's global random generator, which belongs to the user's program.
+
+Otherwise seeding it would make the choice of peers predictable, and network activity would change the program's random
+numbers.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ import libp2p.pubsub.gossipsub as gossipsub_module
 import libp2p.pubsub.pubsub as pubsub_module
 
 
-def own_chance(patches: Patches) -> None:
-    """Modules that draw get the system's generator instead, which has the same methods."""
+def use_system_random(patches: Patches) -> None:
+    """Replace the `random` module in the library's modules with a `SystemRandom`, which has the same methods."""
     for module in (swarm_module, gossipsub_module, pubsub_module):
         patches.set(module, "random", SystemRandom())

@@ -1,7 +1,7 @@
 """Patches for connections and streams: TCP, Noise, yamux and the swarm above them.
 
-Rules: nothing that a peer does on one stream may reach the host; what is encrypted is written whole or the connection
-is given up; waiting is bounded and memory per stream too.
+They keep an error on one stream from stopping the host, never leave an encrypted frame half written, and limit the
+waiting time and the memory of each stream.
 """
 
 from __future__ import annotations
@@ -39,48 +39,48 @@ _CLOSED_POLL_S = 0.25
 
 
 def contain_errors(patches: Patches) -> None:
-    """An exception of one stream or connection ends there."""
+    """Make an exception end only the stream or connection in which it occurs."""
     serve_stream: Any = SwarmConn._handle_muxed_stream
     run_muxer: Any = yamux.Yamux.start
     identify: Any = BasicHost._identify_peer
 
     async def contained_stream(self: Any, stream: Any) -> None:
-        await _contained("stream", self.muxed_conn.peer_id, lambda: serve_stream(self, stream), stream.reset)
+        await _run_contained("stream", self.muxed_conn.peer_id, lambda: serve_stream(self, stream), stream.reset)
 
     async def contained_muxer(self: Any) -> None:
-        await _contained("connection", self.peer_id, lambda: run_muxer(self), self._cleanup_on_error)
+        await _run_contained("connection", self.peer_id, lambda: run_muxer(self), self._cleanup_on_error)
 
     async def contained_identify(self: Any, peer_id: Any, *, reason: str) -> None:
-        await _contained("identify", peer_id, lambda: identify(self, peer_id, reason=reason), _nothing)
+        await _run_contained("identify", peer_id, lambda: identify(self, peer_id, reason=reason), _no_cleanup)
 
     patches.set(SwarmConn, "_handle_muxed_stream", contained_stream)
     patches.set(yamux.Yamux, "start", contained_muxer)
     patches.set(BasicHost, "_identify_peer", contained_identify)
 
 
-async def _nothing() -> None: ...
+async def _no_cleanup() -> None: ...
 
 
-async def _contained(
-    what: str, peer: object, run: Callable[[], Awaitable[None]], give_up: Callable[[], Awaitable[None]]
+async def _run_contained(
+    operation: str, peer: object, run: Callable[[], Awaitable[None]], clean_up: Callable[[], Awaitable[None]]
 ) -> None:
     try:
         await run()
     except Exception as error:
-        # Whatever it was, it belongs to one peer; the host must outlive it.
-        _log.warning("libp2p_contained", what=what, peer=str(peer), cause=shortened(repr(error), 200))
+        # An error that concerns one peer must not stop the host.
+        _log.warning("libp2p_contained", what=operation, peer=str(peer), cause=shortened(repr(error), 200))
         with suppress(Exception):
-            await give_up()
+            await clean_up()
 
 
-def whole_writes(patches: Patches) -> None:
-    """A write reaches the socket whole, also when its task is cancelled; one that cannot ends the connection."""
+def shield_writes(patches: Patches) -> None:
+    """Shield writes from cancellation, and close the connection if one cannot complete in time."""
     write: Any = TrioTCPStream.write
 
     async def whole_write(self: Any, data: bytes) -> None:
-        with trio.CancelScope(shield=True, deadline=trio.current_time() + CONNECTION_WRITE_TIMEOUT_S) as patience:
+        with trio.CancelScope(shield=True, deadline=trio.current_time() + CONNECTION_WRITE_TIMEOUT_S) as timeout_scope:
             await write(self, data)
-        if patience.cancelled_caught:
+        if timeout_scope.cancelled_caught:
             await trio.aclose_forcefully(self.stream)
             raise ConnectionClosedError("the peer stopped reading", transport="tcp")
 
@@ -94,16 +94,16 @@ def whole_writes(patches: Patches) -> None:
     patches.set(yamux.Yamux, "_write_frame", whole_frame)
 
 
-def patient_writes(patches: Patches) -> None:
-    """A sender waits up to WINDOW_WAIT_S for a paused reader, and is woken by its window update."""
+def extend_window_wait(patches: Patches) -> None:
+    """Let a sender wait up to WINDOW_WAIT_S for a paused reader, and wake it on a window update."""
 
     def set_window(self: Any, value: int) -> None:
-        grown = value > self.__dict__.get("_send_window", 0)
+        has_grown = value > self.__dict__.get("_send_window", 0)
         self.__dict__["_send_window"] = value
-        if grown and (waiting := self.__dict__.pop("_window_event", None)) is not None:
-            waiting.set()
+        if has_grown and (event := self.__dict__.pop("_window_event", None)) is not None:
+            event.set()
 
-    async def patient_write(self: Any, data: bytes) -> None:
+    async def write_with_backpressure(self: Any, data: bytes) -> None:
         # Two writers of one stream (gossip has them) must not mix the frames of their messages.
         async with self.__dict__.setdefault("_write_order", trio.Lock()):
             view = memoryview(data)
@@ -113,7 +113,7 @@ def patient_writes(patches: Patches) -> None:
                     raise MuxedStreamError("the stream is closed for sending")
                 count = min(self.send_window, yamux.MAX_MESSAGE_SIZE - yamux.HEADER_SIZE, len(view) - sent)
                 if count <= 0:
-                    await _window(self)
+                    await _wait_for_window(self)
                     continue
                 self.send_window -= count
                 header = struct.pack(yamux.YAMUX_HEADER_FORMAT, 0, yamux.TYPE_DATA, 0, self.stream_id, count)
@@ -121,11 +121,11 @@ def patient_writes(patches: Patches) -> None:
                 sent += count
 
     patches.set(yamux.YamuxStream, "send_window", property(lambda self: self.__dict__["_send_window"], set_window))
-    patches.set(yamux.YamuxStream, "write", patient_write)
+    patches.set(yamux.YamuxStream, "write", write_with_backpressure)
 
 
-async def _window(stream: Any) -> None:
-    """Return when the peer has opened the window or the stream has ended; raise after WINDOW_WAIT_S."""
+async def _wait_for_window(stream: Any) -> None:
+    """Wait until the peer opens the window or the stream ends. Raises MuxedStreamError after WINDOW_WAIT_S."""
     with trio.move_on_after(WINDOW_WAIT_S):
         while stream.send_window <= 0:
             if stream.closed or stream.send_closed or stream.conn.event_shutting_down.is_set():
@@ -137,9 +137,11 @@ async def _window(stream: Any) -> None:
     raise MuxedStreamError("the peer did not read in time")
 
 
-def fewer_updates(patches: Patches) -> None:
-    """The window is given back when half of it was read, not after every read; and a read that is cancelled meanwhile
-    still returns what it has taken from the buffer."""
+def batch_window_updates(patches: Patches) -> None:
+    """Send a window update once half of the window has been read, instead of after every read.
+
+    The update is shielded, so a cancelled read still returns the data that it took from the buffer.
+    """
 
     async def batched_update(self: Any, *, bytes_read: int = 0) -> None:
         self._pending_recv_release += bytes_read
@@ -156,7 +158,7 @@ def fewer_updates(patches: Patches) -> None:
 
 
 def enforce_window(patches: Patches) -> None:
-    """Unread data per stream is bounded: the window grows to STREAM_WINDOW_MAX_BYTES, an overrun is thrown away."""
+    """Limit a stream's window to STREAM_WINDOW_MAX_BYTES, and break the stream if the peer overruns its window."""
 
     def set_window(self: Any, value: int) -> None:
         self.__dict__["_recv_window"] = value
@@ -170,9 +172,11 @@ def enforce_window(patches: Patches) -> None:
     patches.set(yamux, "MAX_WINDOW_SIZE", STREAM_WINDOW_MAX_BYTES)
 
 
-def forget_unread(patches: Patches) -> None:
-    """What a peer has sent on a stream that nobody reads any more is thrown away: one whose handler has ended, or that
-    we have reset. The library kept it for a minute, or, unless the peer ended its side, as long as the connection."""
+def discard_unread_data(patches: Patches) -> None:
+    """Discard a stream's unread data when its handler ends or we reset it.
+
+    The library keeps that data for a minute, or for the connection's lifetime if the peer never closes its side.
+    """
     serve_stream: Any = SwarmConn._handle_muxed_stream
     reset: Any = yamux.YamuxStream.reset
 
@@ -193,18 +197,18 @@ def forget_unread(patches: Patches) -> None:
 
 
 async def forget(stream: Any) -> None:
-    """Pass over whatever still comes on a muxed stream; what was sent on it arrives."""
+    """Discard a muxed stream's buffered and future input. Data that we have sent still arrives."""
     connection = stream.conn
-    name = stream.stream_id
+    stream_id = stream.stream_id
     with trio.CancelScope(shield=True, deadline=trio.current_time() + SHUTDOWN_TIMEOUT_S):
         async with connection.streams_lock:
-            if connection.streams.get(name) is stream:
+            if connection.streams.get(stream_id) is stream:
                 for table in (connection.streams, connection.stream_buffers, connection.stream_events):
-                    table.pop(name, None)
+                    table.pop(stream_id, None)
 
 
 def close_sockets(patches: Patches) -> None:
-    """When the host ends, however it ends, its sockets are closed: no peer takes it for alive, its port is free."""
+    """Close the host's sockets however it stops, so that peers notice and its port becomes free."""
     run: Any = Swarm.run
 
     async def closing_run(self: Any) -> None:
@@ -215,21 +219,23 @@ def close_sockets(patches: Patches) -> None:
                 for listener in list(self.listeners.values()):
                     with suppress(Exception):
                         await listener.close()
-                for connection in [one for group in self.connections.values() for one in group]:
+                for connection in [member for group in self.connections.values() for member in group]:
                     with suppress(Exception):
                         await connection.muxed_conn.secured_conn.close()
 
     patches.set(Swarm, "run", closing_run)
 
 
-def no_dial_wait(patches: Patches) -> None:
-    """The head start of the first address is 0 s: it was waited for even after that address had answered."""
+def remove_dial_delay(patches: Patches) -> None:
+    """Remove the Happy Eyeballs delay, which the library waits for even if the first address has answered."""
     patches.set(swarm_module, "_HAPPY_EYEBALLS_DELAY", 0.0)
 
 
 def exclusive_port(patches: Patches) -> None:
-    """A listening port belongs to one process: no SO_REUSEPORT, so an occupied port is an error. An IPv6 socket
-    leaves IPv4 to another one, as it does by default only on some systems."""
+    """Listen without SO_REUSEPORT, so that an occupied port is an error.
+
+    IPv6 sockets are also made IPv6-only, which is the default on only some systems.
+    """
 
     def reuse_address(sock: Any) -> None:
         if sys.platform != "win32":  # there it would let two processes have the port
@@ -241,8 +247,8 @@ def exclusive_port(patches: Patches) -> None:
 
 
 def quiet_logs(patches: Patches) -> None:
-    """The library logs to its own logger, which is off; what matters is logged here, as structured events."""
-    library = logging.getLogger("libp2p")
-    patches.set(swarm_connection_module, "logging", library)
-    patches.set(library, "disabled", True)
-    patches.set(library, "level", logging.CRITICAL + 1)
+    """Redirect the library's logging to its own, disabled logger. cyxnode logs the relevant events itself."""
+    logger = logging.getLogger("libp2p")
+    patches.set(swarm_connection_module, "logging", logger)
+    patches.set(logger, "disabled", True)
+    patches.set(logger, "level", logging.CRITICAL + 1)

@@ -1,9 +1,9 @@
-"""Dial-back: a node asks a peer to call it, and learns whether others can reach it and how they see it.
+"""Dial-back: a node asks a peer to dial it, to learn its observed address and whether it is reachable.
 
-The question names ports only. They are called at the address that the asking connection comes from, so nobody can be
-made to call a third party; a connection through a relay shows no such address and is refused. A call is a TCP
-connection and the proof, by Noise, that the asker answers; it opens no stream and is closed at once. Every call is
-bounded in time, and their rate per peer (STREAMS_PER_PEER), per host and in all.
+A request names only ports. They are dialled at the IP address of the requester's connection, so a peer cannot be made
+to dial a third party. Relayed connections have no such address and are refused. A dial-back is a TCP connection and a
+Noise handshake, and is closed immediately. Dial-backs have a timeout, and are rate-limited per peer (STREAMS_PER_PEER),
+per host and in total.
 """
 
 from __future__ import annotations
@@ -39,22 +39,22 @@ from ..limits.reach import (
 )
 
 DIAL_BACK = "/cyx/1/dial-back"
-_ALL = NodeId(b"all")
+_SHARED_BUCKET = NodeId(b"all")
 
 Port = Annotated[int, Meta(ge=1, le=65535)]
 Ports = Annotated[tuple[Port, ...], Meta(max_length=DIAL_BACK_PORTS_MAX)]
-Ask = Callable[[NodeId, str, bytes, float], Awaitable[bytes]]
-"""Puts a request: to whom, which, what, within how many seconds."""
+SendRequest = Callable[[NodeId, str, bytes, float], Awaitable[bytes]]
+"""Sends a request, given the peer, protocol, payload and timeout in seconds."""
 
 
 class CallMe(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Please call these ports of mine."""
+    """A request to dial the sender at these ports."""
 
     ports: Ports
 
 
 class DialBackResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Where the asker is seen, and which of its ports were answered by the asker itself."""
+    """The requester's observed address, and the ports at which it was reached and authenticated."""
 
     host: Annotated[str, Meta(max_length=45)]
     port: Port
@@ -62,80 +62,82 @@ class DialBackResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw
 
 
 class DialBack:
-    """Answers such requests while `willing` says so: a node that others cannot reach may see the world wrongly."""
+    """Serves dial-back requests while `willing` returns True. An unreachable node's results could be misleading."""
 
-    def __init__(self, network: Swarm, willing: Callable[[], bool]) -> None:
+    def __init__(self, network: Swarm, is_enabled: Callable[[], bool]) -> None:
         self._network = network
-        self._willing = willing
-        self._under_way = 0
+        self._is_enabled = is_enabled
+        self._in_progress = 0
         self._hosts = Buckets[NodeId](DIAL_BACKS_PER_HOST)
         self._total = Buckets[NodeId](DIAL_BACKS)
         self.served: Counter[str] = Counter()
         """Requests by result: reached, silent, refused."""
 
     async def answer(self, peer: NodeId, payload: bytes) -> bytes:
-        """Call a peer back; Refusal says why not."""
+        """Dial a peer back and return the encoded result. Raises Refusal."""
         try:
-            seen = self._seen(peer)
-            asked = codec.decode(payload, CallMe, max_bytes=DIAL_BACK_MAX_BYTES)
-            self._admit(seen[0])
+            observed_address = self._observed_address(peer)
+            request = codec.decode(payload, CallMe, max_bytes=DIAL_BACK_MAX_BYTES)
+            self._admit(observed_address[0])
         except Refusal:
             self.served["refused"] += 1
             raise
         except RemoteError as error:
             self.served["refused"] += 1
             raise Refusal(str(error), peer=peer) from None
-        self._under_way += 1
+        self._in_progress += 1
         try:
-            reached = await self._call_all(peer, seen[0], asked.ports)
+            reached = await self._dial_ports(peer, observed_address[0], request.ports)
         finally:
-            self._under_way -= 1
+            self._in_progress -= 1
         self.served["reached" if reached else "silent"] += 1
-        return codec.encode(DialBackResult(host=seen[0], port=seen[1], reached=reached))
+        return codec.encode(DialBackResult(host=observed_address[0], port=observed_address[1], reached=reached))
 
-    def _seen(self, peer: NodeId) -> tuple[str, int]:
-        if not self._willing():
+    def _observed_address(self, peer: NodeId) -> tuple[str, int]:
+        if not self._is_enabled():
             raise Refusal("this node does not know its own reachability", peer=peer)
-        # Its own calls come from where it is; where we called it, it may only be forwarded from.
-        mine = sorted(links(self._network, peer), key=lambda link: link.direction is not Direction.INBOUND)
-        seen = next((remote for link in mine if (remote := remote_of(link)) is not None), None)
-        if seen is None:
+        # Prefer an inbound connection, which shows the peer's real address. One that we dialled may be forwarded.
+        connections = sorted(links(self._network, peer), key=lambda link: link.direction is not Direction.INBOUND)
+        observed_address = next((remote for link in connections if (remote := remote_of(link)) is not None), None)
+        if observed_address is None:
             raise Refusal("a relayed connection does not reveal the requester's address", peer=peer)
-        return seen
+        return observed_address
 
     def _admit(self, host: str) -> None:
         now_s = trio.current_time()
-        if self._under_way >= DIAL_BACKS_MAX:
+        if self._in_progress >= DIAL_BACKS_MAX:
             raise Refusal("too many dial-backs are in progress")
-        name = NodeId(host_of((host, 0)).encode())
-        if not (is_own_machine(host) or self._hosts.take(name, now_s)) or not self._total.take(_ALL, now_s):
+        bucket_key = NodeId(host_of((host, 0)).encode())
+        if not (is_own_machine(host) or self._hosts.take(bucket_key, now_s)) or not self._total.take(
+            _SHARED_BUCKET, now_s
+        ):
             raise Refusal("too many dial-backs were requested")
 
-    async def _call_all(self, peer: NodeId, host: str, ports: Ports) -> Ports:
-        answered: set[int] = set()
+    async def _dial_ports(self, peer: NodeId, host: str, ports: Ports) -> Ports:
+        reached_ports: set[int] = set()
 
-        async def call(port: int) -> None:
+        async def dial_port(port: int) -> None:
             if await reaches(self._network, peer, host, port):
-                answered.add(port)
+                reached_ports.add(port)
 
         async with trio.open_nursery() as nursery:
             for port in dict.fromkeys(ports):
-                nursery.start_soon(call, port)
-        return tuple(port for port in dict.fromkeys(ports) if port in answered)
+                nursery.start_soon(dial_port, port)
+        return tuple(port for port in dict.fromkeys(ports) if port in reached_ports)
 
 
 async def reaches(network: Swarm, node: NodeId, host: str, port: int) -> bool:
-    """Whether a new connection to that IP address is answered by `node`; it is closed again."""
+    """Return whether `node` answers a new connection to this IP address. The connection is closed again."""
     raw: RawConnection | None = None
-    ipaddress.ip_address(host)  # never a name: nothing is looked up
+    ipaddress.ip_address(host)  # rejects host names, so that nothing is resolved
     with trio.move_on_after(DIAL_BACK_TIMEOUT_S):
         try:
-            # Not the host's `connect`: that is content with the connection by which we were asked (docs/adr/0013).
+            # The host's `connect` would reuse the connection on which the request arrived (docs/adr/0013).
             raw = RawConnection(TrioTCPStream(await trio.open_tcp_stream(host, port)), True)
             secured = await network.upgrader.upgrade_security(raw, True, libp2p_id(node))
             await secured.close()
         except Exception:
-            # Closed ports and strangers' handshakes fail in a dozen ways; all of them mean no.
+            # A closed port or a failed handshake can raise many exception types.
             return False
         else:
             return True
@@ -146,13 +148,13 @@ async def reaches(network: Swarm, node: NodeId, host: str, port: int) -> bool:
     return False
 
 
-async def ask_to_call(ask: Ask, peer: NodeId, ports: tuple[int, ...]) -> DialBackResult:
-    """Ask `peer` to call us; PeerUnreachable, Refusal, or RemoteError when the answer makes no sense."""
-    question = codec.encode(CallMe(ports=ports[:DIAL_BACK_PORTS_MAX]))
-    raw = await ask(peer, DIAL_BACK, question, 2 * DIAL_BACK_TIMEOUT_S)
-    called = codec.decode(raw, DialBackResult, max_bytes=DIAL_BACK_MAX_BYTES)
+async def request_dial_back(request: SendRequest, peer: NodeId, ports: tuple[int, ...]) -> DialBackResult:
+    """Request a dial-back from `peer`. Raises PeerUnreachable, Refusal, or RemoteError for an invalid response."""
+    payload = codec.encode(CallMe(ports=ports[:DIAL_BACK_PORTS_MAX]))
+    raw = await request(peer, DIAL_BACK, payload, 2 * DIAL_BACK_TIMEOUT_S)
+    result = codec.decode(raw, DialBackResult, max_bytes=DIAL_BACK_MAX_BYTES)
     try:
-        ipaddress.ip_address(called.host)
+        ipaddress.ip_address(result.host)
     except ValueError:
         raise PeerUnreachable("the peer observed no address for this node") from None
-    return called
+    return result

@@ -1,9 +1,8 @@
-"""Which of a node's addresses to dial first, and for how long.
+"""Decides in which order a node's addresses are dialled, and with which timeout.
 
-A node behind a router tells the address that it has at home, too. From elsewhere nobody answers there, and a call to it
-waits for its whole time limit; or somebody else does, who has the same address in our own network, and fails the
-handshake. What cannot be told from outside is tried last and briefly: private networks may be routed to one another.
-Pure, but for `own_networks`.
+A node behind a router also advertises its private address. From another network, dialling that address times out or
+reaches the wrong host. Private networks may still be routed to each other, so such addresses are tried last, with a
+short timeout.
 """
 
 from __future__ import annotations
@@ -21,15 +20,15 @@ Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
 class AddressRank(IntEnum):
-    """What an address is to us; the least is dialled first."""
+    """The priority of an address. The lowest value is dialled first."""
 
-    OPEN = 0  # of the internet, a name, or of a network that this machine is in
+    OPEN = 0  # a public address, a host name, or an address in one of this machine's networks
     RELAYED = 1
-    FAR = 2  # private, of a network that this machine is not in; or loopback, which every machine has
+    FAR = 2  # an address in another private network, or loopback
 
 
-def nearness(address: PeerAddress, networks: Sequence[Network]) -> AddressRank:
-    """What `address` is to a machine in these networks."""
+def address_rank(address: PeerAddress, networks: Sequence[Network]) -> AddressRank:
+    """Return the rank of `address` for a machine in these networks."""
     if address.relay is not None:
         return AddressRank.RELAYED
     try:
@@ -42,30 +41,30 @@ def nearness(address: PeerAddress, networks: Sequence[Network]) -> AddressRank:
 
 
 def likeliest_first(addresses: Iterable[PeerAddress], networks: Sequence[Network]) -> list[PeerAddress]:
-    """In the order in which they should be dialled; of equals, the one that was told first."""
-    return sorted(addresses, key=lambda address: nearness(address, networks))
+    """Sort addresses into dialling order. Those of equal rank keep their order."""
+    return sorted(addresses, key=lambda address: address_rank(address, networks))
 
 
-def patience_s(address: PeerAddress, networks: Sequence[Network]) -> float:
-    """How long an attempt may take."""
-    return DIAL_FAR_TIMEOUT_S if nearness(address, networks) is AddressRank.FAR else DIAL_TIMEOUT_S
+def dial_timeout_s(address: PeerAddress, networks: Sequence[Network]) -> float:
+    """Return the timeout for dialling `address`."""
+    return DIAL_FAR_TIMEOUT_S if address_rank(address, networks) is AddressRank.FAR else DIAL_TIMEOUT_S
 
 
 def own_networks() -> list[Network]:
-    """The networks that this machine has an interface in."""
-    found: list[Network] = []
+    """Return the networks that this machine has an interface in."""
+    networks: list[Network] = []
     for interface in psutil.net_if_addrs().values():
-        for one in interface:
+        for entry in interface:
             try:
-                host = one.address.partition("%")[0]
-                found.append(ipaddress.ip_interface(f"{host}/{_prefix(one.netmask)}").network)
+                host = entry.address.partition("%")[0]
+                networks.append(ipaddress.ip_interface(f"{host}/{_prefix(entry.netmask)}").network)
             except ValueError:
                 continue  # a hardware address, or an interface without a mask
-    return found
+    return networks
 
 
 def _prefix(netmask: str | None) -> str:
-    """The length of a mask, which psutil tells as an address."""
+    """Return the prefix length of a netmask, which psutil reports as an address."""
     if netmask is None:
         return "none"
     bits = int(ipaddress.ip_address(netmask))

@@ -1,5 +1,8 @@
-"""Making connections: straight to a socket, or through a relay. To one node there is one race at a time: its addresses
-are dialled one after another in the order of `dial_order.py`, DIAL_STAGGER_S apart, and the first that answers wins."""
+"""Opens direct and relayed connections.
+
+Only one dial to a node runs at a time. Its addresses are raced in the order of `dial_order.py`, starting DIAL_STAGGER_S
+apart, and the first to answer wins.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,7 @@ from ..host.host import libp2p_id
 from ..host.links import has_direct, links
 from ..limits.reach import DIAL_STAGGER_S, DIAL_TIMEOUT_S, NAMED_PEERS_MAX
 from ..relay.circuits import Circuits
-from .dial_order import likeliest_first, own_networks, patience_s
+from .dial_order import dial_timeout_s, likeliest_first, own_networks
 from .sourced_dial import SourceTaken, dial_from, free_port, upgrade
 
 _T = TypeVar("_T")
@@ -34,8 +37,11 @@ _log = structlog.get_logger()
 
 
 class Dialler:
-    """The outbound connections of one network. `named` are the nodes whose addresses a person gave, `from_source` those
-    of them that were dialled from `source_port`, so that what they see of it can be compared."""
+    """Opens a swarm's outbound connections.
+
+    `named` holds the nodes whose addresses the user configured. `from_source` holds those of them that were dialled
+    from `source_port`, so that the ports which they observe can be compared.
+    """
 
     def __init__(self, network: Swarm, circuits: Circuits, me: NodeId) -> None:
         self._network = network
@@ -45,41 +51,44 @@ class Dialler:
         self.named: OrderedDict[NodeId, PeerAddress] = OrderedDict()
         self.source_port = free_port()
         self.from_source: set[NodeId] = set()
-        self._under_way: dict[NodeId, trio.Lock] = {}
-        self._given = AddressBook()  # every address that a person gave
+        self._locks: dict[NodeId, trio.Lock] = {}
+        self._configured = AddressBook()  # every address that the user configured
         self._raced_at_s = BoundedDict[NodeId, float](NAMED_PEERS_MAX)
 
     async def connect(self, target: PeerAddress, *, named: bool = False) -> None:
-        """Dial an address, unless its node is connected already. PeerUnreachable when nobody answers.
+        """Dial an address unless its node is already connected. Raises PeerUnreachable.
 
-        A node for which a person gave other addresses, as an invite does, is reached at whichever of them answers.
+        If the user configured further addresses of the node, as an invite does, any of them may be used.
         """
         node = target.node
-        began_s = trio.current_time()
+        start_s = trio.current_time()
         if named:
-            self._given.learn(node, [str(target)])
-        async with self._turn(node):
-            if not set(self._given.of(node)) - {target}:
+            self._configured.learn(node, [str(target)])
+        async with self._dial_lock(node):
+            if not set(self._configured.of(node)) - {target}:
                 if not links(self._network, node):
                     await self._dial(target, from_source=named)
             elif links(self._network, node):
                 target = self.named.get(node, target)
             else:
-                target = await self._race_given(node, began_s)
+                target = await self._race_configured(node, start_s)
         if named:
             self.named[target.node] = target
             while len(self.named) > NAMED_PEERS_MAX:
                 self.from_source.discard(self.named.popitem(last=False)[0])
 
     def joins_networks(self, node: NodeId) -> bool:
-        """Whether a person gave several addresses of `node`, such as one in a LAN and one in a VPN."""
-        return len(self._given.of(node)) > 1
+        """Return whether the user configured several addresses of `node`, such as one in a LAN and one in a VPN."""
+        return len(self._configured.of(node)) > 1
 
-    async def _race_given(self, node: NodeId, asked_at_s: float) -> PeerAddress:
-        """Returns the address that answered. Callers that waited during a race share its failure."""
-        if self._raced_at_s.get(node, -math.inf) > asked_at_s:
+    async def _race_configured(self, node: NodeId, requested_at_s: float) -> PeerAddress:
+        """Race a node's configured addresses and return the winner.
+
+        Callers that waited for a race share its failure.
+        """
+        if self._raced_at_s.get(node, -math.inf) > requested_at_s:
             raise PeerUnreachable(f"{base58(node)} cannot be reached at any of its addresses")
-        self.book.learn(node, map(str, self._given.of(node)))
+        self.book.learn(node, map(str, self._configured.of(node)))
         try:
             await self._race(node, from_source=True)
         except PeerUnreachable:
@@ -88,65 +97,82 @@ class Dialler:
         return self.book.of(node)[0]
 
     async def reach(self, node: NodeId) -> None:
-        """Connect with a node at any of the addresses that are known of it."""
-        async with self._turn(node):
+        """Connect to a node at any of its known addresses."""
+        async with self._dial_lock(node):
             if links(self._network, node):
                 return
             await self._race(node)
 
     async def _race(self, node: NodeId, *, from_source: bool = False) -> None:
-        """The next address begins when one has failed, or DIAL_STAGGER_S after the last. What is learnt of the node
-        meanwhile takes part."""
+        """Dial a node's addresses until one answers, including those that are learned meanwhile.
+
+        Each attempt starts when another has failed, or DIAL_STAGGER_S after the previous one.
+        """
         networks = own_networks()
         causes = dict[PeerAddress, str]()
-        tried = set[PeerAddress]()
-        turn = trio.Event()
-        won = False
+        tried_addresses = set[PeerAddress]()
+        attempt_failed = trio.Event()
+        is_connected = False
 
         async def attempt(address: PeerAddress) -> None:
-            nonlocal won
+            nonlocal is_connected
             try:
-                await self._dial(address, from_source=from_source, within_s=patience_s(address, networks))
+                await self._dial(address, from_source=from_source, within_s=dial_timeout_s(address, networks))
             except PeerUnreachable as error:
                 causes[address] = str(error).removeprefix(f"could not dial {base58(node)}: ")
-                turn.set()
+                attempt_failed.set()
             else:
-                won = True
+                is_connected = True
                 nursery.cancel_scope.cancel()
 
         async with trio.open_nursery() as nursery:
-            while not self._was_called_by(node):
-                left = [one for one in likeliest_first(self.book.of(node), networks) if one not in tried]
-                left.sort(key=lambda one: not (is_loopback(one.host) and one in self._given.of(node)))  # our own node
-                if left:
-                    tried.add(left[0])
-                    nursery.start_soon(attempt, left[0])
-                elif len(causes) == len(tried):
+            while not self._has_inbound(node):
+                candidates = [
+                    candidate
+                    for candidate in likeliest_first(self.book.of(node), networks)
+                    if candidate not in tried_addresses
+                ]
+                # A configured loopback address is the user's own node, so it comes first.
+                candidates.sort(
+                    key=lambda candidate: not (is_loopback(candidate.host) and candidate in self._configured.of(node))
+                )
+                if candidates:
+                    tried_addresses.add(candidates[0])
+                    nursery.start_soon(attempt, candidates[0])
+                elif len(causes) == len(tried_addresses):
                     break
-                turn = trio.Event()
+                attempt_failed = trio.Event()
                 with trio.move_on_after(DIAL_STAGGER_S):
-                    await turn.wait()
+                    await attempt_failed.wait()
             nursery.cancel_scope.cancel()
-        if not (won or links(self._network, node)):
-            # The last to fail is a private address as a rule, which never had a chance.
-            ways = {address.relay is None: causes[address] for address in reversed(likeliest_first(causes, networks))}
-            said = "; ".join(ways[direct] for direct in sorted(ways)) or "no address is known"
-            raise PeerUnreachable(f"{base58(node)[:ID_SHOWN_CHARS]} cannot be reached: {said}")
+        if not (is_connected or links(self._network, node)):
+            # Report the best-ranked direct and relayed failures. The last one is usually a hopeless private address.
+            best_causes = {
+                address.relay is None: causes[address] for address in reversed(likeliest_first(causes, networks))
+            }
+            message = "; ".join(best_causes[direct] for direct in sorted(best_causes)) or "no address is known"
+            raise PeerUnreachable(f"{base58(node)[:ID_SHOWN_CHARS]} cannot be reached: {message}")
 
-    def _was_called_by(self, node: NodeId) -> bool:
-        """Whether `node` has connected with us. Our own connections do not count before their attempts say so: the
-        library lists them while they are being made, and whoever ended an attempt then would break its connection."""
+    def _has_inbound(self, node: NodeId) -> bool:
+        """Return whether `node` has an inbound connection to us.
+
+        Outbound connections are ignored, because the library lists them before they are complete, and cancelling their
+        attempt at that point would break them.
+        """
         return any(link.direction is Direction.INBOUND for link in links(self._network, node))
 
     async def _dial(self, address: PeerAddress, *, from_source: bool = False, within_s: float = DIAL_TIMEOUT_S) -> None:
         if address.relay is not None:
             await self._dial_through(address, address.relay)
-        elif not (from_source and await self._dialled_from_source(address)):
+        elif not (from_source and await self._try_dial_from_source(address)):
             await bounded(lambda: self._dial_socket(address), "dial", address.node, within_s)
         self.book.worked(address)
 
     async def _dial_socket(self, address: PeerAddress, source_port: int = 0) -> None:
-        """The library resolves names; but what is cancelled within its handshake leaves a socket open."""
+        """Dial an address directly.
+
+        Only host names go through the library's dialler, which leaks a socket if it is cancelled during the handshake.
+        """
         if _is_ip(address.host):
             await upgrade(self._network, await dial_from(source_port, address.host, address.port), address.node)
         else:
@@ -159,18 +185,20 @@ class Dialler:
             await self._connect_relay(address.first_hop())
         await bounded(lambda: self._circuits.dial(relay, address.node), "dial", address.node)
 
-    async def _connect_relay(self, told: PeerAddress) -> None:
-        """Our own address of the relay comes second: the peer may reach it by IPv6 or in its LAN, and we may not."""
-        own = self.named.get(told.node, told)
-        for address in dict.fromkeys((told, own if own.relay is None else told)):
+    async def _connect_relay(self, advertised_address: PeerAddress) -> None:
+        """Connect to a relay at the peer's address for it, or else at ours. We may lack the peer's IPv6 or LAN."""
+        configured_address = self.named.get(advertised_address.node, advertised_address)
+        for address in dict.fromkeys(
+            (advertised_address, configured_address if configured_address.relay is None else advertised_address)
+        ):
             try:
                 return await self.connect(address)
             except PeerUnreachable as error:
                 failure = error
         raise PeerUnreachable(f"its relay is unreachable ({failure})") from failure
 
-    async def _dialled_from_source(self, address: PeerAddress) -> bool:
-        """Whether the node could be dialled from the one port; a host with a name is left to the library."""
+    async def _try_dial_from_source(self, address: PeerAddress) -> bool:
+        """Try to dial from `source_port`. Returns False if that port is unavailable, or for a host name."""
         self.from_source.discard(address.node)
         if not self.source_port or not _is_ip(address.host):
             return False
@@ -185,18 +213,18 @@ class Dialler:
         return True
 
     @asynccontextmanager
-    async def _turn(self, node: NodeId) -> AsyncIterator[None]:
-        lock = self._under_way.setdefault(node, trio.Lock())
+    async def _dial_lock(self, node: NodeId) -> AsyncIterator[None]:
+        lock = self._locks.setdefault(node, trio.Lock())
         try:
             async with lock:
                 yield
         finally:
             if not lock.statistics().tasks_waiting and not lock.locked():
-                self._under_way.pop(node, None)
+                self._locks.pop(node, None)
 
 
 async def bounded(
-    attempt: Callable[[], Awaitable[_T]], what: str, node: NodeId, within_s: float = DIAL_TIMEOUT_S
+    attempt: Callable[[], Awaitable[_T]], action: str, node: NodeId, within_s: float = DIAL_TIMEOUT_S
 ) -> _T:
     """Run one dialling step of the library within `within_s`; whatever it raises becomes PeerUnreachable."""
     cause: Exception
@@ -204,12 +232,12 @@ async def bounded(
         with trio.fail_after(within_s):
             return await attempt()
     except Exception as error:
-        # The library raises a dozen types here, and groups of them.
+        # The library raises many exception types here, and groups of them.
         cause = error
-    said = str(cause) if isinstance(cause, CyxError) else repr(cause)
+    message = str(cause) if isinstance(cause, CyxError) else repr(cause)
     if isinstance(cause, trio.TooSlowError):
-        said = f"no answer within {within_s:g} s"
-    raise PeerUnreachable(shortened(f"could not {what} {base58(node)}: {said}", 300)) from cause
+        message = f"no answer within {within_s:g} s"
+    raise PeerUnreachable(shortened(f"could not {action} {base58(node)}: {message}", 300)) from cause
 
 
 def _is_ip(host: str) -> bool:

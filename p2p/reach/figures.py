@@ -1,8 +1,8 @@
-"""How a node is reached and what it does for others, in words and numbers, for an operator to look at."""
+"""A node's reachability status, and the metrics of its dial-back and relay services."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping as Map
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from ...protocol.units import NodeId
@@ -11,7 +11,11 @@ from .reachability import NatMapping, ReachVerdict
 
 @dataclass(frozen=True, slots=True)
 class ReachReport:
-    """How a node can be reached now: the verdict and what it leans on, the relays that hold a place for it."""
+    """A node's current reachability.
+
+    `leaning` is the provisional verdict, `relays` are the nodes at which it has a reservation, and `seen_as` are the IP
+    addresses that peers observe.
+    """
 
     verdict: ReachVerdict = ReachVerdict.UNKNOWN
     leaning: ReachVerdict = ReachVerdict.UNKNOWN
@@ -22,13 +26,13 @@ class ReachReport:
 
 @dataclass(frozen=True, slots=True)
 class ReachFigures:
-    """Gauges, and counts since the start, of how a node is reached and what it does for others."""
+    """Gauges, and counters since startup, for dial-backs, connection upgrades and relaying."""
 
     report: ReachReport = field(default_factory=ReachReport)
-    called_back: Map[str, int] = field(default_factory=dict)
-    upgraded: Map[str, int] = field(default_factory=dict)
+    called_back: Mapping[str, int] = field(default_factory=dict)
+    upgraded: Mapping[str, int] = field(default_factory=dict)
     reservations: int = 0
     circuits: int = 0
     relayed_bytes: int = 0
-    relay_granted: Map[str, int] = field(default_factory=dict)
-    relay_refused: Map[str, int] = field(default_factory=dict)
+    relay_granted: Mapping[str, int] = field(default_factory=dict)
+    relay_refused: Mapping[str, int] = field(default_factory=dict)

@@ -1,5 +1,6 @@
-"""Keeps a node reachable: has peers call it back, reserves with relays while they cannot, and makes relayed connections
-direct. What is decided is decided in `reachability.py`; here it is asked, and acted upon.
+"""Keeps a node reachable, with periodic dial-back checks and relay reservations.
+
+This module does the I/O, and `reachability.py` makes the decisions.
 """
 
 from __future__ import annotations
@@ -31,84 +32,92 @@ from ..limits.reach import (
 )
 from ..relay.circuits import Circuits
 from ..relay.wire import HOP
-from .dial_back import DIAL_BACK, Ask, ask_to_call
+from .dial_back import DIAL_BACK, SendRequest, request_dial_back
 from .dialling import Dialler
 from .figures import ReachReport
-from .reachability import Reachability, ReachAnswer, ReachVerdict, heard, is_public, is_public_ipv4
+from .reachability import Reachability, ReachAnswer, ReachVerdict, is_public, is_public_ipv4, with_answers
 from .upgrade import OwnAddresses
 
 _log = structlog.get_logger()
-_CHANCE = SystemRandom()
+_RANDOM = SystemRandom()
 _CONNECTED_POLL_S = 0.5
 _TICK_S = 1.0
 
 
 class Reach:
-    """Of one transport. `direct` tells its own addresses, `speaks` whether a connected peer says that it serves a
-    protocol; `is_relay` nodes are well-known and answer everybody."""
+    """Checks one transport's reachability, and reserves relays while it is unreachable.
+
+    `direct_addresses` returns the transport's own addresses, and `supports_protocol` whether a connected peer
+    advertises a protocol. With `is_relay`, this is a well-known node that always serves dial-backs.
+    """
 
     def __init__(
         self,
         dialler: Dialler,
         circuits: Circuits,
         network: Swarm,
-        ask: Ask,
-        direct: Callable[[], tuple[str, ...]],
-        speaks: Callable[[NodeId, str], bool],
+        request: SendRequest,
+        direct_addresses: Callable[[], tuple[str, ...]],
+        supports_protocol: Callable[[NodeId, str], bool],
         *,
         is_relay: bool,
-        jitter: Callable[[], float] = _CHANCE.random,
+        jitter: Callable[[], float] = _RANDOM.random,
     ) -> None:
         self._dialler = dialler
         self._circuits = circuits
         self._network = network
-        self._ask = ask
-        self._direct = direct
-        self._speaks = speaks
+        self._request = request
+        self._direct_addresses = direct_addresses
+        self._supports_protocol = supports_protocol
         self._is_relay = is_relay
         self._jitter = jitter
-        self._known = Reachability()
+        self._state = Reachability()
         self._refused_until_s: dict[NodeId, float] = {}
         self._relays: dict[NodeId, PeerAddress] = {}
         self._tried_at_s: dict[NodeId, float] = {}
-        self._told = ReachReport()
+        self._last_report = ReachReport()
         self.changed = trio.Event()
         """Set, and replaced by a new one, when `report` has changed."""
 
-    def willing(self) -> bool:
-        """Whether we call others back."""
-        return self._is_relay or self._known.leaning() is ReachVerdict.REACHABLE
+    def serves_dial_backs(self) -> bool:
+        """Return whether this node serves dial-back requests."""
+        return self._is_relay or self._state.leaning() is ReachVerdict.REACHABLE
 
     @property
     def report(self) -> ReachReport:
-        """How we can be reached, now."""
-        known = self._known
-        relays = tuple(sorted(node for node in self._relays if self._holds(node)))
-        mapping = known.mapping(frozenset(one.host for one in self._parsed()))
-        return ReachReport(known.verdict, known.leaning(), mapping, relays, known.seen_as())
+        """The current reachability status."""
+        state = self._state
+        relays = tuple(sorted(node for node in self._relays if self._has_reservation(node)))
+        mapping = state.mapping(frozenset(address.host for address in self._own_addresses()))
+        return ReachReport(state.verdict, state.leaning(), mapping, relays, state.seen_as())
 
     def circuit_addresses(self) -> tuple[str, ...]:
-        """Where we can be dialled through relays."""
-        me = self._dialler.me
-        found = [str(at.through(me)) for node, at in self._relays.items() if self._holds(node)]
-        return tuple(text for text in found if len(text) <= ADDRESS_MAX_CHARS)
+        """Return this node's addresses through its relays."""
+        own_id = self._dialler.me
+        addresses = [
+            str(address.through(own_id)) for node, address in self._relays.items() if self._has_reservation(node)
+        ]
+        return tuple(text for text in addresses if len(text) <= ADDRESS_MAX_CHARS)
 
-    def is_held(self, node: NodeId) -> bool:
-        """Whether the connection with `node` must stand for others to reach us."""
-        return node in self._relays and self._holds(node)
+    def is_own_relay(self, node: NodeId) -> bool:
+        """Return whether `node` is one of our relays, whose connection must stay open."""
+        return node in self._relays and self._has_reservation(node)
 
-    def places(self) -> OwnAddresses:
-        """Where a peer that talks to us through a relay may meet us."""
-        known = self._known
-        parsed = self._parsed()
-        opened: list[tuple[str, int]] = []
-        if known.leaning() is ReachVerdict.REACHABLE:
-            opened = [(host, one.port) for host in known.seen_as() for one in parsed]
-        opened += [(one.host, one.port) for one in parsed if is_public(one.host)]
-        punched = [(one.host, one.port) for one in known.counted() if one.same_source]
-        told = known.leaning() is not ReachVerdict.UNKNOWN
+    def own_endpoints(self) -> OwnAddresses:
+        """Return the endpoints at which a relayed peer can try to connect directly."""
+        state = self._state
+        addresses = self._own_addresses()
+        open_endpoints: list[tuple[str, int]] = []
+        if state.leaning() is ReachVerdict.REACHABLE:
+            open_endpoints = [(host, entry.port) for host in state.seen_as() for entry in addresses]
+        open_endpoints += [(entry.host, entry.port) for entry in addresses if is_public(entry.host)]
+        nat_endpoints = [(entry.host, entry.port) for entry in state.counted() if entry.same_source]
+        has_observation = state.leaning() is not ReachVerdict.UNKNOWN
         return OwnAddresses(
-            tuple(dict.fromkeys(opened)), tuple(dict.fromkeys(punched)), self._dialler.source_port, told
+            tuple(dict.fromkeys(open_endpoints)),
+            tuple(dict.fromkeys(nat_endpoints)),
+            self._dialler.source_port,
+            has_observation,
         )
 
     async def run(self) -> None:
@@ -121,69 +130,69 @@ class Reach:
 
     async def _keep_checking(self) -> None:
         while True:
-            while not self._askable():  # noqa: ASYNC110 -- the library has no event for it
+            while not self._dial_back_candidates():  # noqa: ASYNC110 -- the library has no event for it
                 await trio.sleep(_CONNECTED_POLL_S)
             await self._check()
-            pause_s = REACH_CHECK_S if self._known.settled() else REACH_SOON_S
+            pause_s = REACH_CHECK_S if self._state.settled() else REACH_SOON_S
             await trio.sleep(pause_s * (0.9 + 0.2 * self._jitter()))
 
-    def _askable(self) -> list[NodeId]:
-        """Whom we may ask now: those that a person named first, others by chance."""
+    def _dial_back_candidates(self) -> list[NodeId]:
+        """Return the peers that may be asked for a dial-back: configured ones first, and otherwise in random order."""
         now_s = trio.current_time()
         peers = [node for peer in list(self._network.connections) if (node := node_of(peer)) is not None]
-        able = [
+        candidates = [
             node
             for node in peers
             if now_s >= self._refused_until_s.get(node, 0.0)
             and has_direct(self._network, node)
-            and (node in self._dialler.named or self._speaks(node, DIAL_BACK))
+            and (node in self._dialler.named or self._supports_protocol(node, DIAL_BACK))
         ]
-        return sorted(able, key=lambda node: (node not in self._dialler.named, self._jitter()))
+        return sorted(candidates, key=lambda node: (node not in self._dialler.named, self._jitter()))
 
     async def _check(self) -> None:
-        """One round: REACH_ASKED_MAX peers that answer, of those that we are connected with."""
+        """Run one round of dial-backs. If too few connected peers answer, also dial configured ones."""
         answers: list[ReachAnswer] = []
 
         async def ask(node: NodeId, address: PeerAddress | None = None) -> None:
-            if (answer := await self._asked(node, address)) is not None:
+            if (answer := await self._request_dial_back(node, address)) is not None:
                 answers.append(answer)
 
-        able = self._askable()
+        candidates = self._dial_back_candidates()
         now_s = trio.current_time()
         async with trio.open_nursery() as nursery:
-            for node in able[:REACH_ASKED_MAX]:
+            for node in candidates[:REACH_ASKED_MAX]:
                 nursery.start_soon(ask, node)
-        rested = [node for node in self._dialler.named if node not in able]
-        rested = [node for node in rested if now_s >= self._refused_until_s.get(node, 0.0)]
+        fallback_peers = [node for node in self._dialler.named if node not in candidates]
+        fallback_peers = [node for node in fallback_peers if now_s >= self._refused_until_s.get(node, 0.0)]
         async with trio.open_nursery() as nursery:
-            for node in rested[: max(0, REACH_ANSWERS_WANTED - len(answers))]:
+            for node in fallback_peers[: max(0, REACH_ANSWERS_WANTED - len(answers))]:
                 nursery.start_soon(ask, node, self._dialler.named[node])
-        self._known = heard(self._known, answers, trio.current_time())
-        self._tell()
+        self._state = with_answers(self._state, answers, trio.current_time())
+        self._publish_report()
 
-    async def _asked(self, node: NodeId, address: PeerAddress | None = None) -> ReachAnswer | None:
-        """What one peer finds, which is dialled first when it is not connected; None when it does not say."""
-        ports = tuple(dict.fromkeys(one.port for one in self._parsed()))
+    async def _request_dial_back(self, node: NodeId, address: PeerAddress | None = None) -> ReachAnswer | None:
+        """Request a dial-back, after dialling `address` if it is given. Returns None if the request fails."""
+        ports = tuple(dict.fromkeys(own_address.port for own_address in self._own_addresses()))
         try:
             if address is not None:
                 await self._dialler.connect(address, named=True)
-            called = await ask_to_call(self._ask, node, ports)
+            result = await request_dial_back(self._request, node, ports)
         except CyxError as error:
             _log.debug("not_called_back", peer=base58(node), cause=str(error))
-            self._refuse(node)
+            self._back_off(node)
             return None
-        same = node in self._dialler.from_source
-        return ReachAnswer(node, called.host, called.port, bool(called.reached), trio.current_time(), same)
+        same_source = node in self._dialler.from_source
+        return ReachAnswer(node, result.host, result.port, bool(result.reached), trio.current_time(), same_source)
 
-    def _refuse(self, node: NodeId) -> None:
+    def _back_off(self, node: NodeId) -> None:
         self._refused_until_s[node] = trio.current_time() + REACH_REFUSED_S
         if len(self._refused_until_s) > PEERS_KNOWN_MAX:
             del self._refused_until_s[next(iter(self._refused_until_s))]
 
-    def _tell(self) -> None:
+    def _publish_report(self) -> None:
         report = self.report
-        if report != self._told:
-            self._told = report
+        if report != self._last_report:
+            self._last_report = report
             _log.info(
                 "reachability",
                 verdict=report.verdict.value,
@@ -195,70 +204,80 @@ class Reach:
             self.changed.set()
             self.changed = trio.Event()
 
-    def _parsed(self) -> list[PeerAddress]:
-        return [parse_address(text) for text in self._direct()]
+    def _own_addresses(self) -> list[PeerAddress]:
+        return [parse_address(text) for text in self._direct_addresses()]
 
     # relays ---------------------------------------------------------------------------------------------------------
 
-    def _holds(self, node: NodeId) -> bool:
+    def _has_reservation(self, node: NodeId) -> bool:
         return self._circuits.holds(node) and has_direct(self._network, node)
 
     async def _keep_relays(self) -> None:
         while True:
             if not self._is_relay and self._needs_relays():
                 await self._reserve()
-            elif self._relays and self._known.verdict is ReachVerdict.REACHABLE:
+            elif self._relays and self._state.verdict is ReachVerdict.REACHABLE:
                 for node in list(self._relays):
                     self._release(node)
-                self._tell()
+                self._publish_report()
             await trio.sleep(_TICK_S)
 
     def _needs_relays(self) -> bool:
-        """Whether the world cannot dial us, or will not be able to: a call back that no router lets in takes its whole
-        time limit to fail, and until then nobody could reach us. A call by IPv6 says nothing about IPv4."""
+        """Return whether this node is, or probably is, unreachable from the internet.
+
+        A blocked dial-back fails only at its timeout, so a node without a public address does not wait for that.
+        Success over IPv6 says nothing about IPv4.
+        """
         if any(map(self._dialler.joins_networks, self._dialler.named)):
             return True  # being dialled back in one of its networks says nothing about the others
-        # One peer's word will do: a place at a relay that was not needed costs little.
-        leaning = self._known.leaning()
-        is_proven = leaning is ReachVerdict.REACHABLE and not all(":" in host for host in self._known.seen_as())
-        return leaning is ReachVerdict.UNREACHABLE or (not is_proven and self._is_inside())
+        # One peer's result is enough, since an unnecessary reservation costs little.
+        leaning = self._state.leaning()
+        is_proven = leaning is ReachVerdict.REACHABLE and not all(":" in host for host in self._state.seen_as())
+        return leaning is ReachVerdict.UNREACHABLE or (not is_proven and self._is_behind_nat())
 
-    def _is_inside(self) -> bool:
-        """Whether we have no public IPv4 address, and yet talk with a well-known node of the internet."""
-        near = (link for node in self._dialler.named for link in links(self._network, node))
-        seen = (remote_of(link) for link in near)
-        public = any(remote is not None and is_public(remote[0]) for remote in seen)
-        return public and not any(is_public_ipv4(one.host) for one in self._parsed())
+    def _is_behind_nat(self) -> bool:
+        """Return whether this node has no public IPv4 address, but is connected to a configured public node."""
+        connections = (link for node in self._dialler.named for link in links(self._network, node))
+        remotes = (remote_of(link) for link in connections)
+        has_public_peer = any(remote is not None and is_public(remote[0]) for remote in remotes)
+        return has_public_peer and not any(is_public_ipv4(address.host) for address in self._own_addresses())
 
     async def _reserve(self) -> None:
-        """Renew what is due, and look for relays while they are short."""
+        """Renew the reservations that are due, and add relays while there are too few."""
         now_s = trio.current_time()
         for node in list(self._relays):
-            due = now_s - self._tried_at_s.get(node, 0.0) > RELAY_RENEW_SHARE * RELAY_RESERVATION_S
-            if not self._holds(node) or due:
+            is_due = now_s - self._tried_at_s.get(node, 0.0) > RELAY_RENEW_SHARE * RELAY_RESERVATION_S
+            if not self._has_reservation(node) or is_due:
                 address = self._relays[node]
-                if not await self._reserved(node, address):
+                if not await self._try_reserve(node, address):
                     self._release(node)
-                    self._tell()
+                    self._publish_report()
         for node, address in self._candidates():
             if len(self._relays) >= RELAYS_WANTED:
                 break
             if trio.current_time() - self._tried_at_s.get(node, float("-inf")) >= RELAY_RETRY_S:
-                await self._reserved(node, address)
+                await self._try_reserve(node, address)
 
     def _candidates(self) -> list[tuple[NodeId, PeerAddress]]:
-        """Relays that we could ask: named nodes, and connected ones that say they relay."""
-        found = {node: at for node, at in self._dialler.named.items() if at.relay is None}
+        """Return the relays to try: configured nodes, and connected nodes that advertise relaying."""
+        relays = {node: address for node, address in self._dialler.named.items() if address.relay is None}
         for peer in list(self._network.connections):
             node = node_of(peer)
-            if node is not None and node not in found and has_direct(self._network, node) and self._speaks(node, HOP):
-                direct = [at for at in self._dialler.book.of(node) if at.relay is None]
+            if (
+                node is not None
+                and node not in relays
+                and has_direct(self._network, node)
+                and self._supports_protocol(node, HOP)
+            ):
+                direct = [address for address in self._dialler.book.of(node) if address.relay is None]
                 if direct:
-                    found[node] = direct[0]
-        left = [(node, at) for node, at in found.items() if node not in self._relays and node != self._dialler.me]
-        return left[:RELAYS_TRIED_MAX]
+                    relays[node] = direct[0]
+        candidates = [
+            (node, address) for node, address in relays.items() if node not in self._relays and node != self._dialler.me
+        ]
+        return candidates[:RELAYS_TRIED_MAX]
 
-    async def _reserved(self, node: NodeId, address: PeerAddress) -> bool:
+    async def _try_reserve(self, node: NodeId, address: PeerAddress) -> bool:
         self._tried_at_s[node] = trio.current_time()
         while len(self._tried_at_s) > PEERS_KNOWN_MAX:
             del self._tried_at_s[next(iter(self._tried_at_s))]
@@ -272,7 +291,7 @@ class Reach:
             return False
         if node not in self._relays:
             self._relays[node] = address
-            self._tell()
+            self._publish_report()
         return True
 
     def _release(self, node: NodeId) -> None:

@@ -1,11 +1,10 @@
-"""Whether others can dial us, decided from what they found when they tried. Pure: time is an argument.
+"""Decides from dial-back results whether this node is reachable. The caller passes the current time.
 
-Rule 1: the last answer of each peer counts, for REACH_ANSWER_AGE_S; the oldest give way beyond REACH_ANSWERS_MAX.
-Rule 2: once anybody has seen us from outside (at an address of the public internet), only such answers count: a
-neighbour behind the same router can dial what the world cannot. Likewise answers by IPv4 outrank those by IPv6,
-which many peers lack.
-Rule 3: nothing is decided before REACH_ANSWERS_WANTED peers have answered and most of them agree.
-Rule 4: a decision is turned round only after REACH_DOUBTS_MAX rounds in a row have contradicted it.
+- Each peer's latest result counts for REACH_ANSWER_AGE_S, and only the newest REACH_ANSWERS_MAX are kept.
+- If any result has a public address, only such results count, since a peer behind the same router can reach what the
+  internet cannot. IPv4 results likewise outrank IPv6 ones, since many peers lack IPv6.
+- A verdict needs results from REACH_ANSWERS_WANTED peers, and a majority among them.
+- A verdict is reversed only after REACH_DOUBTS_MAX consecutive rounds have contradicted it.
 """
 
 from __future__ import annotations
@@ -28,18 +27,21 @@ class ReachVerdict(Enum):
 
 
 class NatMapping(Enum):
-    """What stands between us and the peers, as far as two of them can tell."""
+    """The behaviour of this node's NAT, inferred by comparing what peers observe."""
 
     UNKNOWN = "unknown"
-    NONE = "none"  # they see our own address
-    STEADY = "steady"  # a NAT that shows all of them one address and port (endpoint-independent): holes can be punched
-    CHANGING = "changing"  # a NAT that shows each of them another one
+    NONE = "none"  # no NAT: peers observe our own address
+    STEADY = "steady"  # endpoint-independent: all peers observe the same address and port, so hole punching works
+    CHANGING = "changing"  # endpoint-dependent: each peer observes a different address or port
 
 
 @dataclass(frozen=True, slots=True)
 class ReachAnswer:
-    """One peer's finding at `at_s`: it saw us at `host`:`port`, and reached us there or not. `same_source` says that
-    the connection it saw left from the port that all such connections leave from, so that ports may be compared."""
+    """One peer's dial-back result, with the host and port that it observed.
+
+    `same_source` means that our connection to it came from the shared source port, so its `port` is comparable with
+    others.
+    """
 
     peer: NodeId
     host: str
@@ -51,72 +53,78 @@ class ReachAnswer:
 
 @dataclass(frozen=True, slots=True)
 class Reachability:
-    """What is known so far. `doubts` counts the rounds that contradicted the verdict."""
+    """The current verdict and its evidence. `doubts` counts the consecutive rounds that contradicted the verdict."""
 
     verdict: ReachVerdict = ReachVerdict.UNKNOWN
     answers: tuple[ReachAnswer, ...] = ()
     doubts: int = 0
 
     def counted(self) -> tuple[ReachAnswer, ...]:
-        """The answers that say something about the widest network that has seen us."""
-        outside = tuple(one for one in self.answers if is_public(one.host))
-        return tuple(one for one in outside if is_public_ipv4(one.host)) or outside or self.answers
+        """Return the results that count: public IPv4 ones if there are any, else public ones, else all."""
+        public_answers = tuple(answer for answer in self.answers if is_public(answer.host))
+        return (
+            tuple(answer for answer in public_answers if is_public_ipv4(answer.host)) or public_answers or self.answers
+        )
 
     def leaning(self) -> ReachVerdict:
-        """The verdict; without one, what the answers that there are agree upon."""
+        """Return the verdict or, while there is none, the majority of the results so far."""
         return self.verdict if self.verdict is not ReachVerdict.UNKNOWN else _majority(self.counted(), 1)
 
     def settled(self) -> bool:
-        """Whether there is a verdict that nobody doubts."""
+        """Return whether there is a verdict that the latest round has not contradicted."""
         return self.verdict is not ReachVerdict.UNKNOWN and self.doubts == 0
 
     def seen_as(self) -> tuple[str, ...]:
-        """The hosts that peers see us at, the latest first."""
-        return tuple(dict.fromkeys(one.host for one in sorted(self.counted(), key=lambda one: -one.at_s)))
+        """Return the hosts that peers observed, newest first."""
+        return tuple(dict.fromkeys(answer.host for answer in sorted(self.counted(), key=lambda answer: -answer.at_s)))
 
     def mapping(self, own_hosts: frozenset[str]) -> NatMapping:
-        """How the peers that can be compared see the one port that we dialled them from."""
-        seen = {(one.host, one.port) for one in self.counted() if one.same_source}
-        if self.counted() and all(one.host in own_hosts for one in self.counted()):
+        """Classify the NAT by how peers observe our shared source port."""
+        endpoints = {(answer.host, answer.port) for answer in self.counted() if answer.same_source}
+        if self.counted() and all(answer.host in own_hosts for answer in self.counted()):
             return NatMapping.NONE
-        if len({one.peer for one in self.counted() if one.same_source}) < 2:
+        if len({answer.peer for answer in self.counted() if answer.same_source}) < 2:
             return NatMapping.UNKNOWN
-        return NatMapping.STEADY if len(seen) == 1 else NatMapping.CHANGING
+        return NatMapping.STEADY if len(endpoints) == 1 else NatMapping.CHANGING
 
 
-def heard(known: Reachability, answers: Sequence[ReachAnswer], now_s: float) -> Reachability:
-    """One round is over: what is known with its `answers`, which may be none."""
-    latest = {one.peer: one for one in (*known.answers, *answers) if now_s - one.at_s < REACH_ANSWER_AGE_S}
-    kept = tuple(sorted(latest.values(), key=lambda one: (one.at_s, one.peer)))[-REACH_ANSWERS_MAX:]
-    after = replace(known, answers=kept)
-    if not kept:
+def with_answers(state: Reachability, answers: Sequence[ReachAnswer], now_s: float) -> Reachability:
+    """Return the state after a round of dial-backs, which may have produced no `answers`."""
+    latest_by_peer = {
+        answer.peer: answer for answer in (*state.answers, *answers) if now_s - answer.at_s < REACH_ANSWER_AGE_S
+    }
+    recent_answers = tuple(sorted(latest_by_peer.values(), key=lambda answer: (answer.at_s, answer.peer)))[
+        -REACH_ANSWERS_MAX:
+    ]
+    new_state = replace(state, answers=recent_answers)
+    if not recent_answers:
         return Reachability()
-    found = _majority(after.counted(), REACH_ANSWERS_WANTED)
-    if known.verdict is ReachVerdict.UNKNOWN:
-        return replace(after, verdict=found, doubts=0)
-    if found in (known.verdict, ReachVerdict.UNKNOWN) or not answers:
-        return replace(after, doubts=known.doubts if not answers else 0)
-    if known.doubts + 1 < REACH_DOUBTS_MAX:
-        return replace(after, doubts=known.doubts + 1)
-    return replace(after, verdict=found, doubts=0)
+    verdict = _majority(new_state.counted(), REACH_ANSWERS_WANTED)
+    if state.verdict is ReachVerdict.UNKNOWN:
+        return replace(new_state, verdict=verdict, doubts=0)
+    if verdict in (state.verdict, ReachVerdict.UNKNOWN) or not answers:
+        return replace(new_state, doubts=state.doubts if not answers else 0)
+    if state.doubts + 1 < REACH_DOUBTS_MAX:
+        return replace(new_state, doubts=state.doubts + 1)
+    return replace(new_state, verdict=verdict, doubts=0)
 
 
-def _majority(answers: Sequence[ReachAnswer], wanted: int) -> ReachVerdict:
-    if len(answers) < wanted:
+def _majority(answers: Sequence[ReachAnswer], min_answers: int) -> ReachVerdict:
+    if len(answers) < min_answers:
         return ReachVerdict.UNKNOWN
-    yes = sum(one.reached for one in answers)
-    if 2 * yes == len(answers):
+    successes = sum(answer.reached for answer in answers)
+    if 2 * successes == len(answers):
         return ReachVerdict.UNKNOWN
-    return ReachVerdict.REACHABLE if 2 * yes > len(answers) else ReachVerdict.UNREACHABLE
+    return ReachVerdict.REACHABLE if 2 * successes > len(answers) else ReachVerdict.UNREACHABLE
 
 
 def is_public_ipv4(host: str) -> bool:
-    """Whether a host is an address that all of the internet can dial."""
+    """Return whether a host is a public IPv4 address."""
     return ":" not in host and is_public(host)
 
 
 def is_public(host: str) -> bool:
-    """Whether a host is an address of the public internet."""
+    """Return whether a host is an address of the public internet."""
     try:
         return ipaddress.ip_address(host).is_global
     except ValueError:

@@ -1,8 +1,4 @@
-"""Puts the parts together by which a node is reached: dialling, dial-back, relays, the way to a direct connection.
-
-reachability.py   decides           dial_back.py            asks and answers      p2p/relay/relay.py   carries
-reach.py          acts upon it      p2p/relay/circuits.py   both ends of a relay  upgrade.py           makes it direct
-"""
+"""Assembles the components of NAT traversal: dialling, dial-back, relays and hole punching."""
 
 from __future__ import annotations
 
@@ -32,33 +28,44 @@ from .upgrade import UPGRADE, Upgrade
 
 
 class Requests(Protocol):
-    """What is needed of a transport."""
+    """The part of a transport that NAT traversal uses."""
 
     def serve(self, protocol: str, handler: RequestHandler) -> None: ...
     async def request(self, node: NodeId, protocol: str, payload: bytes, *, timeout_s: float) -> bytes: ...
 
 
-class Reaching:
-    """Of one transport. `busy` counts our streams on a connection, `direct` tells our own addresses."""
+class NatTraversal:
+    """The NAT traversal of one transport.
+
+    `busy` returns the number of our streams on a connection, and `direct` returns the transport's own addresses.
+    """
 
     def __init__(
         self,
         host: IHost,
         me: NodeId,
         requests: Requests,
-        busy: Callable[[Any], int],
-        direct: Callable[[], tuple[str, ...]],
+        count_streams: Callable[[Any], int],
+        direct_addresses: Callable[[], tuple[str, ...]],
         *,
         relay: bool,
     ) -> None:
         self._host = host
         self._requests = requests
         self._network = cast(Swarm, host.get_network())
-        self.circuits = Circuits(self._network, self._open_raw, self._called)
+        self.circuits = Circuits(self._network, self._open_raw, self._on_relayed_connection)
         self.dialler = Dialler(self._network, self.circuits, me)
-        self.reach = Reach(self.dialler, self.circuits, self._network, self._ask, direct, self._speaks, is_relay=relay)
-        self._dial_back = DialBack(self._network, self.reach.willing)
-        self._upgrade = Upgrade(self._network, self._ask, self.reach.places, busy)
+        self.reach = Reach(
+            self.dialler,
+            self.circuits,
+            self._network,
+            self._request,
+            direct_addresses,
+            self._supports_protocol,
+            is_relay=relay,
+        )
+        self._dial_back = DialBack(self._network, self.reach.serves_dial_backs)
+        self._upgrade = Upgrade(self._network, self._request, self.reach.own_endpoints, count_streams)
         self._relay = Relay(self._network, self._open_stop) if relay else None
         self._nursery: trio.Nursery | None = None
         requests.serve(DIAL_BACK, self._dial_back.answer)
@@ -73,12 +80,12 @@ class Reaching:
             self._nursery.start_soon(self.reach.run)
 
     def stop(self) -> None:
-        """Dial nobody any more: we are about to hang up on everybody."""
+        """Stop dialling, because the transport is about to disconnect all peers."""
         if self._nursery is not None:
             self._nursery.cancel_scope.cancel()
 
     def figures(self) -> ReachFigures:
-        """What goes on here, in numbers."""
+        """Return the current metrics."""
         relay = self._relay
         upgrade = self._upgrade
         return ReachFigures(
@@ -93,30 +100,30 @@ class Reaching:
         )
 
     def _accept(self, protocol: str, serve: Callable[[NodeId, MuxedStream], Awaitable[None]]) -> None:
-        """Serve streams that are not framed. How long they live is bounded by who serves them."""
+        """Register a handler for unframed streams. The handler must limit their lifetime."""
 
-        async def accepted(stream: INetStream) -> None:
+        async def handle_stream(stream: INetStream) -> None:
             peer = node_of(stream.muxed_conn.peer_id)
             if peer is None:
                 await stream.reset()
             else:
                 await serve(peer, MuxedStream(cast(NetStream, stream)))
 
-        self._host.set_stream_handler(TProtocol(protocol), accepted)
+        self._host.set_stream_handler(TProtocol(protocol), handle_stream)
 
-    def _called(self, peer: NodeId) -> None:
-        """`peer` has reached us through a relay."""
+    def _on_relayed_connection(self, peer: NodeId) -> None:
+        """Start upgrading the connection of a peer that has reached us through a relay."""
         if self._nursery is not None:
             self._nursery.start_soon(self._upgrade.run, peer)
 
-    async def _ask(self, node: NodeId, protocol: str, payload: bytes, timeout_s: float) -> bytes:
+    async def _request(self, node: NodeId, protocol: str, payload: bytes, timeout_s: float) -> bytes:
         return await self._requests.request(node, protocol, payload, timeout_s=timeout_s)
 
-    def _speaks(self, node: NodeId, protocol: str) -> bool:
+    def _supports_protocol(self, node: NodeId, protocol: str) -> bool:
         return bool(self._host.get_peerstore().supports_protocols(libp2p_id(node), [protocol]))
 
     async def _open_raw(self, node: NodeId, protocol: str) -> MuxedStream:
-        """A stream on a direct connection that stands; nobody is dialled for it."""
+        """Open a stream on an existing direct connection, without dialling."""
         if not has_direct(self._network, node):
             raise PeerUnreachable(f"there is no direct connection with {base58(node)}")
         stream = await bounded(

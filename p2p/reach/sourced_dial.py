@@ -1,7 +1,8 @@
-"""TCP connections from a port of our choice: peers that see such connections see one port of a well-behaved NAT, so it
-can be compared, and told to others as the place of a hole.
+"""Opens TCP connections from a fixed source port.
 
-The port is never one that anybody listens on. SO_REUSEADDR lets several connections leave from it, to different peers.
+An endpoint-independent NAT maps that port to the same external port for every peer, which identifies the kind of NAT
+and gives an endpoint for hole punching. Nothing listens on the port. SO_REUSEADDR lets connections to different peers
+share it.
 """
 
 from __future__ import annotations
@@ -23,13 +24,13 @@ from ..host.host import libp2p_id
 
 
 class SourceTaken(PeerUnreachable):
-    """The port cannot be used for this: an earlier connection from it to the same place has only just ended."""
+    """The source port is unavailable, because a connection from it to the same address has only just ended."""
 
 
 def free_port() -> int:
-    """A port that nothing uses now; 0, for any, when none can be had."""
+    """Return an unused port, or 0 (any port) if none can be found."""
     try:
-        # Not the port that we listen at, which the library's DCUtR takes: ours is exclusive.
+        # The library's DCUtR reuses the listening port, but ours is bound exclusively.
         with socket.socket() as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             probe.bind(("0.0.0.0", 0))
@@ -39,8 +40,11 @@ def free_port() -> int:
 
 
 async def dial_from(source_port: int, host: str, port: int, *, initiator: bool = True) -> RawConnection:
-    """A TCP connection to an IP address that leaves from `source_port`, 0 for any; PeerUnreachable, or SourceTaken. Two
-    such calls that cross make one connection: `initiator` says who speaks first on it. The caller bounds the time."""
+    """Open a TCP connection from `source_port`, or from any port if it is 0.
+
+    Two simultaneous dials form one connection, so `initiator` says which side starts the handshake. The caller must set
+    a timeout. Raises PeerUnreachable or SourceTaken.
+    """
     family = socket.AF_INET6 if ipaddress.ip_address(host).version == 6 else socket.AF_INET
     sock = trio.socket.socket(family, socket.SOCK_STREAM)
     try:
@@ -50,9 +54,9 @@ async def dial_from(source_port: int, host: str, port: int, *, initiator: bool =
         await sock.connect((host, port))
     except OSError as error:
         sock.close()
-        failure = SourceTaken if error.errno in (errno.EADDRINUSE, errno.EADDRNOTAVAIL) else PeerUnreachable
-        why = os.strerror(error.errno) if error.errno else str(error)
-        raise failure(f"{why} at {host}, port {port}") from error
+        error_type = SourceTaken if error.errno in (errno.EADDRINUSE, errno.EADDRNOTAVAIL) else PeerUnreachable
+        cause = os.strerror(error.errno) if error.errno else str(error)
+        raise error_type(f"{cause} at {host}, port {port}") from error
     except BaseException:
         sock.close()
         raise
@@ -60,13 +64,12 @@ async def dial_from(source_port: int, host: str, port: int, *, initiator: bool =
 
 
 async def upgrade(network: Swarm, raw: RawConnection, node: NodeId) -> None:
-    """Make a connection with `node` of a socket, as the one who speaks first. Whatever the library raises passes, and
-    the socket is closed then."""
-    whole = False
+    """Upgrade a socket to a libp2p connection as its initiator. On any error, close the socket and re-raise."""
+    completed = False
     try:
         await network.upgrade_outbound_raw_conn(raw, libp2p_id(node))
-        whole = True
+        completed = True
     finally:
-        if not whole:
+        if not completed:
             with trio.CancelScope(shield=True, deadline=trio.current_time() + SHUTDOWN_TIMEOUT_S):
                 await raw.close()

@@ -1,13 +1,12 @@
-"""From a relayed connection to a direct one.
+"""Upgrades a relayed connection to a direct one, by hole punching if necessary.
 
-The side that was called through the relay (it is the one that cannot be dialled) speaks first, over the relayed
-connection: where it is seen, and from which port its hole can be punched. The caller answers with its own addresses,
-and whether it can be reached at them. If so, the called side just dials it. If not, both dial each other at once from
-the ports that they named: two NATs that keep one port for all peers (endpoint-independent) let both in. The relayed
-connection ends when no stream of ours is on it any more, or after UPGRADE_LINGER_S.
+The node that was dialled through the relay sends its observed endpoints over that connection, and the caller answers
+with its own. If the caller is reachable, the node simply dials it. Otherwise both dial each other simultaneously from
+their source ports, which works if both NATs are endpoint-independent. The relayed connection is closed once it has no
+streams, or after UPGRADE_LINGER_S.
 
-A peer may name any address here, as it may wherever it tells where it is: at most UPGRADE_ADDRESSES_MAX of them are
-called, for seconds, and a peer may ask seldom (STREAMS_PER_PEER).
+A peer can name any address here, so at most UPGRADE_ADDRESSES_MAX are dialled, with short timeouts, and requests are
+rate-limited (STREAMS_PER_PEER).
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ from ..limits.reach import (
     UPGRADE_TRIES_MAX,
     UPGRADES_MAX,
 )
-from .dial_back import Ask
+from .dial_back import SendRequest
 from .sourced_dial import dial_from, upgrade
 
 UPGRADE = "/cyx/1/upgrade"
@@ -53,8 +52,11 @@ _log = structlog.get_logger()
 
 
 class Meet(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Where we can be met, as HOST:PORT: `open` when anybody may dial there, `punched` when only a call that crosses
-    ours gets in. `now` says that both call at once, at this message."""
+    """A node's endpoints, as HOST:PORT.
+
+    Those in `open` accept any dial, and those in `punched` only a simultaneous one. `now` tells the receiver to start
+    hole punching.
+    """
 
     open: _Sockets
     punched: _Sockets
@@ -63,8 +65,10 @@ class Meet(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
 
 @dataclass(frozen=True, slots=True)
 class OwnAddresses:
-    """Our own, as far as we know them. `source_port` is where calls that punch a hole leave from; `known` is whether
-    anybody has told us yet how it sees us."""
+    """This node's open and NAT-mapped endpoints, as far as they are known.
+
+    Hole-punching dials come from `source_port`. `known` says whether a dial-back has given a result yet.
+    """
 
     open: tuple[tuple[str, int], ...] = ()
     punched: tuple[tuple[str, int], ...] = ()
@@ -73,146 +77,160 @@ class OwnAddresses:
 
 
 class Upgrade:
-    """The attempts of one node. `places` tells our own places, `busy` how many of our streams are on a connection."""
+    """Upgrades one node's relayed connections.
+
+    `own_addresses` returns the node's endpoints, and `count_streams` the number of our streams on a connection.
+    """
 
     def __init__(
-        self, network: Swarm, ask: Ask, places: Callable[[], OwnAddresses], busy: Callable[[Any], int]
+        self,
+        network: Swarm,
+        request: SendRequest,
+        own_addresses: Callable[[], OwnAddresses],
+        count_streams: Callable[[Any], int],
     ) -> None:
         self._network = network
-        self._ask = ask
-        self._places = places
-        self._busy = busy
-        self._under_way: set[NodeId] = set()
-        self._crossing: set[NodeId] = set()
+        self._request = request
+        self._own_addresses = own_addresses
+        self._count_streams = count_streams
+        self._in_progress: set[NodeId] = set()
+        self._punching: set[NodeId] = set()
         self.done = 0
         """How many relayed connections became direct."""
         self.failed = 0
 
     async def run(self, peer: NodeId) -> None:
-        """`peer` has called us through a relay: try to become direct, UPGRADE_TRIES_MAX times."""
-        if peer in self._under_way or len(self._under_way) >= UPGRADES_MAX:
+        """Try up to UPGRADE_TRIES_MAX times to connect directly to a peer that has dialled us through a relay."""
+        if peer in self._in_progress or len(self._in_progress) >= UPGRADES_MAX:
             return
-        self._under_way.add(peer)
+        self._in_progress.add(peer)
         try:
-            await self._until_known()
-            for number in range(UPGRADE_TRIES_MAX):
+            await self._wait_for_own_address()
+            for attempt in range(UPGRADE_TRIES_MAX):
                 with trio.move_on_after(UPGRADE_TIMEOUT_S):
-                    await self._try(peer)
+                    await self._attempt(peer)
                 if has_direct(self._network, peer) or not links(self._network, peer):
                     break
-                await trio.sleep(UPGRADE_RETRY_S if number else UPGRADE_RETRY_FIRST_S)
+                await trio.sleep(UPGRADE_RETRY_S if attempt else UPGRADE_RETRY_FIRST_S)
         finally:
-            self._under_way.discard(peer)
+            self._in_progress.discard(peer)
         self.done += has_direct(self._network, peer)
         self.failed += not has_direct(self._network, peer)
         await self.retire(peer)
 
-    async def _until_known(self) -> None:
-        """We take places at relays before we know where we are seen: who calls so soon waits, within reason."""
+    async def _wait_for_own_address(self) -> None:
+        """Wait a limited time for our observed address, since a relay may bring a caller before it is known."""
         with trio.move_on_after(UPGRADE_TIMEOUT_S):
-            while not self._places().known:  # noqa: ASYNC110 -- a few times in the life of a node
+            while not self._own_addresses().known:  # noqa: ASYNC110 -- a few times in the life of a node
                 await trio.sleep(UPGRADE_CROSS_S)
 
     async def retire(self, peer: NodeId) -> None:
-        """End the relayed connections beside a direct one, once our streams are off them."""
+        """Close the relayed connections to a directly connected peer, once they have no streams."""
         with trio.move_on_after(UPGRADE_LINGER_S):
-            while has_direct(self._network, peer) and any(map(self._busy, self._relayed(peer))):  # noqa: ASYNC110
+            while has_direct(self._network, peer) and any(map(self._count_streams, self._relayed_links(peer))):  # noqa: ASYNC110
                 await trio.sleep(1.0)
         if has_direct(self._network, peer):
-            for link in self._relayed(peer):
+            for link in self._relayed_links(peer):
                 _log.info("relayed_connection_retired", peer=base58(peer))
                 await link.close()
 
     async def answer(self, peer: NodeId, payload: bytes) -> bytes:
-        """The caller's side: say where we are; at `now`, call across the other's call."""
+        """Answer a Meet with our own endpoints, after hole punching if it has `now` set."""
         try:
-            met = codec.decode(payload, Meet, max_bytes=UPGRADE_MAX_BYTES)
+            request = codec.decode(payload, Meet, max_bytes=UPGRADE_MAX_BYTES)
         except RemoteError as error:
             raise Refusal(str(error), peer=peer) from None
-        if not self._relayed(peer):
+        if not self._relayed_links(peer):
             raise Refusal("there is no relayed connection to the peer", peer=peer)
-        mine = self._places()
-        if met.now and mine.source_port and len(self._crossing) < UPGRADES_MAX and peer not in self._crossing:
-            self._crossing.add(peer)
+        own_addresses = self._own_addresses()
+        if (
+            request.now
+            and own_addresses.source_port
+            and len(self._punching) < UPGRADES_MAX
+            and peer not in self._punching
+        ):
+            self._punching.add(peer)
             try:
-                await self._cross(peer, met.punched, mine.source_port, initiator=True)
+                await self._punch(peer, request.punched, own_addresses.source_port, initiator=True)
             finally:
-                self._crossing.discard(peer)
-        return codec.encode(_meet(mine))
+                self._punching.discard(peer)
+        return codec.encode(_build_meet(own_addresses))
 
-    async def _try(self, peer: NodeId) -> None:
-        mine = self._places()
+    async def _attempt(self, peer: NodeId) -> None:
+        own_addresses = self._own_addresses()
         try:
-            raw = await self._ask(peer, UPGRADE, codec.encode(_meet(mine)), UPGRADE_DIAL_S)
-            theirs = codec.decode(raw, Meet, max_bytes=UPGRADE_MAX_BYTES)
-            for host, port in _sockets(theirs.open):
+            raw = await self._request(peer, UPGRADE, codec.encode(_build_meet(own_addresses)), UPGRADE_DIAL_S)
+            peer_addresses = codec.decode(raw, Meet, max_bytes=UPGRADE_MAX_BYTES)
+            for host, port in _parse_endpoints(peer_addresses.open):
                 if await self._dial(peer, host, port):
                     return
-            if not theirs.punched or not mine.punched or not mine.source_port:
+            if not peer_addresses.punched or not own_addresses.punched or not own_addresses.source_port:
                 return
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._tell_now, peer, mine)
-                await self._cross(peer, theirs.punched, mine.source_port, initiator=False)
+                nursery.start_soon(self._signal_punch, peer, own_addresses)
+                await self._punch(peer, peer_addresses.punched, own_addresses.source_port, initiator=False)
         except CyxError as error:
             _log.info("not_made_direct", peer=base58(peer), cause=str(error))
 
-    async def _tell_now(self, peer: NodeId, mine: OwnAddresses) -> None:
+    async def _signal_punch(self, peer: NodeId, own_addresses: OwnAddresses) -> None:
         try:
-            await self._ask(peer, UPGRADE, codec.encode(_meet(mine, now=True)), 2 * UPGRADE_DIAL_S)
+            await self._request(peer, UPGRADE, codec.encode(_build_meet(own_addresses, now=True)), 2 * UPGRADE_DIAL_S)
         except CyxError as error:
             _log.info("hole_not_punched", peer=base58(peer), cause=str(error))
 
     async def _dial(self, peer: NodeId, host: str, port: int) -> bool:
-        """A plain call to a peer that says it can be reached."""
+        """Dial one of a peer's open endpoints, and return whether that succeeded."""
         try:
             with trio.fail_after(UPGRADE_DIAL_S):
                 await upgrade(self._network, await dial_from(0, host, port), peer)
         except Exception as error:
-            # The library raises a dozen types here; the relayed connection stays.
+            # The library raises many exception types here. The relayed connection stays open.
             _log.info("not_dialled_direct", peer=base58(peer), host=host, cause=shortened(repr(error), 200))
             return False
         return True
 
-    async def _cross(self, peer: NodeId, places: Sequence[str], source_port: int, *, initiator: bool) -> None:
-        """Call until the calls cross. Who was told `now` is the client of the handshake, as with DCUtR."""
+    async def _punch(self, peer: NodeId, endpoints: Sequence[str], source_port: int, *, initiator: bool) -> None:
+        """Dial repeatedly until a dial coincides with the peer's. The receiver of `now` initiates the handshake."""
         with trio.move_on_after(2 * UPGRADE_DIAL_S):
-            for host, port in _sockets(places):
+            for host, port in _parse_endpoints(endpoints):
                 while not has_direct(self._network, peer):
                     try:
                         raw = await dial_from(source_port, host, port, initiator=initiator)
-                        await self._upgraded(raw, peer, host, port, initiator)
+                        await self._handshake(raw, peer, host, port, initiator)
                         return
                     except Exception as error:
-                        # Refused while the other's call is not out yet: the next one may cross it.
+                        # A dial is refused until the peer's own dial has opened its NAT, so try again.
                         _log.debug("call_not_crossed", peer=base58(peer), cause=shortened(repr(error), 200))
                         await trio.sleep(UPGRADE_CROSS_S)
 
-    async def _upgraded(self, raw: Any, peer: NodeId, host: str, port: int, initiator: bool) -> None:
+    async def _handshake(self, raw: Any, peer: NodeId, host: str, port: int, initiator: bool) -> None:
         if initiator:
             await upgrade(self._network, raw, peer)
             return
-        where = PeerAddress("ip6" if ":" in host else "ip4", host, port, peer)
-        connection = await self._network.upgrade_inbound_raw_conn(raw, Multiaddr(str(where)))
+        address = PeerAddress("ip6" if ":" in host else "ip4", host, port, peer)
+        connection = await self._network.upgrade_inbound_raw_conn(raw, Multiaddr(str(address)))
         if connection.peer_id != libp2p_id(peer):
             await connection.close()
             raise PeerUnreachable("a different peer connected")
 
-    def _relayed(self, peer: NodeId) -> list[Any]:
+    def _relayed_links(self, peer: NodeId) -> list[Any]:
         return [link for link in links(self._network, peer) if is_relayed(link)]
 
 
-def _meet(mine: OwnAddresses, *, now: bool = False) -> Meet:
-    def shown(places: tuple[tuple[str, int], ...]) -> tuple[str, ...]:
-        return tuple(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in places)
+def _build_meet(own_addresses: OwnAddresses, *, now: bool = False) -> Meet:
+    def format_endpoints(endpoints: tuple[tuple[str, int], ...]) -> tuple[str, ...]:
+        return tuple(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in endpoints)
 
     return Meet(
-        open=shown(mine.open[:UPGRADE_ADDRESSES_MAX]), punched=shown(mine.punched[:UPGRADE_ADDRESSES_MAX]), now=now
+        open=format_endpoints(own_addresses.open[:UPGRADE_ADDRESSES_MAX]),
+        punched=format_endpoints(own_addresses.punched[:UPGRADE_ADDRESSES_MAX]),
+        now=now,
     )
 
 
-def _sockets(texts: Sequence[str]) -> list[tuple[str, int]]:
-    """The sockets that a peer names, IP addresses only; what is none, or may be no host of anybody, is passed over."""
-    found = []
+def _parse_endpoints(texts: Sequence[str]) -> list[tuple[str, int]]:
+    """Parse a peer's HOST:PORT endpoints, skipping any that is not a valid unicast IP address and port."""
+    endpoints = []
     for text in texts:
         host, _, port = text.rpartition(":")
         try:
@@ -225,5 +243,5 @@ def _sockets(texts: Sequence[str]) -> list[tuple[str, int]]:
             and 0 < int(port) < 65536
             and not (address.is_multicast or address.is_unspecified or address.is_reserved)
         ):
-            found.append((str(address), int(port)))
-    return found
+            endpoints.append((str(address), int(port)))
+    return endpoints

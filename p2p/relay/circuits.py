@@ -1,8 +1,8 @@
-"""Connections through relays, seen from their two ends: reserving, calling, being called.
+"""The client side of circuit relay: making reservations, and dialling and accepting relayed connections.
 
-What a circuit carries is a connection like any other: Noise proves who is at the other end and hides all from the
-relay, and yamux lies above. So a relay that lies about who calls can only make a handshake fail. Calls are taken only
-from relays where we hold a reservation, at most CIRCUITS_INBOUND_MAX at once.
+A circuit carries an ordinary Noise and yamux connection, which is authenticated and encrypted end to end. A relay that
+lies about the caller can therefore only make a handshake fail. Circuits are accepted only from relays at which this
+node has a reservation, and at most CIRCUITS_INBOUND_MAX at a time.
 """
 
 from __future__ import annotations
@@ -27,35 +27,35 @@ from ..limits.reach import CIRCUITS_INBOUND_MAX, RELAY_RESERVATION_S
 from ..limits.transport import CONNECTION_WRITE_TIMEOUT_S, RESET_TIMEOUT_S
 from ..peer_id import peer_id_text
 from ..streams.muxed import MuxedStream
-from .wire import HOP, HopMessage, Status, StopMessage, connect_through, named, read_message, write_message
+from .wire import HOP, HopMessage, Status, StopMessage, connect_through, peer_of, read_message, write_message
 
 OpenRaw = Callable[[NodeId, str], Awaitable[MuxedStream]]
-"""Opens a stream of a protocol on a standing direct connection, and never dials."""
+"""Opens a stream on an existing direct connection, without dialling."""
 _log = structlog.get_logger()
 
 
 class CircuitStream:
-    """A stream through a relay in the place of a socket: what the library asks of one."""
+    """Adapts a relayed stream to the socket interface that py-libp2p expects."""
 
     def __init__(self, stream: MuxedStream) -> None:
         self._stream = stream
         self.ended = trio.Event()
 
     async def read(self, n: int | None = None) -> bytes:
-        """Between 1 and `n` bytes; b'' at the end."""
+        """Return between 1 and `n` bytes; b'' at the end."""
         try:
             return await self._stream.read(n if n is not None else 65_536)
         except PeerUnreachable as error:
             raise ConnectionClosedError(str(error), transport="relay") from error
 
     async def write(self, data: bytes) -> None:
-        """All of `data`, also when the task is cancelled: half an encrypted packet would spoil the rest."""
-        with trio.CancelScope(shield=True, deadline=trio.current_time() + CONNECTION_WRITE_TIMEOUT_S) as patience:
+        """Write all of `data` even if cancelled, since a partial Noise packet would corrupt the connection."""
+        with trio.CancelScope(shield=True, deadline=trio.current_time() + CONNECTION_WRITE_TIMEOUT_S) as timeout_scope:
             try:
                 await self._stream.write(data)
             except PeerUnreachable as error:
                 raise ConnectionClosedError(str(error), transport="relay") from error
-        if patience.cancelled_caught:
+        if timeout_scope.cancelled_caught:
             await self._stream.reset()
             raise ConnectionClosedError("the peer stopped reading", transport="relay")
 
@@ -70,12 +70,12 @@ class CircuitStream:
             await self._stream.release()
 
     def get_remote_address(self) -> tuple[str, int] | None:
-        """None: the relay's address is not the peer's."""
+        """Return None, because the relay's address is not the peer's."""
         return None
 
 
 class Circuits:
-    """Both ends' part of one node. `open_raw` opens streams to relays, `on_call` is told who has called through one."""
+    """A node's relay client. `open_raw` opens streams to relays, and `on_call` is called with each inbound peer."""
 
     def __init__(self, network: Swarm, open_raw: OpenRaw, on_call: Callable[[NodeId], None]) -> None:
         self._network = network
@@ -85,16 +85,15 @@ class Circuits:
         self._inbound = 0
 
     def holds(self, relay: NodeId) -> bool:
-        """Whether we have a reservation there."""
+        """Return whether this node has a valid reservation at `relay`."""
         return self._reserved_until_s.get(relay, 0.0) > trio.current_time()
 
     def drop(self, relay: NodeId) -> None:
-        """Our connection to a relay has ended, or it is not wanted any more."""
+        """Forget the reservation at a relay that is disconnected or no longer needed."""
         self._reserved_until_s.pop(relay, None)
 
     async def reserve(self, relay: NodeId) -> None:
-        """Ask to be called through `relay`, which we are connected with; PeerUnreachable or RemoteError when it will
-        not."""
+        """Make a reservation at a connected relay. Raises PeerUnreachable or RemoteError."""
         stream = await self._open_raw(relay, HOP)
         try:
             await write_message(stream, HopMessage(type=HopMessage.RESERVE))
@@ -102,65 +101,66 @@ class Circuits:
         finally:
             await stream.reset()
         if answer.type != HopMessage.STATUS or answer.status != Status.OK:
-            raise RemoteError(f"the relay refused: {_status(answer.status)}", peer=relay)
+            raise RemoteError(f"the relay refused: {_status_text(answer.status)}", peer=relay)
         self._reserved_until_s[relay] = trio.current_time() + RELAY_RESERVATION_S
 
     async def dial(self, relay: NodeId, target: NodeId) -> None:
-        """Connect with `target` through `relay`, which we are connected with; PeerUnreachable or RemoteError."""
+        """Connect to `target` through a connected relay. Raises PeerUnreachable or RemoteError."""
         stream = await self._open_raw(relay, HOP)
-        whole = False
+        completed = False
         try:
             await write_message(stream, connect_through(target))
             answer = await read_message(stream, HopMessage)
             if answer.type != HopMessage.STATUS or answer.status != Status.OK:
-                raise PeerUnreachable(f"the relay refused the connection: {_status(answer.status)}")
-            raw = _raw(CircuitStream(stream), relay, target, initiator=True)
+                raise PeerUnreachable(f"the relay refused the connection: {_status_text(answer.status)}")
+            raw = _raw_connection(CircuitStream(stream), relay, target, initiator=True)
             await self._network.upgrade_outbound_raw_conn(raw, libp2p_id(target))
-            whole = True
+            completed = True
         finally:
-            if not whole:
+            if not completed:
                 await stream.reset()
 
     async def called(self, relay: NodeId, stream: MuxedStream) -> None:
-        """One STOP stream to the end of the connection that comes through it; raises nothing but cancellation."""
+        """Serve a STOP stream until the connection that it carries ends. Only cancellation propagates."""
         if not self.holds(relay) or self._inbound >= CIRCUITS_INBOUND_MAX:
             _log.info("circuit_refused", peer=base58(relay), cause="total" if self.holds(relay) else "reservation")
             await stream.reset()
             return
         self._inbound += 1
         try:
-            await self._take(relay, stream)
+            await self._accept(relay, stream)
         except Exception as error:
-            # A stranger's handshake, as in admission: it ends this circuit, never the node.
+            # Any error in an untrusted peer's handshake must end only this circuit.
             _log.debug("circuit_failed", peer=base58(relay), cause=shortened(repr(error), 200))
         finally:
             self._inbound -= 1
             await stream.reset()
 
-    async def _take(self, relay: NodeId, stream: MuxedStream) -> None:
-        call = await read_message(stream, StopMessage)
-        if call.type != StopMessage.CONNECT:
+    async def _accept(self, relay: NodeId, stream: MuxedStream) -> None:
+        request = await read_message(stream, StopMessage)
+        if request.type != StopMessage.CONNECT:
             raise RemoteError("the message is not a connect request", peer=relay)
-        source = named(call)
+        source = peer_of(request)
         await write_message(stream, StopMessage(type=StopMessage.STATUS, status=Status.OK))
         circuit = CircuitStream(stream)
         connection = await self._network.upgrade_inbound_raw_conn(
-            _raw(circuit, relay, source, initiator=False), Multiaddr(f"/p2p/{peer_id_text(relay)}/p2p-circuit")
+            _raw_connection(circuit, relay, source, initiator=False),
+            Multiaddr(f"/p2p/{peer_id_text(relay)}/p2p-circuit"),
         )
-        proven = node_of(connection.peer_id)
-        if proven is not None:
-            self._on_call(proven)
+        authenticated_peer = node_of(connection.peer_id)
+        if authenticated_peer is not None:
+            self._on_call(authenticated_peer)
         await connection.event_shutting_down.wait()  # type: ignore[attr-defined]
         with trio.move_on_after(SHUTDOWN_TIMEOUT_S):
             await connection.event_closed.wait()  # type: ignore[attr-defined]
 
 
-def _raw(circuit: CircuitStream, relay: NodeId, peer: NodeId, *, initiator: bool) -> RawConnection:
+def _raw_connection(circuit: CircuitStream, relay: NodeId, peer: NodeId, *, initiator: bool) -> RawConnection:
     path = Multiaddr(f"/p2p/{peer_id_text(relay)}/p2p-circuit/p2p/{peer_id_text(peer)}")
     return RawConnection(circuit, initiator, ConnectionType.RELAYED, [path])  # type: ignore[arg-type]
 
 
-def _status(status: Status.ValueType) -> str:
+def _status_text(status: Status.ValueType) -> str:
     try:
         return str(Status.Name(status)).lower().replace("_", " ")
     except ValueError:

@@ -1,11 +1,10 @@
-"""What a relay gives to whom: reservations and circuits, counted. Pure: time is an argument.
+"""A relay's limits on reservations, circuits and bandwidth. The caller passes the current time.
 
-Rule 1: a reservation lasts RELAY_RESERVATION_S and is renewed in its place; at most RELAY_RESERVATIONS_MAX stand, of
-one host at most RELAY_RESERVATIONS_PER_HOST (loopback counts as any host: a relay for programs of its own machine is a
-test).
-Rule 2: circuits lead to holders of reservations only, so a relay cannot be used to call anybody else.
-Rule 3: circuits are bounded in all, to one target and from one source; all together carry RELAY_BYTES_PER_S, in
-turn. One circuit has no limit of bytes: that would break honest transfers, and a flooder would just open the next.
+- Reservations last RELAY_RESERVATION_S, and are limited in total and per host. Loopback is not exempt, since only tests
+  relay for their own machine.
+- A circuit can lead only to a node with a reservation, so a relay cannot be used to dial third parties.
+- Circuits are limited in total, per target and per source, and share RELAY_BYTES_PER_S. There is no byte limit per
+  circuit, since it would break honest transfers and an attacker would simply open another circuit.
 """
 
 from __future__ import annotations
@@ -27,37 +26,37 @@ from ..limits.reach import (
 
 @dataclass(slots=True)
 class RelayQuota:
-    """The books of one relay."""
+    """Tracks the reservations, circuits and bandwidth of one relay."""
 
-    _reserved: dict[NodeId, tuple[str, float]] = field(default_factory=dict)
+    _reservations: dict[NodeId, tuple[str, float]] = field(default_factory=dict)
     _targets: Counter[NodeId] = field(default_factory=Counter)
     _sources: Counter[NodeId] = field(default_factory=Counter)
-    _owed_until_s: float = 0.0
+    _busy_until_s: float = 0.0
 
     def reserve(self, node: NodeId, host: str, now_s: float) -> str:
-        """Give or renew a reservation; returns why not, empty when given."""
+        """Grant or renew a reservation and return "", or return why it is refused."""
         self._expire(now_s)
-        others = [held for holder, (held, _) in self._reserved.items() if holder != node]
-        if len(others) >= RELAY_RESERVATIONS_MAX:
+        other_hosts = [holder_host for holder, (holder_host, _) in self._reservations.items() if holder != node]
+        if len(other_hosts) >= RELAY_RESERVATIONS_MAX:
             return "total"
-        if others.count(host) >= RELAY_RESERVATIONS_PER_HOST:
+        if other_hosts.count(host) >= RELAY_RESERVATIONS_PER_HOST:
             return "host"
-        self._reserved[node] = host, now_s + RELAY_RESERVATION_S
+        self._reservations[node] = host, now_s + RELAY_RESERVATION_S
         return ""
 
     def cancel(self, node: NodeId) -> None:
-        """The holder's connection has ended, and its reservation with it."""
-        self._reserved.pop(node, None)
+        """Remove the reservation of a node that has disconnected."""
+        self._reservations.pop(node, None)
 
     def holders(self, now_s: float) -> list[NodeId]:
-        """Who holds a reservation now."""
+        """Return the nodes that have a valid reservation."""
         self._expire(now_s)
-        return list(self._reserved)
+        return list(self._reservations)
 
     def open_circuit(self, source: NodeId, target: NodeId, now_s: float) -> str:
-        """Count a circuit in; returns why not, empty when it may be made."""
+        """Count a new circuit and return "", or return why it is refused."""
         self._expire(now_s)
-        if target not in self._reserved:
+        if target not in self._reservations:
             return "reservation"
         if self._targets.total() >= RELAY_CIRCUITS_MAX:
             return "total"
@@ -70,7 +69,7 @@ class RelayQuota:
         return ""
 
     def close_circuit(self, source: NodeId, target: NodeId) -> None:
-        """Count it out again."""
+        """Stop counting a circuit that has ended."""
         for counts, node in ((self._targets, target), (self._sources, source)):
             counts[node] -= 1
             if counts[node] <= 0:
@@ -78,14 +77,14 @@ class RelayQuota:
 
     @property
     def circuits(self) -> int:
-        """Circuits that stand or are being made."""
+        """The number of established and pending circuits."""
         return self._targets.total()
 
     def delay_s(self, count: int, now_s: float) -> float:
-        """How long to wait before `count` bytes are passed on, so that all stay within RELAY_BYTES_PER_S."""
-        self._owed_until_s = max(self._owed_until_s, now_s - 1.0) + count / RELAY_BYTES_PER_S
-        return max(0.0, self._owed_until_s - now_s)
+        """Charge `count` bytes to the shared bandwidth, and return how long to wait before forwarding them."""
+        self._busy_until_s = max(self._busy_until_s, now_s - 1.0) + count / RELAY_BYTES_PER_S
+        return max(0.0, self._busy_until_s - now_s)
 
     def _expire(self, now_s: float) -> None:
-        for node in [node for node, (_, until_s) in self._reserved.items() if until_s <= now_s]:
-            del self._reserved[node]
+        for node in [node for node, (_, until_s) in self._reservations.items() if until_s <= now_s]:
+            del self._reservations[node]

@@ -1,8 +1,8 @@
-"""A circuit relay (version 2): carries streams between two nodes of which one cannot be dialled.
+"""A circuit relay v2 server, which forwards streams to nodes that cannot be dialled.
 
-It sees nothing but Noise packets of the two, and holds no more of them than one chunk each way; a slow reader stops the
-sender by the streams' windows. `quota.py` says how much anybody gets. Circuits lead along connections that stand:
-a relay never dials for others. The library's own relay is not used; docs/adr/0013 says why.
+It sees only encrypted packets and buffers one chunk per direction, so a slow reader blocks the sender through flow
+control. It uses only existing connections and never dials for others. Its limits are in `quota.py`, and docs/adr/0013
+explains why py-libp2p's own relay is not used.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ from ..limits.reach import (
 )
 from ..streams.muxed import MuxedStream
 from .quota import RelayQuota
-from .wire import HopMessage, Status, StopMessage, called_by, named, read_message, write_message
+from .wire import HopMessage, Status, StopMessage, called_by, peer_of, read_message, write_message
 
 OpenStop = Callable[[NodeId], Awaitable[MuxedStream]]
-"""Opens a STOP stream on a standing direct connection, and never dials."""
+"""Opens a STOP stream on an existing direct connection, without dialling."""
 _log = structlog.get_logger()
 
 
@@ -55,17 +55,17 @@ class Relay:
 
     @property
     def reservations(self) -> int:
-        """How many stand."""
-        self._forget_the_gone()
+        """The number of valid reservations."""
+        self._cancel_disconnected()
         return len(self._quota.holders(trio.current_time()))
 
     @property
     def circuits(self) -> int:
-        """How many stand or are being made."""
+        """The number of established and pending circuits."""
         return self._quota.circuits
 
     async def serve(self, peer: NodeId, stream: MuxedStream) -> None:
-        """One HOP stream from its first byte to its end; raises nothing but cancellation."""
+        """Serve a HOP stream until it ends. Only cancellation propagates."""
         if self._pending >= RELAY_PENDING_MAX:
             self.refused["pending"] += 1
             await stream.reset()
@@ -78,7 +78,7 @@ class Relay:
 
     async def _answer(self, peer: NodeId, stream: MuxedStream) -> None:
         try:
-            cause, status = await self._served(peer, stream)
+            cause, status = await self._dispatch(peer, stream)
         except CyxError as error:
             cause = "malformed" if isinstance(error, RemoteError) else "broken"
             status = Status.MALFORMED_MESSAGE
@@ -91,26 +91,28 @@ class Relay:
             except CyxError as error:
                 _log.debug("relay_refusal_unheard", peer=base58(peer), cause=str(error))
             with trio.move_on_after(RELAY_LINGER_S):
-                await _to_the_end(stream)  # a reset would overtake the answer
+                await _drain(stream)  # a reset would overtake the answer
         await stream.reset()
 
-    async def _served(self, peer: NodeId, stream: MuxedStream) -> tuple[str, Status.ValueType]:
+    async def _dispatch(self, peer: NodeId, stream: MuxedStream) -> tuple[str, Status.ValueType]:
         if not has_direct(self._network, peer):
             return "relayed", Status.PERMISSION_DENIED
         if not self._rates.take(peer, trio.current_time()):
             return "rate", Status.RESOURCE_LIMIT_EXCEEDED
-        asked = await read_message(stream, HopMessage)
-        if not asked.HasField("type"):
+        request = await read_message(stream, HopMessage)
+        if not request.HasField("type"):
             return "malformed", Status.MALFORMED_MESSAGE
-        if asked.type == HopMessage.RESERVE:
+        if request.type == HopMessage.RESERVE:
             return await self._reserve(peer, stream)
-        if asked.type == HopMessage.CONNECT:
-            return await self._connect(peer, named(asked), stream)
+        if request.type == HopMessage.CONNECT:
+            return await self._connect(peer, peer_of(request), stream)
         return "malformed", Status.UNEXPECTED_MESSAGE
 
     async def _reserve(self, peer: NodeId, stream: MuxedStream) -> tuple[str, Status.ValueType]:
-        self._forget_the_gone()
-        remote = next((seen for link in links(self._network, peer) if (seen := remote_of(link)) is not None), None)
+        self._cancel_disconnected()
+        remote = next(
+            (address for link in links(self._network, peer) if (address := remote_of(link)) is not None), None
+        )
         cause = self._quota.reserve(peer, host_of(remote), trio.current_time())
         if cause:
             return f"reservation_{cause}", Status.RESERVATION_REFUSED
@@ -120,75 +122,75 @@ class Relay:
         await write_message(stream, answer)
         await stream.close_write()
         with trio.move_on_after(RELAY_LINGER_S):
-            await _to_the_end(stream)
+            await _drain(stream)
         return "", Status.OK
 
     async def _connect(self, source: NodeId, target: NodeId, stream: MuxedStream) -> tuple[str, Status.ValueType]:
-        self._forget_the_gone()
+        self._cancel_disconnected()
         cause = self._quota.open_circuit(source, target, trio.current_time())
         if cause == "reservation":
             return "circuit_reservation", Status.NO_RESERVATION
         if cause:
             return f"circuit_{cause}", Status.RESOURCE_LIMIT_EXCEEDED
-        onward: MuxedStream | None = None
+        target_stream: MuxedStream | None = None
         try:
-            onward = await self._called(source, target)
-            if onward is None:
+            target_stream = await self._open_target(source, target)
+            if target_stream is None:
                 return "circuit_failed", Status.CONNECTION_FAILED
             answer = HopMessage(type=HopMessage.STATUS, status=Status.OK)
             await write_message(stream, answer)
             self.granted["circuit"] += 1
-            self._pending -= 1  # it is no request any more, and counted as a circuit
+            self._pending -= 1  # from here on it counts as a circuit, not as a pending request
             try:
-                await self._carry(stream, onward)
+                await self._run_circuit(stream, target_stream)
             finally:
                 self._pending += 1
         finally:
             self._quota.close_circuit(source, target)
-            if onward is not None:
-                await onward.reset()
+            if target_stream is not None:
+                await target_stream.reset()
         return "", Status.OK
 
-    async def _called(self, source: NodeId, target: NodeId) -> MuxedStream | None:
-        """The target's end of a circuit, once it has accepted the call; None when it does not."""
-        onward: MuxedStream | None = None
+    async def _open_target(self, source: NodeId, target: NodeId) -> MuxedStream | None:
+        """Open the target's end of a circuit. Returns None if the target does not accept it."""
+        target_stream: MuxedStream | None = None
         accepted = False
         try:
             with trio.fail_after(RELAY_MESSAGE_TIMEOUT_S):
-                onward = await self._open_stop(target)
-                await write_message(onward, called_by(source))
-                answer = await read_message(onward, StopMessage)
+                target_stream = await self._open_stop(target)
+                await write_message(target_stream, called_by(source))
+                answer = await read_message(target_stream, StopMessage)
                 accepted = answer.type == StopMessage.STATUS and answer.status == Status.OK
         except (CyxError, trio.TooSlowError) as error:
             _log.info("circuit_not_taken", peer=base58(target), cause=str(error))
         finally:
-            if onward is not None and not accepted:
-                await onward.reset()
-        return onward if accepted else None
+            if target_stream is not None and not accepted:
+                await target_stream.reset()
+        return target_stream if accepted else None
 
-    async def _carry(self, one: MuxedStream, other: MuxedStream) -> None:
+    async def _run_circuit(self, source_stream: MuxedStream, target_stream: MuxedStream) -> None:
         """Pass bytes both ways until both sides have ended, one of them breaks, or the circuit has long been idle."""
-        with trio.CancelScope() as life, trio.move_on_after(RELAY_CIRCUIT_S) as idle:
+        with trio.CancelScope() as lifetime, trio.move_on_after(RELAY_CIRCUIT_S) as idle_scope:
 
-            async def pass_on(source: MuxedStream, sink: MuxedStream) -> None:
+            async def forward(source: MuxedStream, sink: MuxedStream) -> None:
                 try:
-                    await self._pass_on(source, sink, idle)
+                    await self._forward(source, sink, idle_scope)
                 except PeerUnreachable:
-                    life.cancel()
+                    lifetime.cancel()
                 else:  # the other direction may finish what it has begun
-                    life.deadline = min(life.deadline, trio.current_time() + RELAY_LINGER_S)
+                    lifetime.deadline = min(lifetime.deadline, trio.current_time() + RELAY_LINGER_S)
 
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(pass_on, one, other)
-                nursery.start_soon(pass_on, other, one)
+                nursery.start_soon(forward, source_stream, target_stream)
+                nursery.start_soon(forward, target_stream, source_stream)
 
-    async def _pass_on(self, source: MuxedStream, sink: MuxedStream, idle: trio.CancelScope) -> None:
-        carried = 0
+    async def _forward(self, source: MuxedStream, sink: MuxedStream, idle_scope: trio.CancelScope) -> None:
+        forwarded_bytes = 0
         while data := await source.read(RELAY_CHUNK_BYTES):
-            carried += len(data)
-            if carried >= RELAY_IN_USE_BYTES:
-                carried = 0
-                idle.deadline = trio.current_time() + RELAY_CIRCUIT_S
+            forwarded_bytes += len(data)
+            if forwarded_bytes >= RELAY_IN_USE_BYTES:
+                forwarded_bytes = 0
+                idle_scope.deadline = trio.current_time() + RELAY_CIRCUIT_S
             self.bytes += len(data)
             delay_s = self._quota.delay_s(len(data), trio.current_time())
             if delay_s:
@@ -200,14 +202,14 @@ class Relay:
                 raise PeerUnreachable("the receiver of the circuit stopped reading") from None
         await sink.close_write()
 
-    def _forget_the_gone(self) -> None:
+    def _cancel_disconnected(self) -> None:
         for node in self._quota.holders(trio.current_time()):
             if not has_direct(self._network, node):
                 self._quota.cancel(node)
 
 
-async def _to_the_end(stream: MuxedStream) -> None:
-    """Read, and throw away, until the peer has ended."""
+async def _drain(stream: MuxedStream) -> None:
+    """Discard input until the peer closes the stream."""
     try:
         while await stream.read(RELAY_CHUNK_BYTES):
             pass

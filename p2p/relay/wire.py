@@ -1,7 +1,7 @@
-"""The messages of circuit relay v2, as libp2p's specification has them, read with bounds.
+"""Reads and writes the messages of libp2p's circuit relay v2.
 
-A message is a varint length and a protobuf. RELAY_MESSAGE_MAX_BYTES bounds it, RELAY_MESSAGE_TIMEOUT_S the wait for all
-of it, so that who sends a byte a minute holds nothing. Whatever is wrong with one is a RemoteError.
+A message is a varint length followed by a protobuf. Both its size and the time to receive all of it are limited, so a
+peer that trickles bytes cannot hold a stream open.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ __all__ = ["HOP", "STOP", "HopMessage", "Status", "StopMessage"]
 
 
 async def read_message(stream: MuxedStream, kind: type[_M]) -> _M:
-    """The next message; not a byte more is read, since what follows is the circuit. RemoteError or PeerUnreachable."""
+    """Read exactly one message, since the circuit's data follows it. Raises RemoteError or PeerUnreachable."""
     with trio.move_on_after(RELAY_MESSAGE_TIMEOUT_S):
         length = shift = 0
         for _ in range(_LENGTH_BYTES_MAX):
-            byte = (await _exactly(stream, 1))[0]
+            byte = (await _read_exactly(stream, 1))[0]
             length |= (byte & 0x7F) << shift
             shift += 7
             if byte < 0x80:
@@ -42,7 +42,7 @@ async def read_message(stream: MuxedStream, kind: type[_M]) -> _M:
             raise RemoteError("the message is too long")
         message = kind()
         try:
-            message.ParseFromString(await _exactly(stream, length))
+            message.ParseFromString(await _read_exactly(stream, length))
         except DecodeError:
             raise RemoteError("the message is malformed") from None
         return message
@@ -50,27 +50,27 @@ async def read_message(stream: MuxedStream, kind: type[_M]) -> _M:
 
 
 async def write_message(stream: MuxedStream, message: Message) -> None:
-    """Send one; PeerUnreachable when the peer does not take it in time."""
+    """Write one message. Raises PeerUnreachable if the peer does not read it in time."""
     raw = message.SerializeToString()
-    head = bytes([len(raw)]) if len(raw) < 0x80 else bytes([len(raw) & 0x7F | 0x80, len(raw) >> 7])
+    length_prefix = bytes([len(raw)]) if len(raw) < 0x80 else bytes([len(raw) & 0x7F | 0x80, len(raw) >> 7])
     with trio.move_on_after(RELAY_MESSAGE_TIMEOUT_S):
-        await stream.write(head + raw)
+        await stream.write(length_prefix + raw)
         return
     raise PeerUnreachable("the peer did not read a message in time")
 
 
-async def _exactly(stream: MuxedStream, count: int) -> bytes:
+async def _read_exactly(stream: MuxedStream, count: int) -> bytes:
     data = b""
     while len(data) < count:
-        more = await stream.read(count - len(data))
-        if not more:
+        chunk = await stream.read(count - len(data))
+        if not chunk:
             raise RemoteError("the peer closed the stream in the middle of a message")
-        data += more
+        data += chunk
     return data
 
 
-def named(message: HopMessage | StopMessage) -> NodeId:
-    """The node that a message names; RemoteError when it names none."""
+def peer_of(message: HopMessage | StopMessage) -> NodeId:
+    """Return the node in a message's peer field. Raises RemoteError if there is none."""
     node = node_of_bytes(bytes(message.peer.id))
     if node is None:
         raise RemoteError("the message has no peer id")
@@ -78,14 +78,14 @@ def named(message: HopMessage | StopMessage) -> NodeId:
 
 
 def connect_through(node: NodeId) -> HopMessage:
-    """To a relay: connect us with `node`."""
+    """Build the request that asks a relay for a circuit to `node`."""
     message = HopMessage(type=HopMessage.CONNECT)
     message.peer.id = peer_id_bytes(node)
     return message
 
 
 def called_by(node: NodeId) -> StopMessage:
-    """To a relay's target: `node` calls."""
+    """Build the message by which a relay offers a circuit from `node` to its target."""
     message = StopMessage(type=StopMessage.CONNECT)
     message.peer.id = peer_id_bytes(node)
     return message

@@ -1,4 +1,4 @@
-"""Messages over a local socket, and a peer's stream carried over one."""
+"""Sends messages between local processes, and tunnels peers' streams through them."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class Channel:
         self.close()
 
     async def send(self, message: Message) -> None:
-        """A cancelled send closes the channel, since part of the message may have left."""
+        """Send a message. Cancellation closes the channel, since part of the message may already be sent."""
         data = msgspec.msgpack.encode(message)
         async with self._sending:
             try:
@@ -56,7 +56,7 @@ class Channel:
                 raise
 
     async def receive(self) -> Message:
-        """Loses nothing when it is cancelled."""
+        """Receive the next message. Cancellation loses no data."""
         while len(self._buffer) < (end := _LENGTH_BYTES + int.from_bytes(self._buffer[:_LENGTH_BYTES], "big")):
             try:
                 data = await self._stream.receive_some(FRAME_MAX_BYTES)
@@ -80,7 +80,7 @@ class Channel:
         return message
 
     async def wait_closed(self) -> None:
-        """For a connection on which the other side sends nothing more."""
+        """Wait until the other side closes a channel on which it sends no more messages."""
         with suppress(PeerUnreachable):
             await self.receive()
 
@@ -91,12 +91,12 @@ class Channel:
 
 
 class ChannelStream:
-    """The port Stream in a guest. The host relays its frames to the peer."""
+    """A guest's `Stream` to a peer, whose frames the host forwards."""
 
-    def __init__(self, channel: Channel, peer: NodeId, first: bytes | None = None) -> None:
+    def __init__(self, channel: Channel, peer: NodeId, first_frame: bytes | None = None) -> None:
         self._channel = channel
         self.peer = peer
-        self._first = first
+        self._first = first_frame
         self._sent_end = self._received_end = False
 
     async def send(self, frame: bytes) -> None:
@@ -106,9 +106,9 @@ class ChannelStream:
 
     async def receive(self) -> bytes | None:
         if self._first is not None:
-            first = self._first
+            first_frame = self._first
             self._first = None
-            return first
+            return first_frame
         if not self._received_end:
             try:
                 message = await self._channel.receive()
@@ -157,7 +157,7 @@ async def relay(channel: Channel, stream: Stream) -> None:
 
 
 async def connect(path: Path) -> Channel:
-    """Raises PeerUnreachable when nobody listens there."""
+    """Open a channel to the socket at `path`. Raises PeerUnreachable if nothing listens there."""
     try:
         return Channel(await open_stream(path))
     except OSError as error:
@@ -167,7 +167,7 @@ async def connect(path: Path) -> Channel:
 async def listen(path: Path, serve: Callable[[Channel], Awaitable[None]], task_status: TaskStatus[None]) -> None:
     """Serve connections until cancelled. The caller holds the lock that entitles it to `path`."""
 
-    async def served(stream: trio.SocketStream) -> None:
+    async def handle_connection(stream: trio.SocketStream) -> None:
         try:
             with Channel(stream) as channel:
                 if await local.admits(stream):
@@ -175,7 +175,7 @@ async def listen(path: Path, serve: Callable[[Channel], Awaitable[None]], task_s
         except CyxError as error:
             _log.info("local_call_ended", cause=str(error))
         except Exception:
-            # A handler's defect must cost this call, not the process.
+            # A bug in a handler must end only this call.
             _log.exception("local_call_raised")
 
     try:
@@ -186,7 +186,7 @@ async def listen(path: Path, serve: Callable[[Channel], Awaitable[None]], task_s
         await trio.sleep_forever()
     try:
         task_status.started()
-        await trio.serve_listeners(served, [local.listener])
+        await trio.serve_listeners(handle_connection, [local.listener])
     finally:
         local.listener.socket.close()
         remove_listener(path)

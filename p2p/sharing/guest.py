@@ -1,4 +1,4 @@
-"""The side of a process that uses the libp2p host of another one."""
+"""The guest side of a shared transport, for a process that uses another process's libp2p host."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ REFRESH_S = 1.0
 
 @dataclass(slots=True)
 class Guest:
-    """Calls the host at `path`. It outlives a host, and keeps what the next one needs to take its place."""
+    """A client of the host at `path`. It caches addresses and peers, so that a new host can take over."""
 
     path: Path
     name: str
@@ -36,12 +36,12 @@ class Guest:
     _unsent: set[NodeId] = field(default_factory=set)
 
     async def attach(self) -> Channel:
-        """The connection that lasts as long as this host. PeerUnreachable when there is none."""
+        """Register with the host, and return a channel that stays open while the host runs. Raises PeerUnreachable."""
         self._unsent = set(self.book)
         return (await self._open(messages.Attach(messages.VERSION, self.identity)))[0]
 
     async def refresh(self) -> None:
-        """Until cancelled."""
+        """Poll the host's status until cancelled."""
         while True:
             await trio.sleep(REFRESH_S)
             with suppress(PeerUnreachable):
@@ -54,8 +54,9 @@ class Guest:
         return self.peers
 
     def learn(self, node: NodeId, addresses: Sequence[str]) -> None:
-        if addresses and self.book.get(node) != (kept := tuple(addresses[:ADDRESSES_MAX])):
-            self.book[node] = kept
+        new_addresses = tuple(addresses[:ADDRESSES_MAX])
+        if addresses and self.book.get(node) != new_addresses:
+            self.book[node] = new_addresses
             self._unsent.add(node)
 
     async def connect(self, address: str) -> NodeId:
@@ -64,7 +65,7 @@ class Guest:
         return node
 
     async def disconnect(self, node: NodeId) -> None:
-        """Other programs may use the connection, so only the host closes one."""
+        """Do nothing. Other programs may use the connection, so only the host closes it."""
         await trio.lowlevel.checkpoint()
 
     async def publish(self, topic: str, data: bytes) -> None:
@@ -80,7 +81,7 @@ class Guest:
         return ChannelStream((await self._open(messages.OpenStream(node, protocol)))[0], node)
 
     async def listen(self, topic: str, validator: GossipValidator, joined: trio.Event) -> None:
-        """Hear a topic until the host is gone, which raises PeerUnreachable."""
+        """Pass a topic's messages to `validator` until the host is gone, which raises PeerUnreachable."""
         with (await self._open(messages.Subscribe(topic)))[0] as channel:
             joined.set()
             while True:
@@ -95,9 +96,9 @@ class Guest:
     async def _open(self, operation: Operation) -> tuple[Channel, bytes]:
         channel = await connect(self.path)
         try:
-            learned = {bytes(node): self.book[node] for node in self._unsent if node in self.book}
+            new_addresses = {bytes(node): self.book[node] for node in self._unsent if node in self.book}
             self._unsent = set()
-            await channel.send(HostCall(self.name, frozenset(self.jobs()), learned, operation))
+            await channel.send(HostCall(self.name, frozenset(self.jobs()), new_addresses, operation))
             reply = await channel.expect(HostReply)
             self._note_status(reply)
             if reply.failure is not None:
@@ -108,7 +109,8 @@ class Guest:
         return channel, reply.value
 
     def _note_status(self, reply: HostReply) -> None:
-        self.own_addresses, self.peers = reply.addresses, frozenset(map(NodeId, reply.connected))
+        self.own_addresses = reply.addresses
+        self.peers = frozenset(map(NodeId, reply.connected))
         for node, addresses in reply.connected.items():
             if addresses:
                 self.book[NodeId(node)] = addresses

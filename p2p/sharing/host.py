@@ -31,7 +31,10 @@ Jobs = Callable[[], Collection[bytes]]
 
 @dataclass(slots=True)
 class Host:
-    """`folder` holds the guests' sockets, and `jobs` tells which jobs this process follows itself."""
+    """Shares a libp2p transport with guest processes.
+
+    `folder` holds the guests' sockets, and `jobs` returns the jobs that this process follows itself.
+    """
 
     transport: Libp2pTransport
     topics: SharedTopics
@@ -39,16 +42,16 @@ class Host:
     identity: bytes
     jobs: Jobs
     _guests: dict[str, frozenset[bytes]] = field(default_factory=dict)
-    _busy: int = 0
+    _active_calls: int = 0
     _changed: trio.Event = field(default_factory=trio.Event)
 
     async def wait_idle(self) -> None:
-        """Until no guest is in the middle of a request, a stream or an auction."""
-        while self._busy:
+        """Wait until no guest is in the middle of a request, a stream or an auction."""
+        while self._active_calls:
             await self._changed.wait()
 
-    def _count(self, calls: int) -> None:
-        self._busy += calls
+    def _add_active_calls(self, calls: int) -> None:
+        self._active_calls += calls
         self._changed.set()
         self._changed = trio.Event()
 
@@ -63,19 +66,19 @@ class Host:
     def _guest_for(self, payload: bytes) -> Path | None:
         if not self._guests or any(job in payload for job in self.jobs()):
             return None
-        named = (guest for guest, jobs in self._guests.items() if any(job in payload for job in jobs))
-        return next((self.folder / guest for guest in named), None)
+        matching_guests = (guest for guest, jobs in self._guests.items() if any(job in payload for job in jobs))
+        return next((self.folder / guest for guest in matching_guests), None)
 
     async def _route_request(self, protocol: str, handler: RequestHandler, peer: NodeId, payload: bytes) -> bytes:
         if (guest := self._guest_for(payload)) is None:
             return await handler(peer, payload)
-        self._count(1)
+        self._add_active_calls(1)
         try:
             with await connect(guest) as channel:
                 await channel.send(Incoming(peer, protocol, payload))
                 reply = await channel.expect(HostReply)
         finally:
-            self._count(-1)
+            self._add_active_calls(-1)
         if reply.failure is not None:
             raise reply.failure.error()
         return reply.value
@@ -83,25 +86,25 @@ class Host:
     async def _route_stream(self, protocol: str, handler: StreamHandler, stream: Stream) -> None:
         if not self._guests:
             return await handler(stream)
-        first = None
+        first_frame = None
         with trio.move_on_after(REQUEST_TIMEOUT_S):
-            first = await stream.receive()
-        if first is None:
+            first_frame = await stream.receive()
+        if first_frame is None:
             raise PeerUnreachable("the peer opened a stream and sent nothing")
-        if (guest := self._guest_for(first)) is None:
-            return await handler(_ReplayedStream(stream, first))
-        self._count(1)
+        if (guest := self._guest_for(first_frame)) is None:
+            return await handler(_ReplayedStream(stream, first_frame))
+        self._add_active_calls(1)
         try:
             with await connect(guest) as channel:
-                await channel.send(Incoming(stream.peer, protocol, first))
+                await channel.send(Incoming(stream.peer, protocol, first_frame))
                 await _relay(channel, stream)
         finally:
-            self._count(-1)
+            self._add_active_calls(-1)
 
     # from guests
 
     async def answer(self, channel: Channel) -> None:
-        """One call of a guest."""
+        """Serve one call from a guest."""
         call = await channel.expect(HostCall)
         for node, addresses in call.learned.items():
             self.transport.learn(NodeId(node), addresses)
@@ -109,13 +112,13 @@ class Host:
             return await self._attach(channel, call, call.operation)
         if call.guest in self._guests:
             self._guests[call.guest] = call.jobs
-        self._count(1)
+        self._add_active_calls(1)
         try:
-            await self._carry_out(channel, call.operation)
+            await self._execute(channel, call.operation)
         except CyxError as error:
             await channel.send(self._reply(failure=HostFailure.of(error)))
         finally:
-            self._count(-1)
+            self._add_active_calls(-1)
 
     async def _attach(self, channel: Channel, call: HostCall, attach: messages.Attach) -> None:
         if attach != messages.Attach(messages.VERSION, self.identity):
@@ -129,7 +132,7 @@ class Host:
         finally:
             self._guests.pop(call.guest, None)
 
-    async def _carry_out(self, channel: Channel, operation: messages.Operation) -> None:
+    async def _execute(self, channel: Channel, operation: messages.Operation) -> None:
         match operation:
             case messages.Subscribe(topic):
                 await self._forward_gossip(channel, topic)
@@ -166,9 +169,9 @@ class Host:
             nursery.cancel_scope.cancel()
 
     def _reply(self, value: bytes = b"", failure: HostFailure | None = None, *, peers: bool = False) -> HostReply:
-        """With `peers` it also says where the connected peers are, for the guest that becomes the next host."""
-        known = self.transport.known_addresses
-        connected = {bytes(node): known(node) if peers else () for node in self.transport.connected()}
+        """Build a reply with the host's status. `peers` adds the peers' addresses, which the next host will need."""
+        known_addresses = self.transport.known_addresses
+        connected = {bytes(node): known_addresses(node) if peers else () for node in self.transport.connected()}
         return HostReply(value, failure, self.transport.addresses(), connected)
 
 
@@ -185,9 +188,9 @@ async def _relay(channel: Channel, stream: Stream, opening: HostReply | None = N
 class _ReplayedStream:
     """A stream whose first frame was read to route it."""
 
-    def __init__(self, stream: Stream, first: bytes) -> None:
+    def __init__(self, stream: Stream, first_frame: bytes) -> None:
         self._stream = stream
-        self._unread = [first]
+        self._unread = [first_frame]
         self.peer = stream.peer
         self.send = stream.send
         self.close = stream.close

@@ -32,28 +32,30 @@ class LocalListener:
     secret: bytes = b""  # the caller's and then the listener's; empty for a Unix socket
 
     async def admits(self, stream: trio.SocketStream) -> bool:
-        """Whether an accepted connection comes from this user."""
+        """Return whether an accepted connection comes from this user."""
         if not self.secret:
             return True
         with suppress(trio.BrokenResourceError):
-            if await _receives(stream, self.secret[:SECRET_BYTES]):
+            if await _check_secret(stream, self.secret[:SECRET_BYTES]):
                 await stream.send_all(self.secret[SECRET_BYTES:])
                 return True
         return False
 
 
 async def open_listener(path: Path) -> LocalListener:
-    """Replaces what is at `path`. Raises OSError."""
+    """Listen at `path`, replacing any earlier listener there. Raises OSError."""
     remove_listener(path)
     with suppress(OSError), _unix_address(path) as address:
-        return LocalListener(await _listening(socket.AF_UNIX, address))
-    found = LocalListener(await _listening(socket.AF_INET, (_LOOPBACK, 0)), secrets.token_bytes(2 * SECRET_BYTES))
+        return LocalListener(await _listen(socket.AF_UNIX, address))
+    local_listener = LocalListener(await _listen(socket.AF_INET, (_LOOPBACK, 0)), secrets.token_bytes(2 * SECRET_BYTES))
     try:
-        write_atomically(path, found.secret + found.listener.socket.getsockname()[1].to_bytes(2, "big"), mode=0o600)
+        write_atomically(
+            path, local_listener.secret + local_listener.listener.socket.getsockname()[1].to_bytes(2, "big"), mode=0o600
+        )
     except OSError:
-        found.listener.socket.close()
+        local_listener.listener.socket.close()
         raise
-    return found
+    return local_listener
 
 
 def remove_listener(path: Path) -> None:
@@ -62,7 +64,7 @@ def remove_listener(path: Path) -> None:
 
 
 async def open_stream(path: Path) -> trio.SocketStream:
-    """Raises OSError when nobody listens there."""
+    """Connect to the listener at `path`. Raises OSError if there is none."""
     if (record := _loopback_record(path)) is None:
         with _unix_address(path) as address, _closed_on_error(socket.AF_UNIX) as connection:
             await connection.connect(address)
@@ -72,7 +74,7 @@ async def open_stream(path: Path) -> trio.SocketStream:
         stream = trio.SocketStream(connection)
         with suppress(trio.BrokenResourceError):
             await stream.send_all(record[:SECRET_BYTES])
-            if await _receives(stream, record[SECRET_BYTES:-2]):
+            if await _check_secret(stream, record[SECRET_BYTES:-2]):
                 return stream
         raise OSError(errno.ECONNREFUSED, "another program listens on its port")
 
@@ -82,15 +84,15 @@ def _loopback_record(path: Path) -> bytes | None:
     return record if len(record) == 2 * SECRET_BYTES + 2 else None
 
 
-async def _receives(stream: trio.SocketStream, secret: bytes) -> bool:
+async def _check_secret(stream: trio.SocketStream, secret: bytes) -> bool:
     received = b""
     with trio.move_on_after(GREETING_TIMEOUT_S):
-        while len(received) < len(secret) and (more := await stream.receive_some(len(secret) - len(received))):
-            received += more
+        while len(received) < len(secret) and (chunk := await stream.receive_some(len(secret) - len(received))):
+            received += chunk
     return secrets.compare_digest(received, secret)
 
 
-async def _listening(family: int, address: str | tuple[str, int]) -> trio.SocketListener:
+async def _listen(family: int, address: str | tuple[str, int]) -> trio.SocketListener:
     with _closed_on_error(family) as server:
         await server.bind(address)
         server.listen(socket.SOMAXCONN)
@@ -99,17 +101,21 @@ async def _listening(family: int, address: str | tuple[str, int]) -> trio.Socket
 
 @contextmanager
 def _closed_on_error(family: int) -> Iterator[trio.socket.SocketType]:
-    opened = trio.socket.socket(family, socket.SOCK_STREAM)
+    new_socket = trio.socket.socket(family, socket.SOCK_STREAM)
     try:
-        yield opened
+        yield new_socket
     except BaseException:
-        opened.close()
+        new_socket.close()
         raise
 
 
 @contextmanager
 def _unix_address(path: Path) -> Iterator[str]:
-    """A socket's address has about 100 bytes. On Linux a deeper path is reached through its open directory."""
+    """Yield a socket address for `path`.
+
+    Addresses are limited to about 100 bytes, so on Linux a longer path is reached through its directory's file
+    descriptor.
+    """
     is_short = len(os.fsencode(path.resolve())) <= SOCKET_PATH_MAX_BYTES
     if not hasattr(socket, "AF_UNIX") or not (is_short or sys.platform == "linux"):
         raise OSError(errno.ENOENT, "there is no Unix socket")

@@ -1,4 +1,4 @@
-"""What the processes of one identity send each other. Each connection carries one call."""
+"""The messages between the processes of one identity. Each connection carries one call."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class _Message(msgspec.Struct, frozen=True, tag=True):
 
 
 class Attach(_Message, frozen=True):
-    """The connection stays open for as long as both processes run."""
+    """Registers a guest. The connection stays open for as long as both processes run."""
 
     version: int
     identity: bytes  # the key and the network; a guest cannot use a host that has others
@@ -47,7 +47,7 @@ class Publish(_Message, frozen=True):
 
 
 class Subscribe(_Message, frozen=True):
-    """`ForwardedGossip` follows the reply until the connection closes."""
+    """Subscribes to a topic. `ForwardedGossip` follows the reply until the connection closes."""
 
     topic: str
 
@@ -60,7 +60,7 @@ class Request(_Message, frozen=True):
 
 
 class OpenStream(_Message, frozen=True):
-    """`StreamFrame` and `End` follow the reply, in both directions."""
+    """Opens a stream to a peer. `StreamFrame` and `End` follow the reply, in both directions."""
 
     node: NodeId
     protocol: str
@@ -70,7 +70,7 @@ Operation = Attach | Refresh | Connect | Publish | Subscribe | Request | OpenStr
 
 
 class HostCall(_Message, frozen=True):
-    """Every call carries the guest's jobs and new addresses, so the host knows them before any peer can react."""
+    """A guest's call. It carries the guest's jobs and new addresses, so the host has them before a peer reacts."""
 
     guest: str  # the name of the guest's own socket
     jobs: frozenset[bytes]
@@ -101,7 +101,7 @@ _ERRORS: tuple[type[CyxError], ...] = (Refusal, RemoteError, PeerUnreachable, Tr
 
 
 class HostFailure(msgspec.Struct, frozen=True):
-    """An error on its way to the other process."""
+    """A serialized error for the other process."""
 
     kind: int
     text: str
@@ -109,7 +109,9 @@ class HostFailure(msgspec.Struct, frozen=True):
 
     @staticmethod
     def of(error: CyxError) -> HostFailure:
-        kind = next((index for index, known in enumerate(_ERRORS) if isinstance(error, known)), len(_ERRORS) - 1)
+        kind = next(
+            (index for index, error_type in enumerate(_ERRORS) if isinstance(error, error_type)), len(_ERRORS) - 1
+        )
         return HostFailure(kind, str(error), getattr(error, "peer", b""))
 
     def error(self) -> CyxError:
@@ -120,7 +122,7 @@ class HostFailure(msgspec.Struct, frozen=True):
 
 
 class HostReply(_Message, frozen=True):
-    """The host adds its status to every reply."""
+    """The result of a call, to which the host adds its addresses and connected peers."""
 
     value: bytes = b""
     failure: HostFailure | None = None

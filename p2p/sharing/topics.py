@@ -1,4 +1,4 @@
-"""Gossip topics that are joined once for all who listen to them."""
+"""Shares one gossip subscription per topic among several listeners."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ Listener = Callable[[GossipMessage], GossipVerdict | None]
 class _Topic:
     listeners: list[Listener] = field(default_factory=list)
     joined: trio.Event = field(default_factory=trio.Event)
-    left: trio.Event = field(default_factory=trio.Event)
+    listener_removed: trio.Event = field(default_factory=trio.Event)
 
 
 @dataclass(slots=True)
 class SharedTopics:
-    """`validate` judges a message on which no listener has a verdict."""
+    """Subscribes to each topic while it has listeners. `validate` decides if no listener returns a verdict."""
 
     transport: Transport
     nursery: trio.Nursery
@@ -42,15 +42,15 @@ class SharedTopics:
             yield
         finally:
             topic.listeners.remove(listener)
-            topic.left.set()
+            topic.listener_removed.set()
 
     async def _stay_joined(self, name: str, topic: _Topic) -> None:
-        while topic.listeners:  # one may have come while the topic was being left
+        while topic.listeners:  # a new listener may have arrived while unsubscribing
             async with self.transport.subscribe(name, partial(self._deliver, topic)):
                 topic.joined.set()
                 while topic.listeners:
-                    topic.left = trio.Event()
-                    await topic.left.wait()
+                    topic.listener_removed = trio.Event()
+                    await topic.listener_removed.wait()
                 topic.joined = trio.Event()
         del self._topics[name]
 

@@ -1,4 +1,4 @@
-"""The port Transport for one of several processes that have the same key.
+"""The `Transport` of one of several processes that have the same key.
 
 Peers know a key as one libp2p host, so only the process that holds the host lock runs one. When it ends, a guest takes
 the lock, listens on the same port and dials the same peers. To everyone else that is a short loss of connection.
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 HOST_SOCKET = "host.sock"
 RETRY_S = 0.05
 ATTACH_TIMEOUT_S = 30.0
-HANDOVER_TIMEOUT_S = 10.0  # for which a host that ends lets its guests finish what they have begun
+HANDOVER_TIMEOUT_S = 10.0  # how long a stopping host lets its guests finish their calls
 
 
 class HostLock(Protocol):
@@ -43,7 +43,7 @@ class HostLock(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Sharing:
-    """How the processes of one identity find each other."""
+    """The settings by which the processes of one identity find each other."""
 
     folder: Path  # for sockets; only its owner may enter it
     name: str  # unique among the running processes
@@ -52,7 +52,11 @@ class Sharing:
 
 
 class SharedTransport:
-    """`build` makes a libp2p transport on a port (0: any). `validate` judges gossip that only guests listen to."""
+    """A transport that either runs the libp2p host, or is a guest of the process that does.
+
+    `build` creates a libp2p transport on a port, where 0 means any. `validate` checks gossip to which only guests
+    listen.
+    """
 
     def __init__(self, sharing: Sharing, build: Callable[[int], Libp2pTransport], validate: GossipValidator) -> None:
         self._folder = sharing.folder
@@ -82,7 +86,7 @@ class SharedTransport:
 
     @asynccontextmanager
     async def run(self) -> AsyncIterator[SharedTransport]:
-        """Be on the network while the context is open. LocalError when the host cannot be reached or replaced."""
+        """Join the network while the context is open. Raises LocalError if the host cannot be reached or replaced."""
         failure: BaseException | None = None
         try:
             async with trio.open_nursery() as nursery:
@@ -104,7 +108,7 @@ class SharedTransport:
         started = False
         deadline = trio.current_time() + ATTACH_TIMEOUT_S
 
-        def ready() -> None:
+        def on_ready() -> None:
             nonlocal started
             if not started:
                 started = True
@@ -113,16 +117,16 @@ class SharedTransport:
         while not self._stop.is_set():
             if lock.acquire():
                 try:
-                    return await self._be_host(ready)
+                    return await self._run_as_host(on_ready)
                 finally:
                     lock.release()
-            await self._be_guest(ready)
+            await self._run_as_guest(on_ready)
             if not started and trio.current_time() > deadline:
                 fix = "resume or end that process, or use another identity with --name"
                 raise LocalError(f"{self._folder.parent} is in use by another process", field="data dir", fix=fix)
             await trio.sleep(RETRY_S)
 
-    async def _be_host(self, ready: Callable[[], None]) -> None:
+    async def _run_as_host(self, on_ready: Callable[[], None]) -> None:
         async with AsyncExitStack() as stack:
             transport = await self._start_libp2p(stack)
             nursery = await stack.enter_async_context(trio.open_nursery())
@@ -139,14 +143,14 @@ class SharedTransport:
             self._host = host
             self._hosting.set()
             await nursery.start(listen, self._folder / HOST_SOCKET, host.answer)
-            ready()
+            on_ready()
             await self._stop.wait()
             with trio.move_on_after(HANDOVER_TIMEOUT_S):
                 await host.wait_idle()
             nursery.cancel_scope.cancel()
 
     async def _start_libp2p(self, stack: AsyncExitStack) -> Libp2pTransport:
-        """On the previous host's port where there was one, so that the addresses which workers were told still hold."""
+        """Start libp2p, on the previous host's port if possible, so that the addresses that workers have stay valid."""
         for address in map(parse_address, self._guest.own_addresses):
             if address.relay is None:
                 with suppress(LocalError):
@@ -154,8 +158,8 @@ class SharedTransport:
                 break
         return await stack.enter_async_context(self._build(0).run())
 
-    async def _be_guest(self, ready: Callable[[], None]) -> None:
-        """Returns when the host has gone or cannot be reached, and when this process ends."""
+    async def _run_as_guest(self, on_ready: Callable[[], None]) -> None:
+        """Act as a guest until the host is gone or unreachable, or this process stops."""
 
         async def until_stopped(scope: trio.CancelScope) -> None:
             await self._stop.wait()
@@ -166,11 +170,11 @@ class SharedTransport:
             await nursery.start(listen, self._folder / self._guest.name, self._answer_host)
             with suppress(PeerUnreachable, trio.TooSlowError):
                 with trio.fail_after(ATTACH_TIMEOUT_S):
-                    attached = await self._guest.attach()
-                with attached:
-                    ready()
+                    channel = await self._guest.attach()
+                with channel:
+                    on_ready()
                     nursery.start_soon(self._guest.refresh)
-                    await attached.wait_closed()
+                    await channel.wait_closed()
             nursery.cancel_scope.cancel()
 
     async def _answer_host(self, channel: Channel) -> None:
@@ -186,35 +190,35 @@ class SharedTransport:
                 reply = HostReply(failure=HostFailure.of(error))
             await channel.send(reply)
 
-    # the port
+    # the Transport interface
 
     @property
-    def _side(self) -> Libp2pTransport | Guest:
+    def _delegate(self) -> Libp2pTransport | Guest:
         return self.hosted or self._guest
 
     def addresses(self) -> tuple[str, ...]:
-        return self._side.addresses()
+        return self._delegate.addresses()
 
     def connected(self) -> frozenset[NodeId]:
-        return self._side.connected()
+        return self._delegate.connected()
 
     def learn(self, node: NodeId, addresses: Sequence[str]) -> None:
-        self._side.learn(node, addresses)
+        self._delegate.learn(node, addresses)
 
     async def connect(self, address: str) -> NodeId:
-        return await self._side.connect(address)
+        return await self._delegate.connect(address)
 
     async def disconnect(self, node: NodeId) -> None:
-        await self._side.disconnect(node)
+        await self._delegate.disconnect(node)
 
     async def publish(self, topic: str, data: bytes) -> None:
-        await self._side.publish(topic, data)
+        await self._delegate.publish(topic, data)
 
     async def request(self, node: NodeId, protocol: str, payload: bytes, *, timeout_s: float) -> bytes:
-        return await self._side.request(node, protocol, payload, timeout_s=timeout_s)
+        return await self._delegate.request(node, protocol, payload, timeout_s=timeout_s)
 
     async def open_stream(self, node: NodeId, protocol: str) -> Stream:
-        return await self._side.open_stream(node, protocol)
+        return await self._delegate.open_stream(node, protocol)
 
     def serve(self, protocol: str, handler: RequestHandler) -> None:
         self._handlers[protocol] = handler
@@ -228,7 +232,7 @@ class SharedTransport:
 
     @asynccontextmanager
     async def subscribe(self, topic: str, validator: GossipValidator) -> AsyncIterator[None]:
-        """The subscription moves to each new host."""
+        """Subscribe to a topic while the context is open, and resubscribe whenever the host changes."""
         scope = trio.CancelScope()
         joined = trio.Event()
         self._tasks.start_soon(self._stay_subscribed, topic, validator, joined, scope)

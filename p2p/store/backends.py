@@ -1,6 +1,7 @@
-"""Where a store puts its bytes: files in one folder, or the same in memory.
+"""The storage backends of the blob store: a folder of files, and memory.
 
-Names are made by the store from CIDs and numbers, never by a peer. What the system refuses is LocalError(field='disk').
+The store derives all names from CIDs and counters, so a peer never chooses one. File system errors are raised as
+LocalError(field='disk').
 """
 
 from __future__ import annotations
@@ -25,57 +26,58 @@ _log = structlog.get_logger()
 
 
 class BlobStorage(Protocol):
-    """Named byte arrays that can be written anywhere."""
+    """Named byte arrays with random access."""
 
     def lengths(self) -> dict[str, int]:
-        """Everything that lies here."""
+        """Return the length of every array, by name."""
 
     def free_bytes(self) -> int: ...
     def read(self, name: str, start: int, count: int) -> bytes:
-        """At most `count` bytes; fewer at the end, and where the disk fails."""
+        """Read up to `count` bytes. The result is shorter at the end of the array, or after a disk error."""
 
     def lend(self, name: str, count: int) -> Blob:
-        """The first bytes for others to read."""
+        """Return the first `count` bytes in a form that another process can read."""
 
     def view(self, name: str, count: int) -> memoryview:
-        """The first bytes for this process to read. They stay when the name is removed."""
+        """Return a view of the first `count` bytes, which stays valid if the array is removed."""
 
     def write(self, name: str, start: int, data: bytes) -> None:
-        """Make it when it is not there; a gap before `start` reads as zeros and takes no place."""
+        """Write at an offset, creating the array if necessary. A gap before `start` reads as zeros."""
 
     async def sync(self, name: str) -> None:
-        """Return when it would survive a power cut."""
+        """Wait until the array would survive a power cut."""
 
-    def rename(self, name: str, to: str) -> None: ...
+    def rename(self, name: str, new_name: str) -> None: ...
     def remove(self, name: str) -> None: ...
     def adopt(self, name: str) -> int | None:
-        """Take over an array that another program of the same identity holds. Returns its length, if one does."""
+        """Add an array that another program of the same identity has, and return its length.
+
+        Returns None if none has it.
+        """
 
 
 class FolderStorage:
-    """Files in a folder of their own. `others` lists the folders of other programs of the same identity."""
+    """Stores arrays as sparse files in one folder. `others` lists the folders of this identity's other programs."""
 
     def __init__(self, path: Path, others: Callable[[], Iterable[Path]] = tuple) -> None:
         self._path = path
-        self._others = others
-        with _told():
+        self._other_folders = others
+        with _disk_errors():
             path.mkdir(parents=True, exist_ok=True)
 
     def __str__(self) -> str:
         return str(self._path)
 
     def lengths(self) -> dict[str, int]:
-        """Files by name."""
-        with _told(), os.scandir(self._path) as entries:
+        with _disk_errors(), os.scandir(self._path) as entries:
             return {entry.name: entry.stat().st_size for entry in entries if entry.is_file(follow_symlinks=False)}
 
     def free_bytes(self) -> int:
-        """What the file system has left."""
-        with _told():
+        with _disk_errors():
             return shutil.disk_usage(self._path).free
 
     def read(self, name: str, start: int, count: int) -> bytes:
-        """Opened for each chunk, so that nothing has to be closed."""
+        """Read a range. The file is opened for each call, so the storage has nothing to close."""
         try:
             with (self._path / name).open("rb", buffering=0) as file:
                 file.seek(start)
@@ -85,17 +87,15 @@ class FolderStorage:
             return b""
 
     def lend(self, name: str, count: int) -> BlobFile:
-        """Not a byte of it is read."""
         return BlobFile(self._path / name, count)
 
     def view(self, name: str, count: int) -> memoryview:
-        """Mapped: the system reads what is looked at, and forgets it when memory is short."""
-        with _told(), (self._path / name).open("rb") as file:
+        """Memory-map the file, so that its pages are loaded on demand and can be evicted."""
+        with _disk_errors(), (self._path / name).open("rb") as file:
             return memoryview(mmap.mmap(file.fileno(), count, access=mmap.ACCESS_READ) if count else b"")
 
     def write(self, name: str, start: int, data: bytes) -> None:
-        """In place."""
-        with _told():
+        with _disk_errors():
             descriptor = os.open(self._path / name, os.O_WRONLY | os.O_CREAT | getattr(os, "O_BINARY", 0), 0o600)
             try:
                 while data:
@@ -106,27 +106,27 @@ class FolderStorage:
                 os.close(descriptor)
 
     async def sync(self, name: str) -> None:
-        """In a thread: a slow disk may take seconds."""
+        """Sync the file in a thread, since a slow disk may take seconds."""
 
         def flush() -> None:
-            with _told(), (self._path / name).open("r+b") as file:  # Windows syncs only what may be written
+            with _disk_errors(), (self._path / name).open("r+b") as file:  # Windows syncs only what may be written
                 os.fsync(file.fileno())
 
         await trio.to_thread.run_sync(flush)
 
-    def rename(self, name: str, to: str) -> None:
-        """At once, as file systems do it."""
-        with _told():
-            replace_file(self._path / name, self._path / to)
+    def rename(self, name: str, new_name: str) -> None:
+        """Rename a file atomically."""
+        with _disk_errors():
+            replace_file(self._path / name, self._path / new_name)
 
     def remove(self, name: str) -> None:
-        """Gone, also when it was before. Windows keeps a file that is still mapped; a later start finds it again."""
-        with _told(), suppress(*([PermissionError] if sys.platform == "win32" else [])):
+        """Delete a file if it exists. Windows cannot delete a mapped file, so the next start finds it again."""
+        with _disk_errors(), suppress(*([PermissionError] if sys.platform == "win32" else [])):
             (self._path / name).unlink(missing_ok=True)
 
     def adopt(self, name: str) -> int | None:
-        """As a hard link, which takes no space and outlasts the other program's file."""
-        for folder in self._others():
+        """Hard-link another program's file, which takes no space and survives that file's deletion."""
+        for folder in self._other_folders():
             with suppress(OSError):
                 os.link(folder / name, self._path / name)
                 return (self._path / name).stat().st_size
@@ -134,7 +134,7 @@ class FolderStorage:
 
 
 class MemoryStorage:
-    """The same without a file system."""
+    """Stores arrays in memory. All reads return copies."""
 
     def __init__(self) -> None:
         self._arrays: dict[str, bytearray] = {}
@@ -143,50 +143,41 @@ class MemoryStorage:
         return "memory"
 
     def lengths(self) -> dict[str, int]:
-        """Arrays by name."""
         return {name: len(array) for name, array in self._arrays.items()}
 
     def free_bytes(self) -> int:
-        """Bounded by the store's quota alone."""
+        """Report unlimited space, so that only the store's quota applies."""
         return 2**63
 
     def read(self, name: str, start: int, count: int) -> bytes:
-        """A copy."""
         return bytes(memoryview(self._arrays[name])[start : start + count])
 
     def lend(self, name: str, count: int) -> bytes:
-        """A copy."""
         return self.read(name, 0, count)
 
     def view(self, name: str, count: int) -> memoryview:
-        """A copy."""
         return memoryview(self.read(name, 0, count))
 
     def write(self, name: str, start: int, data: bytes) -> None:
-        """In place; a gap is filled."""
         array = self._arrays.setdefault(name, bytearray())
         array += bytes(max(0, start - len(array)))
         array[start : start + len(data)] = data
 
     async def sync(self, name: str) -> None:
-        """There is nothing to wait for."""
         await trio.lowlevel.checkpoint()
 
-    def rename(self, name: str, to: str) -> None:
-        """At once."""
-        self._arrays[to] = self._arrays.pop(name)
+    def rename(self, name: str, new_name: str) -> None:
+        self._arrays[new_name] = self._arrays.pop(name)
 
     def remove(self, name: str) -> None:
-        """Gone, also when it was before."""
         self._arrays.pop(name, None)
 
     def adopt(self, name: str) -> int | None:
-        """There is no other program."""
         return None
 
 
 @contextmanager
-def _told() -> Iterator[None]:
+def _disk_errors() -> Iterator[None]:
     try:
         yield
     except OSError as error:

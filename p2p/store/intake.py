@@ -1,4 +1,4 @@
-"""What a user or a computation hands to a store, cut into chunks."""
+"""Splits the input of a blob store into chunks."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ Source = bytes | memoryview | Path | Iterable[bytes]  # the bytes, a file, or pi
 
 
 def size_of(source: Source) -> int:
-    """0 for pieces, of which nobody knows how many come."""
+    """Return the size of a source, or 0 for an iterable, whose size is unknown."""
     if isinstance(source, Path):
         try:
             return source.stat().st_size
@@ -22,29 +22,29 @@ def size_of(source: Source) -> int:
 
 
 def chunks_of(source: Source) -> Iterator[bytes]:
-    """The source cut anew; an empty one is one empty chunk."""
-    waiting = bytearray()
-    any_yet = False
+    """Split a source into chunks of CHUNK_BYTES. An empty source yields one empty chunk."""
+    buffer = bytearray()
+    has_yielded = False
     for piece in _pieces(source):
-        waiting += piece
-        while len(waiting) >= CHUNK_BYTES:
-            yield bytes(waiting[:CHUNK_BYTES])
-            del waiting[:CHUNK_BYTES]
-            any_yet = True
-    if waiting or not any_yet:
-        yield bytes(waiting)
+        buffer += piece
+        while len(buffer) >= CHUNK_BYTES:
+            yield bytes(buffer[:CHUNK_BYTES])
+            del buffer[:CHUNK_BYTES]
+            has_yielded = True
+    if buffer or not has_yielded:
+        yield bytes(buffer)
 
 
 async def chunks_of_stream(pieces: AsyncIterable[bytes]) -> AsyncGenerator[bytes, None]:
-    """The same of a download, which is not empty."""
-    waiting = bytearray()
+    """Split a non-empty download into chunks of CHUNK_BYTES."""
+    buffer = bytearray()
     async for piece in pieces:
-        waiting += piece
-        while len(waiting) >= CHUNK_BYTES:
-            yield bytes(waiting[:CHUNK_BYTES])
-            del waiting[:CHUNK_BYTES]
-    if waiting:
-        yield bytes(waiting)
+        buffer += piece
+        while len(buffer) >= CHUNK_BYTES:
+            yield bytes(buffer[:CHUNK_BYTES])
+            del buffer[:CHUNK_BYTES]
+    if buffer:
+        yield bytes(buffer)
 
 
 def _pieces(source: Source) -> Iterator[bytes | memoryview]:

@@ -1,4 +1,4 @@
-"""Which blobs a store holds and for how long, whether another one fits, and which are evicted for it."""
+"""Tracks the blobs of a store, with their expiry, the space quota and eviction."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from ...protocol.limits.shared import MICRO
 from ...protocol.ports.machine import Clock
 from ..limits.transport import DISK_SPARE_BYTES
 from .backends import BlobStorage
-from .stored_blob import END, StoredBlob, length_of
+from .stored_blob import TRAILER, StoredBlob, length_of
 
 _log = structlog.get_logger()
 PART = ".part"
@@ -20,7 +20,7 @@ _LINK = ".link"
 
 
 class BlobInventory:
-    """The blobs of a storage, as found there at the start. `quota_bytes` bounds everything in it."""
+    """The index of a storage's blobs, which is rebuilt at startup. `quota_bytes` limits their total size."""
 
     def __init__(self, storage: BlobStorage, quota_bytes: int, clock: Clock) -> None:
         self._storage = storage
@@ -44,44 +44,46 @@ class BlobInventory:
             self._storage.remove(name)
 
     def find(self, name: str, length: int) -> None:
-        """Record the blob in an array of the storage. An unfinished array is removed."""
+        """Add the blob in a stored array to the index, or remove the array if it is unfinished."""
         cid = name.removesuffix(PART)
-        part = name.endswith(PART)
-        if is_cid(cid) and length >= END.size:
-            until_ms, spare_ms, size = END.unpack(self._storage.read(name, length - END.size, END.size))
+        is_partial = name.endswith(PART)
+        if is_cid(cid) and length >= TRAILER.size:
+            until_ms, spare_ms, size = TRAILER.unpack(self._storage.read(name, length - TRAILER.size, TRAILER.size))
             if size <= STORED_MAX_BYTES and length_of(size) == length:
-                self.blobs[cid] = StoredBlob(size, until_ms, spare_ms, looked=not part)
+                self.blobs[cid] = StoredBlob(size, until_ms, spare_ms, is_scanned=not is_partial)
                 return
         if is_cid(cid) or name.endswith(NEW):
             _log.info("blob_unfinished", name=name, bytes=length)
             self._storage.remove(name)
 
     def room(self) -> int:
-        """Bytes that another blob may have, once all is removed whose time is over."""
+        """Remove the expired blobs, and return the largest size that a new blob may have."""
         now_ms = self._clock.unix_ms()
-        for cid in [cid for cid in self._unneeded() if self.blobs[cid].spare_ms <= now_ms]:
+        for cid in [cid for cid in self._evictable() if self.blobs[cid].spare_ms <= now_ms]:
             self.drop(cid)
-        free = self._free() + self._spared()
+        free = self._free_bytes() + self._evictable_bytes()
         return max(0, free - (length_of(free) - free)) if free > 0 else 0
 
-    def _unneeded(self) -> list[str]:
-        """What could go, the one first whose last use is longest ago."""
+    def _evictable(self) -> list[str]:
+        """Return the blobs that may be evicted, least recently used first."""
         now_ms = self._clock.unix_ms()
-        over = [cid for cid, held in self.blobs.items() if held.until_ms <= now_ms and not held.bringing]
-        return sorted(over, key=lambda cid: self.blobs[cid].until_ms)
+        expired_cids = [
+            cid for cid, blob in self.blobs.items() if blob.until_ms <= now_ms and not blob.active_downloads
+        ]
+        return sorted(expired_cids, key=lambda cid: self.blobs[cid].until_ms)
 
-    def _spared(self) -> int:
-        return sum(self.blobs[cid].bytes - self.blobs[cid].owed for cid in self._unneeded())
+    def _evictable_bytes(self) -> int:
+        return sum(self.blobs[cid].bytes - self.blobs[cid].missing_bytes for cid in self._evictable())
 
-    def _free(self) -> int:
-        """Bytes that quota and disk leave; below 0 when more is promised than there is."""
-        used = self.pending_bytes
-        owed = 0
-        for held in self.blobs.values():
-            promised = min(held.owed, held.promised)
-            used += held.bytes - held.owed + promised
-            owed += promised
-        return min(self._quota - used, self._storage.free_bytes() - owed - DISK_SPARE_BYTES)
+    def _free_bytes(self) -> int:
+        """Return the free bytes under both the quota and the disk. The result is negative if space is overcommitted."""
+        used_bytes = self.pending_bytes
+        reserved_total = 0
+        for blob in self.blobs.values():
+            reserved_bytes = min(blob.missing_bytes, blob.reserved_bytes)
+            used_bytes += blob.bytes - blob.missing_bytes + reserved_bytes
+            reserved_total += reserved_bytes
+        return min(self._quota - used_bytes, self._storage.free_bytes() - reserved_total - DISK_SPARE_BYTES)
 
     def link(self, name: str, cid: str) -> None:
         """Give a blob a second name, for as long as it is held."""
@@ -89,57 +91,57 @@ class BlobInventory:
         self._links[name] = cid
 
     def resolve(self, name: str) -> str:
-        """The CID that a link names; any other name as it is."""
+        """Return the CID that a link points to. Other names are returned unchanged."""
         return self._links.get(name, name)
 
     def keep(self, cid: str, until_ms: int) -> None:
-        """Nobody's need makes another's time shorter."""
-        held = self.blobs.get(cid)
-        if held is not None and held.until_ms < until_ms:
-            held.until_ms = until_ms
-            self._note(cid, held)
+        """Extend a blob's expiry to `until_ms`. It is never shortened."""
+        blob = self.blobs.get(cid)
+        if blob is not None and blob.until_ms < until_ms:
+            blob.until_ms = until_ms
+            self._write_trailer(cid, blob)
 
     def spare(self, cid: str, until_ms: int) -> None:
-        """Beyond its time, as a part of the room that others are offered."""
-        held = self.blobs.get(cid)
-        if held is not None and held.spare_ms < until_ms:
-            held.spare_ms = until_ms
-            self._note(cid, held)
+        """Cache a blob beyond its expiry until `until_ms`, while its space still counts as available."""
+        blob = self.blobs.get(cid)
+        if blob is not None and blob.spare_ms < until_ms:
+            blob.spare_ms = until_ms
+            self._write_trailer(cid, blob)
 
-    def _note(self, cid: str, held: StoredBlob) -> None:
-        end = END.pack(held.until_ms, held.spare_ms, held.size)
-        self._storage.write(stored_name(cid, held), held.bytes - END.size, end)
+    def _write_trailer(self, cid: str, blob: StoredBlob) -> None:
+        trailer = TRAILER.pack(blob.until_ms, blob.spare_ms, blob.size)
+        self._storage.write(stored_name(cid, blob), blob.bytes - TRAILER.size, trailer)
 
     def drop(self, cid: str) -> None:
-        """Whole or in part, unless it is just being brought."""
-        held = self.blobs.get(cid)
-        if held is not None and not held.bringing:
-            self._storage.remove(stored_name(cid, held))
+        """Delete a complete or partial blob, unless it is being downloaded."""
+        blob = self.blobs.get(cid)
+        if blob is not None and not blob.active_downloads:
+            self._storage.remove(stored_name(cid, blob))
             del self.blobs[cid]
             for name in [name for name, target in self._links.items() if target == cid]:
                 self._storage.remove(name + _LINK)
                 del self._links[name]
 
-    def make_room(self, count: int, *, promised: int = 0) -> None:
-        """Evict blobs until so many bytes fit, or raise LocalError. `promised` of them are counted as used already."""
+    def make_room(self, count: int, *, reserved_bytes: int = 0) -> None:
+        """Evict blobs until `count` bytes fit, or raise LocalError. `count` includes the already `reserved_bytes`."""
         self.room()
-        free = self._free() + promised
-        if count <= free + self._spared():
-            for cid in self._unneeded():
+        free = self._free_bytes() + reserved_bytes
+        if count <= free + self._evictable_bytes():
+            for cid in self._evictable():
                 if count <= free:
                     break
                 self.drop(cid)
-                free = self._free() + promised
+                free = self._free_bytes() + reserved_bytes
         if count > free:
-            there = min(self._quota, self._storage.free_bytes()) / MICRO
-            kept = DISK_SPARE_BYTES / MICRO
-            said = (
-                f"{self._storage}: {count / MICRO:.1f} MB do not fit: {there:.0f} MB are free, and {kept:.0f} MB are "
-                "reserved"
+            free_mb = min(self._quota, self._storage.free_bytes()) / MICRO
+            reserved_mb = DISK_SPARE_BYTES / MICRO
+            message = (
+                f"{self._storage}: {count / MICRO:.1f} MB do not fit: {free_mb:.0f} MB are free, "
+                f"and {reserved_mb:.0f} MB are reserved"
             )
-            raise LocalError(said, field="disk", fix="free disk space there, or choose another --home")
+            raise LocalError(message, field="disk", fix="free disk space there, or choose another --home")
 
 
-def stored_name(cid: str, held: StoredBlob) -> str:
-    """The name of a blob's array in the storage."""
-    return cid if held.whole else cid + PART
+def stored_name(cid: str, blob: StoredBlob) -> str:
+    """Return the name of a blob's array in the storage."""
+    return cid if blob.is_complete else cid + PART

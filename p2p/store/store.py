@@ -1,9 +1,9 @@
 """Reads and writes blobs by CID. `inventory.py` decides whether they fit, and how long they stay.
 
-A blob is one array (`stored_blob.py`), so nothing else has to be in step with it, and a restart finds it again. Its
-name is its CID; while chunks are missing, with PART behind it. A chunk is compared with its leaf whenever it is read or
-written: damage makes a whole blob a part again, of which only that chunk has to be fetched. A file from a model
-hub also has a link: a small file, named after the SHA-256 of the whole blob, that holds its CID.
+A blob and its metadata are one array (`stored_blob.py`), so no separate index has to survive a restart. The array is
+named after the CID, with the suffix PART while chunks are missing. Each chunk is checked against its hash on every
+read and write. Damage makes a blob partial again, so only the damaged chunk has to be fetched. A file from a model hub
+also has a link: a small file that is named after the blob's SHA-256 and contains its CID.
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ from ...protocol.ports.machine import Blob, BlobFile, Clock
 from .backends import BlobStorage, FolderStorage, MemoryStorage
 from .intake import Source, chunks_of, chunks_of_stream, size_of
 from .inventory import NEW, PART, BlobInventory, stored_name
-from .stored_blob import END, StoredBlob, belong, length_of
+from .stored_blob import TRAILER, StoredBlob, leaves_match, length_of
 
 _log = structlog.get_logger()
-_VERIFIED_KEPT_MS = 60_000  # until whoever asked for a blob by its hash has said for how long it is needed
+_VERIFIED_KEPT_MS = 60_000  # initial retention of a verified blob, until the caller extends it with `keep`
 
 
 @dataclass(slots=True)
@@ -42,87 +42,85 @@ class _NewBlob:
 
 
 class BlobStore:
-    """The port Store over a `BlobStorage`. `quota_bytes` bounds everything in it."""
+    """Implements the `Store` interface on a `BlobStorage`, with a total size of at most `quota_bytes`."""
 
     def __init__(self, storage: BlobStorage, quota_bytes: int, clock: Clock) -> None:
         self._storage = storage
         self._clock = clock
         self._inventory = BlobInventory(storage, quota_bytes, clock)
-        self._held = self._inventory.blobs
+        self._blobs = self._inventory.blobs
         self._numbers = count()
 
     def room(self) -> int:
-        """See the port."""
         return self._inventory.room()
 
     def keep(self, cid: str, until_ms: int) -> None:
-        """See the port."""
         self._inventory.keep(cid, until_ms)
 
     def spare(self, cid: str, until_ms: int) -> None:
-        """See the port."""
         self._inventory.spare(cid, until_ms)
 
     def drop(self, cid: str) -> None:
-        """See the port."""
         self._inventory.drop(cid)
 
     def size(self, cid: str) -> int | None:
-        """Bytes of a whole blob."""
-        if cid not in self._held and is_cid(cid) and (length := self._storage.adopt(cid)) is not None:
+        """Return the size of a complete blob, adopting it from another program's store if necessary."""
+        if cid not in self._blobs and is_cid(cid) and (length := self._storage.adopt(cid)) is not None:
             self._inventory.find(cid, length)
-        held = self._held.get(cid)
-        return held.size if held is not None and held.whole else None
+        blob = self._blobs.get(cid)
+        return blob.size if blob is not None and blob.is_complete else None
 
     async def put(self, source: Source, *, until_ms: int) -> str:
-        """Written beside, synced, and only then named."""
-        with self._new_blob(size_of(source)) as new:
+        """Write a blob under a temporary name, sync it, and rename it to its CID, which is returned."""
+        with self._new_blob(size_of(source)) as new_blob:
             for chunk in chunks_of(source):
-                await self._append(new, chunk)
-            return await self._finish(new, until_ms)
+                await self._append(new_blob, chunk)
+            return await self._finish(new_blob, until_ms)
 
     async def put_verified(self, pieces: AsyncIterable[bytes], size: int, sha256: bytes, name: str) -> bool:
-        """A download with another hash leaves nothing behind."""
+        """Store a download if it has the expected hash. Otherwise leave nothing behind and return False."""
         digest = hashlib.sha256()
-        with self._new_blob(size) as new:
+        with self._new_blob(size) as new_blob:
             async with aclosing(chunks_of_stream(pieces)) as chunks:
                 async for chunk in chunks:
-                    if new.size + len(chunk) > size:
+                    if new_blob.size + len(chunk) > size:
                         return False
                     digest.update(chunk)
-                    await self._append(new, chunk)
+                    await self._append(new_blob, chunk)
             if digest.digest() != sha256:
                 return False
-            self._inventory.link(name, await self._finish(new, self._clock.unix_ms() + _VERIFIED_KEPT_MS))
+            self._inventory.link(name, await self._finish(new_blob, self._clock.unix_ms() + _VERIFIED_KEPT_MS))
             return True
 
     @contextmanager
     def _new_blob(self, size: int) -> Iterator[_NewBlob]:
         self._inventory.make_room(length_of(size))
-        new = _NewBlob(f"{next(self._numbers)}{NEW}")
+        new_blob = _NewBlob(f"{next(self._numbers)}{NEW}")
         try:
-            yield new
+            yield new_blob
         finally:
-            self._inventory.pending_bytes -= new.size
-            self._storage.remove(new.name)
+            self._inventory.pending_bytes -= new_blob.size
+            self._storage.remove(new_blob.name)
 
-    async def _append(self, new: _NewBlob, chunk: bytes) -> None:
+    async def _append(self, new_blob: _NewBlob, chunk: bytes) -> None:
         self._inventory.make_room(len(chunk))
-        self._storage.write(new.name, new.size, chunk)
+        self._storage.write(new_blob.name, new_blob.size, chunk)
         self._inventory.pending_bytes += len(chunk)
-        new.leaves += leaf_of(chunk)
-        new.size += len(chunk)
+        new_blob.leaves += leaf_of(chunk)
+        new_blob.size += len(chunk)
         await trio.lowlevel.checkpoint()
 
-    async def _finish(self, new: _NewBlob, until_ms: int) -> str:
-        self._storage.write(new.name, new.size, bytes(new.leaves) + END.pack(until_ms, 0, new.size))
-        await self._storage.sync(new.name)
-        cid = cid_of_leaves(bytes(new.leaves), new.size)
-        self._name(new.name, cid, new.size, until_ms)
+    async def _finish(self, new_blob: _NewBlob, until_ms: int) -> str:
+        self._storage.write(
+            new_blob.name, new_blob.size, bytes(new_blob.leaves) + TRAILER.pack(until_ms, 0, new_blob.size)
+        )
+        await self._storage.sync(new_blob.name)
+        cid = cid_of_leaves(bytes(new_blob.leaves), new_blob.size)
+        self._commit(new_blob.name, cid, new_blob.size, until_ms)
         return cid
 
     async def verify(self, cid: str, sha256: bytes, name: str) -> bool:
-        """Reads all of it."""
+        """Hash a whole stored blob, and link it as `name` if the hash matches."""
         digest = hashlib.sha256()
         for index in range(chunks_in(self.size(cid) or 0)):
             if (chunk := self.chunk(cid, index)) is None:
@@ -136,22 +134,23 @@ class BlobStore:
         return True
 
     def resolve(self, name: str) -> str:
-        """See the port."""
         return self._inventory.resolve(name)
 
-    def _name(self, name: str, cid: str, size: int, until_ms: int) -> None:
-        """What was put is a blob from now on, unless it was one before."""
-        held = self._held.setdefault(cid, StoredBlob(size, until_ms, 0, looked=False))
-        if not held.whole:
+    def _commit(self, name: str, cid: str, size: int, until_ms: int) -> None:
+        """Turn a temporary array into a blob, unless that blob is already complete."""
+        blob = self._blobs.setdefault(cid, StoredBlob(size, until_ms, 0, is_scanned=False))
+        if not blob.is_complete:
             self._storage.remove(cid + PART)
             self._storage.rename(name, cid)
-            held.missing.clear()
-            held.looked = held.sure = True
-            held.until_ms, until_ms = until_ms, max(held.until_ms, until_ms)
+            blob.missing.clear()
+            blob.is_scanned = blob.leaves_verified = True
+            previous_until_ms = blob.until_ms
+            blob.until_ms = until_ms  # as in the new array's trailer, so that `keep` writes a later expiry to it
+            until_ms = max(previous_until_ms, until_ms)
         self.keep(cid, until_ms)
 
     async def read(self, cid: str, start: int = 0, count: int | None = None) -> bytes | None:
-        """Chunk by chunk, letting others work in between."""
+        """Read a range chunk by chunk, yielding to other tasks in between."""
         size = self.size(cid)
         if size is None:
             return None
@@ -167,7 +166,7 @@ class BlobStore:
         return bytes(data)
 
     async def lend(self, cid: str) -> Blob | None:
-        """Each chunk compared first: whoever computes with a damaged one answers for it."""
+        """Verify every chunk and then lend the blob, since a node is liable for results from damaged data."""
         size = self.size(cid)
         for index in range(chunks_in(size or 0)):
             if self.chunk(cid, index) is None:
@@ -176,12 +175,12 @@ class BlobStore:
         return None if size is None else self._storage.lend(cid, size)
 
     async def view(self, cid: str) -> bytes | memoryview | None:
-        """Compared as for `lend`."""
-        lent = await self.lend(cid)
-        return self._storage.view(cid, lent.size) if isinstance(lent, BlobFile) else lent
+        """Verify every chunk and then memory-map the blob."""
+        contents = await self.lend(cid)
+        return self._storage.view(cid, contents.size) if isinstance(contents, BlobFile) else contents
 
     async def spool(self, size: int, fill: Callable[[Callable[[bytes], None]], Awaitable[None]]) -> memoryview:
-        """It counts towards the quota for as long as the view exists."""
+        """Map the output of `fill` from a temporary array, which counts towards the quota while the view exists."""
         self._inventory.make_room(size)
         name = f"{next(self._numbers)}{NEW}"
         written = 0
@@ -207,112 +206,114 @@ class BlobStore:
         self._inventory.pending_bytes -= size
 
     def lend_part(self, cid: str) -> BlobFile | None:
-        """Its file has its whole length from the beginning on, and keeps its place when the last chunk comes."""
-        held = self._held.get(cid)
-        if held is None or not held.looked:
+        """Lend a partial blob. Its file has the full length from the start, and is completed in place."""
+        blob = self._blobs.get(cid)
+        if blob is None or not blob.is_scanned:
             return None
-        lent = self._storage.lend(stored_name(cid, held), held.size)
-        return lent if isinstance(lent, BlobFile) else None
+        contents = self._storage.lend(stored_name(cid, blob), blob.size)
+        return contents if isinstance(contents, BlobFile) else None
 
     def chunk(self, cid: str, index: int) -> bytes | None:
-        """Compared with its leaf."""
-        held = self._held.get(cid)
-        if held is None or not held.whole or not 0 <= index < chunks_in(held.size):
+        """Read one chunk of a complete blob, and verify it against its hash."""
+        blob = self._blobs.get(cid)
+        if blob is None or not blob.is_complete or not 0 <= index < chunks_in(blob.size):
             return None
-        chunk = self._chunk(cid, held, index)
+        chunk = self._read_verified_chunk(cid, blob, index)
         if chunk is None:
             _log.error("blob_damaged", cid=cid, chunk=index)
-            self._demote(cid, held)
+            self._demote(cid, blob)
         return chunk
 
-    def _demote(self, cid: str, held: StoredBlob) -> None:
-        """A whole blob is a part from now on, or gone if somebody has removed its file."""
-        held.looked = held.sure = False
+    def _demote(self, cid: str, blob: StoredBlob) -> None:
+        """Mark a damaged blob as partial, or forget it if its file has been deleted."""
+        blob.is_scanned = blob.leaves_verified = False
         try:
             self._storage.rename(cid, cid + PART)
         except LocalError:
-            del self._held[cid]
+            del self._blobs[cid]
 
-    def _chunk(self, name: str, held: StoredBlob, index: int) -> bytes | None:
-        chunk = self._storage.read(name, index * CHUNK_BYTES, held.chunk_bytes(index))
-        leaf = self._storage.read(name, held.size + index * LEAF_BYTES, LEAF_BYTES)
+    def _read_verified_chunk(self, name: str, blob: StoredBlob, index: int) -> bytes | None:
+        chunk = self._storage.read(name, index * CHUNK_BYTES, blob.chunk_bytes(index))
+        leaf = self._storage.read(name, blob.size + index * LEAF_BYTES, LEAF_BYTES)
         return chunk if leaf_of(chunk) == leaf else None
 
     def leaves(self, cid: str) -> tuple[int, bytes] | None:
-        """None also when they do not belong to the CID any more."""
-        held = self._held.get(cid)
-        if held is None:
+        """Return a blob's size and chunk hashes, or None if they are missing or no longer match the CID."""
+        blob = self._blobs.get(cid)
+        if blob is None:
             return None
-        leaves = self._storage.read(stored_name(cid, held), held.size, LEAF_BYTES * chunks_in(held.size))
-        held.sure = held.sure or belong(leaves, held.size, cid)
-        return (held.size, leaves) if held.sure else None
+        leaves = self._storage.read(stored_name(cid, blob), blob.size, LEAF_BYTES * chunks_in(blob.size))
+        blob.leaves_verified = blob.leaves_verified or leaves_match(leaves, blob.size, cid)
+        return (blob.size, leaves) if blob.leaves_verified else None
 
     @asynccontextmanager
     async def bring(
         self, cid: str, size: int, leaves: bytes, *, until_ms: int, chunks: int | None = None
     ) -> AsyncIterator[AbstractSet[int]]:
-        """The place is promised while the context is open; afterwards a part has what it really takes."""
-        if not belong(leaves, size, cid):
+        """Reserve space for a download while the context is open. Afterwards only the written chunks count."""
+        if not leaves_match(leaves, size, cid):
             raise RemoteError(f"the chunk hashes do not match {cid}")
-        wanted = size if chunks is None else min(size, chunks * CHUNK_BYTES)
-        if cid not in self._held:
-            self._inventory.make_room(length_of(size) - size + wanted)
-            self._storage.write(cid + PART, size, leaves + END.pack(until_ms, 0, size))
-            self._held[cid] = StoredBlob(size, until_ms, 0, looked=True, sure=True, missing=set(range(chunks_in(size))))
-        held = self._held[cid]
-        held.bringing += 1
-        held.promised += wanted
+        needed_bytes = size if chunks is None else min(size, chunks * CHUNK_BYTES)
+        if cid not in self._blobs:
+            self._inventory.make_room(length_of(size) - size + needed_bytes)
+            self._storage.write(cid + PART, size, leaves + TRAILER.pack(until_ms, 0, size))
+            self._blobs[cid] = StoredBlob(
+                size, until_ms, 0, is_scanned=True, leaves_verified=True, missing=set(range(chunks_in(size)))
+            )
+        blob = self._blobs[cid]
+        blob.active_downloads += 1
+        blob.reserved_bytes += needed_bytes
         try:
-            async with held.looking:
-                if not held.looked:
+            async with blob.scan_lock:
+                if not blob.is_scanned:
                     self._storage.write(cid + PART, size, leaves)
-                    held.sure = True
-                    await self._look(cid, held)
-            if held.missing:
-                owed = min(held.owed, wanted)
-                self._inventory.make_room(owed, promised=owed)
+                    blob.leaves_verified = True
+                    await self._scan(cid, blob)
+            if blob.missing:
+                missing_bytes = min(blob.missing_bytes, needed_bytes)
+                self._inventory.make_room(missing_bytes, reserved_bytes=missing_bytes)
             self.keep(cid, until_ms)
-            yield held.missing
+            yield blob.missing
         finally:
-            held.bringing -= 1
-            held.promised -= wanted
+            blob.active_downloads -= 1
+            blob.reserved_bytes -= needed_bytes
 
-    async def _look(self, cid: str, held: StoredBlob) -> None:
-        """Which chunks of a part have to be written."""
+    async def _scan(self, cid: str, blob: StoredBlob) -> None:
+        """Find the missing and damaged chunks of a partial blob."""
         missing = set()
-        for index in range(chunks_in(held.size)):
-            if self._chunk(cid + PART, held, index) is None:
+        for index in range(chunks_in(blob.size)):
+            if self._read_verified_chunk(cid + PART, blob, index) is None:
                 missing.add(index)
             await trio.lowlevel.checkpoint()
-        if not held.looked:  # nor put meanwhile
-            held.missing |= missing
-            held.looked = True
-            self._complete(cid, held)
+        if not blob.is_scanned:  # otherwise `put` has completed the blob meanwhile
+            blob.missing |= missing
+            blob.is_scanned = True
+            self._complete(cid, blob)
 
     def write(self, cid: str, index: int, chunk: bytes) -> bool:
-        """The last one makes the blob whole."""
-        held = self._held.get(cid)
-        if held is None:
+        """Verify and write one downloaded chunk. The last missing chunk completes the blob."""
+        blob = self._blobs.get(cid)
+        if blob is None:
             raise LocalError(f"{cid} is not being downloaded", field="blob")
-        if index in held.missing:
-            leaf = self._storage.read(cid + PART, held.size + index * LEAF_BYTES, LEAF_BYTES)
-            if len(chunk) != held.chunk_bytes(index) or leaf_of(chunk) != leaf:
+        if index in blob.missing:
+            leaf = self._storage.read(cid + PART, blob.size + index * LEAF_BYTES, LEAF_BYTES)
+            if len(chunk) != blob.chunk_bytes(index) or leaf_of(chunk) != leaf:
                 return False
             self._storage.write(cid + PART, index * CHUNK_BYTES, chunk)
-            held.missing.discard(index)
-            self._complete(cid, held)
+            blob.missing.discard(index)
+            self._complete(cid, blob)
         return True
 
-    def _complete(self, cid: str, held: StoredBlob) -> None:
-        if held.whole:
+    def _complete(self, cid: str, blob: StoredBlob) -> None:
+        if blob.is_complete:
             self._storage.rename(cid + PART, cid)
 
 
 def file_store(folder: Path, quota_bytes: int, clock: Clock, others: Callable[[], Iterable[Path]] = tuple) -> BlobStore:
-    """A store whose blobs are files of a folder that nobody else writes to. It also finds whole blobs in `others`."""
+    """Create a store in a folder that only it writes to. It can adopt complete blobs from the `others` folders."""
     return BlobStore(FolderStorage(folder, others), quota_bytes, clock)
 
 
 def memory_store(quota_bytes: int, clock: Clock) -> BlobStore:
-    """A store for simulated nodes and for tests."""
+    """Create an in-memory store, for simulated nodes and tests."""
     return BlobStore(MemoryStorage(), quota_bytes, clock)

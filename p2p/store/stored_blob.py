@@ -1,6 +1,4 @@
-"""One blob in a storage, as an array: its bytes, its leaves (`envelope/cid.py`), until when it is needed and until when
-it is welcome, its size.
-"""
+"""The layout of a stored blob: its data, its chunk hashes (`envelope/cid.py`), and a trailer."""
 
 from __future__ import annotations
 
@@ -12,50 +10,51 @@ import trio
 from ...protocol.envelope.cid import CHUNK_BYTES, LEAF_BYTES, chunks_in, cid_of_leaves
 from ...protocol.limits.data import STORED_MAX_BYTES
 
-END = struct.Struct(">QQQ")  # needed until, welcome until (Unix ms), bytes of the blob
+TRAILER = struct.Struct(">QQQ")  # the fields `until_ms`, `spare_ms` and `size`
 
 
 @dataclass(slots=True)
 class StoredBlob:
-    """What is known of it."""
+    """The in-memory state of one stored blob."""
 
     size: int
     until_ms: int
-    spare_ms: int  # until when it may stay if nobody needs its room
-    looked: bool  # whether `missing` is known: the process that wrote a part may have ended at any moment
-    missing: set[int] = field(default_factory=set)  # chunks; always the same set, which the fetches under way watch
-    sure: bool = False  # whether its leaves were compared with the CID since this process began
-    bringing: int = 0  # fetches under way
-    promised: int = 0  # bytes that those fetches may write together
-    looking: trio.Lock = field(default_factory=trio.Lock)
+    spare_ms: int  # it stays cached until this time unless its space is needed
+    is_scanned: bool  # whether `missing` is known; a partial blob from an earlier process must be scanned first
+    missing: set[int] = field(default_factory=set)
+    """Chunk indices; never replaced, since active downloads watch this set."""
+    leaves_verified: bool = False  # whether this process has checked the chunk hashes against the CID
+    active_downloads: int = 0
+    reserved_bytes: int = 0  # the total that the active downloads may write
+    scan_lock: trio.Lock = field(default_factory=trio.Lock)
 
     @property
-    def whole(self) -> bool:
-        """All of it is here."""
-        return self.looked and not self.missing
+    def is_complete(self) -> bool:
+        """Whether all chunks are present."""
+        return self.is_scanned and not self.missing
 
     @property
     def bytes(self) -> int:
-        """In the storage, when all of it is there."""
+        """The storage space of the complete blob."""
         return length_of(self.size)
 
     def chunk_bytes(self, index: int) -> int:
-        """A tree can be built over other sizes than its chunks have; then they never come."""
+        """Return a chunk's expected size. If a forged CID states other sizes, its chunks are never accepted."""
         return min(CHUNK_BYTES, self.size - index * CHUNK_BYTES)
 
     @property
-    def owed(self) -> int:
-        """Bytes that are still to be written."""
+    def missing_bytes(self) -> int:
+        """The total size of the missing chunks."""
         last = chunks_in(self.size) - 1
         return CHUNK_BYTES * len(self.missing) - ((last + 1) * CHUNK_BYTES - self.size) * (last in self.missing)
 
 
-def belong(leaves: bytes, size: int, cid: str) -> bool:
-    """Whether these are the leaves of a blob."""
-    fitting = size <= STORED_MAX_BYTES and len(leaves) == LEAF_BYTES * chunks_in(size)
-    return fitting and cid_of_leaves(leaves, size) == cid
+def leaves_match(leaves: bytes, size: int, cid: str) -> bool:
+    """Return whether chunk hashes and a size match a CID."""
+    has_valid_length = size <= STORED_MAX_BYTES and len(leaves) == LEAF_BYTES * chunks_in(size)
+    return has_valid_length and cid_of_leaves(leaves, size) == cid
 
 
 def length_of(size: int) -> int:
-    """Bytes that a blob of `size` takes in the storage."""
-    return size + LEAF_BYTES * chunks_in(size) + END.size
+    """Return the storage space of a blob of `size` bytes."""
+    return size + LEAF_BYTES * chunks_in(size) + TRAILER.size

@@ -1,4 +1,4 @@
-"""How a stream of frames ends, and what may be sent until then: the same in memory as over libp2p."""
+"""The closing state of a framed stream, shared by the libp2p and in-memory implementations."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from ...protocol.limits.shared import FRAME_MAX_BYTES
 from ...protocol.units import NodeId
 
 
-class Ends:
-    """Of a `Stream` (see ports): whether we have sent our end, received the peer's, or it broke before."""
+class StreamState:
+    """A base class for streams that tracks whether each side has closed, and whether the stream is broken."""
 
     def __init__(self, peer: NodeId) -> None:
         self._peer = peer
@@ -19,7 +19,7 @@ class Ends:
 
     @property
     def peer(self) -> NodeId:
-        """Who is at the other end; authenticated."""
+        """The authenticated peer at the other end."""
         return self._peer
 
     @property
@@ -29,11 +29,11 @@ class Ends:
 
     @property
     def over(self) -> bool:
-        """Whether nothing can travel any more in either direction."""
+        """Whether the stream is broken, or closed in both directions."""
         return self.broken or (self._sent_end and self._received_end)
 
     def _check_sendable(self, frame: bytes) -> None:
-        """LocalError when a frame is too large, or we have closed our side."""
+        """Raise LocalError if a frame is too large or this side is closed."""
         if len(frame) > FRAME_MAX_BYTES:
             raise LocalError(f"{len(frame)} bytes are more than {FRAME_MAX_BYTES}", field="frame", fix="split it")
         if self._sent_end:

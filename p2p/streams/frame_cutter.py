@@ -1,8 +1,8 @@
-"""Cuts the bytes of a stream into frames. Pure: bytes in, frames and signals out.
+"""Splits the bytes of a stream into frames, without doing I/O.
 
-A frame is a 4-byte big-endian length and that many bytes, at most FRAME_MAX_BYTES. Two lengths are signals instead:
-END says that no more frames follow, KEEPALIVE that the sender still lives. A length that is neither ends the stream
-before any of its body is kept, so what waits is never more than one frame and what came with it.
+A frame is a 4-byte big-endian length followed by up to FRAME_MAX_BYTES of data. Two reserved lengths are signals: END
+marks a clean close, and KEEPALIVE shows that the sender is alive. Any other oversized length is an immediate error, so
+the buffer never holds much more than one frame.
 """
 
 from __future__ import annotations
@@ -16,36 +16,36 @@ HEADER_BYTES = 4
 
 
 class Signal(Enum):
-    """A length that announces no bytes."""
+    """A reserved length value, which no data follows."""
 
     END = (0xFFFF_FFFF).to_bytes(HEADER_BYTES, "big")
     KEEPALIVE = (0xFFFF_FFFE).to_bytes(HEADER_BYTES, "big")
 
 
-_SIGNALS = {one.value: one for one in Signal}
+_SIGNALS = {signal.value: signal for signal in Signal}
 
 
 def framed(data: bytes) -> bytes:
-    """`data` as it travels."""
+    """Prefix `data` with its length."""
     return len(data).to_bytes(HEADER_BYTES, "big") + data
 
 
 class FrameCutter:
-    """The receiving end of one stream."""
+    """An incremental parser for the frames of one stream."""
 
     def __init__(self) -> None:
         self._buffer = bytearray()
 
     def __len__(self) -> int:
-        """Bytes that were added and not taken."""
+        """Return the number of buffered bytes."""
         return len(self._buffer)
 
     def add(self, data: bytes) -> None:
-        """Bytes of the stream, in their order."""
+        """Append received bytes to the buffer."""
         self._buffer += data
 
     def take(self) -> bytes | Signal | None:
-        """The next frame or signal; None while it is not complete. RemoteError when it is larger than any may be."""
+        """Return the next frame or signal, or None if it is still incomplete. Raises RemoteError if it is too large."""
         if len(self._buffer) < HEADER_BYTES:
             return None
         header = bytes(self._buffer[:HEADER_BYTES])

@@ -1,8 +1,7 @@
-"""Frames on a byte stream: how messages stay whole, and how a clean end differs from a broken one.
+"""Sends frames over a byte stream, and distinguishes a clean close from a broken stream.
 
-The format stands in frame_cutter.py. A byte stream that stops without END was broken off (the peer died, or reset it),
-which no muxer tells us reliably. Silence for STREAM_IDLE_TIMEOUT_S breaks a stream as well; the transport sends
-keep-alives, so a healthy peer is never that silent.
+The format is in `frame_cutter.py`. Muxers do not reliably report a dead peer or a reset, so a stream that ends without
+END counts as broken. So does one that is silent for STREAM_IDLE_TIMEOUT_S, which keepalives prevent for a healthy peer.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from ...protocol.errors import PeerUnreachable, RemoteError
 from ...protocol.limits.shared import STREAM_IDLE_TIMEOUT_S
 from ...protocol.units import NodeId, base58
 from ..limits.transport import RESET_TIMEOUT_S
-from .ends import Ends
+from .ends import StreamState
 from .frame_cutter import FrameCutter, Signal, framed
 
 _log = structlog.get_logger()
@@ -24,15 +23,15 @@ _READ_BYTES = 64 * 1024
 
 
 class ByteStream(Protocol):
-    """What frames need from a muxed stream. All methods but `reset` raise PeerUnreachable when it is broken."""
+    """The muxed stream under a `FramedStream`. All methods but `reset` raise PeerUnreachable if it is broken."""
 
     async def read(self, count: int) -> bytes:
-        """Between 1 and `count` bytes, or b'' at the end; loses nothing when cancelled."""
+        """Read between 1 and `count` bytes, or b'' at the end. Cancellation loses no data."""
 
     async def write(self, data: bytes) -> None: ...
     async def close_write(self) -> None: ...
     async def release(self) -> None:
-        """Both directions have ended: give the stream's resources back."""
+        """Free the stream's resources after both directions have closed."""
 
     async def reset(self) -> None: ...
     @property
@@ -40,7 +39,7 @@ class ByteStream(Protocol):
         """Whether the peer has reset the stream, as far as known without reading."""
 
 
-class FramedStream(Ends):
+class FramedStream(StreamState):
     """A `Stream` (see ports) over a ByteStream. One task may send while another receives."""
 
     def __init__(self, peer: NodeId, raw: ByteStream) -> None:
@@ -60,7 +59,7 @@ class FramedStream(Ends):
             await self._write(framed(frame))
 
     async def receive(self) -> bytes | None:
-        """The next frame, or None after the peer's clean end."""
+        """Return the next frame, or None after the peer's clean end."""
         while not self._received_end:
             match await self._next():
                 case Signal.END:
@@ -92,7 +91,7 @@ class FramedStream(Ends):
             await self._raw.reset()
 
     async def keep_alive(self) -> None:
-        """Tell the peer that we live, unless a frame is just being sent, which tells it too."""
+        """Send a keepalive, unless a frame is being sent, which has the same effect."""
         if self._sending.locked() or self._sent_end or self._broken:
             return
         async with self._sending:
@@ -112,24 +111,24 @@ class FramedStream(Ends):
 
     async def _next(self) -> bytes | Signal:
         try:
-            while (found := self._cutter.take()) is None:
+            while (frame := self._cutter.take()) is None:
                 self._cutter.add(await self._read())
         except RemoteError as error:
             _log.warning("frame_oversized", peer=base58(self._peer), cause=str(error))
             await self.reset()
             raise PeerUnreachable(f"{error} and was cut off") from None
-        return found
+        return frame
 
     async def _read(self) -> bytes:
-        """At least one byte."""
+        """Read at least one byte, or raise PeerUnreachable."""
         if self._broken:
             raise PeerUnreachable("the stream is broken")
-        with trio.move_on_after(STREAM_IDLE_TIMEOUT_S) as patience:
+        with trio.move_on_after(STREAM_IDLE_TIMEOUT_S) as timeout_scope:
             data = await self._raw.read(_READ_BYTES)
-        if not patience.cancelled_caught and data:
+        if not timeout_scope.cancelled_caught and data:
             return data
         await self.reset()
-        if patience.cancelled_caught:
+        if timeout_scope.cancelled_caught:
             raise PeerUnreachable(f"timeout: the peer was silent for {STREAM_IDLE_TIMEOUT_S:.0f} s")
         raise PeerUnreachable("the peer closed the stream early")
 

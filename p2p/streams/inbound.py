@@ -1,7 +1,7 @@
-"""What happens to a stream that a peer opens: who serves it, and how many may be open at once.
+"""Dispatches inbound streams to their handlers, and limits them.
 
-Streams above the bounds (open ones per peer and overall, new ones per peer and protocol) are reset before a handler
-sees them. Whatever a handler raises ends at this file: it costs the stream, never the node.
+Open streams are limited per peer and in total, and new ones are rate-limited per peer and protocol. A stream beyond a
+limit is reset before a handler sees it. An exception in a handler ends only its stream.
 """
 
 from __future__ import annotations
@@ -35,23 +35,21 @@ class Inbound:
         self._handlers: dict[str, Callable[[Stream], Awaitable[None]]] = {}
         self._open: Counter[NodeId] = Counter()
         self._rates: dict[str, Buckets[NodeId]] = {}
-        self.served: Counter[str] = Counter()
-        """Streams that were given to a handler, by protocol."""
-        self.refused: Counter[str] = Counter()
-        """Streams that were not, by cause."""
+        self.served: Counter[str] = Counter()  # the number of served streams, by protocol
+        self.refused: Counter[str] = Counter()  # the number of refused streams, by cause
 
     @property
     def open(self) -> int:
-        """Streams being served."""
+        """The number of streams being served."""
         return self._open.total()
 
     @property
     def protocols(self) -> tuple[str, ...]:
-        """Names in the order in which they were served."""
+        """The protocols that have a handler, in order of registration."""
         return tuple(self._handlers)
 
     def serve(self, protocol: str, handler: RequestHandler) -> None:
-        """Answer requests of `protocol` with `handler`; LocalError when it is taken or malformed."""
+        """Register a request handler. Raises LocalError if `protocol` is malformed or already has one."""
 
         async def answer(stream: Stream) -> None:
             await requests.answer(stream, protocol, handler)
@@ -59,7 +57,7 @@ class Inbound:
         self.serve_stream(protocol, answer)
 
     def serve_stream(self, protocol: str, handler: StreamHandler) -> None:
-        """Give streams of `protocol` to `handler`; LocalError when it is taken or malformed."""
+        """Register a stream handler. Raises LocalError if `protocol` is malformed or already has one."""
         if not protocol.startswith("/") or len(protocol) > PROTOCOL_MAX_CHARS or not protocol.isascii():
             raise LocalError(f"{protocol[:64]!r} is not a protocol name", field="protocol", fix="use '/cyx/1/name'")
         if protocol in self._handlers:
@@ -86,7 +84,7 @@ class Inbound:
         except CyxError as error:
             _log.info("stream_failed", peer=base58(stream.peer), protocol=protocol, cause=str(error))
         except Exception:
-            # The handler's defect: it must cost this stream, not the node.
+            # A bug in a handler must end only this stream.
             _log.exception("stream_handler_raised", peer=base58(stream.peer), protocol=protocol)
         finally:
             self._leave(stream.peer)
@@ -94,7 +92,7 @@ class Inbound:
                 await stream.reset()
 
     def _refusal(self, protocol: str, peer: NodeId) -> str:
-        """Why a stream is not served; empty when it is."""
+        """Return why a new stream is refused, or "" after charging it to the peer's rate limit."""
         if protocol not in self._handlers:
             return "protocol"
         free = INBOUND_STREAMS_MAX - self._open.total()
@@ -111,5 +109,5 @@ class Inbound:
 
 
 def stream_over(stream: Stream) -> bool:
-    """Whether both sides of a stream have ended, so that nothing is left to reset."""
+    """Return whether both sides of a stream have ended, so that nothing is left to reset."""
     return bool(getattr(stream, "over", False))

@@ -1,4 +1,4 @@
-"""One libp2p stream as a `ByteStream`: every way in which the library says 'broken' becomes PeerUnreachable."""
+"""Adapts a libp2p stream to `ByteStream`, translating all of the library's errors to PeerUnreachable."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from ..patches.streams import forget
 
 
 class MuxedStream:
-    """Adapter of a negotiated stream."""
+    """A `ByteStream` over a libp2p stream whose protocol has been negotiated."""
 
     def __init__(self, stream: NetStream) -> None:
         self._stream = stream
@@ -25,13 +25,13 @@ class MuxedStream:
         return bool(getattr(muxed, "reset_received", False)) or self._stream.muxed_conn.is_closed
 
     async def read(self, count: int) -> bytes:
-        """Between 1 and `count` bytes; b'' at the end."""
+        """Return between 1 and `count` bytes; b'' at the end."""
         try:
             return await self._stream.read(count)
         except StreamEOF:
             return b""
         except Exception as error:
-            # Reset, closed connection, failed decryption: the library has a dozen types for it.
+            # The library has many exception types for resets, closed connections and failed decryption.
             raise PeerUnreachable(shortened(f"the stream broke: {error!r}", 200)) from error
 
     async def write(self, data: bytes) -> None:
@@ -42,7 +42,7 @@ class MuxedStream:
             raise PeerUnreachable(shortened(f"the stream broke: {error!r}", 200)) from error
 
     async def close_write(self) -> None:
-        """Half-close."""
+        """Close the sending direction."""
         try:
             await self._stream.close_write()
         except Exception as error:
@@ -52,9 +52,9 @@ class MuxedStream:
         """Give the stream's slot back after both sides have ended."""
         with suppress(Exception):
             await self._stream.close()
-            await forget(self._stream.muxed_stream)  # the peer may have said more after its end
+            await forget(self._stream.muxed_stream)  # the peer may have sent data after its END
 
     async def reset(self) -> None:
-        """Break the stream; what cannot be reset is broken already."""
+        """Reset the stream. Errors are ignored, since they mean that it is already broken."""
         with suppress(Exception):
             await self._stream.reset()

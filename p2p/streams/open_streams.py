@@ -1,5 +1,4 @@
-"""The framed streams that are open on one transport, whoever opened them: kept alive, counted by connection, forgotten
-when over."""
+"""Tracks the open framed streams of a transport, both inbound and outbound."""
 
 from __future__ import annotations
 
@@ -15,28 +14,28 @@ from .muxed import MuxedStream
 
 
 class OpenStreams:
-    """Of one transport."""
+    """Sends keepalives on open streams, and counts them by connection."""
 
     def __init__(self) -> None:
         self._streams: dict[int, tuple[FramedStream, Any]] = {}
 
     def track(self, peer: NodeId, stream: NetStream) -> FramedStream:
-        """A framed stream over a negotiated one."""
+        """Wrap a libp2p stream in a `FramedStream`, and track it until it ends."""
         framed = FramedStream(peer, MuxedStream(stream))
         self._streams[id(framed)] = framed, stream.muxed_conn
         return framed
 
     def on(self, link: Any) -> int:
-        """How many are not done on one connection."""
+        """Return the number of open streams on a connection."""
         return sum(muxed is link.muxed_conn and not framed.over for framed, muxed in self._streams.values())
 
     async def keep_alive(self) -> None:
-        """Send keep-alives and forget what is over, until cancelled."""
+        """Periodically send keepalives and drop the streams that have ended, until cancelled."""
         async with trio.open_nursery() as nursery:
             while True:
                 await trio.sleep(KEEPALIVE_INTERVAL_S)
-                for name, (framed, _) in list(self._streams.items()):
+                for key, (framed, _) in list(self._streams.items()):
                     if framed.over:
-                        del self._streams[name]
+                        del self._streams[key]
                     else:
                         nursery.start_soon(framed.keep_alive)

@@ -1,7 +1,7 @@
-"""Requests: one stream each, the question as frames, then the answer as frames.
+"""Request and response over framed streams, with one stream per request.
 
-The answer's first frame opens with a status byte: OK and the payload, REFUSED and the reason as text, or INTERNAL.
-Question and answer are bounded (REQUEST_MAX_BYTES, RESPONSE_MAX_BYTES) on both sides.
+A response begins with a status byte: OK followed by the payload, REFUSED followed by the reason, or INTERNAL. Both
+sides enforce REQUEST_MAX_BYTES and RESPONSE_MAX_BYTES.
 """
 
 from __future__ import annotations
@@ -36,66 +36,69 @@ async def ask(
     payload: bytes,
     timeout_s: float,
 ) -> bytes:
-    """Ask `node` and return its answer; PeerUnreachable (also on timeout), Refusal, or LocalError on our misuse."""
+    """Send a request to `node` and return its response.
+
+    Raises Refusal, PeerUnreachable (which includes a timeout), or LocalError if the request is too large.
+    """
     if len(payload) > REQUEST_MAX_BYTES:
         raise LocalError(f"{len(payload)} bytes are more than {REQUEST_MAX_BYTES}", field="request", fix="split it")
     with trio.move_on_after(timeout_s):
         stream = await open_stream(node, protocol)
-        whole = False
+        completed = False
         try:
             await _send_all(stream, payload)
-            status, answer = await _receive_answer(stream)
-            whole = True
+            status, response = await _receive_answer(stream)
+            completed = True
         finally:
-            if not whole:
+            if not completed:
                 await stream.reset()
         if status == _Status.OK:
-            return answer
-        text = shortened(answer.decode(errors="replace")) if status == _Status.REFUSED else _INTERNAL_TEXT
+            return response
+        text = shortened(response.decode(errors="replace")) if status == _Status.REFUSED else _INTERNAL_TEXT
         raise decode_refusal(text, peer=node)
     raise PeerUnreachable(f"{base58(node)} did not answer {protocol} within {timeout_s:g} s")
 
 
 async def answer(stream: Stream, protocol: str, handler: RequestHandler) -> None:
-    """Serve one request on an inbound stream; resets the stream when the asker misbehaves."""
-    question: bytes | None = None
+    """Serve one request on an inbound stream, and reset the stream if the peer misbehaves."""
+    request: bytes | None = None
     with trio.move_on_after(REQUEST_TIMEOUT_S):
-        question = await _receive_all(stream, REQUEST_MAX_BYTES)
-    if question is None:
+        request = await _receive_all(stream, REQUEST_MAX_BYTES)
+    if request is None:
         await stream.reset()
         return
     reply: tuple[_Status, bytes] | None = None
-    with trio.move_on_after(REQUEST_HANDLER_TIMEOUT_S) as patience:
+    with trio.move_on_after(REQUEST_HANDLER_TIMEOUT_S) as timeout_scope:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_watch, stream, nursery.cancel_scope)
-            reply = await _handle(stream.peer, protocol, question, handler)
+            reply = await _handle(stream.peer, protocol, request, handler)
             nursery.cancel_scope.cancel()
-    if patience.cancelled_caught:
+    if timeout_scope.cancelled_caught:
         _log.error("request_handler_slow", peer=base58(stream.peer), protocol=protocol)
         reply = _Status.INTERNAL, b""
     if reply is None:
-        return  # the asker went away: nobody is left to tell
+        return  # the peer has abandoned the request
     status, body = reply
     await _send_all(stream, bytes([status]) + body)
 
 
-async def _watch(stream: Stream, work: trio.CancelScope) -> None:
-    """Cancel the handler when its asker has given up, so that it does not hold one of the peer's streams."""
+async def _watch(stream: Stream, handler_scope: trio.CancelScope) -> None:
+    """Cancel the handler if the peer abandons its request, so that it stops counting against the stream limit."""
     while not getattr(stream, "broken", False):  # noqa: ASYNC110 -- the muxer has no event for it
         await trio.sleep(REQUEST_WATCH_S)
-    work.cancel()
+    handler_scope.cancel()
 
 
-async def _handle(peer: NodeId, protocol: str, question: bytes, handler: RequestHandler) -> tuple[_Status, bytes]:
+async def _handle(peer: NodeId, protocol: str, request: bytes, handler: RequestHandler) -> tuple[_Status, bytes]:
     try:
-        reply = await handler(peer, question)
+        reply = await handler(peer, request)
     except Refusal as refusal:
         return _Status.REFUSED, shortened(str(refusal)).encode()
     except CyxError as error:
         _log.warning("request_failed", peer=base58(peer), protocol=protocol, cause=str(error))
         return _Status.INTERNAL, b""
     except Exception:
-        # A handler's defect must cost this request, not the node.
+        # A bug in a handler must fail only this request.
         _log.exception("request_handler_raised", peer=base58(peer), protocol=protocol)
         return _Status.INTERNAL, b""
     if len(reply) > RESPONSE_MAX_BYTES:
@@ -122,11 +125,11 @@ async def _receive_answer(stream: Stream) -> tuple[int, bytes]:
     return data[0], data[1:]
 
 
-async def _receive_all(stream: Stream, maximum: int) -> bytes:
-    collected = bytearray()
+async def _receive_all(stream: Stream, max_bytes: int) -> bytes:
+    buffer = bytearray()
     while (frame := await stream.receive()) is not None:
-        collected += frame
-        if len(collected) > maximum:
+        buffer += frame
+        if len(buffer) > max_bytes:
             await stream.reset()
-            raise PeerUnreachable(f"the peer sent more than {maximum} bytes and was cut off")
-    return bytes(collected)
+            raise PeerUnreachable(f"the peer sent more than {max_bytes} bytes and was cut off")
+    return bytes(buffer)

@@ -19,15 +19,15 @@ NO_DIGEST = bytes(32)
 class Waits:
     """The network's timeouts, in slots."""
 
-    notice: int = 1_500  # that a worker has for its last claim, after a notice and after a paid claim: 10 minutes
-    judging: int = 4_500  # the least judging time of a claim: 30 minutes
-    check_in: int = 9_000  # for which a juror's registration is valid: 1 hour
-    place_kept: int = 648_000  # after it has expired, until its stake is free and anybody may take its entry: 3 days
+    notice: int = 1_500  # time for the worker's last claim, after a notice or a paid claim: 10 minutes
+    judging: int = 4_500  # minimum judging time of a claim: 30 minutes
+    check_in: int = 9_000  # validity of a juror's registration: 1 hour
+    place_kept: int = 648_000  # time until an expired registration frees its stake and its entry: 3 days
 
 
 @dataclass(frozen=True, slots=True)
 class Config:
-    """The program's one Config account. The treasury's purse buys, sells and judges nothing."""
+    """The program's single configuration account. The treasury never buys, sells or judges."""
 
     mint: bytes
     treasury: NodeId
@@ -40,28 +40,34 @@ class Config:
 
 @dataclass(frozen=True, slots=True)
 class Purse:
-    """What a key owns. `done` and `failed` are its track record: the prices of its paid and of its failed claims."""
+    """The escrow account of one key.
+
+    `done` and `failed` are its track record: the total prices of its paid and of its failed claims.
+    """
 
     owner: NodeId
     balance: MicroCyx
     stake: MicroCyx
     at_risk: MicroCyx  # the part of the stake that is the deposit of open claims
-    free_stake: MicroCyx  # what neither deposits nor registrations lock, at the slot of reading
+    free_stake: MicroCyx  # the stake that neither deposits nor registrations lock, when the account was read
     done: MicroCyx
     failed: MicroCyx
     newest_number: int  # highest job number used so far; they begin with 1
-    lamports: int  # beyond the rent: pays for contracts and for transactions of workers
+    lamports: int  # the balance above the rent, which pays for contracts and for workers' transactions
     used: int = field(default=0, compare=False)  # a bit for each of the last 64 job numbers, the newest lowest
 
     def has_used(self, number: int) -> bool | None:
-        """Whether a contract of this number has ever started; None for one that is too old to tell."""
+        """Return whether a contract with this job number has started, or None if the number is too old to tell."""
         age = self.newest_number - number
         return None if age >= NUMBERS_KEPT else age >= 0 and bool(self.used >> age & 1)
 
 
 @dataclass(frozen=True, slots=True)
 class Registration:
-    """One juror registration. It counts for claims made after slot `since`, up to slot `until`, and never moves."""
+    """A juror's entry in a registry, valid for claims made after slot `since` and up to slot `until`.
+
+    Its index in the registry never changes.
+    """
 
     key: NodeId
     since: int
@@ -79,37 +85,37 @@ class JurorRegistry:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Terms:
-    """What the buyer signs with an award, and the program keeps."""
+    """The terms of a contract, which the buyer signs with the award and the program stores."""
 
     number: int
     pool: bytes
     spec_hash: bytes
-    price: MicroCyx  # of all units, the jurors' fees included
-    fee: MicroCyx  # of one juror for one claim
+    price: MicroCyx  # total for all units, including the jurors' fees
+    fee: MicroCyx  # per juror and claim
     units: int
-    instalment: int  # the most units of one claim; 0 for a conversation, which only the buyer's signatures pay
-    memory_mb: int  # that a juror needs
-    min_jury: int  # the smallest jury that may be seated; with 0, claims are paid unverified
+    instalment: int  # maximum units per claim; 0 for a conversation, which is paid by the buyer's signatures
+    memory_mb: int  # the memory that a juror needs
+    min_jury: int  # minimum jury size; with 0, claims are paid unverified
     quorum: int = 0  # approvals that suffice even if they are no majority of the jury; 0: a majority is needed
-    judging_slots: int  # after a claim, before its buyer may close the contract
-    last_slot: int  # in which the contract can start
+    judging_slots: int  # time after a claim until the buyer may close the contract
+    last_slot: int  # the last slot in which the contract can start
 
-    # The program only stores the rest. The fee follows from it: see `pricing.min_fee`.
-    work_price: MicroCyx  # the bid: the price without what the fees add
+    # The program stores the remaining fields without using them. They determine the fee: see `pricing.min_fee`.
+    work_price: MicroCyx  # the price that was bid, before the jurors' fees
     work_slots: int  # the time that was bid for all units
-    judged_mflop: int  # of the units that a juror computes for one claim
-    fetch_mb: int  # what a juror downloads for one claim
+    judged_mflop: int  # a juror's computation per claim
+    fetch_mb: int  # a juror's download per claim
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OpenClaim:
-    """A claim that is neither paid nor replaced. `seed` and `jury` are empty until it is seated."""
+    """A claim that is neither paid nor replaced. `seed` and `jury` are empty until its jury is selected."""
 
-    number: int  # among the contract's claims, from 1
-    units: int  # beyond those that are paid
+    number: int  # position among the contract's claims, from 1
+    units: int  # the units claimed in addition to those already paid
     digest: bytes  # sha256 of its ClaimFile
-    slot: int  # in which it was made, and whose hash draws the jury
-    roll_length: int
+    slot: int  # the slot of the claim, whose hash selects the jury
+    roll_length: int  # the length of the juror registry at that slot
     seed: bytes = b""
     jury: tuple[NodeId, ...] = ()
 
@@ -124,20 +130,20 @@ class Contract:
     terms: Terms
     started_slot: int
     paid_units: int = 0
-    spent: MicroCyx = MicroCyx(0)  # noqa: RUF009  what the buyer has paid for them
+    spent: MicroCyx = MicroCyx(0)  # noqa: RUF009  # the amount that the buyer has paid so far
     result: bytes = NO_DIGEST  # the digest of the last paid claim
-    signers: tuple[NodeId, ...] = ()  # the jurors who approved it, and hold its result
-    paid_slot: int = 0  # in which it was paid
-    claims: int = 0  # made so far
+    signers: tuple[NodeId, ...] = ()  # the jurors who approved the last paid claim, and hold its result
+    paid_slot: int = 0  # the slot of the last payment
+    claims: int = 0  # the number of claims so far
     claim: OpenClaim | None = None
     notice_slot: int = 0  # 0 before the buyer has given notice
-    late_claims: int = 0  # made after the notice
+    late_claims: int = 0  # the number of claims after the notice
     closed: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Wallet:
-    """What an address holds outside of the program: lamports, and micro-CYX in its associated token account."""
+    """The funds of an address outside the program: lamports, and micro-CYX in its associated token account."""
 
     lamports: int
     micro_cyx: MicroCyx

@@ -13,67 +13,71 @@ from ..units import JobId, NodeId
 from .accounts import Contract, JurorRegistry, OpenClaim
 
 JURORS_MAX = 7
-JURORS_MIN = 3  # the least jury, unless the buyer signs another
+JURORS_MIN = 3  # minimum jury size, unless the buyer signs a different one
 SIGNERS_MAX = JURORS_MAX // 2 + 1
-_DRAWS_MAX = 256  # for the units, repeated ones among them
+_DRAWS_MAX = 256  # attempts to draw distinct units
 
 
 def majority(jurors: int) -> int:
-    """More than half of them."""
+    """Return the smallest number that is more than half of `jurors`."""
     return jurors // 2 + 1
 
 
 def approvals_needed(jurors: int, quorum: int) -> int:
-    """The approvals that pay a claim: a majority of its jury, unless the buyer has signed a smaller `quorum`."""
+    """Return the approvals that pay a claim: a majority of its jury, unless the buyer has signed a smaller `quorum`."""
     return min(majority(jurors), quorum or SIGNERS_MAX)
 
 
 def surely_drawn(online: int, registered: int) -> int:
-    """The fewest of the online jurors that a jury can have."""
+    """Return how many online jurors a jury has in the worst case."""
     return online - max(0, registered - JURORS_MAX)
 
 
-def capable_jurors(roll: JurorRegistry, slot: int, memory_mb: int, *parties: NodeId) -> set[NodeId]:
-    """The keys that can be drawn for a claim made in `slot`."""
-    fitting = {one.key for one in roll.places if one.since < slot <= one.until and one.memory_mb >= memory_mb}
-    return fitting.difference(parties)
+def capable_jurors(registry: JurorRegistry, slot: int, memory_mb: int, *parties: NodeId) -> set[NodeId]:
+    """Return the keys that can be drawn for a claim made in `slot`."""
+    eligible_keys = {
+        entry.key for entry in registry.places if entry.since < slot <= entry.until and entry.memory_mb >= memory_mb
+    }
+    return eligible_keys.difference(parties)
 
 
-def jury(slot_hash: bytes, contract: Contract, roll: JurorRegistry) -> tuple[NodeId, ...]:
-    """The jurors of the open claim: the capable keys with the lowest lots, in that order. Empty if they are fewer than
-    the least jury."""
+def jury(slot_hash: bytes, contract: Contract, registry: JurorRegistry) -> tuple[NodeId, ...]:
+    """Return the jury of the open claim: the eligible keys with the lowest random scores, in that order.
+
+    The result is empty if there are fewer than the contract's minimum.
+    """
     claim = contract.claim
     terms = contract.terms
-    lots = dict[NodeId, int]()
+    scores = dict[NodeId, int]()
     assert claim is not None
     number = int.from_bytes(sha256(slot_hash + contract.job).digest()[:8], "little")
-    for index, place in enumerate(roll.places[: claim.roll_length]):
-        fits = place.since < claim.slot <= place.until and place.memory_mb >= terms.memory_mb
-        if fits and place.key not in (contract.requester, contract.worker):
-            lot = _lot(number ^ index)
-            lots[place.key] = min(lot, lots.get(place.key, lot))
-    drawn = sorted(lots, key=lots.__getitem__)[:JURORS_MAX]
-    return tuple(drawn) if len(drawn) >= terms.min_jury else ()
+    for index, entry in enumerate(registry.places[: claim.roll_length]):
+        is_eligible = entry.since < claim.slot <= entry.until and entry.memory_mb >= terms.memory_mb
+        if is_eligible and entry.key not in (contract.requester, contract.worker):
+            score = _mix(number ^ index)
+            scores[entry.key] = min(score, scores.get(entry.key, score))
+    jurors = sorted(scores, key=scores.__getitem__)[:JURORS_MAX]
+    return tuple(jurors) if len(jurors) >= terms.min_jury else ()
 
 
-def _lot(number: int) -> int:
-    """The finaliser of MurmurHash3."""
+def _mix(number: int) -> int:
+    """Mix the bits of a number with the finaliser of MurmurHash3."""
     for factor in (0xFF51AFD7ED558CCD, 0xC4CEB9FE1A85EC53):
         number = (number ^ number >> 33) * factor % 2**64
     return number ^ number >> 33
 
 
 def drawn_units(seed: bytes, job: JobId, units: int, count: int = STEPS_CHECKED) -> tuple[int, ...]:
-    """`count` different ones of a claim's `units`, numbered from 1, in the order of the draw. Fewer if it has fewer."""
-    drawn = dict[int, None]()
+    """Draw up to `count` distinct units of a claim. They are numbered from 1 and returned in the order drawn."""
+    selection = dict[int, None]()
     for index in range(_DRAWS_MAX):
-        if len(drawn) == min(count, units):
+        if len(selection) == min(count, units):
             break
-        lot = sha256(seed + job + b"step" + bytes([index])).digest()
-        drawn[int.from_bytes(lot[:8], "little") % units + 1] = None
-    return tuple(drawn)
+        digest = sha256(seed + job + b"step" + bytes([index])).digest()
+        selection[int.from_bytes(digest[:8], "little") % units + 1] = None
+    return tuple(selection)
 
 
 def can_seat(claim: OpenClaim, slot: int) -> bool:
-    """Whether the claim's slot is over, and Solana still knows its hash."""
+    """Return whether the claim's slot is over, and Solana still knows its hash."""
     return not claim.jury and claim.slot < slot <= claim.slot + SLOT_HASHES_MAX

@@ -1,4 +1,4 @@
-"""What can be asked of the program, as plain values. Several may go in one transaction, and then all happen or none.
+"""The instructions of the Solana program, as plain values. Those in one transaction take effect atomically.
 
 An instruction about a contract that is sent twice, or late, is refused and changes nothing.
 """
@@ -10,12 +10,12 @@ from dataclasses import dataclass
 from ..units import JobId, Lamports, MicroCyx, NodeId
 from .accounts import Terms
 
-Signatures = tuple[tuple[NodeId, bytes], ...]  # who signed, and the 64 bytes
+Signatures = tuple[tuple[NodeId, bytes], ...]  # pairs of a signer and its 64-byte signature
 
 
 @dataclass(frozen=True, slots=True)
 class Deposit:
-    """From the signer's wallet into its purse, which is made if it does not exist."""
+    """Moves funds from the signer's wallet into its escrow account, which is created if necessary."""
 
     amount: MicroCyx
     lamports: Lamports
@@ -23,7 +23,7 @@ class Deposit:
 
 @dataclass(frozen=True, slots=True)
 class Withdraw:
-    """From the signer's purse into its wallet. The rent stays."""
+    """Moves funds from the signer's escrow account into its wallet. The account's rent cannot be withdrawn."""
 
     amount: MicroCyx
     lamports: Lamports
@@ -31,14 +31,14 @@ class Withdraw:
 
 @dataclass(frozen=True, slots=True)
 class Stake:
-    """Between balance and stake of the signer's purse: a negative amount comes out."""
+    """Stakes part of the signer's escrow balance. A negative amount unstakes."""
 
     amount: int
 
 
 @dataclass(frozen=True, slots=True)
 class CheckIn:
-    """The signer can judge claims of this pool for the next hour. With no memory, it is drawn for no later claim."""
+    """Registers the signer as a juror of a pool for the next hour. A `memory_mb` of 0 ends the registration."""
 
     pool: bytes
     memory_mb: int
@@ -46,7 +46,7 @@ class CheckIn:
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """The signer works for `requester` under `terms`, whose `award` signature it holds."""
+    """Starts a contract with the signer as its worker. `award` is the buyer's signature over `terms`."""
 
     requester: NodeId
     terms: Terms
@@ -55,7 +55,7 @@ class Start:
 
 @dataclass(frozen=True, slots=True)
 class CancelAwards:
-    """The signer, who buys, voids all awards that it has signed for this job number. Refused once one has started."""
+    """Voids all awards that the buyer has signed for a job number. It is refused once a contract has started."""
 
     number: int
 
@@ -73,7 +73,7 @@ class Claim:
 
 @dataclass(frozen=True, slots=True)
 class Seat:
-    """Let the program draw the open claim's jury, while SlotHashes still holds the claim's slot."""
+    """Selects the open claim's jury. This works only while SlotHashes still holds the claim's slot."""
 
     job: JobId
 

@@ -12,33 +12,33 @@ from .draw import SIGNERS_MAX
 
 
 def earned(terms: Terms, units: int) -> MicroCyx:
-    """The price of a contract's first `units`."""
+    """Return the price of a contract's first `units`."""
     return MicroCyx(terms.price * units // terms.units)
 
 
 def claim_price(terms: Terms, paid_units: int, units: int) -> MicroCyx:
-    """The price of `units` that follow those that are paid."""
+    """Return the price of `units` that follow those that are paid."""
     return MicroCyx(earned(terms, paid_units + units) - earned(terms, paid_units))
 
 
 def deposit(terms: Terms, price: int, config: Config) -> MicroCyx:
-    """The stake that a claim of this price locks, and loses unless it is paid."""
+    """Return the stake that a claim of this price locks, and loses unless it is paid."""
     return MicroCyx(SIGNERS_MAX * terms.fee + price // config.deposit_divisor if terms.min_jury else 0)
 
 
 def largest_deposit(terms: Terms, config: Config) -> MicroCyx:
-    """The stake that a worker needs for any claim of a contract."""
+    """Return the stake that a worker needs for any claim of a contract."""
     return deposit(terms, earned(terms, terms.instalment) + 1, config) if terms.instalment else MicroCyx(0)
 
 
 def least_deposit(kind: str, terms: Terms, config: Config) -> MicroCyx:
-    """The stake with which a worker can begin a contract. Answers cannot be cut into shorter claims."""
+    """Return the minimum stake needed to start a contract. An inference job cannot begin with a shorter claim."""
     units = _shortest_first_claim(terms) if kind in ("train", "predict") else terms.instalment
     return largest_deposit(replace(terms, instalment=units), config)
 
 
 def first_claim_units(terms: Terms, free_stake: int, config: Config) -> int:
-    """A whole instalment, or as much of it as the stake covers."""
+    """Return the units of the first claim: a whole instalment, or as much of one as the stake covers."""
     if free_stake >= largest_deposit(terms, config):
         return terms.instalment
     price = (free_stake - SIGNERS_MAX * terms.fee) * config.deposit_divisor
@@ -46,55 +46,59 @@ def first_claim_units(terms: Terms, free_stake: int, config: Config) -> int:
 
 
 def next_claim_units(terms: Terms, previous_units: int, config: Config) -> int:
-    """Claims grow to a whole instalment. The deposit grows by a third of the last claim's price at most, which that
-    claim's pay covers."""
+    """Return the units of the next claim, which grow until they reach a whole instalment.
+
+    The deposit grows by at most a third of the previous claim's price, so the pay for that claim covers the increase.
+    """
     return min(terms.instalment, previous_units + previous_units * min(3, config.deposit_divisor) // 3)
 
 
 def _shortest_first_claim(terms: Terms) -> int:
-    """Jurors get at most half of its price."""
+    """Return the units of the smallest first claim, for which jurors get at most half of the price."""
     return min(terms.instalment, 2 * break_even_units(terms))
 
 
 def worker_pay(price: int, fees: int) -> int:
-    """90 % of a claim's price, less the part of the `fees` that 9 % of it do not cover. It can be negative."""
+    """Return 90 % of a claim's price, less any `fees` above 9 % of the price. The result can be negative."""
     tenth = price // 10
     return price - tenth - max(0, fees - (tenth - price // 100))
 
 
 def payments(price: int, fee: int, worker: NodeId, signers: Sequence[NodeId], treasury: NodeId) -> Counter[NodeId]:
-    """Who gets what of a paid claim's price. The treasury gets what worker and signers leave."""
-    paid = Counter(dict.fromkeys(signers, fee))
-    paid[worker] += worker_pay(price, fee * len(signers))
-    paid[treasury] += price - sum(paid.values())
-    return paid
+    """Split a paid claim's price among the worker, the signing jurors and the treasury, which gets the remainder."""
+    amounts = Counter(dict.fromkeys(signers, fee))
+    amounts[worker] += worker_pay(price, fee * len(signers))
+    amounts[treasury] += price - sum(amounts.values())
+    return amounts
 
 
 def break_even_units(terms: Terms) -> int:
-    """The fewest units whose price pays a full majority of jurors. A smaller claim costs its worker money."""
+    """Return the fewest units whose price pays a full majority of jurors. A smaller claim costs its worker money."""
     fees = SIGNERS_MAX * terms.fee
     price = -(-100 * fees // 99) + 2 if fees else 0  # the shares are rounded down
     return max(1, min(terms.instalment, -(-price * terms.units // max(1, terms.price))))
 
 
 def closing_charge(terms: Terms, paid_units: int, units: int) -> int:
-    """The units charged by a claim of `units` after which the order has nothing left to do: its next unit fails, or
-    its answers were shorter than allowed. The price spreads the jurors' fees over all units, and this claim has to pay
-    them whole."""
-    room = min(terms.instalment, terms.units - paid_units)
-    unpaid_fees = -(-max(0, room - units) * (terms.price - terms.work_price) // max(1, terms.price))
-    return min(room, max(units + unpaid_fees, break_even_units(terms)))
+    """Return the units charged for a claim of `units` that ends its order early.
+
+    An order ends early if its next unit fails, or if its responses are shorter than allowed. The price spreads the
+    jurors' fees over all units, so the shorter claim is charged extra to cover them.
+    """
+    max_units = min(terms.instalment, terms.units - paid_units)
+    unpaid_fees = -(-max(0, max_units - units) * (terms.price - terms.work_price) // max(1, terms.price))
+    return min(max_units, max(units + unpaid_fees, break_even_units(terms)))
 
 
 def may_claim(contract: Contract) -> bool:
-    """Whether the program takes another claim. A notice leaves one, which may be replaced once."""
-    allowed = 1 if contract.claim is None else 2
+    """Return whether the program accepts another claim. After a notice it accepts one, and one replacement."""
+    max_late_claims = 1 if contract.claim is None else 2
     has_units = contract.terms.instalment > 0 and contract.paid_units < contract.terms.units
-    return not contract.closed and has_units and contract.late_claims < allowed
+    return not contract.closed and has_units and contract.late_claims < max_late_claims
 
 
 def closable_from(contract: Contract, waits: Waits) -> int | None:
-    """The first slot in which the buyer may close the contract as it stands; None before its notice."""
+    """Return the first slot in which the buyer may close the contract as it stands; None before its notice."""
     if not contract.notice_slot:
         return None
     if contract.claim is not None:
@@ -103,5 +107,5 @@ def closable_from(contract: Contract, waits: Waits) -> int | None:
 
 
 def instalment_slots(terms: Terms) -> int:
-    """The time that was bid for one instalment, or for a whole conversation."""
+    """Return the time that was bid for one instalment, or for a whole conversation."""
     return -(-terms.work_slots * (terms.instalment or terms.units) // terms.units)

@@ -28,11 +28,11 @@ class ProgramPool:
 
     @property
     def id(self) -> bytes:
-        """As announces, contracts and the juror registry on the chain name it."""
+        """The pool's identifier in announcements, contracts and the juror registry."""
         return pool_id(self.name)
 
     def admits(self, mflop_per_s: int) -> bool:
-        """Whether a node with this throughput in the pool's precision may work and judge in it. 0: not supported."""
+        """Return whether a node with this throughput may join the pool. It is 0 for an unsupported precision."""
         return mflop_per_s >= (LARGE_POOL_MIN_MFLOP_PER_S if self.large else 1)
 
 
@@ -48,21 +48,21 @@ PROGRAM_POOLS: Mapping[bytes, ProgramPool] = {
 
 
 def pool_for(precision: Precision, work_mflop: int, units: int) -> ProgramPool:
-    """The pool of a job whose `units` steps or batches are `work_mflop` together."""
+    """Return the pool of a job whose `units` steps or batches are `work_mflop` together."""
     return ProgramPool(precision, large=work_mflop > units * LARGE_UNIT_MFLOP)
 
 
 def precision_of(pool: bytes) -> Precision | None:
-    """The precision of a pool's jobs; None for the pool of a language model."""
-    known = PROGRAM_POOLS.get(pool)
-    return None if known is None else known.precision
+    """Return the precision of a pool's jobs; None for the pool of a language model."""
+    program_pool = PROGRAM_POOLS.get(pool)
+    return None if program_pool is None else program_pool.precision
 
 
 def is_large(pool: bytes) -> bool:
-    """Whether only fast nodes work and judge in a pool."""
+    """Return whether only fast nodes work and judge in a pool."""
     return pool in PROGRAM_POOLS and PROGRAM_POOLS[pool].large
 
 
 def pools_for(mflop_per_s: Mapping[Precision, int]) -> tuple[bytes, ...]:
-    """The pools that a node qualifies for, by its throughput in each precision that it supports."""
+    """Return the pools that a node qualifies for, by its throughput in each precision that it supports."""
     return tuple(key for key, pool in PROGRAM_POOLS.items() if pool.admits(mflop_per_s.get(pool.precision, 0)))

@@ -19,7 +19,7 @@ TERMS = struct.Struct("<Q32s32sQQ3I2HIQQIQI")
 
 
 class Statement(IntEnum):
-    """What is signed."""
+    """The kind of a signed statement."""
 
     AWARD = 1
     APPROVAL = 2
@@ -27,45 +27,45 @@ class Statement(IntEnum):
 
 
 def job_id(requester: NodeId, number: int) -> JobId:
-    """Name of a contract, known before it exists: a number of a purse counts once."""
+    """Return a contract's id, which is known before it starts. A buyer can use each job number only once."""
     return JobId(sha256(b"cyx/contract" + requester + struct.pack("<Q", number)).digest())
 
 
 def pool_id(name: str) -> bytes:
-    """Of the nodes that can judge one another: 'float32' for trainings."""
+    """Return the id of a pool such as 'float32'. The nodes of a pool can verify each other's work."""
     return sha256(b"cyx/pool" + name.encode()).digest()
 
 
-FLOAT32 = pool_id("float32")  # the one pool of all that compute trainings in float32, whatever their hardware
+FLOAT32 = pool_id("float32")  # the standard pool for float32 jobs, on any hardware
 
 
 def model_pool(model: bytes) -> bytes:
-    """Of the nodes that have one model of text, by `executor/text/model.py` `model_id`."""
+    """Return the id of the pool that serves a language model, given its `model_id` (`executor/text/model.py`)."""
     return pool_id(model.hex())
 
 
 def terms_bytes(terms: Terms) -> bytes:
-    """The bytes that `start` carries and the award covers."""
+    """Return the bytes that `start` carries and the award covers."""
     return TERMS.pack(*astuple(terms))
 
 
-def _message(kind: Statement, network: bytes, job: JobId, worker: NodeId, said: bytes) -> bytes:
-    return b"CYX3" + struct.pack("<I", kind) + sha256(network + job + worker + said).digest()
+def _message(kind: Statement, network: bytes, job: JobId, worker: NodeId, payload: bytes) -> bytes:
+    return b"CYX3" + struct.pack("<I", kind) + sha256(network + job + worker + payload).digest()
 
 
 def award_message(genesis: bytes, program: bytes, requester: NodeId, worker: NodeId, terms: Terms) -> bytes:
-    """What the buyer signs to let `worker` start under `terms`."""
+    """Return the message that the buyer signs to let `worker` start under `terms`."""
     return _message(Statement.AWARD, genesis + program, job_id(requester, terms.number), worker, terms_bytes(terms))
 
 
 def approval_message(
     genesis: bytes, program: bytes, contract: Contract, number: int, units: int, digest: bytes
 ) -> bytes:
-    """What a juror signs to approve the contract's claim with this number, units and digest."""
-    said = struct.pack("<II", number, units) + digest
-    return _message(Statement.APPROVAL, genesis + program, contract.job, contract.worker, said)
+    """Return the message that a juror signs to approve the contract's claim with this number, units and digest."""
+    payload = struct.pack("<II", number, units) + digest
+    return _message(Statement.APPROVAL, genesis + program, contract.job, contract.worker, payload)
 
 
 def acceptance_message(genesis: bytes, program: bytes, contract: Contract, units: int) -> bytes:
-    """What the buyer signs to pay for the contract's first `units`."""
+    """Return the message that the buyer signs to pay for the contract's first `units`."""
     return _message(Statement.ACCEPTANCE, genesis + program, contract.job, contract.worker, struct.pack("<I", units))

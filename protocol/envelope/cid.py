@@ -1,11 +1,11 @@
-"""Content identifiers: the rule by which a blob's name follows from its bytes.
+"""Computes the content identifier (CID) of a blob.
 
 A CID is what `ipfs add --cid-version=1 --raw-leaves` prints: the file is cut into 256 KiB chunks, each a raw block;
 above one chunk, a balanced tree of UnixFS file nodes (dag-pb) with at most 174 links each stands over them. A CID is
 text in lower-case base32 with the multibase prefix `b`. Sources: the specifications of CIDv1, dag-pb and UnixFS.
 
-So the whole tree follows from the blob's size and the hashes of its chunks, its leaves. Whoever was given these and has
-compared them with the CID can check each chunk by itself, and never has to read a tree that somebody else has built.
+The blob's size and its chunk hashes (the leaves) determine the whole tree. A receiver that has checked both against
+the CID can verify each chunk separately, and never has to parse a tree that a peer has built.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from typing import NamedTuple
 CHUNK_BYTES = 256 * 1024
 NODE_LINKS_MAX = 174
 LEAF_BYTES = 32
-_RAW, _DAG_PB = b"\x01\x55\x12\x20", b"\x01\x70\x12\x20"
-"""With which the binary CID of a chunk begins, and of a block above: version 1, codec, and a sha256 of 32 bytes."""
+_RAW = b"\x01\x55\x12\x20"  # prefix of a chunk's binary CID: version 1, raw codec, SHA-256 of 32 bytes
+_DAG_PB = b"\x01\x70\x12\x20"  # prefix of an inner node's binary CID, with the dag-pb codec
 _TEXT = re.compile(r"baf(?:krei|ybei)[a-z2-7]{52}")
 
 
@@ -32,24 +32,24 @@ class _Node(NamedTuple):
 
 
 def cid_of(data: bytes | memoryview) -> str:
-    """The CID of `data` as a file, e.g. 'bafkrei…' up to 256 KiB and 'bafybei…' above."""
+    """Return the CID of `data` as a file, e.g. 'bafkrei…' up to 256 KiB and 'bafybei…' above."""
     view = memoryview(data)
     chunks = (view[start : start + CHUNK_BYTES] for start in range(0, max(1, len(view)), CHUNK_BYTES))
     return cid_of_leaves(b"".join(map(leaf_of, chunks)), len(view))
 
 
 def leaf_of(chunk: bytes | memoryview) -> bytes:
-    """What stands for a chunk in the tree: its sha256."""
+    """Return a chunk's leaf in the tree, which is its SHA-256."""
     return sha256(chunk).digest()
 
 
 def chunks_in(size: int) -> int:
-    """Chunks, and so leaves, of a file of `size` bytes; an empty one has an empty chunk."""
+    """Return the number of chunks in a file of `size` bytes. An empty file has one empty chunk."""
     return max(1, -(-size // CHUNK_BYTES))
 
 
 def cid_of_leaves(leaves: bytes, size: int) -> str:
-    """The CID of a file of `size` bytes whose chunks have these leaves, one after the other."""
+    """Return the CID of a file, given its concatenated chunk hashes and its size."""
     if len(leaves) != LEAF_BYTES * chunks_in(size):
         raise ValueError(f"{len(leaves)} bytes of chunk hashes do not match a size of {size} bytes")
     level = [
@@ -62,7 +62,7 @@ def cid_of_leaves(leaves: bytes, size: int) -> str:
 
 
 def is_cid(text: str) -> bool:
-    """Whether `text` has the form of a CID that `cid_of` can produce. Safe as a file name when true."""
+    """Return whether `text` has the form of a CID that `cid_of` can produce. Safe as a file name when true."""
     return _TEXT.fullmatch(text) is not None
 
 

@@ -1,8 +1,8 @@
-"""MessagePack with hard limits first, types second (docs/protocol.md, Encoding).
+"""The strict MessagePack codec of protocol messages (docs/protocol.md, Encoding).
 
 `decode` bounds size, nesting and item counts before any typed value exists, then validates against the message type,
 and last insists on the one canonical encoding: the same value always has the same bytes, so digests of decoded
-messages mean something. Hostile bytes raise RemoteError and nothing else.
+messages are stable. Hostile bytes raise RemoteError and nothing else.
 """
 
 from __future__ import annotations
@@ -23,14 +23,15 @@ T = TypeVar("T", bound=msgspec.Struct)
 
 
 def encode(message: msgspec.Struct) -> bytes:
-    """The canonical bytes of a message: a map of its fields in declared order; other maps are sorted by key."""
+    """Return the canonical bytes of a message: a map of its fields in declared order; other maps are sorted by key."""
     return msgspec.msgpack.encode(message, order="deterministic")
 
 
 def decode(data: bytes, kind: type[T], *, max_bytes: int) -> T:
-    """Parse hostile `data` as `kind`; RemoteError names what is wrong."""
+    """Parse untrusted `data` as a message of type `kind`. Raises RemoteError."""
     if len(data) > max_bytes:
         raise RemoteError(f"{kind.__name__}: {len(data)} bytes, at most {max_bytes} are allowed")
+    count = _container_counter()
     try:
         raw = msgpack.unpackb(
             data,
@@ -41,7 +42,7 @@ def decode(data: bytes, kind: type[T], *, max_bytes: int) -> T:
             max_ext_len=0,
             max_str_len=max_bytes,
             max_bin_len=max_bytes,
-            list_hook=(count := _counter()),
+            list_hook=count,
             object_hook=count,
         )
         _check_depth(raw)
@@ -54,12 +55,12 @@ def decode(data: bytes, kind: type[T], *, max_bytes: int) -> T:
     return message
 
 
-def _counter() -> Callable[[Any], Any]:
-    """A hook that sees every container and lets MAX_ITEMS of them pass: empty ones are 64 times their encoding."""
-    left = iter(range(MAX_ITEMS))
+def _container_counter() -> Callable[[Any], Any]:
+    """Return a decoder hook that allows MAX_ITEMS containers. An empty one takes 64 times its encoded size."""
+    budget = iter(range(MAX_ITEMS))
 
     def count(container: Any) -> Any:
-        if next(left, None) is None:
+        if next(budget, None) is None:
             raise ValueError(f"more than {MAX_ITEMS} containers")
         return container
 
@@ -67,26 +68,30 @@ def _counter() -> Callable[[Any], Any]:
 
 
 def _check_depth(value: object) -> None:
-    """Iterative, so that depth itself cannot exhaust the stack."""
+    """Raise ValueError if `value` is nested too deeply. This iterates, so that it cannot exhaust the stack."""
     level = [value]
     for _ in range(MAX_DEPTH):
-        held = (item.values() if isinstance(item, dict) else item for item in level if isinstance(item, dict | list))
-        level = list(chain.from_iterable(held))
+        children = (
+            item.values() if isinstance(item, dict) else item for item in level if isinstance(item, dict | list)
+        )
+        level = list(chain.from_iterable(children))
         if not level:
             return
     raise ValueError(f"nested deeper than {MAX_DEPTH}")
 
 
 def read_json(data: bytes | str) -> Any:
-    """JSON in which no name stands twice: programs differ in which of two they read. Raises ValueError, or
-    RecursionError where it is nested too deeply."""
+    """Parse JSON, rejecting duplicate keys because parsers disagree about which one counts.
 
-    def table(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-        found = dict[str, Any]()
+    Raises ValueError, or RecursionError if the document is nested too deeply.
+    """
+
+    def build_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+        members = dict[str, Any]()
         for name, value in pairs:
-            if name in found:
+            if name in members:
                 raise ValueError(f"duplicate key {name[:40]!a}")
-            found[name] = value
-        return found
+            members[name] = value
+        return members
 
-    return json.loads(data, object_pairs_hook=table)
+    return json.loads(data, object_pairs_hook=build_object)

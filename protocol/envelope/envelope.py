@@ -1,7 +1,7 @@
 """The signed wrapper of every message (docs/protocol.md, Envelope).
 
 The signature covers the network's genesis hash and the kind, so nothing replays on another network or as another
-kind. It is checked last, after all that is cheap, over the bytes that were received.
+kind. It is checked last, after the cheap checks, over the bytes that were received.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from . import codec
 from .identity import KeyPair, verify
 
 PROTOCOL_VERSION = 3
-"""Raised when a signed message differs from the last release's (docs/versions.md)."""
+"""Incremented when a signed message differs from that of the last release (docs/versions.md)."""
 
 M = TypeVar("M", bound=msgspec.Struct)
 M_co = TypeVar("M_co", bound=msgspec.Struct, covariant=True)
@@ -34,12 +34,15 @@ KINDS: dict[str, type[Message]] = {kind.__name__: kind for kind in (
     deal.Claimed, deal.Summons, deal.Looking, deal.Opinion, deal.ShowRequest, deal.Shown, deal.AcceptAnswer,
     conversation.Prompt, conversation.Stop, conversation.Piece, conversation.Answered,
 )}  # fmt: skip
-"""All that travels in an envelope, by its name there."""
+"""The message types that an envelope can carry, by their name on the wire."""
 
 
 class Envelope(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What travels: `body` is the canonical encoding of a message of `kind`. These five fields and the bytes that the
-    signature covers are the same in every protocol version, so nodes can always tell each other's version."""
+    """A signed message on the wire.
+
+    `body` is the canonical encoding of a message of `kind`. These five fields and the layout of the signed bytes are
+    the same in every protocol version, so nodes can always tell each other's version.
+    """
 
     version: Annotated[int, Meta(ge=1, le=65_535)]
     kind: Annotated[str, Meta(max_length=32)]
@@ -50,7 +53,7 @@ class Envelope(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 @dataclass(frozen=True, slots=True)
 class Signed(Generic[M_co]):
-    """An opened envelope: `message` was signed by `sender`; `raw` are the received bytes, good as evidence."""
+    """A message whose signature by `sender` has been verified. `raw` is the received envelope, usable as evidence."""
 
     sender: NodeId
     message: M_co
@@ -61,7 +64,7 @@ Opener = Callable[[bytes, bytes], Signed[msgspec.Struct]]  # opens envelopes as 
 
 
 def kind_of(message: msgspec.Struct) -> str:
-    """Its name in an envelope."""
+    """Return the name of a message's type on the wire."""
     name = type(message).__name__
     if KINDS.get(name) is not type(message):
         raise TypeError(f"{name} cannot be sent in an envelope")
@@ -69,7 +72,7 @@ def kind_of(message: msgspec.Struct) -> str:
 
 
 def envelope_message(genesis: bytes, kind: str, body: bytes, version: int = PROTOCOL_VERSION) -> bytes:
-    """The bytes that the signature covers: bound to one protocol version, one network and one kind."""
+    """Return the bytes that the signature covers: bound to one protocol version, one network and one kind."""
     name = kind.encode()
     return b"cyx/%d/" % version + genesis + bytes([len(name)]) + name + body
 
@@ -83,8 +86,11 @@ def seal(key: KeyPair, genesis: bytes, message: msgspec.Struct) -> bytes:
 
 
 def open_any(data: bytes, genesis: bytes, *, max_bytes: int = RESPONSE_MAX_BYTES) -> Signed[msgspec.Struct]:
-    """Open an envelope of any known kind. RemoteError when anything about it is wrong; VersionMismatch when it is
-    correctly signed under another protocol version."""
+    """Decode and verify an envelope of any known kind.
+
+    Raises VersionMismatch if it is correctly signed under another protocol version, and RemoteError for any other
+    fault.
+    """
     envelope = codec.decode(data, Envelope, max_bytes=max_bytes)
     if envelope.version != PROTOCOL_VERSION:
         _check_signature(envelope, genesis)
@@ -104,7 +110,7 @@ def _check_signature(envelope: Envelope, genesis: bytes) -> None:
 
 
 def open_as(data: bytes, genesis: bytes, kind: type[M], *, max_bytes: int = RESPONSE_MAX_BYTES) -> Signed[M]:
-    """Open an envelope that must hold a `kind`."""
+    """Decode and verify an envelope that must contain a message of type `kind`."""
     signed = open_any(data, genesis, max_bytes=max_bytes)
     if not isinstance(signed.message, kind):
         raise RemoteError(f"expected {kind.__name__}, got {type(signed.message).__name__}", peer=signed.sender)

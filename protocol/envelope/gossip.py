@@ -1,8 +1,8 @@
-"""What one gossip message carries, and its rules: cheap checks first, signatures before anything is believed.
+"""The topics, format and validation rules of gossip messages.
 
 A message is a bundle: the records of one author, published within one short window. It is a MessagePack array of 1 to
 GOSSIP_RECORDS_MAX envelopes as `bin`, each in its shortest form, all different, and no longer than
-GOSSIP_MESSAGE_MAX_BYTES. IGNORE drops one that may be honest (late, of a skewed clock); REJECT also costs the
+GOSSIP_MESSAGE_MAX_BYTES. IGNORE drops a message that may be honest, such as a late one. REJECT also penalises the
 forwarder, because no honest node forwards it. Topics are named after the protocol version, so that nodes of different
 versions never receive, and never reject, each other's gossip.
 """
@@ -28,46 +28,49 @@ PRESENCE_KINDS: tuple[type[Message], ...] = (Heartbeat, Capability)
 TRADE_KINDS: tuple[type[Message], ...] = (Announce, NoBid, Bid, Award)
 STATUS_KINDS: tuple[type[Message], ...] = (Progress,)
 
-_FRAME_BYTES = 5  # more than a bundle adds to one record, and than the array adds to all
+_FRAME_BYTES = 5  # upper bound of the encoding overhead of one record, and of the array itself
 _RECORDS = msgspec.msgpack.Decoder(Annotated[tuple[bytes, ...], Meta(min_length=1, max_length=GOSSIP_RECORDS_MAX)])
 
 
 def presence_topic(execution_class: bytes, shards: int = 1, shard: int = 0) -> str:
-    """Heartbeats and capability records of one cell: an execution class, or one of the `shards` of a large one."""
+    """Return the topic for the heartbeats and capability records of an execution class, or of one shard of it."""
     part = f"/{shards}-{shard}" if shards > 1 else ""
     return f"cyx/{PROTOCOL_VERSION}/presence/{execution_class[:8].hex()}{part}"
 
 
 def trade_topic(pool: bytes) -> str:
-    """Announces, bids and awards of the nodes that can judge one another."""
+    """Return the topic for a pool's announcements, bids and awards."""
     return f"cyx/{PROTOCOL_VERSION}/trade/{pool[:8].hex()}"
 
 
 def job_topic(job: bytes) -> str:
-    """How the work at one job goes."""
+    """Return the topic for a job's progress reports."""
     return f"cyx/{PROTOCOL_VERSION}/jobs/{job[:16].hex()}"
 
 
 def pack(records: Sequence[bytes]) -> bytes:
-    """The one encoding of a bundle."""
+    """Return the canonical encoding of a bundle."""
     return msgspec.msgpack.encode(records)
 
 
 def bundles(records: Iterable[bytes]) -> list[bytes]:
-    """As few bundles as the bounds allow, in order. A record that fits none makes one that nobody will accept."""
-    found: list[list[bytes]] = []
+    """Pack records in order into as few bundles as the limits allow.
+
+    An oversized record gets a bundle of its own, which receivers reject.
+    """
+    groups: list[list[bytes]] = []
     size = 0
     for record in dict.fromkeys(records):
         size += len(record) + _FRAME_BYTES
-        if not found or len(found[-1]) >= GOSSIP_RECORDS_MAX or size + _FRAME_BYTES > GOSSIP_MESSAGE_MAX_BYTES:
-            found.append([])
+        if not groups or len(groups[-1]) >= GOSSIP_RECORDS_MAX or size + _FRAME_BYTES > GOSSIP_MESSAGE_MAX_BYTES:
+            groups.append([])
             size = len(record) + _FRAME_BYTES
-        found[-1].append(record)
-    return [pack(one) for one in found]
+        groups[-1].append(record)
+    return [pack(group) for group in groups]
 
 
 def unpack(data: bytes) -> tuple[bytes, ...]:
-    """The records of a bundle; RemoteError when it is none."""
+    """Return the records of a bundle. Raises RemoteError if the bundle is invalid."""
     if len(data) > GOSSIP_MESSAGE_MAX_BYTES:
         raise RemoteError("too large")
     try:
@@ -84,33 +87,36 @@ def unpack(data: bytes) -> tuple[bytes, ...]:
 def check_gossip(
     data: bytes, genesis: bytes, kinds: tuple[type[Message], ...], now_ms: int, opener: Opener = open_any
 ) -> tuple[GossipVerdict, tuple[Signed[msgspec.Struct], ...], str]:
-    """Judge a message of a topic that carries `kinds`: the verdict, the opened envelopes when it is ACCEPT, and
-    otherwise the reason. All its records are good, or none is believed."""
-    late = ""
-    opened = list[Signed[msgspec.Struct]]()
+    """Validate a message on a topic that carries `kinds`.
+
+    Returns the verdict, the opened envelopes if it is ACCEPT, and the reason if it is not. A message is accepted only
+    if all of its records are.
+    """
+    ignore_reason = ""
+    envelopes = list[Signed[msgspec.Struct]]()
     try:
         for record in unpack(data):
             signed = opener(record, genesis)
-            late = _check_record(signed.message, kinds, now_ms) or late
-            opened.append(signed)
+            ignore_reason = _check_record(signed.message, kinds, now_ms) or ignore_reason
+            envelopes.append(signed)
     except RemoteError as error:
-        # [REJECT] any of its records must be rejected: one author wrote all, and the forwarder could have known
+        # [REJECT] any invalid record: one author wrote them all, and the forwarder could have checked them
         return GossipVerdict.REJECT, (), str(error)
-    # [REJECT] records of more than one author: each would be heard at the rate of another
-    if len({signed.sender for signed in opened}) > 1:
+    # [REJECT] records of several authors, which would evade the rate limit per author
+    if len({signed.sender for signed in envelopes}) > 1:
         return GossipVerdict.REJECT, (), "its records have different authors"
-    # [IGNORE] any of its records must be ignored
-    return (GossipVerdict.IGNORE, (), late) if late else (GossipVerdict.ACCEPT, tuple(opened), "")
+    # [IGNORE] any record that must be ignored
+    return (GossipVerdict.IGNORE, (), ignore_reason) if ignore_reason else (GossipVerdict.ACCEPT, tuple(envelopes), "")
 
 
 def _check_record(message: msgspec.Struct, kinds: tuple[type[Message], ...], now_ms: int) -> str:
-    """Why a message is to be ignored, or ''. Raises RemoteError for one to be rejected."""
+    """Return why a record must be ignored, or "". Raises RemoteError if it must be rejected."""
     # [REJECT] a kind that does not belong on this topic
     if not isinstance(message, kinds):
         raise RemoteError(f"{type(message).__name__} does not belong on this topic")
-    # [REJECT] an announce that says nobody where to fetch the order
+    # [REJECT] an announcement without an address from which to fetch the order
     if isinstance(message, Announce) and not message.addresses:
         raise RemoteError("the job announcement has no address to fetch the order from")
     # [IGNORE] sent by a clock more than CLOCK_SKEW_MS away, or held back that long
-    away_ms = getattr(message, "sent_at_ms", now_ms) - now_ms
-    return f"its clock differs from this node's by {away_ms / 1000:+.0f} s" if abs(away_ms) > CLOCK_SKEW_MS else ""
+    skew_ms = getattr(message, "sent_at_ms", now_ms) - now_ms
+    return f"its clock differs from this node's by {skew_ms / 1000:+.0f} s" if abs(skew_ms) > CLOCK_SKEW_MS else ""

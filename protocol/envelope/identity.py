@@ -22,7 +22,7 @@ class KeyPair:
 
     @classmethod
     def generate(cls) -> Self:
-        """A new key from the operating system's random source."""
+        """Generate a key from the operating system's random source."""
         return cls(os.urandom(32))
 
     def __repr__(self) -> str:
@@ -39,7 +39,7 @@ class KeyPair:
 
 
 def verify(signer: bytes, message: bytes, signature: bytes) -> bool:
-    """Whether `signature` (64 bytes) is `signer`'s (32 bytes) over `message`. Never raises on hostile input."""
+    """Return whether `signature` is a valid signature of `message` by `signer`. Malformed input gives False."""
     try:
         VerifyKey(signer).verify(message, signature)
     except (BadSignatureError, ValueError, TypeError):

@@ -1,1 +1,1 @@
-"""What anyone can recompute from signed evidence: bid ranking, award, claim and receipt."""
+"""Recomputes bid rankings, awards, claims and receipts from signed evidence."""

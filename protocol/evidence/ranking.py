@@ -1,8 +1,8 @@
-"""Who is asked to bid, who wins, and under which terms: from gossip alone, so that everybody computes the same.
+"""Decides which nodes are asked to bid, which bid wins, and the terms of its contract.
 
-All in integers. The cheapest wins, where a record of failures makes a price up to twice as high, and each second costs
-what it is worth to the buyer. An award holds the bids that it counted, so its envelope alone explains it: the worker
-checks that before it does anything, and anybody may later.
+The rules use only gossiped messages and integer arithmetic, so every node gets the same result. The cheapest bid wins,
+where a poor track record can double a price and each second costs the buyer's value of time. An award contains the bids
+that it considered, so the worker can audit it before starting, and anybody can do so later.
 """
 
 from __future__ import annotations
@@ -27,33 +27,38 @@ from ..messages.fields import COUNT_MAX
 from ..messages.trade import Announce, Award, Bid
 from ..units import JobId, JobKind, MicroCyx, NodeId
 
-TRUST_HALF_MICRO_CYX = 1_000 * MICRO  # of paid work at which a record without a failure counts one half
+TRUST_HALF_MICRO_CYX = 1_000 * MICRO  # this much paid work without a failure halves a newcomer's surcharge
 MB = 1_000_000
 BF16_TRIAL_FACTOR = 4  # the trial of a bf16 order also computes float32 gradients, which a GPU does far slower
 
 
-def _lot(job: JobId, node: NodeId) -> int:
+def _random_score(job: JobId, node: NodeId) -> int:
     return int.from_bytes(sha256(job + node).digest()[:8], "big")
 
 
 def asked(job: JobId, node: NodeId, repetition: int, pool_size: int) -> bool:
-    """Whether `node` bids at this repetition of an announce: the first asks FIRST_ASKED of the pool or so, each later
-    one four times as many, so that a large pool does not answer all at once."""
-    return _lot(job, node) * pool_size < limits.FIRST_ASKED << 64 + 2 * repetition
+    """Return whether `node` should bid at this repetition of an announcement.
+
+    The first one asks about FIRST_ASKED nodes and each repetition four times as many, so that a large pool does not
+    answer all at once.
+    """
+    return _random_score(job, node) * pool_size < limits.FIRST_ASKED << 64 + 2 * repetition
 
 
 def cost(announce: Announce, bid: Bid) -> int:
-    """What a bid costs the buyer in its own eyes, in micro-CYX."""
-    whole = bid.done + bid.failed + TRUST_HALF_MICRO_CYX
+    """Return a bid's effective cost in micro-CYX, including the bidder's track record and the value of time."""
+    total_micro_cyx = bid.done + bid.failed + TRUST_HALF_MICRO_CYX
     seconds_cost = announce.worth_micro_per_s * (bid.starts_in_ms + bid.work_ms) // 1_000
-    return terms_of(announce, bid, 0).price * (2 * whole - bid.done) // whole + seconds_cost
+    return terms_of(announce, bid, 0).price * (2 * total_micro_cyx - bid.done) // total_micro_cyx + seconds_cost
 
 
 def longest_ms(announce: Announce) -> int:
-    """What a bid's time may be. Where a second is worth nothing to the buyer, a bid of a month for next to nothing
-    would win and hold the job. The bound follows from the announced work alone, and not from the other bids: whoever
-    said that it needs no time at all would have thrown them out. Fetching the data and uploading the states come
-    on top."""
+    """Return the maximum duration that a bid may state, including transfers.
+
+    Without this limit, a very cheap bid that takes a month would win whenever the buyer's value of time is 0. The limit
+    depends only on the announcement. If it depended on other bids, one false bid of zero time could disqualify them
+    all.
+    """
     speed = limits.LARGE_POOL_MIN_MFLOP_PER_S if is_large(announce.pool) else limits.REFERENCE_MFLOP_PER_S
     computing_ms = max(limits.SLOWEST_LEAST_MS, limits.SLOWEST * 1_000 * announce.work_mflop // speed)
     fetch_s = limits.SLOWEST * announce.data_mb // limits.FETCH_MB_PER_S
@@ -63,43 +68,46 @@ def longest_ms(announce: Announce) -> int:
 
 
 def counts(announce: Announce, bid: Bid) -> bool:
-    """Whether a bid can win at all."""
+    """Return whether a bid is within the announcement's limits on time and price."""
     in_time = bid.upload_ms <= bid.work_ms <= longest_ms(announce)
     return in_time and bid.price <= announce.price_limit and terms_of(announce, bid, 0).price <= announce.cost_limit
 
 
 def rank(job: JobId, announce: Announce, bid: Signed[Bid]) -> tuple[int, int, NodeId]:
-    """By which bids are sorted: their cost, and ties by lot."""
-    return cost(announce, bid.message), _lot(job, bid.sender), bid.sender
+    """Return a bid's sort key: its effective cost, with a pseudo-random tie-break."""
+    return cost(announce, bid.message), _random_score(job, bid.sender), bid.sender
 
 
 def ranked(job: JobId, announce: Announce, bids: Iterable[Signed[Bid]]) -> list[Signed[Bid]]:
-    """The best first, each node once, ties by lot."""
-    first: dict[NodeId, Signed[Bid]] = {}
+    """Return the first eligible bid of each node, best first."""
+    first_bids: dict[NodeId, Signed[Bid]] = {}
     for bid in bids:
         if bid.message.job == job and counts(announce, bid.message):
-            first.setdefault(bid.sender, bid)
-    return sorted(first.values(), key=lambda bid: rank(job, announce, bid))
+            first_bids.setdefault(bid.sender, bid)
+    return sorted(first_bids.values(), key=lambda bid: rank(job, announce, bid))
 
 
 def fetch_ms(announce: Announce, bid: Bid) -> int:
-    """For how long a slot waits for the data: at the least speed, but no longer than a minute, than the work is paid
-    for, or than SLOWEST times the download that its price includes."""
-    at_least_speed = limits.FETCH_BEGINS_MS + announce.data_mb * MB * 1_000 // limits.DATA_LEAST_BYTES_PER_S
+    """Return how long a slot waits for the job's data.
+
+    This is the download time at the minimum speed, capped by the largest of one minute, the paid working time, and
+    SLOWEST times the download time that the price includes.
+    """
+    slowest_download_ms = limits.FETCH_BEGINS_MS + announce.data_mb * MB * 1_000 // limits.DATA_LEAST_BYTES_PER_S
     return min(
-        at_least_speed, max(limits.FETCH_LEAST_MS, bid.work_ms, limits.SLOWEST * 1_000 * fetch_s(announce.data_mb))
+        slowest_download_ms, max(limits.FETCH_LEAST_MS, bid.work_ms, limits.SLOWEST * 1_000 * fetch_s(announce.data_mb))
     )
 
 
 def slow_upload_ms(announce: Announce) -> int:
-    """How much longer than `fetch_ms` a buyer on a slow line may upload. The worker sells its slot meanwhile."""
+    """Return how much longer than `fetch_ms` a buyer on a slow line may upload. The worker sells its slot meanwhile."""
     return min(limits.SLOW_UPLOAD_MAX_MS, 1_000 * _uploaded_bytes(announce) // limits.BUYER_LEAST_BYTES_PER_S)
 
 
 def least_upload_bytes_per_s(announce: Announce, bid: Bid) -> int:
-    """The speed below which a worker gives a buyer up, since the data would not arrive in time."""
-    needed = 1_000 * _uploaded_bytes(announce) // (fetch_ms(announce, bid) + slow_upload_ms(announce))
-    return min(limits.DATA_LEAST_BYTES_PER_S, max(limits.BUYER_LEAST_BYTES_PER_S, needed))
+    """Return the upload speed below which a worker drops the job, since the data would not arrive in time."""
+    needed_bytes_per_s = 1_000 * _uploaded_bytes(announce) // (fetch_ms(announce, bid) + slow_upload_ms(announce))
+    return min(limits.DATA_LEAST_BYTES_PER_S, max(limits.BUYER_LEAST_BYTES_PER_S, needed_bytes_per_s))
 
 
 def _uploaded_bytes(announce: Announce) -> int:
@@ -107,36 +115,43 @@ def _uploaded_bytes(announce: Announce) -> int:
 
 
 def unit_ms(announce: Announce, bid: Bid) -> int:
-    """What a unit may take, by the bid."""
+    """Return the maximum time that a bid allows for one unit."""
     return 1 + bid.work_ms * limits.SLOWER_MOST // announce.units
 
 
 def attempt_ms(announce: Announce, bid: Bid) -> int:
-    """What it may take to load data and model, to try the first unit, and to start on the chain."""
+    """Return the time allowed to load the data and model, try the first unit, and start the contract."""
     load_s = (announce.data_mb + max(0, announce.memory_mb - LOADED_AT_ONCE_MB)) // LOAD_MB_PER_S
     units = limits.TRIAL_UNITS * (BF16_TRIAL_FACTOR if precision_of(announce.pool) == "bf16" else 1)
     units *= announce.ranks  # part of the trial runs on one device, as a juror would
-    before_ms = limits.TRIAL_STARTS_MS + bid.starts_in_ms + 1_000 * load_s
-    return before_ms + min(units * unit_ms(announce, bid), limits.TRIAL_MAX_MS)
+    setup_ms = limits.TRIAL_STARTS_MS + bid.starts_in_ms + 1_000 * load_s
+    return setup_ms + min(units * unit_ms(announce, bid), limits.TRIAL_MAX_MS)
 
 
 def trial_ms(announce: Announce, bid: Bid) -> int:
-    """For how long a buyer waits, from the question for the order, or its last upload, to the start on the chain."""
+    """Return how long a buyer waits for the contract to start, from the order request or from its last upload."""
     return fetch_ms(announce, bid) + attempt_ms(announce, bid)
 
 
 def size_of(announce: Announce) -> JobSize:
-    """The sizes from which a job's fee and instalments follow."""
+    """Return the sizes from which a job's fee and instalments follow."""
     return JobSize(
-        kind=announce.kind, pool=announce.pool, units=announce.units, work_mflop=announce.work_mflop,
-        state_mb=announce.state_mb, judged_mb=announce.judged_mb, hub_mb=announce.hub_mb,
+        kind=announce.kind,
+        pool=announce.pool,
+        units=announce.units,
+        work_mflop=announce.work_mflop,
+        state_mb=announce.state_mb,
+        judged_mb=announce.judged_mb,
+        hub_mb=announce.hub_mb,
         saved_mb=announce.saved_mb or 0,
-    )  # fmt: skip
+    )
 
 
 def terms_of(announce: Announce, bid: Bid, slot: int) -> Terms:
-    """What the buyer signs when it awards `bid` in `slot`. Answers are paid by their weighed tokens. A conversation
-    has no claims, so it has no jurors either."""
+    """Return the terms that the buyer signs when it awards `bid` in `slot`.
+
+    Inference is paid by billable tokens. A conversation has no claims, and therefore no jurors.
+    """
     size = size_of(announce)
     slot_ms = announce.slot_ms or SLOT_MS
     units = min(max(1, announce.tokens), limits.UNITS_MAX) if announce.kind == "infer" else announce.units
@@ -145,7 +160,9 @@ def terms_of(announce: Announce, bid: Bid, slot: int) -> Terms:
     min_jury = 0 if announce.kind == "converse" else announce.min_jury
     fee = size.fee(bid.price, count) if min_jury else MicroCyx(0)
     judging_slots = announce.judging_slots + 2 * size.judging_ms(bid.upload_ms, with_hub=True) // slot_ms
-    holds_slots = max(limits.AWARD_HOLDS_SLOTS * SLOT_MS, trial_ms(announce, bid) + slow_upload_ms(announce)) // slot_ms
+    validity_slots = (
+        max(limits.AWARD_HOLDS_SLOTS * SLOT_MS, trial_ms(announce, bid) + slow_upload_ms(announce)) // slot_ms
+    )
     return Terms(
         number=announce.number,
         pool=announce.pool,
@@ -158,7 +175,7 @@ def terms_of(announce: Announce, bid: Bid, slot: int) -> Terms:
         min_jury=min_jury,
         quorum=max(announce.quorum, majority(min_jury)) if announce.quorum and min_jury else 0,
         judging_slots=min(limits.SLOTS_MAX, judging_slots),
-        last_slot=slot + bid.starts_in_ms // slot_ms + holds_slots,
+        last_slot=slot + bid.starts_in_ms // slot_ms + validity_slots,
         work_price=MicroCyx(bid.price),
         work_slots=min(COUNT_MAX, -(-work_ms // slot_ms)),
         judged_mflop=size.judged_mflop,
@@ -167,13 +184,13 @@ def terms_of(announce: Announce, bid: Bid, slot: int) -> Terms:
 
 
 def units_text(kind: JobKind, units: int, terms: Terms) -> str:
-    """How much of a contract was done. Answers may come to fewer tokens than there was room for."""
+    """Describe how many of a contract's units are done. For inference, the total is only an upper limit."""
     return f"{units} of {'at most ' if kind in ('infer', 'converse') else ''}{terms.units} units"
 
 
 @dataclass(frozen=True, slots=True)
 class AwardAudit:
-    """What an award says, recomputed. `ranking` is that of all bids which it counts, the best first."""
+    """The verified contents of an award. `ranking` has all of its eligible bids, best first."""
 
     job: JobId
     requester: NodeId
@@ -190,19 +207,19 @@ class AwardAudit:
 
     @property
     def place(self) -> int:
-        """The worker's in the ranking, from 0: so many better bids were passed over."""
+        """The worker's index in the ranking, which is the number of better bids that were skipped."""
         return next(place for place, bid in enumerate(self.ranking) if bid.sender == self.worker)
 
     @property
     def fault(self) -> str:
-        """What the buyer has not done by the rules; empty when all is well. It spoils neither contract nor payment."""
+        """The rule that the buyer broke, or "". A fault invalidates neither the contract nor its payment."""
         if self.award.turn == self.place:
             return ""
         return f"the winner's bid has rank {self.place + 1}, but the award states rank {self.award.turn + 1}"
 
 
 def audit(raw: bytes, genesis: bytes, program: bytes) -> AwardAudit:
-    """Open an award and all that is in it; RemoteError when it would let nobody start."""
+    """Verify an award and the envelopes in it. Raises RemoteError if no contract could start from it."""
     signed = open_as(raw, genesis, Award, max_bytes=GOSSIP_MESSAGE_MAX_BYTES)
     award = signed.message
     requester = signed.sender
@@ -213,10 +230,10 @@ def audit(raw: bytes, genesis: bytes, program: bytes) -> AwardAudit:
         raise RemoteError("the award is for a different job than the announcement in it", peer=requester)
     bids = [open_as(bid, genesis, Bid) for bid in award.bids]
     ranking = tuple(ranked(job, announce.message, bids))
-    own = next((bid.message for bid in ranking if bid.sender == worker), None)
-    if own is None:
+    winning_bid = next((bid.message for bid in ranking if bid.sender == worker), None)
+    if winning_bid is None:
         raise RemoteError("the award goes to a node that has no bid in it", peer=requester)
-    terms = replace(terms_of(announce.message, own, 0), last_slot=award.last_slot)
+    terms = replace(terms_of(announce.message, winning_bid, 0), last_slot=award.last_slot)
     if not verify(requester, award_message(genesis, program, requester, worker, terms), award.signature):
         raise RemoteError("the award's signature does not cover its terms", peer=requester)
     return AwardAudit(job, requester, worker, announce.message, award, terms, ranking, raw)

@@ -1,14 +1,14 @@
-"""The receipt: one JSON file that verifies offline, years later, without us.
+"""Loads and verifies receipts: JSON files that prove offline what a job delivered and cost.
 
-Its readable fields follow from signed evidence: each award with all bids that it counted, the worker's claims, what
-jurors and buyer signed. `verify_receipt` recomputes each from the evidence. What nobody else signs (timeline,
-transactions) is covered by the buyer's signature over a digest per field, so one flipped bit is found and the field
-named. That the jurors were drawn by lot only the chain can tell: `cyxnode receipt verify --rpc` asks it.
+The readable fields are derived from signed evidence: awards with their bids, the worker's claims, and the signatures of
+jurors and buyer. `verify_receipt` recomputes them. Fields that nobody else signs, such as the timeline, are covered by
+the buyer's signature over one digest per field, so a changed field can be named. Only the chain can confirm that the
+jurors were randomly selected, which `cyxnode receipt verify --rpc` checks.
 
-An answer in a conversation has no claim and no jurors. Its receipt is that of the contract if it had ended there, and
-its result is what the worker has signed of this one answer.
+A response in a conversation has no claim and no jurors. Its receipt describes the contract as if it had ended there,
+and its result is the worker's signed summary of that response.
 
-Each receipt version has its own verifier in `frozen/`. This module picks the verifier and words its findings.
+Each receipt version has its own verifier in `frozen/`. This module picks the verifier and describes its findings.
 """
 
 from __future__ import annotations
@@ -28,24 +28,27 @@ from .frozen.receipt2 import Evidence, ReceiptFormat, Settled
 RECEIPT_MAX_BYTES = 64 * 1024 * 1024  # a training of a million steps in 1,024 instalments takes about 12 MB
 NEWEST = receipt5.ReceiptFormat()
 _RELEASED = receipt2.ReceiptFormat(), receipt3.ReceiptFormat(), receipt4.ReceiptFormat()
-FORMATS: dict[int, ReceiptFormat] = {one.version: one for one in (*_RELEASED, NEWEST)}
+FORMATS: dict[int, ReceiptFormat] = {receipt_format.version: receipt_format for receipt_format in (*_RELEASED, NEWEST)}
 
 
 def format_for(evidence: Evidence) -> ReceiptFormat:
-    """The oldest format that can hold this evidence, so a receipt that is written again after an upgrade has the same
-    bytes as before. Raises RemoteError."""
+    """Return the oldest format that can hold this evidence, so a receipt that is written again after an upgrade has the
+    same bytes as before.
+
+    Raises RemoteError.
+    """
     envelopes = (evidence.award, *evidence.opinions, evidence.answered)
-    needed = max((NEWEST.rules_of(raw).version for raw in envelopes if raw), default=0)
-    return next(one for one in FORMATS.values() if one.protocols[-1].version >= needed)
+    protocol_version = max((NEWEST.rules_of(raw).version for raw in envelopes if raw), default=0)
+    return next(candidate for candidate in FORMATS.values() if candidate.protocols[-1].version >= protocol_version)
 
 
 def is_version_1(receipt: Mapping[str, Any]) -> bool:
-    """Whether release 0.1.0 wrote it. It can be loaded and verified, but has no contract for `open_receipt`."""
+    """Return whether release 0.1.0 wrote a receipt. Such a receipt verifies, but `open_receipt` cannot read it."""
     return type(receipt.get("version")) is int and receipt["version"] == receipt1.VERSION
 
 
 def format_of(receipt: dict[str, Any]) -> ReceiptFormat:
-    """The format that a receipt names. LocalError when this release has no verifier for it."""
+    """Return the format of a receipt. Raises LocalError if this release has no verifier for it."""
     version = receipt.get("version")
     if type(version) is not int:
         text = "is missing" if version is None else "is not a whole number"
@@ -61,12 +64,12 @@ def format_of(receipt: dict[str, Any]) -> ReceiptFormat:
 
 
 def sign_receipt(receipt: dict[str, Any], key: KeyPair) -> dict[str, Any]:
-    """Complete a receipt that has all fields of its version with their digests and the buyer's signature."""
+    """Add the field digests and the buyer's signature to an otherwise complete receipt."""
     return format_of(receipt).sign(receipt, key)
 
 
 def load_receipt(data: bytes) -> dict[str, Any]:
-    """Parse a receipt file; LocalError when it is not one."""
+    """Parse a receipt file. Raises LocalError if it is malformed."""
     if not data:
         raise LocalError("is empty", field="receipt", fix="cyxnode job result JOB writes it again")
     if len(data) > RECEIPT_MAX_BYTES:
@@ -88,8 +91,10 @@ def load_receipt(data: bytes) -> dict[str, Any]:
 
 
 def verify_receipt(receipt: dict[str, Any]) -> list[str]:
-    """Check every hash and signature with no network; returns what was checked, one line each. Raises LocalError whose
-    `field` names the first field that does not hold."""
+    """Verify every hash and signature offline, and return one line for each check.
+
+    Raises a LocalError whose `field` names the first invalid field.
+    """
     try:
         if is_version_1(receipt):
             return receipt1.verify_receipt(receipt)
@@ -104,49 +109,49 @@ def verify_receipt(receipt: dict[str, Any]) -> list[str]:
 
 
 def open_receipt(receipt: dict[str, Any]) -> Settled:
-    """What a receipt proves; for one that `verify_receipt` has passed."""
+    """Return the settlement that a receipt proves. The receipt must have passed `verify_receipt`."""
     return format_of(receipt).open(receipt)
 
 
 def contract_receipts(receipt: dict[str, Any]) -> list[dict[str, Any]]:
-    """Each contract of a verified receipt, in a form that `open_receipt` takes."""
-    older = {"version": receipt3.ReceiptFormat.version, "network": receipt["network"]}
+    """Return each contract of a verified receipt, in a form that `open_receipt` takes."""
+    version_3_fields = {"version": receipt3.ReceiptFormat.version, "network": receipt["network"]}
     if receipt["version"] < NEWEST.version:
-        return [stage | older for stage in receipt["stages"]] if "stages" in receipt else [receipt]
+        return [stage | version_3_fields for stage in receipt["stages"]] if "stages" in receipt else [receipt]
     earlier = [
-        evidence | older if "draw" in evidence else receipt | stage | {"evidence": evidence}
+        evidence | version_3_fields if "draw" in evidence else receipt | stage | {"evidence": evidence}
         for stage, evidence in zip(receipt["stages"], receipt["evidence"]["earlier"], strict=False)
     ]
     return [*earlier, receipt]
 
 
-def guarantee_of(found: Settled) -> str:
-    """What the verification behind a receipt guarantees. The precision decides that for trainings and predictions."""
-    if not found.contract.right:
+def guarantee_of(settlement: Settled) -> str:
+    """Describe what a job's verification guarantees. For training and prediction, this depends on the precision."""
+    if not settlement.contract.right:
         return "This result is not verified: no jurors checked it. The receipt shows only who sold it and what it cost."
-    if found.award.announce.kind == "infer":
+    if settlement.award.announce.kind == "infer":
         return "Jurors checked randomly selected responses against the same model file, which determines the precision."
-    return guarantee(found.precision)
+    return guarantee(settlement.precision)
 
 
-def _findings(receipt: dict[str, Any], found: Settled) -> list[str]:
-    contract = found.contract
-    award = found.award
+def _findings(receipt: dict[str, Any], settlement: Settled) -> list[str]:
+    contract = settlement.contract
+    award = settlement.award
     jurors = contract.right or contract.decided
     bids = len(award.ranking)
     lines = [
         f"the buyer's signature and {len(receipt['digests'])} field digests",
         f"job id follows from buyer and job number {contract.terms.number}: {receipt['job']}",
-        f"award recomputed from {bids} signed bid{'s' * (bids != 1)}: {award.fault or _which(award.place)}",
+        f"award recomputed from {bids} signed bid{'s' * (bids != 1)}: {award.fault or _rank_text(award.place)}",
     ]
-    instalments = found.instalments if isinstance(found, receipt5.Settled) else ()
+    instalments = settlement.instalments if isinstance(settlement, receipt5.Settled) else ()
     if len(instalments) > 1:
         lines.append(f"each of the {len(instalments)} claims names the hash of the one before it")
-    elif found.claim is not None and (jurors or not instalments):
+    elif settlement.claim is not None and (jurors or not instalments):
         lines.append("the claim file matches the signed hash")
     if "compute_time_ms" in receipt["metrics"]:
         lines.append("the worker signed its compute time and other figures; they are its own statement")
-    if found.evidence.answered:
+    if settlement.evidence.answered:
         lines.append(
             f"the worker signed response {receipt['result']['answer']}, its hash and its tokens; no juror verified it"
         )
@@ -164,7 +169,9 @@ def _findings(receipt: dict[str, Any], found: Settled) -> list[str]:
         lines += [f"the buyer accepted {units}"] if contract.status == "PAID" else []
     lines.append("payments: worker, jurors, treasury and refund add up")
     stages = receipt.get("stages", [])
-    return lines + (_stage_findings(receipt) if len(stages) > 1 or not all(one["chained"] for one in stages) else [])
+    return lines + (
+        _stage_findings(receipt) if len(stages) > 1 or not all(stage["chained"] for stage in stages) else []
+    )
 
 
 def _stage_findings(receipt: dict[str, Any]) -> list[str]:
@@ -172,14 +179,14 @@ def _stage_findings(receipt: dict[str, Any]) -> list[str]:
     total = receipt["total"]
     for number, stage in enumerate(receipt["stages"], 1):
         units = f"units {stage['first_unit'] + 1} to {stage['first_unit'] + stage['units']['paid']}"
-        began = "started from the final checkpoint of the previous stage" if number > 1 else "started the job"
+        origin = "started from the final checkpoint of the previous stage" if number > 1 else "started the job"
         if not stage["chained"]:
-            began = "only the buyer attests its initial checkpoint"
-        lines.append(f"stage {number}: {units}, award and {len(stage['verified_by'])} jurors' signatures; {began}")
+            origin = "only the buyer attests its initial checkpoint"
+        lines.append(f"stage {number}: {units}, award and {len(stage['verified_by'])} jurors' signatures; {origin}")
     cost = f"{format_cyx(total['paid_micro_cyx'])} CYX"
     return [*lines, f"{len(lines)} stages: {total['units']['paid']} of {total['units']['all']} units for {cost} in all"]
 
 
-def _which(place: int) -> str:
-    """A buyer may pass over better bids: their nodes have declined, or it wants another one."""
+def _rank_text(place: int) -> str:
+    """Describe the winner's rank. A buyer skips better bids if their nodes decline or it prefers another node."""
     return f"number {place + 1}, after better bids were skipped" if place else "the best"

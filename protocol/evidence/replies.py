@@ -1,7 +1,7 @@
-"""What a job of prompts delivers, and how its claim binds it: each reply is the part 'w' of a leaf of its own.
+"""The result of an inference job, and the Merkle tree by which its claim commits to that result.
 
-Leaf 0 stands before the first reply, with nothing in it. The delivered file holds all replies, so whoever has it can
-make the claim's root again: no proof is needed, and none of them can be another one than was judged.
+Leaf 0 is empty, and each reply is the part 'w' of one further leaf. The delivered file contains all replies, so its
+receiver can recompute the claim's root without a proof, and knows that these are the replies that were verified.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from ..tree import Tree, leaf_hash, single
 
 
 class Reply(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The answer to one prompt. Nothing in it depends on when or where it was made."""
+    """The response to one prompt. No field depends on when or where it was generated."""
 
     text: Annotated[str, Meta(max_length=ANSWERS_MAX_BYTES)]
     tokens: Annotated[bytes, Meta(min_length=4, max_length=4 * PREDICT_MAX)]  # uint32, little-endian
@@ -42,18 +42,18 @@ class Reply(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
 
     @property
     def weighed(self) -> int:
-        """Tokens that it says were read and written, as conversations weigh them."""
+        """The billable tokens, computed from the input and output counts that the reply states."""
         return self.prompt_tokens * PROMPT_TOKEN_UNITS + len(self.tokens) // 4 * GENERATED_TOKEN_UNITS
 
 
 class Replies(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The delivered file: a reply for each prompt, in order, as far as the claim goes."""
+    """The delivered file, with one reply for each claimed prompt, in order."""
 
     replies: Annotated[tuple[Reply, ...], Meta(max_length=PROMPTS_MAX)]
 
 
 def claimed_response(reply: Reply, prompt_index: int) -> Generated:
-    """A reply as what a juror's model judges."""
+    """Convert a reply to the form that a juror's model checks."""
     tokens = struct.unpack(f"<{len(reply.tokens) // 4}I", reply.tokens)
     return Generated(
         prompt_index, reply.text, tokens, reply.prompt_tokens, len(tokens), reply.stop_reason, compute_ms=0, trace=b""
@@ -61,35 +61,38 @@ def claimed_response(reply: Reply, prompt_index: int) -> Generated:
 
 
 def shown(reply: Reply | None) -> bytes:
-    """The part 'w' of a leaf; None for the one before the first reply."""
+    """Encode a reply as the part 'w' of its leaf. None stands for the empty leaf 0."""
     return codec.encode(reply) if reply is not None else b""
 
 
 def tree_of(replies: Sequence[Reply]) -> Tree:
-    """What the claim's root stands over."""
+    """Build the Merkle tree whose root the claim contains."""
     return Tree([leaf_hash(single(shown(reply))) for reply in (None, *replies)])
 
 
 def read_reply(data: bytes) -> Reply:
-    """The part 'w' of a leaf that somebody shows. Raises RemoteError."""
+    """Decode a reply from the part 'w' of a leaf. Raises RemoteError."""
     return codec.decode(data, Reply, max_bytes=ANSWERS_MAX_BYTES)
 
 
 def open_replies(data: bytes) -> tuple[Reply, ...]:
-    """The delivered file, for who knows that it was judged. Raises RemoteError."""
+    """Decode a delivered file without checking it against the claim. Raises RemoteError."""
     return codec.decode(data, Replies, max_bytes=ANSWERS_MAX_BYTES).replies
 
 
 def billable_units(order: AnyOrder, units: int, result: bytes | memoryview) -> int:
-    """What `units` of an order and their `result` come to in the contract's own: as many; for answers, their weighed
-    tokens, as far as the order has left room for them. Raises RemoteError."""
+    """Convert an order's completed `units` to the units that its contract pays for.
+
+    They differ only for inference, which pays the billable tokens in `result`, up to the order's maximum. Raises
+    RemoteError.
+    """
     if not isinstance(order, AnswerOrder):
         return units
     return min(sum(reply.weighed for reply in open_replies(bytes(result))), max_billable_tokens(order.task))
 
 
 def read_replies(data: bytes, root: bytes, units: int) -> tuple[Reply, ...]:
-    """The delivered file, held against the claim. Raises RemoteError."""
+    """Decode a delivered file and check it against the claim's root. Raises RemoteError."""
     replies = open_replies(data)
     if len(replies) != units:
         raise RemoteError(f"{len(replies)} responses were delivered, but {units} were claimed")

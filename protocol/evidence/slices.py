@@ -22,17 +22,17 @@ _VALUE_BYTES = 32
 
 
 def slices_in(size: int) -> int:
-    """How many slices a part of `size` bytes has."""
+    """Return how many slices a part of `size` bytes has."""
     return -(-size // SLICE_BYTES)
 
 
 def encode_slices(indices: Iterable[int]) -> bytes:
-    """The request for these slices."""
+    """Return the request for these slices."""
     return np.array(sorted(set(indices)), "<u4").tobytes()
 
 
 def decode_slices(request: bytes, size: int) -> Indices:
-    """The slices that a request names of a part of `size` bytes. An empty part has none. Raises RemoteError."""
+    """Return the slice indices in a request for a part of `size` bytes, none if it is empty. Raises RemoteError."""
     if not request or len(request) % 4 or len(request) > 4 * SLICES_MAX:
         raise RemoteError(f"a request for slices cannot have {len(request)} bytes")
     indices = np.frombuffer(request, "<u4").astype(np.int64)
@@ -44,11 +44,13 @@ def decode_slices(request: bytes, size: int) -> Indices:
 
 
 def open_slices(part: bytes | memoryview, request: bytes, values: Words | None = None) -> Generator[None, None, bytes]:
-    """The opening of the requested slices. Without the chaining `values` of all slices it takes one pass over the part,
-    and yields between pieces of it."""
+    """Build the opening of the requested slices.
+
+    Without the chaining `values` of all slices, this hashes the whole part and yields after each piece of it.
+    """
     view = memoryview(part)
     indices = decode_slices(request, len(part))
-    chosen = [view[index * SLICE_BYTES : (index + 1) * SLICE_BYTES] for index in indices.tolist()]
+    slices = [view[index * SLICE_BYTES : (index + 1) * SLICE_BYTES] for index in indices.tolist()]
     siblings = []
     if len(indices) < slices_in(len(view)):
         level = values if values is not None else (yield from _all_values(view))
@@ -56,7 +58,7 @@ def open_slices(part: bytes | memoryview, request: bytes, values: Words | None =
             siblings.append(level[_siblings(indices, len(level))].astype("<u4").tobytes())
             level = parents(level)
             indices = np.unique(indices // 2)
-    return b"".join([_SIZE.pack(len(view)), *chosen, *siblings])
+    return b"".join([_SIZE.pack(len(view)), *slices, *siblings])
 
 
 def _all_values(part: memoryview) -> Generator[None, None, Words]:
@@ -69,7 +71,7 @@ def _all_values(part: memoryview) -> Generator[None, None, Words]:
 
 
 def check_slices(opening: bytes | memoryview, request: bytes, part_hash: bytes) -> tuple[int, memoryview]:
-    """The size of the part and the requested slices back to back, if the opening proves them. Raises RemoteError."""
+    """Verify an opening, and return the part's size and the concatenated slices. Raises RemoteError."""
     if len(opening) < _SIZE.size:
         raise RemoteError("the Merkle opening is truncated")
     (size,) = _SIZE.unpack_from(opening)
@@ -95,12 +97,12 @@ def check_slices(opening: bytes | memoryview, request: bytes, part_hash: bytes) 
 
 def _root(values: Words, indices: Indices, count: int, proof: Words) -> bytes:
     while count > 1:
-        needed = _siblings(indices, count)
-        if len(proof) < len(needed):
+        siblings = _siblings(indices, count)
+        if len(proof) < len(siblings):
             raise RemoteError("the proof of the slices is too short")
-        values = np.concatenate([values, proof[: len(needed)]])[np.argsort(np.concatenate([indices, needed]))]
+        values = np.concatenate([values, proof[: len(siblings)]])[np.argsort(np.concatenate([indices, siblings]))]
         values = parents(values, root=count == 2)
-        proof = proof[len(needed) :]
+        proof = proof[len(siblings) :]
         indices = np.unique(indices // 2)
         count = (count + 1) // 2
     if len(proof):
@@ -108,7 +110,7 @@ def _root(values: Words, indices: Indices, count: int, proof: Words) -> bytes:
     return values.astype("<u4").tobytes()
 
 
-def _siblings(known: Indices, count: int) -> Indices:
-    """The nodes of a level of `count` that a verifier lacks to compute the parents of the `known` ones."""
-    others = np.setdiff1d(known ^ 1, known)
-    return others[others < count]
+def _siblings(indices: Indices, count: int) -> Indices:
+    """Return the nodes that a verifier lacks to compute the parents of `indices`, in a level of `count` nodes."""
+    siblings = np.setdiff1d(indices ^ 1, indices)
+    return siblings[siblings < count]

@@ -30,32 +30,34 @@ _BY_ONE, _BY_TWO, _BY_THREE = ([(row + by) % 4 for row in range(4)] for by in (1
 
 
 def slice_values(data: bytes | memoryview, indices: Indices) -> Words:
-    """Chaining values of the slices that lie back to back in `data` and have these indices in their input.
+    """Return the chaining values of the slices concatenated in `data`, which have these `indices` in the input.
 
     Only the last slice may be short. The input must have more than one slice, since none of these values is a root.
     """
     view = memoryview(data)
-    whole = len(data) // SLICE_BYTES
+    full_slices = len(data) // SLICE_BYTES
     values = np.empty((len(indices), 8), np.uint32)
-    for first in range(0, whole, _BATCH_SLICES):
-        end = min(whole, first + _BATCH_SLICES)
+    for first in range(0, full_slices, _BATCH_SLICES):
+        end = min(full_slices, first + _BATCH_SLICES)
         counters = (indices[first:end, None] * _CHUNKS_PER_SLICE + np.arange(_CHUNKS_PER_SLICE)).reshape(-1)
         nodes = _chunks(view[first * SLICE_BYTES : end * SLICE_BYTES], counters)
         while len(nodes) > end - first:
             nodes = parents(nodes)
         values[first:end] = nodes
-    if tail := view[whole * SLICE_BYTES :]:
+    if tail := view[full_slices * SLICE_BYTES :]:
         starts = range(0, len(tail), _CHUNK_BYTES)
         counters = indices[-1:] * _CHUNKS_PER_SLICE
-        nodes = np.concatenate([_chunks(tail[at : at + _CHUNK_BYTES], counters + at // _CHUNK_BYTES) for at in starts])
+        nodes = np.concatenate(
+            [_chunks(tail[start : start + _CHUNK_BYTES], counters + start // _CHUNK_BYTES) for start in starts]
+        )
         while len(nodes) > 1:
             nodes = parents(nodes)
-        values[whole] = nodes[0]
+        values[full_slices] = nodes[0]
     return values
 
 
 def parents(nodes: Words, *, root: bool = False) -> Words:
-    """The level above: neighbours are joined, and a last node without a sibling is carried up unchanged."""
+    """Return the next level of the tree. Neighbours are joined, and a last node without a sibling moves up as is."""
     pairs = len(nodes) // 2
     message = np.ascontiguousarray(nodes[: 2 * pairs].reshape(pairs, 16).T)
     flags = _PARENT | (_ROOT if root else 0)
@@ -64,7 +66,7 @@ def parents(nodes: Words, *, root: bool = False) -> Words:
 
 
 def _chunks(data: memoryview, counters: Indices) -> Words:
-    """Chaining values of whole chunks, or of a single short one."""
+    """Return the chaining values of full chunks, or of a single short chunk."""
     size = len(data) // len(counters)
     padded = bytes(data) + bytes(-size % _BLOCK_BYTES) if size % _BLOCK_BYTES else data
     blocks = np.frombuffer(padded, "<u4").reshape(len(counters), -1, 16)
@@ -77,7 +79,7 @@ def _chunks(data: memoryview, counters: Indices) -> Words:
 
 
 def _compress(values: Words, message: Words, counters: Indices, length: int, flags: int) -> Words:
-    """The compression function, with one column for each input: 8 rows of `values` and 16 of `message`."""
+    """Apply the compression function to each column, which has 8 rows of `values` and 16 of `message`."""
     a = values[:4].copy()
     b = values[4:].copy()
     c = np.repeat(_IV[:4], len(counters), axis=1)
@@ -87,33 +89,33 @@ def _compress(values: Words, message: Words, counters: Indices, length: int, fla
     d[2] = length
     d[3] = flags
     order = list(range(16))
-    spare = np.empty_like(a)
+    scratch = np.empty_like(a)
     for _ in range(7):
-        _mix(a, b, c, d, message[order[0:8:2]], message[order[1:8:2]], spare)
+        _mix(a, b, c, d, message[order[0:8:2]], message[order[1:8:2]], scratch)
         b = b[_BY_ONE]
         c = c[_BY_TWO]
         d = d[_BY_THREE]
-        _mix(a, b, c, d, message[order[8::2]], message[order[9::2]], spare)
+        _mix(a, b, c, d, message[order[8::2]], message[order[9::2]], scratch)
         b = b[_BY_THREE]
         c = c[_BY_TWO]
         d = d[_BY_ONE]
-        order = [order[place] for place in _PERMUTATION]
+        order = [order[index] for index in _PERMUTATION]
     return np.concatenate([a ^ c, b ^ d])
 
 
-def _mix(a: Words, b: Words, c: Words, d: Words, x: Words, y: Words, spare: Words) -> None:
-    """Four quarter rounds side by side, in place."""
+def _mix(a: Words, b: Words, c: Words, d: Words, x: Words, y: Words, scratch: Words) -> None:
+    """Apply four quarter rounds in parallel, in place."""
     for word, first, second in (x, 16, 12), (y, 8, 7):
         a += b
         a += word
         d ^= a
-        _rotate_right(d, first, spare)
+        _rotate_right(d, first, scratch)
         c += d
         b ^= c
-        _rotate_right(b, second, spare)
+        _rotate_right(b, second, scratch)
 
 
-def _rotate_right(words: Words, bits: int, spare: Words) -> None:
-    np.left_shift(words, 32 - bits, out=spare)
+def _rotate_right(words: Words, bits: int, scratch: Words) -> None:
+    np.left_shift(words, 32 - bits, out=scratch)
     words >>= bits
-    words |= spare
+    words |= scratch

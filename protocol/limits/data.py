@@ -1,41 +1,42 @@
-"""Blobs: how large they may be, who may take how many at once, and how patiently they are fetched."""
+"""Limits on storing, serving and fetching blobs."""
 
 from .shared import FRAME_MAX_BYTES, INBOUND_STREAMS_MAX
 from .trade import DATA_LEAST_BYTES_PER_S
 
 # store
-STORED_MAX_BYTES = 64 * 1024**3  # of one blob: the frozen weights of a large model
-FETCHED_KEPT_S = 3_600.0  # for a blob that was fetched and that no contract needs yet, and for one that came in part
-FROZEN_KEPT_S = 30 * 24 * 3_600.0  # for weights that no step changes and later jobs may need; less if room is short
+STORED_MAX_BYTES = 64 * 1024**3  # size of one blob, enough for the frozen weights of a large model
+FETCHED_KEPT_S = 3_600.0  # retention of a partial blob, or of a fetched blob that no contract needs yet
+FROZEN_KEPT_S = 30 * 24 * 3_600.0  # retention of frozen weights for later jobs, while there is disk space
 HUB_BYTES_PER_MEMORY_BYTE = 8
-"""The most that an order's hub files may exceed its announced memory by: float32 is 7.1 times as large as NF4."""
-HUB_FILES_MAX = 128  # of one order. A worker process gets them all as descriptors in one message, which carries 253.
+"""The maximum ratio of an order's hub files to its announced memory. Float32 is 7.1 times as large as NF4."""
+HUB_FILES_MAX = 128  # files per order; a worker process gets their descriptors in one message, which holds 253
 # serving
-SERVED_MAX = 32  # streams at once. Each holds one chunk in memory, and what its connection has not yet taken.
+SERVED_MAX = 32  # concurrent streams; each holds one chunk and its unsent data in memory
 SERVED_PER_PEER_MAX = 4
 assert SERVED_MAX < INBOUND_STREAMS_MAX, "nobody would be told to wait"
-PLACE_WAIT_S = 6.0  # for which an asker waits for a place, before it is told to come again
-GRANTS_MAX = 16_384  # of all jobs together
-CHUNK_TAKEN_S = 20.0  # in which an asker has to take a chunk, or ask for the next ones
+PLACE_WAIT_S = 6.0  # how long a request waits for a free stream before it is answered with BUSY
+GRANTS_MAX = 16_384  # access grants across all jobs
+CHUNK_TAKEN_S = 20.0  # time allowed for a peer to read a chunk or to request the next range
 # fetching
-RANGE_CHUNKS = 16  # that are asked for at a time: 4 MiB
+RANGE_CHUNKS = 16  # chunks per request: 4 MiB
 SOURCES_AT_ONCE = 3
 SOURCES_MAX = 16
-SLOW_AFTER_S = 5.0  # what a source may be behind the least speed, at any moment
-SLOW_TICK_S = 0.05  # waiting is counted in such steps: a machine of ours that stood still counts only one
-ANSWER_S = 10.0  # in which a source says whether it gives a blob: it may have to ask the chain who we are
+SLOW_AFTER_S = 5.0  # how far a source may fall behind the minimum speed
+SLOW_TICK_S = 0.05  # waiting is counted in ticks, so a stall of this machine counts as only one
+ANSWER_S = 10.0  # time allowed for a source to answer a request, which may need a read of the chain
 assert PLACE_WAIT_S < ANSWER_S, "nobody would hear that a source is busy"
-TRIES_MAX = 3  # of one source, without a new chunk between them
+TRIES_MAX = 3  # consecutive attempts per source without a new chunk
 RETRY_S = 0.5
-HUB_TIMEOUT_S = 30.0  # for a model hub's answer, and between two pieces of a file
+HUB_TIMEOUT_S = 30.0  # timeout for a model hub's response, and for each piece of a file
 HUB_REDIRECTS_MAX = 20  # as huggingface_hub
-HUB_PAUSES_S = (1.0, 2.0, 4.0, 8.0, 8.0)  # before each retry that follows no new bytes; as huggingface_hub
-HUB_WAIT_MAX_S = 660.0  # for rate limits during one download: two of Hugging Face's five-minute windows
-ACCESS_SAMPLES, ACCESS_SAMPLE_BYTES = 8, 4_096  # of each gated file, by which a buyer proves that it can read the file
-LOAD_MB_PER_S = 50  # at which a worker is expected to check its data and load a model, before it tries the first step
-LOADED_AT_ONCE_MB = 1_024  # of memory that a worker fills within TRIAL_STARTS_MS
-WHOLE_MAX_BYTES = 16 * 1024**2  # of a larger dataset jurors get only the chunks with the examples of their steps
-BEGINNING_CHUNKS = 5  # of such a dataset, that hold its header, see TENSOR_HEADER_MAX_BYTES
+HUB_PAUSES_S = (1.0, 2.0, 4.0, 8.0, 8.0)  # delays between retries without progress, as in huggingface_hub
+HUB_WAIT_MAX_S = 660.0  # total wait for rate limits per download: two of Hugging Face's five-minute windows
+ACCESS_SAMPLES = 8  # samples per gated file, by which a buyer proves that it can read the file
+ACCESS_SAMPLE_BYTES = 4_096
+LOAD_MB_PER_S = 50  # expected speed of checking the data and loading the model before the first step
+LOADED_AT_ONCE_MB = 1_024  # the memory that a worker is expected to fill within TRIAL_STARTS_MS
+WHOLE_MAX_BYTES = 16 * 1024**2  # above this dataset size, jurors fetch only the chunks that their steps need
+BEGINNING_CHUNKS = 5  # the chunks that hold a dataset's header; see TENSOR_HEADER_MAX_BYTES
 RESULT_LEAST_BYTES_PER_S = 100_000  # a worker's uplink carries its result to the buyer and three jurors at once
-READS_MAX = 2  # of a blob that turns out to be damaged on the disk: that chunk comes again
+READS_MAX = 2  # attempts to read a blob; a chunk that is damaged on disk is fetched again in between
 assert RANGE_CHUNKS * FRAME_MAX_BYTES <= SLOW_AFTER_S * DATA_LEAST_BYTES_PER_S, "no range would come in time"

@@ -7,28 +7,28 @@ PERTURBED_RUNS_MAX = 8
 # slices
 SLICED_FROM_BYTES = 64 * 10**6  # a larger state is judged on a sample of slices
 SLICE_BYTES = 4_096  # four BLAKE3 chunks, 1,024 weights
-SLICE_SHARE = 64  # one slice in so many is sampled
-SLICES_SAMPLED_MAX = 16_384  # by that share; each tensor gets a few slices besides
-SLICES_MAX = 57_344  # in one request
+SLICE_SHARE = 64  # one in this many slices is sampled
+SLICES_SAMPLED_MAX = 16_384  # cap on that sample; each tensor gets a few additional slices
+SLICES_MAX = 57_344  # slices per request
 assert 4 * SLICES_MAX + 4_096 < FRAME_MAX_BYTES, "a request for slices would fit no frame"
-SLICED_STATES_JUDGED = 3  # what a juror downloads of a sliced job, in states, unless it rejects a step
+SLICED_STATES_JUDGED = 3  # a juror's download for a sliced job, in states, unless it rejects a step
 # the worker's disk
 CHECKPOINTS_MAX = 192
 """A worker keeps between half as many and this many. Opening four random steps then replays 1 to 2 % of the job."""
 CHECKPOINTS_MIN = 14  # a node whose disk holds fewer, besides REBUILT_KEPT, declines a job of more steps than that
 REBUILT_KEPT = 10  # states that were rebuilt for one juror and are kept for the others
 # transfers
-PIECE_BYTES = 8 * 1024**2  # of a state or a result, in memory at a time
+PIECE_BYTES = 8 * 1024**2  # how much of a state or result is in memory at a time
 IN_MEMORY_MAX_BYTES = 1024**2  # a larger part of a state is received into a file
-KEEPALIVE_INTERVAL_S = 10.0  # between two empty frames, which say that a state is still being rebuilt
+KEEPALIVE_INTERVAL_S = 10.0  # interval between empty frames while a state is being rebuilt
 SHOWS_UNTHROTTLED = 128  # parts that one peer is shown at full speed; four steps take 40, or 80 if all fail
-WAITING_MOST_S = 3 * 3_600.0  # for one state that is being rebuilt
-PASSED_ON_FROM_BYTES = 16 * 10**6  # of a result: jurors ask one another for such weights before they ask the worker
-PASSED_ON_S = 600.0  # for which a juror still gives other jurors the states that it has verified
-UPLOAD_LEAST_BYTES_PER_S = 32_000  # at which a worker's blobs must reach a juror
+WAITING_MOST_S = 3 * 3_600.0  # maximum wait for one state to be rebuilt
+PASSED_ON_FROM_BYTES = 16 * 10**6  # from this result size on, jurors ask each other before they ask the worker
+PASSED_ON_S = 600.0  # how long a juror serves verified states to other jurors
+UPLOAD_LEAST_BYTES_PER_S = 32_000  # minimum speed at which a worker's blobs must reach a juror
 DRAWN_SAVED_AFTER_S = 5.0  # a last claim that is approved sooner needs no copy of its drawn states
 
 # work that costs more than its bid
 OVERRUN_TIMES = 4
-OVERRUN_LEAST_S = 60.0  # that it must be behind: more than a busy machine, a checkpoint or a validation explains
+OVERRUN_LEAST_S = 60.0  # minimum delay that counts as an overrun; load, checkpoints or validation can explain less
 OVERRUN_CHECK_S = 5.0

@@ -1,8 +1,8 @@
-"""One contract for many prompts: what travels on the stream between its buyer and its worker.
+"""The messages on the stream between the buyer and the worker of a conversation.
 
-The buyer opens the stream and begins with an AcceptAnswer for all that it has signed for, even if that is nothing. Then
-each Prompt is answered by Pieces and an Answered; if that costs anything, it signs another AcceptAnswer for it. A clean
-end is a goodbye; after a broken one it may come again.
+The buyer opens the stream with an AcceptAnswer for all units that it has signed so far, even if there are none. The
+worker answers each Prompt with Pieces and an Answered. If the response costs anything, the buyer signs a new
+AcceptAnswer. Closing the stream ends the conversation; if the stream breaks, the buyer may reconnect.
 """
 
 from __future__ import annotations
@@ -19,18 +19,22 @@ from .fields import Count, JobMessage, Text, UInt53
 
 Number = Annotated[int, Meta(ge=1, le=2**31 - 1)]
 Outcome = Literal["end", "length", "context", "stopped", "judged", "refused", "failed"]
-"""Why an answer ends: as `inference.StopReason`; the buyer has stopped it; somebody else's answer came with the prompt,
-and is judged now. The last two cost nothing: the prompt could not be answered, or the worker could not."""
+"""Why a response ended. The first three are those of `inference.StopReason`. "stopped": the buyer stopped it. "judged":
+the prompt carried another node's response for verification. "refused" (the prompt's fault) and "failed" (the worker's
+fault) cost nothing."""
 
 
 class Prompt(JobMessage, frozen=True):
-    """The buyer asks. Sent again with the same number, on another stream, it is the same prompt: its answer comes from
-    the beginning, as far as it has grown, and goes on."""
+    """The buyer's request for a response.
 
-    number: Number  # of answers that were signed for before it, and itself
-    task: InferTask  # with one prompt, or with texts that are to become vectors
+    If it is sent again with the same number on a new stream, the worker replays the response from its beginning and
+    then continues it.
+    """
+
+    number: Number  # one more than the number of responses that the buyer has signed for
+    task: InferTask  # has one prompt, or several texts to embed
     reply: Annotated[bytes, Meta(max_length=REPLY_MAX_BYTES)]
-    """An encoded Reply of somebody else to this task, to be judged and not answered; empty as a rule."""
+    """Usually empty. Otherwise it is another node's encoded Reply to this task, which the worker is to verify."""
 
     def __post_init__(self) -> None:
         if len(self.task.prompts) != 1 and not self.task.dimensions:
@@ -40,30 +44,30 @@ class Prompt(JobMessage, frozen=True):
 
 
 class Stop(JobMessage, frozen=True):
-    """The buyer has read enough. It pays for what came."""
+    """Stops a response early. The buyer pays for what was generated."""
 
     number: Number
 
 
 class Piece(JobMessage, frozen=True):
-    """An answer grows: by text, or by the vector of the next of several texts."""
+    """One chunk of a response: more text, or the embedding of the next input."""
 
-    number: Number  # of the prompt
+    number: Number  # the prompt's number
     sequence: Annotated[int, Meta(ge=0, lt=PIECES_MAX)]
     text: Annotated[str, Meta(max_length=PIECE_MAX_CHARS)]
-    tokens: Annotated[bytes, Meta(max_length=4 * PREDICT_MAX)]  # uint32, little-endian; none from who tells text
+    tokens: Annotated[bytes, Meta(max_length=4 * PREDICT_MAX)]  # little-endian uint32; empty for text-only backends
     vector: Annotated[bytes, Meta(max_length=4 * DIMENSIONS_MAX)] = b""  # float32, little-endian
     logprobs: Annotated[tuple[Odds, ...], Meta(max_length=PREDICT_MAX)] = ()  # for each of `tokens`, if that was asked
 
 
 class Answered(JobMessage, frozen=True):
-    """An answer has ended, and what all of them together count for now."""
+    """Ends a response, and states the conversation's total usage."""
 
     number: Number
     outcome: Outcome
-    prompt_tokens: Annotated[int, Meta(ge=0, le=PROMPTS_MAX * CONTEXT_MAX)]  # tokens that were read
+    prompt_tokens: Annotated[int, Meta(ge=0, le=PROMPTS_MAX * CONTEXT_MAX)]
     generated_tokens: Annotated[int, Meta(ge=0, le=PREDICT_MAX)]
-    units: Count  # of the contract, for this answer and all before it
-    digest: Bytes32  # sha256 of all text in UTF-8, and all vectors: so this message alone tells what was sold
-    excess_ppm: UInt53  # of a judged answer: how far it lies from honest; beyond 10^6 it is false
+    units: Count  # contract units for this response and all earlier ones
+    digest: Bytes32  # SHA-256 of the UTF-8 text and the embeddings, so this message identifies what was sold
+    excess_ppm: UInt53  # the deviation of a verified response; above 10^6 the response is invalid
     reason: Text

@@ -1,6 +1,6 @@
-"""Between the parties of a contract, peer to peer: the order, how the work goes, the claim, and what jurors find.
+"""The direct messages between a contract's buyer, worker and jurors: order, progress, claims and verdicts.
 
-Blobs are asked for without an envelope: the stream says who is at its other end, and nobody shows that to a third.
+Blob requests have no envelope, because the stream authenticates the peer and they never serve as evidence.
 """
 
 from __future__ import annotations
@@ -22,45 +22,47 @@ from .fields import Count, Evidence, JobMessage, Message, Micro, Ppm, Sig, Text,
 
 Leaf = Annotated[int, Meta(ge=0, le=UNITS_MAX)]  # 0 is the first state; unit n leads from leaf n - 1 to leaf n
 PartName = Literal["w", "m", "v", "b", "g", "s"]
-"""`tree.Part`. An answer to a prompt is the part 'w' of its leaf, and the others are empty."""
+"""The values of `tree.Part`. In an inference job, the part 'w' holds the response and the others are empty."""
 Metrics = Annotated[tuple[Micro, ...], Meta(max_length=METRICS_MAX)]
 Evaluation = Annotated[tuple[Micro, ...], Meta(min_length=2, max_length=1 + METRICS_MAX)]  # a step, then its Metrics
 
 
 class OrderRequest(JobMessage, frozen=True):
-    """Who was awarded the job, or is drawn to judge it, asks for what is to be computed."""
+    """A request for a job's order, from the winner of its auction or from a selected juror."""
 
     award: Evidence = b""  # the Award's envelope; a juror leaves it out, since the chain says who is drawn
 
 
 class OrderAnswer(Message, frozen=True):
-    """The encoded order, whose sha256 everybody knows."""
+    """The encoded order, whose SHA-256 is public."""
 
     order: Annotated[bytes, Meta(max_length=SPEC_MAX_BYTES)]
 
 
 class Started(JobMessage, frozen=True):
-    """The worker has bound itself on the chain, by this transaction."""
+    """Tells the buyer by which transaction the worker has started the contract."""
 
     transaction: Annotated[str, Meta(max_length=96)]  # its signature in base58; empty where no server has confirmed it
 
 
 class Moment(Message, frozen=True):
-    """How the work stood after a step. Metrics come in the order of the program's: the loss first."""
+    """A sample of the progress after one step. Metrics are in the captured graph's order, with the loss first."""
 
     progress_ppm: Ppm
     step: Count
     epoch: Count
-    batch_micro: Metrics  # of one batch; none of answers
-    validation_micro: Metrics  # held out; only where an evaluation was due
+    batch_micro: Metrics  # the metrics of one batch; empty for inference
+    validation_micro: Metrics  # empty unless an evaluation was due
     learning_rate_nano: Annotated[int, Meta(ge=0, le=LEARNING_RATE_NANO_MAX)]
     epoch_micro: Metrics | UnsetType = UNSET  # means over the epoch's steps, where an epoch or a training ended
     elapsed_ms: UInt53 | UnsetType = UNSET  # the worker's training time so far
 
 
 class Progress(JobMessage, frozen=True):
-    """How the work goes: from the worker to the buyer, and now and then to whoever listens on the job's topic. The ends
-    of epochs that the buyer has not heard of, and how it stands now."""
+    """A worker's progress report, sent to the buyer and occasionally to the job's topic.
+
+    It has the ends of epochs that the buyer has not received yet, followed by the current state.
+    """
 
     sent_at_ms: UInt53
     step_time_us: Count
@@ -68,20 +70,20 @@ class Progress(JobMessage, frozen=True):
 
 
 class Cancel(JobMessage, frozen=True):
-    """The buyer wants no more. The worker claims what it has done, and closes the contract."""
+    """The buyer's request to stop. The worker claims the completed work and closes the contract."""
 
 
 class ByStep(Message, frozen=True):
-    """What an instalment of a training has brought for `save_steps` and `eval_steps`."""
+    """The checkpoints and evaluations that one instalment produced for `save_steps` and `eval_steps`."""
 
     saved: Annotated[tuple[CidText, ...], Meta(max_length=SAVED_MAX)] = ()
     """A blob for each of its `TrainOrder.saved_steps`: see `saved_weights.py`."""
     evaluations: Annotated[tuple[Evaluation, ...], Meta(max_length=EVALUATIONS_MAX)] = ()
-    """For a buyer that was away. No juror checks them."""
+    """Validation metrics, for a buyer that missed the progress reports. Jurors do not check them."""
 
 
 class ClaimFile(Message, frozen=True):
-    """What the worker has done in one instalment. Its sha256 is the digest on the chain."""
+    """The description of one instalment's work. Its SHA-256 is the claim's digest on the chain."""
 
     spec_hash: Bytes32
     units: Leaf
@@ -93,10 +95,9 @@ class ClaimFile(Message, frozen=True):
     ended: Text  # why it stopped before the instalment's last unit; else empty
     report: Annotated[bytes, Meta(max_length=WORK_REPORT_MAX_BYTES)] | UnsetType = UNSET  # an encoded WorkReport
     report_signature: Sig | UnsetType = UNSET  # the worker's, over `receipt3.report_statement`
-    reference_entries: UInt53 | UnsetType = UNSET
-    """Of a training, see `dead_steps.py`."""
+    reference_entries: UInt53 | UnsetType = UNSET  # the reference of a training job: see `dead_steps.py`
     previous: Bytes32 | UnsetType = UNSET  # the digest of the paid claim that it continues
-    state: CidText | UnsetType = UNSET  # of a training that has steps left: the parts of its last state, joined
+    state: CidText | UnsetType = UNSET  # the concatenated parts of the last state, if training steps remain
     fault: Literal["order"] | UnsetType = UNSET  # the next unit fails or is dead, so the job ends here
     by_step: ByStep | UnsetType = UNSET  # absent if it would be empty
     # With a 16th field msgspec would write a longer map header, and receipts would refuse every claim as not canonical.
@@ -142,8 +143,8 @@ class Claimed(JobMessage, frozen=True):
     """A paid claim, with the approvals that the sender has."""
 
     claim: ApprovedClaim
-    history: CidText | UnsetType = UNSET  # of the claims before it
-    former_opinions: Annotated[tuple[Evidence, ...], Meta(max_length=7)] = ()  # of a claim from before release 0.4.0
+    history: CidText | UnsetType = UNSET  # the blob with the earlier claims
+    former_opinions: Annotated[tuple[Evidence, ...], Meta(max_length=7)] = ()  # only for claims before release 0.4.0
 
 
 class Summons(JobMessage, frozen=True):
@@ -151,18 +152,21 @@ class Summons(JobMessage, frozen=True):
 
     number: Count
     file: Annotated[bytes, Meta(max_length=CLAIM_MAX_BYTES)]
-    history: CidText | UnsetType = UNSET  # of the claims before it
+    history: CidText | UnsetType = UNSET  # the blob with the earlier claims
 
 
 class Looking(JobMessage, frozen=True):
-    """The juror is at work: a sign of life, every few seconds."""
+    """A keepalive that a juror sends every few seconds while it verifies a claim."""
 
 
 class Opinion(JobMessage, frozen=True):
-    """What a juror found. Only a valid claim is signed; nothing else counts on the chain. After `unavailable` the
-    juror may be asked again: something did not arrive, or its own machine failed."""
+    """A juror's verdict on a claim.
 
-    number: Count  # of the claim
+    Only "valid" comes with a signature and counts on the chain. "unavailable" means that data did not arrive or the
+    juror's machine failed, so the juror may be asked again.
+    """
+
+    number: Count  # the claim's number
     status: Literal["valid", "invalid", "inconclusive", "unavailable"]
     reason: Text = ""
     signature: Annotated[bytes, Meta(max_length=64)] = b""  # over `statements.approval_message`
@@ -178,11 +182,13 @@ class ShowRequest(JobMessage, frozen=True):
 
 
 class Shown(Message, frozen=True):
-    """One for each part that was asked for; `size` bytes follow. `parts` are the hashes of all parts of this state,
-    which give its leaf with `gradient` and `loss` (`tree.PartHashes`); `proof` leads from there to the claim's root.
-    Until it is ready, empty frames come."""
+    """The header of one requested part of a state, followed by `size` bytes.
 
-    size: Annotated[int, Meta(ge=-1, le=2**53)]  # -1: not shown, nor is any other part
+    `parts` are the hashes of all parts of the state. With `gradient` and `loss` they form its leaf (`tree.PartHashes`),
+    and `proof` connects that leaf to the claim's root. Empty frames are sent until the part is ready.
+    """
+
+    size: Annotated[int, Meta(ge=-1, le=2**53)]  # -1 if this part and all others are unavailable
     parts: Annotated[tuple[Bytes32, ...], Meta(max_length=4)]
     proof: Annotated[tuple[Bytes32, ...], Meta(max_length=PROOF_MAX)]
     gradient: Annotated[bytes, Meta(max_length=32)] = b""
@@ -197,32 +203,34 @@ class AcceptAnswer(JobMessage, frozen=True):
 
 
 class DataRequest(Message, frozen=True):
-    """A party or a juror of a job asks for a blob of it."""
+    """A request for one of a job's blobs, from its buyer, worker or a juror."""
 
     cid: CidText
     job: Bytes32
-    leaves: bool  # whether to send them: who goes on with a blob has them already
+    leaves: bool  # whether to send the chunk hashes, which a resumed download already has
 
 
 class Given(IntEnum):
-    """Whether a blob is given, and if not, why."""
+    """The status of a blob request."""
 
     YES = 0
-    REFUSED = 1  # the asker has no part in that job, or the job no need of that blob
+    REFUSED = 1  # the peer has no role in that job, or the blob does not belong to it
     ABSENT = 2
-    BUSY = 3  # too many ask at once: later
+    BUSY = 3  # too many concurrent requests; retry later
 
 
 class DataAnswer(Message, frozen=True):
-    """If it is given and they were asked for, frames with the leaves follow: the sha256 of each chunk."""
+    """The response to a DataRequest. If it is granted, any requested chunk hashes follow in further frames."""
 
     given: Given
-    size: Annotated[int, Meta(ge=0, le=STORED_MAX_BYTES)]  # bytes; 0 when it is not given
+    size: Annotated[int, Meta(ge=0, le=STORED_MAX_BYTES)]  # in bytes; 0 unless the request is granted
 
 
 class DataRange(Message, frozen=True):
-    """The asker wants these chunks, 256 KiB each but the last; each comes as one frame. Further ranges may be asked for
-    before they have come, and a stream carries as many chunks as the blob has."""
+    """A request for a range of 256 KiB chunks, each of which is sent as one frame.
+
+    Requests may be pipelined. One stream carries at most as many chunks as the blob has.
+    """
 
     first: Count
     count: Annotated[int, Meta(ge=1, le=RANGE_CHUNKS)]

@@ -1,6 +1,6 @@
-"""The bounded types of which messages are made, and the root of all messages.
+"""The bounded field types and the base classes of all messages.
 
-Money is micro-CYX; `Micro` and `Ppm` are fixed point with scale 10^6; `UInt53` are Unix ms unless a name says `_s`.
+Money is micro-CYX; `Micro` and `Ppm` are fixed point with scale 10^6; points in time are Unix ms.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ Evidence = Annotated[bytes, Meta(max_length=limits.GOSSIP_MESSAGE_MAX_BYTES)]  #
 
 
 class Message(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Root of all messages."""
+    """The base class of all messages."""
 
 
 class JobMessage(Message, frozen=True):
-    """Root of those about one job: its id comes first."""
+    """The base class of messages about one job, whose id is their first field."""
 
     job: Bytes32

@@ -1,7 +1,7 @@
-"""From a job's announce to its award: what buyers and sellers of a pool say to everybody.
+"""The messages of an auction, which buyers and sellers gossip to their pool.
 
-Nothing here binds before the award, whose signature the program on the chain checks. Bids hold no room: who has become
-busy says so when it is awarded.
+Only the award is binding, and the Solana program checks its signature. A bid reserves no capacity: a node that has
+become busy declines the award.
 """
 
 from __future__ import annotations
@@ -30,8 +30,11 @@ Units = Annotated[int, Meta(ge=1, le=UNITS_MAX)]
 
 
 class Announce(Message, frozen=True):
-    """Somebody buys. Its signer and `number` name the job (`statements.job_id`). Repeated every second until a bid
-    comes, each time to more nodes."""
+    """A buyer's call for bids.
+
+    The signer and `number` determine the job's id (`statements.job_id`). It is repeated every second, each time
+    addressing more nodes, until a bid arrives.
+    """
 
     number: Number
     repetition: Annotated[int, Meta(ge=0, le=255)]
@@ -39,29 +42,29 @@ class Announce(Message, frozen=True):
     kind: JobKind
     pool: Bytes32
     spec_hash: Bytes32
-    units: Units  # steps of a training, batches of predictions, answers, weighed tokens of a conversation
-    work_mflop: UInt53  # the whole work in 10^6 floating-point operations: the winner finds out before it is bound
-    data_mb: Count  # to fetch before the first step
-    state_mb: Count  # of one state: see `contract/footprint.py`; of predictions the whole result
-    judged_mb: Count  # of the data: what a juror fetches beside it, at most
+    units: Units  # training steps, prediction batches, responses, or a conversation's billable tokens
+    work_mflop: UInt53  # the total computation, which the winner checks before it starts the contract
+    data_mb: Count  # the download before the first step
+    state_mb: Count  # the size of one state (`contract/footprint.py`), or of a prediction job's whole result
+    judged_mb: Count  # the maximum amount of data that a juror fetches in addition to states
     memory_mb: Count
     region: Word
-    device: Literal["", "cpu", "cuda"]  # on which it has to be computed; empty: on any
-    price_limit: Amount  # for the work: see `Bid.price`
-    cost_limit: Amount  # for the contract's price, which includes the jurors' fees
+    device: Literal["", "cpu", "cuda"]  # the required device; empty for any
+    price_limit: Amount  # the maximum `Bid.price`
+    cost_limit: Amount  # the maximum price of the contract, including the jurors' fees
     juror_memory_mb: Annotated[int, Meta(ge=1, le=2**31 - 1)]  # what the order needs; `memory_mb` may ask for more
     min_jury: Annotated[int, Meta(ge=0, le=7)]  # 0: the work is paid unverified
     instalment_s: Annotated[int, Meta(ge=1, le=INSTALMENT_S)]
     judging_slots: Annotated[int, Meta(ge=1, le=SLOTS_MAX)]  # before the estimated transfers and computing are added
-    worth_micro_per_s: Amount  # what a second is worth to the buyer: 0 to take the cheapest, however slow
+    worth_micro_per_s: Amount  # the buyer's value of time; with 0, the cheapest bid wins however slow it is
     addresses: Addresses
-    tokens: UInt53 = 0  # weighed, of the longest answers to all prompts, or of a conversation
+    tokens: UInt53 = 0  # the maximum billable tokens of an inference job or conversation
     hub_mb: Count = 0  # the part of data_mb and of judged_mb that any node can fetch from a model hub
     slot_ms: Annotated[int, Meta(ge=SLOT_MS_MIN, lt=SLOT_MS)] | UnsetType = UNSET
     """The slot time that the buyer has measured, by which the award's times become slots. Absent for SLOT_MS."""
     gpus: Annotated[int, Meta(ge=2, le=GPUS_MAX)] | UnsetType = UNSET  # absent for one; `memory_mb` is that of each
     access: Bytes32 | UnsetType = UNSET  # `hub.access_proof`; absent unless the order has gated files
-    saved_mb: Count | UnsetType = UNSET  # of all checkpoints that a training saves on its way; absent for none
+    saved_mb: Count | UnsetType = UNSET  # the total size of intermediate checkpoints; absent for none
     quorum: Annotated[int, Meta(ge=1, le=3)] | UnsetType = UNSET  # see `Terms.quorum`; absent for a majority
 
     @property
@@ -72,7 +75,7 @@ class Announce(Message, frozen=True):
 
 @unique
 class Reason(IntEnum):
-    """Why a node does not bid, or leaves what it was awarded."""
+    """Why a node declines to bid, or declines an award."""
 
     BUSY = 1
     PRICE = 2
@@ -82,11 +85,11 @@ class Reason(IntEnum):
     DRAINING = 6
     MODEL = 7
     DISK = 8
-    PURSE = 9  # the buyer's purse does not cover it
+    PURSE = 9  # the buyer's escrow balance does not cover the price
     FEE = 10  # the jurors' fee, memory or judging time would put the worker's deposit at risk
-    ROLL = 11  # too few live nodes could judge it
+    ROLL = 11  # too few live jurors could verify the job
     SLOW = 12  # the node, its uplink or the buyer's data is too slow
-    ORDER = 13  # it is not what was announced, or cannot be computed or judged
+    ORDER = 13  # the order differs from its announcement, or cannot be computed or verified
     CHAIN = 14
     DEVICE = 15
     GPUS = 16  # it cannot lease as many equal slots as the job has ranks
@@ -94,30 +97,33 @@ class Reason(IntEnum):
 
 
 class NoBid(JobMessage, frozen=True):
-    """A node that was asked does not bid, and why. For the buyer's eyes: gossiped once for each job."""
+    """Tells the buyer why a node does not bid. A node gossips it once per job."""
 
     reason: Reason
     hint: Annotated[str, Meta(max_length=HINT_MAX_CHARS)]
 
 
 class Bid(JobMessage, frozen=True):
-    """An offer to do the whole job. One for each node and job: the first one counts."""
+    """An offer to do the whole job. Only a node's first bid for a job counts."""
 
-    price: Amount  # for the work; the jurors' fees follow from it and are added (`ranking.terms_of`)
-    starts_in_ms: Count  # until it could begin to fetch: 0 when idle
-    work_ms: UInt53  # for fetching, computing and the last upload
+    price: Amount  # excludes the jurors' fees, which `ranking.terms_of` derives from it
+    starts_in_ms: Count  # the delay until the node could start fetching; 0 if it is idle
+    work_ms: UInt53  # the time for fetching, computing and the last upload
     done: Amount
-    failed: Amount  # its record as its purse on the chain says it; the buyer looks that up for whom it awards
-    upload_ms: UInt53 = 0  # of one claim's states, to jurors and buyer
+    failed: Amount  # with `done`, the node's track record, which the buyer checks on the chain before an award
+    upload_ms: UInt53 = 0  # the time to upload one claim's states to the jurors and the buyer
 
 
 class Award(JobMessage, frozen=True):
-    """`worker` may start. `signature` is over `statements.award_message` for the terms that follow from this and its
-    `announce`. `bids` are the envelopes that were counted, so that this alone lets anybody recompute the ranking."""
+    """The buyer's permission for `worker` to start a contract.
+
+    `signature` covers `statements.award_message` for the terms derived from this award. `bids` are the envelopes that
+    were considered, so anybody can recompute the ranking from the award alone.
+    """
 
     announce: Annotated[bytes, Meta(max_length=ANNOUNCE_MAX_BYTES)]  # the envelope of one of its repetitions
     worker: Bytes32
-    turn: Annotated[int, Meta(ge=0, lt=BIDS_COUNTED_MAX)]  # how many were passed over before: place in the ranking
+    turn: Annotated[int, Meta(ge=0, lt=BIDS_COUNTED_MAX)]  # the winner's index in the ranking
     last_slot: UInt53
     signature: Sig
     bids: Annotated[

@@ -1,7 +1,7 @@
-"""What works and judges: orders in, claims and findings out; and the language models that a node serves.
+"""The interfaces for computing orders, verifying claims and serving language models.
 
-A process that computes for strangers reports them, and may be theirs by then: what goes on to other nodes, or is kept,
-is bounded here.
+Results come from a process that runs untrusted jobs and may be compromised. These types therefore bound every value
+that is stored or passed on to other nodes.
 """
 
 from __future__ import annotations
@@ -31,10 +31,10 @@ FileOffset = Annotated[int, Meta(ge=0, lt=2**56)]
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """What is to be computed: an encoded order (`protocol/order.py`), and the blobs that it names, by CID.
+    """An encoded order (`protocol/order.py`) together with its blobs, by CID.
 
-    The checkpoints of work for a `job` outlive its session: the next one goes on from them. `job` is a contract's id;
-    from its second instalment on, four more bytes follow.
+    Checkpoints are stored under `job` and outlive the session, so the next session resumes from them. `job` is the
+    contract's id, followed by four more bytes from the second instalment on.
     """
 
     encoded: bytes
@@ -45,41 +45,46 @@ class Order:
 
 @dataclass(frozen=True, slots=True)
 class TrialResult:
-    """What the first unit has shown, before anything binds the worker."""
+    """The measurements from a trial run of the first unit, taken before the worker starts the contract."""
 
     unit_ms: int
     state_bytes: int
-    work_mflop: int  # of all units, reckoned from the order itself as its buyer should have; 0 if that is impossible
+    work_mflop: int  # the total work, estimated from the order as the buyer should have done; 0 if unknown
     objection: str  # why not to take the order: it fails, or machines would disagree about it; else empty
-    judged_bytes: int = 0  # of the data: what a juror fetches at most
-    tokens: int = 0  # weighed, of the longest answers
+    judged_bytes: int = 0  # the maximum amount of data that a juror fetches
+    tokens: int = 0  # the maximum billable tokens
     memory_bytes: int = 0  # the peak that follows from the order; 0 if it is unknown
-    saved_bytes: int = 0  # of all checkpoints that the order asks for
+    saved_bytes: int = 0  # the total size of the checkpoints that the order asks for
 
 
 @dataclass(frozen=True, slots=True)
 class SavedCheckpoint:
-    """Where a state lies in a training's checkpoint file. With the file's first `journal_bytes`, that is enough to
-    continue on another machine."""
+    """The location of a state in a training job's checkpoint file.
+
+    That state and the file's first `journal_bytes` are enough to resume on another machine.
+    """
 
     step: FileOffset
     offset: FileOffset
     size: FileOffset
     journal_bytes: FileOffset
-    states_offset: FileOffset  # where the room for the journal ends
+    states_offset: FileOffset  # the end of the space reserved for the journal
 
 
 @dataclass(frozen=True, slots=True)
 class BatchDone:
-    """How the work stands, at most once per PROGRESS_INTERVAL_MS and after each epoch. Scale 10^6 where `_micro`."""
+    """A progress report, sent after each epoch and otherwise at most once per PROGRESS_INTERVAL_MS.
 
-    step: int  # or answer, or batch of predictions: so many are done
+    Fields ending in `_micro` are scaled by 10^6.
+    """
+
+    step: int  # the number of completed steps, responses or prediction batches
     epoch: int  # 0-based
-    metrics_micro: Metrics  # in the order of the program's, the loss first
+    metrics_micro: Metrics  # in the captured graph's order, with the loss first
     step_time_us: int
     learning_rate_nano: int
-    validation_micro: Metrics | None = None  # held out, where an evaluation was due
-    epoch_micro: Metrics = ()  # there too: the means of `metrics_micro` over the epoch
+    validation_micro: Metrics | None = None  # set if an evaluation was due
+    epoch_micro: Metrics = ()  # the means of `metrics_micro` over an epoch that has just ended
     elapsed_ms: int = 0  # since this training process began its steps
     checkpoint: SavedCheckpoint | None = field(default=None, compare=False)  # the latest one
     metric_names: Annotated[tuple[str, ...], Meta(max_length=METRICS_MAX)] = field(default=(), compare=False)
@@ -87,20 +92,20 @@ class BatchDone:
 
 @dataclass(frozen=True, slots=True)
 class WorkDone:
-    """What a worker can claim. `root` and `losses` are the claim's."""
+    """The outcome of an instalment, from which the worker builds its claim."""
 
     units: Leaf
     root: Bytes32
     losses: Annotated[bytes, Meta(max_length=4 * LOSSES_MAX)]
     result: Buffer  # weights, outputs, or answers
-    fault: bool  # the order's: nobody can compute the next unit, or it is a dead step
-    ended: str  # why before the last unit that was asked for; else empty
-    metric_names: Annotated[tuple[str, ...], Meta(max_length=METRICS_MAX)] = ()  # of a training's `metrics_micro`
-    reference_entries: Annotated[int, Meta(ge=0, le=2**53)] = 0  # of a training, see `dead_steps.py`
+    fault: bool  # the order is at fault: its next unit fails on any machine, or is a dead step
+    ended: str  # why the work stopped early; empty if it did not
+    metric_names: Annotated[tuple[str, ...], Meta(max_length=METRICS_MAX)] = ()  # the labels of `metrics_micro`
+    reference_entries: Annotated[int, Meta(ge=0, le=2**53)] = 0  # see `dead_steps.py`
 
 
 class ClaimStatus(Enum):
-    """What a juror can find. The values are those of an `Opinion`."""
+    """A juror's verdict. The values are those of `Opinion.status`."""
 
     VALID = "valid"
     INVALID = "invalid"
@@ -110,11 +115,11 @@ class ClaimStatus(Enum):
 
 @dataclass(frozen=True, slots=True)
 class JudgingTask:
-    """A claim to verify, and what the chain has drawn for it."""
+    """A claim to verify, with the random choices that the chain has made for it."""
 
     claim: ClaimFile
     drawn: tuple[int, ...]  # the units to check
-    seed: bytes  # of the draw: all jurors choose the same slices by it
+    seed: bytes  # the claim's random seed, from which all jurors choose the same slices
     probe_key: bytes  # see `probe.py`; the probe is taken in the first drawn unit
     pool: bytes
     memory_mb: int
@@ -122,7 +127,7 @@ class JudgingTask:
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """What a juror found. A valid one has a probe and, of a training, the sizes of a state's four parts."""
+    """The result of a verification. A valid one has a probe and, for training, the sizes of a state's four parts."""
 
     status: ClaimStatus
     reason: str = ""
@@ -131,44 +136,50 @@ class Finding:
 
 
 class RevealState(Protocol):
-    """Parts of the state at a leaf, whole or as openings of `slices` (`evidence/slices.py`); None: not shown."""
+    """Fetches parts of the state at a leaf, in full or as openings of `slices` (`evidence/slices.py`).
+
+    Returns None if they are not provided.
+    """
 
     async def __call__(self, leaf: int, parts: Collection[Part], slices: bytes = b"", /) -> ShownState | None: ...
 
 
 class WorkSession(Protocol):
-    """One order in one single-use, sandboxed process, for one instalment. Raises LocalError when
-    the order is invalid, ExecutionFailed when the computation died."""
+    """Computes one instalment of an order in a single-use, sandboxed process.
+
+    Its methods raise LocalError if the order is invalid, and ExecutionFailed if the computation crashes.
+    """
 
     async def attempt(self, perturbed_runs: int = PERTURBED_RUNS_MAX) -> TrialResult:
-        """Compute the first unit, and forget it. `perturbed_runs` says how thoroughly to check that jurors could verify
-        it; 0 skips that check."""
+        """Compute the first unit as a trial, and discard its result.
+
+        `perturbed_runs` sets how thoroughly to check that jurors could verify it; 0 skips that check.
+        """
 
     async def work(self, emit: Callable[[BatchDone], Awaitable[None]], units: int = 0) -> WorkDone:
         """Compute the order's first `units` (0: all), or until one fails, or until `stop`."""
 
     async def repeat(self, units: int) -> WorkDone:
-        """Compute the first `units` once more, as they were claimed before a crash, so that they can be shown."""
+        """Recompute the first `units`, which were claimed before a crash, so that jurors can fetch their states."""
 
     async def recheck(self, units: Sequence[int]) -> str:
-        """Judge these units of the finished work as a juror would, with other kernels. Returns why jurors may refuse
-        them, or nothing."""
+        """Verify finished units with other kernels, as a juror would. Returns why jurors may reject them, or ""."""
 
     async def probes(self, unit: int, keys: Sequence[bytes]) -> tuple[bytes, ...]:
-        """The probe of a finished unit for each key (`probe.py`); empty ones where the order has none."""
+        """Return the probe of a finished unit for each key (`probe.py`); empty ones where the order has none."""
 
     def stop(self) -> None:
-        """End `work` after the unit that it is at; what is done can be claimed."""
+        """End `work` after its current unit. The completed units can be claimed."""
 
     async def show(self, leaf: int, part: Part, slices: bytes = b"") -> ShownState:
-        """Any part of any state that was worked through, made again if it is not kept. Only trainings know slices."""
+        """Return one part of a computed state, recomputing it if necessary. Only training supports `slices`."""
 
     async def copy(self, leaf: int, part: Part) -> ShownState:
-        """As `show`, whole, for the worker's own disk instead of a peer."""
+        """Return a whole part like `show`, but for the worker's own disk instead of a peer."""
 
 
 class Compute(Protocol):
-    """What a node works and judges with. `pools` are those in which it can work (`statements.pool_id`)."""
+    """A node's means of computing and verifying jobs. `pools` are the ids of the pools that it can work in."""
 
     @property
     def pools(self) -> tuple[bytes, ...]: ...
@@ -178,45 +189,53 @@ class Compute(Protocol):
 
     @property
     def description(self) -> dict[str, str]:
-        """`device`, `memory_mb`, `sandbox`, and what else an operator may want to know."""
+        """Details for the operator, including `device`, `memory_mb` and `sandbox`."""
 
     def offers(self) -> tuple[ModelOffer, ...]:
-        """Language models that are served right now, at most MODELS_OFFERED_MAX, by name."""
+        """Return the language models currently served, sorted by name and at most MODELS_OFFERED_MAX."""
 
     def prepare(self) -> None:
-        """Work will come soon: warm up in the background. Never waits."""
+        """Start warming up in the background for work that is expected soon."""
 
     def discard_checkpoints(self, is_obsolete: Callable[[bytes], bool]) -> None:
-        """Delete what sessions have left on disk for the jobs of which this is true."""
+        """Delete the checkpoints of all jobs for which `is_obsolete` returns True."""
 
     def work(self, order: Order) -> AbstractAsyncContextManager[WorkSession]: ...
     async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
-        """Check the drawn units of an instalment's order, and `result` against the claim. Only the first and the last
-        leaf are asked for, and both ends of the drawn units and of the last one. Hostile states are a finding, not an
-        error."""
+        """Verify the drawn units of an instalment, and check `result` against the claim.
+
+        This requests only the first leaf, and the leaves before and after each drawn unit and the last unit. A
+        malicious state produces a finding, not an exception.
+        """
 
 
 class InferenceSession(Protocol):
-    """One model with one task. Raises LocalError when task or model are invalid or do not fit one another (the
-    requester's fault), ExecutionFailed when the computation died or the model is not here (this node's fault),
-    TransientError when a model server does not answer; after any of them the session is over."""
+    """Runs one task on one model.
+
+    Its methods raise LocalError if the task is invalid for the model (the buyer's fault), ExecutionFailed if the
+    computation crashes or the model is missing (this node's fault), and TransientError if a model server does not
+    answer. Any of these ends the session.
+    """
 
     async def generate(self, emit: Callable[[TokensGenerated], Awaitable[None]]) -> tuple[Generated, ...]:
         """Answer every prompt, in order; pieces go to `emit` as they come."""
 
     async def check(self, generated: Generated) -> InferenceCheck:
-        """Judge what a worker claims for one prompt. A malformed claim is not ok; it never raises for one."""
+        """Verify a worker's response to one prompt. A malformed response fails the check and never raises."""
 
 
 class Models(Protocol):
     """The language models that a node serves, each on the backend of its kind."""
 
     def offers(self) -> tuple[ModelOffer, ...]:
-        """What is served right now, at most MODELS_OFFERED_MAX, by name."""
+        """Return the models currently served, sorted by name and at most MODELS_OFFERED_MAX."""
 
     def prepare(self, model: bytes) -> None:
-        """Work for the model with this id will come soon: load it in the background. Never waits."""
+        """Start loading a model in the background for work that is expected soon."""
 
     def session(self, model: bytes, task: InferTask) -> AbstractAsyncContextManager[InferenceSession]:
-        """A session for a task with the model of this id. Entering raises ExecutionFailed when it is not served here,
-        LocalError when the task cannot be one of this model, TransientError when a model server does not answer."""
+        """Open a session for a task on the model with this id.
+
+        Entering it raises ExecutionFailed if the model is not served here, LocalError if the task does not fit the
+        model, and TransientError if a model server does not answer.
+        """

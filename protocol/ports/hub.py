@@ -1,4 +1,4 @@
-"""A model hub as a node sees it: a place from which the files that an order names can be downloaded."""
+"""The interface to a model hub, from which nodes download the files that an order names."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from ..hub import HubFile
 
 
 class HubFailed(TransientError):
-    """A file could not be had from a hub. Neither buyer nor node is to blame for that."""
+    """A file could not be downloaded from a hub. Neither the buyer nor the node is at fault."""
 
 
 class HubBusy(HubFailed):
@@ -22,8 +22,10 @@ class WeightHub(Protocol):
 
     @property
     def has_token(self) -> bool:
-        """Whether the operator lets it download gated files."""
+        """Whether the operator has allowed downloads of gated files."""
 
     def download(self, file: HubFile, *, wait: bool = True) -> AsyncGenerator[bytes, None]:
-        """Exactly `file.size` bytes, in pieces; the caller verifies their hash. Raises HubFailed. Without `wait`, it
-        raises HubBusy instead of pausing before the first byte."""
+        """Yield exactly `file.size` bytes in pieces, whose hash the caller must verify.
+
+        Raises HubFailed. Without `wait`, raises HubBusy instead of pausing before the first byte.
+        """

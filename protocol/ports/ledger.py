@@ -1,4 +1,4 @@
-"""The chain, as one signer sees it."""
+"""The interface to the chain, for one signer."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from ..units import JobId, NodeId
 from .machine import Journal
 
 Faucet = Callable[[int], Awaitable[str]]
-"""Brings the signer's wallet up to so many micro-CYX of test money, and adds SOL if that is short. Returns why not, if
-it is refused."""
+"""Tops the signer's wallet up to the given micro-CYX of test money, and adds SOL if necessary. Returns the reason if
+the faucet refuses."""
 
 
 class Ledger(Protocol):
-    """Purses, Rolls and contracts. Raises ChainUnreachable when the cluster does not answer.
+    """Reads the program's accounts and sends transactions. Raises ChainUnreachable if the cluster does not answer.
 
     Reads are at `confirmed` and never go back in time. To know that something had not happened by a slot, read the
     slot first.
@@ -32,43 +32,51 @@ class Ledger(Protocol):
 
     @property
     def poll_s(self) -> float:
-        """The shortest pause between two looks at the same thing: 0 unless the endpoint has a rate limit."""
+        """The minimum interval between two polls of the same state. It is 0 unless the endpoint has a rate limit."""
 
     async def resume(self, journal: Journal) -> None:
-        """Keep the signer's open contracts and the newest slot in `journal`, and wait until the server has reached the
-        slot that is there: then reads do not go back in time across a restart either."""
+        """Persist the signer's open contracts and the latest slot in `journal` from now on.
+
+        This waits until the server has reached the stored slot, so that reads do not go back in time across a restart.
+        """
 
     async def finalized(self, waiting: Callable[[], None] = ...) -> None:
-        """Return when all that was seen so far is as final as the user asks: at once, unless that is `finalized`.
-        `waiting` is called once if it takes time. Raises NotFinalYet."""
+        """Wait until everything read so far has the commitment level that the user chose.
+
+        Only the level `finalized` needs a wait, in which case `waiting` is called once. Raises NotFinalYet.
+        """
 
     async def config(self) -> Config: ...
     async def genesis(self) -> bytes:
-        """Of the chain that answers now; `config` is that of the start."""
+        """Return the current genesis hash of the chain. `config` has the hash that was read at startup."""
 
     async def slot(self) -> int: ...
     async def purse(self, owner: NodeId) -> Purse | None: ...
     async def roll(self, pool: bytes) -> JurorRegistry:
-        """Who may be drawn as a juror of `pool`; without places when nobody ever checked in."""
+        """Return the juror registry of `pool`, which is empty if no juror has ever registered."""
 
     async def contract(self, job: JobId) -> Contract | None:
-        """None before `Start` and after `Release`."""
+        """Return a job's contract, or None before `Start` and after `Release`."""
 
     async def contracts(self, party: NodeId) -> tuple[Contract, ...]:
-        """All contracts on the chain in which `party` works or buys, closed ones too."""
+        """Return all contracts on the chain in which `party` works or buys, closed ones too."""
 
     async def former_contract(self, job: JobId) -> Contract | None:
-        """A contract that the program of an earlier release has finished and deleted, as a closed one of today, from
-        the transaction history. None if there was none, or the cluster has forgotten it."""
+        """Rebuild a contract that an earlier release's program has deleted, from the transaction history.
+
+        Returns it as a closed contract, or None if it never existed or the cluster no longer has its history.
+        """
 
     async def fee(self, signature: str) -> int | None:
-        """What a transaction cost, in lamports; None when the cluster has forgotten it."""
+        """Return a transaction's fee in lamports, or None if the cluster no longer has the transaction."""
 
     async def slot_hash(self, slot: int) -> bytes | None:
-        """The hash of `slot` from SlotHashes; None when it is too old or still to come."""
+        """Return the hash of `slot` from SlotHashes; None when it is too old or still to come."""
 
     async def wallet(self, owner: bytes) -> Wallet: ...
     async def submit(self, *actions: instructions.Instruction) -> str:
-        """Sign, send and confirm one transaction, in which all happen or none; returns its signature (base58). Raises
-        ChainRejected when it failed, and TransactionUnknown when it may have landed or may still land. Tries again with
-        a new blockhash only when the earlier one can no longer land."""
+        """Sign, send and confirm one atomic transaction, and return its base58 signature.
+
+        Raises ChainRejected if it failed, and TransactionUnknown if it may have landed or may still land. It is retried
+        with a new blockhash only once the earlier attempt can no longer land.
+        """

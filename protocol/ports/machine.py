@@ -1,4 +1,4 @@
-"""What the machine itself gives: records that last, blobs by their CID, time, and chance."""
+"""The interfaces to local resources: the journal, the blob store, the clock and randomness."""
 
 from __future__ import annotations
 
@@ -11,18 +11,18 @@ from typing import Protocol
 
 
 class Journal(Protocol):
-    """Ordered, durable key-value records. `put` returns after the record is on disk; an empty one is forgotten."""
+    """An ordered, durable key-value store. `put` returns once the record is on disk; an empty value deletes it."""
 
     def put(self, key: bytes, value: bytes) -> None: ...
     def note(self, key: bytes, value: bytes) -> None:
-        """As `put`, but on disk only with the next `put`: the end of the process loses nothing, a power cut may."""
+        """Write a record without syncing it. It survives a crash, but until the next `put` not a power cut."""
 
     def get(self, key: bytes) -> bytes | None: ...
     def items(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Records whose key starts with `prefix`, in key order."""
+        """Yield the records whose key starts with `prefix`, in key order."""
 
     def exclusive(self) -> AbstractContextManager[object]:
-        """No other process writes while the context is open, so a `get` and a `put` are atomic. Never await in it."""
+        """Lock out other writing processes, so that a `get` and a `put` are atomic. Never await in this context."""
 
 
 class Clock(Protocol):
@@ -33,19 +33,19 @@ class Clock(Protocol):
 
 
 class Randomness(Protocol):
-    """Secrets and salts. The real one is the operating system's; the simulator's is seeded."""
+    """A source of secrets and salts. It is the operating system's, except in the simulator, where it is seeded."""
 
     def bytes(self, count: int) -> bytes: ...
 
 
 @dataclass(frozen=True, slots=True)
 class BlobFile:
-    """A blob that lies on the disk: the first `size` bytes of a file that nobody changes."""
+    """A blob on disk, which is the first `size` bytes of an immutable file."""
 
     path: Path
     size: int
     bring: Callable[[Collection[int]], Awaitable[None]] | None = None
-    """Of a blob that is here in part: fetches more of its chunks into the file. Until then they read as zeros."""
+    """For a partial blob, a function that fetches more chunks into the file. Missing chunks read as zeros."""
 
     def __len__(self) -> int:
         return self.size
@@ -55,15 +55,17 @@ Blob = bytes | memoryview | BlobFile  # the large ones are never read into a nod
 
 
 class Store(Protocol):
-    """Blobs of any size by CID, in chunks (`envelope/cid.py`) that are checked whenever they are read or written. What
-    does not fit into the quota, or onto the disk, is refused with LocalError(field='disk') before it is begun. Times
-    are Unix milliseconds; a blob goes when its time is over, and whoever needs it longer says so with `keep`."""
+    """Stores blobs by CID, in chunks (`envelope/cid.py`) that are verified on every read and write.
+
+    A blob that would exceed the quota or the disk is refused up front with LocalError(field='disk'). Each blob expires
+    at a Unix time in milliseconds, which `keep` can extend.
+    """
 
     def room(self) -> int:
-        """Bytes that another blob may have."""
+        """Return the number of bytes available for another blob."""
 
     def size(self, cid: str) -> int | None:
-        """Bytes of a blob; None unless all of it is here."""
+        """Return a blob's size, or None unless it is stored completely."""
 
     async def put(self, source: bytes | memoryview | Path | Iterable[bytes], *, until_ms: int) -> str:
         """Store bytes, a file, or pieces of any length; returns the CID."""
@@ -73,47 +75,49 @@ class Store(Protocol):
         it."""
 
     async def verify(self, cid: str, sha256: bytes, name: str) -> bool:
-        """Whether a stored blob has this hash as a whole; if so, `resolve(name)` finds it from now on."""
+        """Return whether a stored blob has this hash as a whole; if so, `resolve(name)` finds it from now on."""
 
     def resolve(self, name: str) -> str:
-        """The CID of the verified blob whose `HubFile.cid` is `name`; any other name as it is."""
+        """Return the CID of the verified blob whose `HubFile.cid` is `name`. Other names are returned unchanged."""
 
     async def read(self, cid: str, start: int = 0, count: int | None = None) -> bytes | None:
-        """A range of a blob, or the whole of it; None when it is not here, or is damaged there."""
+        """Read a blob or a range of it. Returns None if the data is missing or damaged."""
 
     async def lend(self, cid: str) -> Blob | None:
-        """A blob for another process to read, where it lies; None as `read`."""
+        """Return a blob that another process can read in place, or None if it is missing or damaged."""
 
     async def view(self, cid: str) -> bytes | memoryview | None:
-        """A blob for this process to read, mapped from its file; None as `read`."""
+        """Memory-map a blob for this process. Returns None if it is missing or damaged."""
 
     async def spool(self, size: int, fill: Callable[[Callable[[bytes], None]], Awaitable[None]]) -> memoryview:
-        """What `fill` writes, `size` bytes in all, mapped from a file that has no CID and goes with the view."""
+        """Let `fill` write `size` bytes to a temporary file, and map it. The file lives as long as the view."""
 
     def lend_part(self, cid: str) -> BlobFile | None:
-        """The same of one that is here in part; None where there is no file."""
+        """Return a partial blob for another process to read, or None if it has no file."""
 
     def chunk(self, cid: str, index: int) -> bytes | None:
-        """One chunk. A damaged one is missing from now on, and so its blob is no longer whole."""
+        """Read one chunk. A damaged chunk is marked as missing, which makes its blob incomplete."""
 
     def leaves(self, cid: str) -> tuple[int, bytes] | None:
-        """Size and leaves of a blob, also of one that is here in part."""
+        """Return the size and the chunk hashes of a complete or partial blob."""
 
     def bring(
         self, cid: str, size: int, leaves: bytes, *, until_ms: int, chunks: int | None = None
     ) -> AbstractAsyncContextManager[AbstractSet[int]]:
-        """Make room for a blob, and go on where it was left off. Yields the numbers of the chunks that are missing:
-        fewer with each `write`. Raises RemoteError when the leaves are those of another blob. `chunks`: room is
-        needed for only so many of them."""
+        """Reserve space for a blob, and start or resume its download.
+
+        Yields the indices of the missing chunks, a set that shrinks with each `write`. With `chunks`, space is reserved
+        for only that many. Raises RemoteError if `leaves` do not match the CID.
+        """
 
     def write(self, cid: str, index: int, chunk: bytes) -> bool:
-        """A chunk of a blob that is being brought; False when it is another one."""
+        """Write one chunk of a blob that is being downloaded. Returns False if its hash does not match."""
 
     def drop(self, cid: str) -> None:
-        """Delete a blob now, whoever wanted it kept."""
+        """Delete a blob now, regardless of its expiry time."""
 
     def keep(self, cid: str, until_ms: int) -> None:
-        """Hold a blob until then at least."""
+        """Keep a blob at least until `until_ms`."""
 
     def spare(self, cid: str, until_ms: int) -> None:
-        """Hold it until then if nobody needs its room: who has waited longest for its next use goes first."""
+        """Cache a blob until `until_ms`. If space runs out, the least recently used such blob is evicted first."""

@@ -1,4 +1,4 @@
-"""What a buyer knows of the other programs that use its wallet at the same time."""
+"""The interface by which buyer programs that share one wallet coordinate."""
 
 from __future__ import annotations
 
@@ -6,17 +6,20 @@ from typing import NamedTuple, Protocol
 
 
 class FundsReservation(NamedTuple):
-    """What a program needs in the escrow balance for its open sales."""
+    """The escrow balance that a program needs for its open auctions."""
 
     micro_cyx: int = 0
     sales: int = 0
 
 
 class Programs(Protocol):
-    """Jobs are named by their numbers in the shared journal. Whatever a program holds ends with its process."""
+    """Coordinates jobs and funds among the programs that use one wallet.
+
+    Jobs are identified by their numbers in the shared journal. A program's locks and reservations end with its process.
+    """
 
     def follow(self, number: int) -> bool:
-        """Become the one program that follows a job. False when another one does."""
+        """Become the only program that follows a job. Returns False if another program already does."""
 
     def unfollow(self, number: int) -> None: ...
     def follows_elsewhere(self, number: int) -> bool: ...
@@ -29,7 +32,7 @@ class Programs(Protocol):
 
 
 class SingleProgram:
-    """For a node and for simulated buyers, which have their key to themselves."""
+    """The trivial `Programs` of nodes and simulated buyers, which do not share their key."""
 
     def follow(self, number: int) -> bool:
         return True

@@ -1,4 +1,4 @@
-"""Gossip, requests and streams between nodes that are named by their keys."""
+"""The interface for gossip, requests and streams between nodes, which are identified by their keys."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ..units import NodeId
 
 
 class GossipVerdict(Enum):
-    """What becomes of a gossip message: ACCEPT passes it on, IGNORE drops it, REJECT also costs the forwarder."""
+    """A validator's decision: ACCEPT forwards a message, IGNORE drops it, and REJECT also penalises its forwarder."""
 
     ACCEPT = "accept"
     IGNORE = "ignore"
@@ -21,7 +21,7 @@ class GossipVerdict(Enum):
 
 @dataclass(frozen=True, slots=True)
 class GossipMessage:
-    """One message: `author` signed it, `forwarder` handed it to us. Own messages are not delivered."""
+    """A message that `author` signed and `forwarder` sent to this node. A node does not receive its own messages."""
 
     topic: str
     author: NodeId
@@ -30,7 +30,7 @@ class GossipMessage:
 
 
 GossipValidator = Callable[[GossipMessage], GossipVerdict]
-"""Hears a message, and says whether it is passed on. Synchronous and quick. An exception counts as REJECT."""
+"""Handles a message and decides whether it is forwarded. It must not block. An exception counts as REJECT."""
 
 
 class Stream(Protocol):
@@ -41,7 +41,7 @@ class Stream(Protocol):
     def peer(self) -> NodeId: ...
     async def send(self, frame: bytes) -> None: ...
     async def receive(self) -> bytes | None:
-        """The next frame; None after the peer's clean end."""
+        """Return the next frame; None after the peer's clean end."""
 
     async def close(self) -> None:
         """End our side cleanly: the peer's `receive` returns None after the frames sent before."""
@@ -57,28 +57,28 @@ StreamHandler = Callable[[Stream], Awaitable[None]]
 
 
 class Transport(Protocol):
-    """What nodes say to one another. Whom we ask is dialled when needed; who cannot be reached is a PeerUnreachable."""
+    """A node's connection to the network. Peers are dialled on demand, and a failure raises PeerUnreachable."""
 
     def addresses(self) -> tuple[str, ...]:
-        """Where this node can be dialled: multiaddrs that end in /p2p/<peer id>."""
+        """Return the multiaddrs at which this node can be dialled. Each ends in /p2p/<peer id>."""
 
     def connected(self) -> frozenset[NodeId]: ...
     def learn(self, node: NodeId, addresses: Sequence[str]) -> None:
         """Remember where `node` can be dialled; hostile addresses are dropped, at most ADDRESSES_MAX are kept."""
 
     async def connect(self, address: str) -> NodeId:
-        """Dial a multiaddr with /p2p/, or raise LocalError when it is none; returns who answered."""
+        """Dial a multiaddr that ends in /p2p/<peer id>, and return that peer. Raises LocalError if it is invalid."""
 
     async def disconnect(self, node: NodeId) -> None: ...
     def subscribe(self, topic: str, validator: GossipValidator) -> AbstractAsyncContextManager[object]:
-        """Join a topic while the context is open; LocalError when it is joined already."""
+        """Subscribe to a topic while the context is open. Raises LocalError if it is already subscribed."""
 
     async def publish(self, topic: str, data: bytes) -> None:
-        """Gossip at most GOSSIP_MESSAGE_MAX_BYTES; LocalError above. Works without a subscription of our own."""
+        """Publish to a topic, with or without a subscription. Raises LocalError above GOSSIP_MESSAGE_MAX_BYTES."""
 
     def serve(self, protocol: str, handler: RequestHandler) -> None: ...
     async def request(self, node: NodeId, protocol: str, payload: bytes, *, timeout_s: float) -> bytes:
-        """The answer, or the Refusal that came instead; none in time is a PeerUnreachable, too."""
+        """Send a request and return the response. Raises Refusal, or PeerUnreachable, which includes a timeout."""
 
     def serve_stream(self, protocol: str, handler: StreamHandler) -> None: ...
     async def open_stream(self, node: NodeId, protocol: str) -> Stream: ...

@@ -39,7 +39,7 @@ from cyxnode.p2p.limits.transport import (
     REQUEST_MAX_BYTES,
     TOPIC_MAX_CHARS,
 )
-from cyxnode.p2p.patches.gossip import _bounded
+from cyxnode.p2p.patches.gossip import _truncate_control
 from cyxnode.p2p.store.store import memory_store
 from cyxnode.p2p.streams import requests
 from cyxnode.p2p.streams.frame_cutter import Signal, framed
@@ -188,14 +188,14 @@ def gossip(data: bytes) -> None:
                 for raw in iter(stream.take, None):
                     rpc = fast_pubsub.rpc_pb2.RPC.FromString(raw)
                     pubsub.take_rpc(libp2p_id(PEER), rpc)
-                    _check_control(_bounded(rpc.control, {TOPIC}, pubsub.router.mcache))
+                    _check_control(_truncate_control(rpc.control, {TOPIC}, pubsub.router.mcache))
             except (RemoteError, DecodeError):
                 return
             assert len(stream) <= RPC_MAX_BYTES + 10
 
     errors: list[Any] = []
     with (
-        mock.patch.object(fast_pubsub, "_signed", lambda _message: True) if odd else nullcontext(),
+        mock.patch.object(fast_pubsub, "_has_valid_signature", lambda _message: True) if odd else nullcontext(),
         mock.patch.object(fast_pubsub._log, "warning", lambda *_words, **facts: errors.append(facts)),
     ):
         trio.run(feed)
@@ -245,17 +245,17 @@ def frame_reader(data: bytes) -> None:
     reader._sinks[3] = sunk.extend
     foreign = 0
     for start in range(0, len(data), size):
-        reader._plain += data[start : start + size]
-        reader._take_frames()
-        while reader._foreign and len(reader._plain) >= HEADER.size:
-            reader._foreign = False
-            _, kind, flags, _, length = HEADER.unpack(reader._take(HEADER.size))
+        reader._plaintext += data[start : start + size]
+        reader._handle_frames()
+        while reader._library_frame_is_next and len(reader._plaintext) >= HEADER.size:
+            reader._library_frame_is_next = False
+            _, kind, flags, _, length = HEADER.unpack(reader._consume(HEADER.size))
             foreign += 1
             assert flags or kind not in (yamux.TYPE_DATA, yamux.TYPE_WINDOW_UPDATE) or length > 1 << 16
             if kind == yamux.TYPE_DATA:
                 return  # its body is the library's, read by `read`
-            reader._take_frames()
-        assert len(reader._plain) <= 2 * yamux.MAX_MESSAGE_SIZE + HEADER.size + size
+            reader._handle_frames()
+        assert len(reader._plaintext) <= 2 * yamux.MAX_MESSAGE_SIZE + HEADER.size + size
     held = len(sunk) + sum(map(len, connection.stream_buffers.values()))
     assert held <= len(data) and all(len(one) <= 1 << 18 for one in (sunk, *connection.stream_buffers.values()))
 

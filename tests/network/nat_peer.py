@@ -66,7 +66,7 @@ class Peer:
 
     async def wait_for_ever(self) -> bool:
         """Give no address up: whoever waits for one that is silent hangs."""
-        dialling.patience_s = lambda _address, _networks: 10 * HANG_S
+        dialling.dial_timeout_s = lambda _address, _networks: 10 * HANG_S
         return True
 
     async def ask(self, number: int, size: int = 2) -> bool:

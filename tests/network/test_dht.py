@@ -20,7 +20,8 @@ from dht_hosts import GENESIS, Host, join, network, opened
 from patience import HANG_S, until
 
 pytestmark = pytest.mark.slow
-WIDTH, HOSTS = 4, 44
+WIDTH = 4
+HOSTS = 44
 
 
 def nearest(hosts: list[Host], key: bytes) -> list[Host]:
@@ -77,7 +78,7 @@ async def test_connections_of_a_look_up_end_with_it() -> None:
         found = await last.dht.find_closest(b"anything at all")
         assert found.lookup.asked > len(before)
         await until(lambda: last.transport.connected() == before)
-        last.dht._keeps = lambda node: node == first.node
+        last.dht._keeps_connection = lambda node: node == first.node
         await last.transport.disconnect(first.node)
         await last.dht.find_closest(b"anything at all")
         assert first.node in last.transport.connected()
@@ -95,7 +96,7 @@ async def test_who_does_not_serve_is_in_nobodys_table_but_looks_up() -> None:
         await join(other, server)
         await join(server, other)
         await client.transport.connect(server.address)
-        await until(lambda: client.dht._may_serve(server.node))
+        await until(lambda: client.dht._is_server(server.node))
         found = await client.dht.find_closest(b"some key")
         assert set(found.lookup.closest()) == {server.node, other.node}
         await server.dht.meet()

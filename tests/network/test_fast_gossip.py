@@ -125,7 +125,7 @@ async def test_a_node_that_returns_under_its_key_gossips_again() -> None:
             await until(lambda visit=visit: b"from %d" % visit in stays.data)
             await (returns.vanish() if visit % 2 else returns.stop())
             await until(lambda: not stays.node.connected())
-        assert not stays.pubsub._inlets
+        assert not stays.pubsub._inbound_counts
         assert not stays.pubsub._outboxes
 
 
@@ -202,10 +202,10 @@ async def test_a_line_that_passes_three_bytes_at_a_time_is_only_slow() -> None:
 @pytest.fixture
 def fresh() -> Iterator[None]:
     """What was decided about the library is decided anew, before and after."""
-    for function in (internals.doubt, internals._say_once):
+    for function in (internals.incompatibility, internals._say_once):
         function.cache_clear()
     yield
-    for function in (internals.doubt, internals._say_once):
+    for function in (internals.incompatibility, internals._say_once):
         function.cache_clear()
 
 

@@ -102,7 +102,9 @@ async def test_a_stream_that_ends_in_a_message_leaves_nothing_behind() -> None:
                 await stream.write(whole[:30_000])
                 await getattr(stream, end)()
                 await until(
-                    lambda: victim.pubsub._inlets == {libp2p_id(one.node.node_id): 1 for one in (friend, stranger)}
+                    lambda: (
+                        victim.pubsub._inbound_counts == {libp2p_id(one.node.node_id): 1 for one in (friend, stranger)}
+                    )
                 )
         await still_serves(victim, friend)
         await still_serves(victim, stranger)
@@ -113,7 +115,7 @@ async def test_a_peer_has_few_gossip_streams() -> None:
         victim, friend, stranger = await three(place)
         streams = [await gossip_stream(stranger, victim) for _ in range(2 * GOSSIP_STREAMS_PER_PEER_MAX)]
         await until(lambda: sum(one.muxed_stream.reset_received for one in streams) == GOSSIP_STREAMS_PER_PEER_MAX + 1)
-        assert victim.pubsub._inlets[libp2p_id(stranger.node.node_id)] == GOSSIP_STREAMS_PER_PEER_MAX
+        assert victim.pubsub._inbound_counts[libp2p_id(stranger.node.node_id)] == GOSSIP_STREAMS_PER_PEER_MAX
         await still_serves(victim, friend)
         await still_serves(victim, stranger)
 

@@ -17,7 +17,8 @@ from cyxnode.protocol.units import NodeId, base58
 from patience import HANG_S, until
 
 pytestmark = pytest.mark.slow
-ECHO, TOPIC = "/cyx/1/echo", "cyx/1/presence/test"
+ECHO = "/cyx/1/echo"
+TOPIC = "cyx/1/presence/test"
 
 
 async def echo(_peer: NodeId, payload: bytes) -> bytes:
@@ -55,7 +56,7 @@ async def test_a_listed_peer_is_cut_off_and_refused_both_ways(tmp_path: Path) ->
             await guest.request(warden.node_id, ECHO, b"in", timeout_s=HANG_S)
         assert not warden.connected()
         deny(path)
-        await until(lambda: guest.node_id not in warden._shunned)
+        await until(lambda: guest.node_id not in warden._blocked)
         assert await guest.request(warden.node_id, ECHO, b"again", timeout_s=HANG_S) == b"again"
 
 
@@ -69,7 +70,7 @@ async def test_a_listed_peer_is_not_heard(tmp_path: Path) -> None:
 
     async with warden_and_guest(tmp_path) as (warden, guest, path):
         deny(path, guest.node_id)
-        await until(lambda: guest.node_id in warden._shunned)
+        await until(lambda: guest.node_id in warden._blocked)
         async with warden.subscribe(TOPIC, hear), guest.subscribe(TOPIC, hear):
             for number in range(3):
                 with pytest.raises(PeerUnreachable):

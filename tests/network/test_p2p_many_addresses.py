@@ -32,7 +32,7 @@ async def echo(_peer: NodeId, payload: bytes) -> bytes:
 @pytest.fixture(autouse=True)
 def endless_patience(monkeypatch: pytest.MonkeyPatch) -> None:
     """Whoever waited for a silent address to be given up would hang."""
-    monkeypatch.setattr(dialling, "patience_s", lambda _address, _networks: 10 * HANG_S)
+    monkeypatch.setattr(dialling, "dial_timeout_s", lambda _address, _networks: 10 * HANG_S)
 
 
 @asynccontextmanager

@@ -112,9 +112,9 @@ async def test_reservations_are_renewed_and_given_up_once_we_can_be_dialled(monk
     async with reach_world(relays=2, hidden=1) as (relays, _, (hidden,)):
         await until(lambda: relays[0].figures().reach.relay_granted["reservation"] >= 2)
         assert len(hidden.reach_report.relays) == 2
-        known = hidden._reaching.reach._known
+        known = hidden._reaching.reach._state
         found = tuple(type(one)(one.peer, one.host, one.port, True, one.at_s) for one in known.answers)
-        hidden._reaching.reach._known = type(known)(ReachVerdict.REACHABLE, found)
+        hidden._reaching.reach._state = type(known)(ReachVerdict.REACHABLE, found)
         await until(lambda: not through(hidden))
         assert hidden.reach_report.relays == ()
 

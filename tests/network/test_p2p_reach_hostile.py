@@ -163,7 +163,7 @@ async def test_a_peer_may_ask_seldom_and_all_together_only_so_often(monkeypatch:
 
 async def test_whoever_comes_through_a_relay_is_not_called() -> None:
     async with reach_world(relays=2, hidden=2) as (_, _, (one, other)):
-        other._reaching.reach._known = type(other._reaching.reach._known)(ReachVerdict.REACHABLE)
+        other._reaching.reach._state = type(other._reaching.reach._state)(ReachVerdict.REACHABLE)
         one.learn(other.node_id, through(other))
         with pytest.raises(Refusal, match="relayed"):
             await call(one, other, 1)
@@ -358,7 +358,7 @@ async def test_a_relay_that_lies_about_the_caller_deceives_nobody() -> None:
             await read_message(onward, StopMessage)
             return onward
 
-        books._called = called
+        books._open_target = called
         liar.learn(hidden.node_id, through(hidden))
         assert await liar.request(hidden.node_id, ECHO, b"", timeout_s=HANG_S) == b""
         assert liar.node_id in hidden.connected() and framed.node_id not in hidden.connected()

@@ -96,7 +96,7 @@ async def test_a_registration_ends(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(library.time, "time", lambda: plain() + RENDEZVOUS_TTL_S + 1)
         assert await found(other, lamp) == set()
         point.tidy()
-        assert len(point) == 0 and not point._spaces
+        assert len(point) == 0 and not point._namespaces
 
 
 async def test_one_peer_registers_for_so_many_classes() -> None:
@@ -114,7 +114,7 @@ async def test_a_full_point_takes_nobody_and_tells_of_so_many(monkeypatch: pytes
     async with lit() as (lamp, point), opened(2) as node:
         crowd = [libp2p_id(NodeId(number.to_bytes(32, "big"))) for number in range(3_000)]
         address = Multiaddr("/ip4/127.0.0.1/tcp/9").to_bytes()
-        point._spaces[HERE] = {
+        point._namespaces[HERE] = {
             peer: RegistrationRecord(peer, [address], HERE, RENDEZVOUS_TTL_S) for peer in crowd[:200]
         }
         await node.transport.connect(lamp.address)
@@ -166,7 +166,7 @@ async def test_names_that_nobody_registered_leave_no_trace_and_garbage_bans() ->
         for number in range(20):
             name = class_namespace(GENESIS, bytes([number]) * 32)
             await send(rogue, lamp, messages.create_discover_message(name, 10**6).SerializeToString())
-        assert not point._spaces and point.gate.served["discover"] == 20
+        assert not point._namespaces and point.gate.served["discover"] == 20
         huge = messages.create_discover_message(HERE, 1, b"c" * 1_000).SerializeToString()
         await send(rogue, lamp, huge)
         for _ in range(DISCOVERY_REJECTS_MAX - 1):

@@ -41,7 +41,7 @@ def test_an_entry_holds_until_it_ends_or_is_renewed() -> None:
     assert kept.of(KEY, DHT_PROVIDER_EXPIRES_S + 1) == {node(1): AT}
     assert kept.of(KEY, 2 * DHT_PROVIDER_EXPIRES_S) == {}
     kept.expire(2 * DHT_PROVIDER_EXPIRES_S)
-    assert len(kept) == 0 and not kept._keys and not kept._of
+    assert len(kept) == 0 and not kept._keys and not kept._key_counts
 
 
 def test_a_flood_of_keys_by_one_peer_ends_at_its_bound() -> None:
@@ -72,7 +72,7 @@ def test_when_there_are_too_many_keys_the_nearest_are_kept(monkeypatch: pytest.M
     for number, one in enumerate(keys):
         kept.add(one, node(number), AT, "127.0.0.1", 0)
     assert set(kept._keys) == set(sorted(keys, key=lambda one: distance(ME, sha256(one).digest()))[:10])
-    assert len(kept) == 10 == sum(kept._of.values())
+    assert len(kept) == 10 == sum(kept._key_counts.values())
 
 
 def test_what_is_out_of_date_makes_room(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cyxnode.p2p.limits.reach import REACH_ANSWER_AGE_S, REACH_ANSWERS_MAX, REACH_DOUBTS_MAX
-from cyxnode.p2p.reach.reachability import NatMapping, Reachability, ReachAnswer, ReachVerdict, heard
+from cyxnode.p2p.reach.reachability import NatMapping, Reachability, ReachAnswer, ReachVerdict, with_answers
 from cyxnode.protocol.units import NodeId
 
 OUTSIDE, INSIDE = "11.0.0.9", "10.0.0.9"
@@ -22,7 +22,7 @@ def answer(
 def after(*rounds: list[ReachAnswer]) -> Reachability:
     known = Reachability()
     for number, answers in enumerate(rounds):
-        known = heard(known, answers, number)
+        known = with_answers(known, answers, number)
     return known
 
 
@@ -65,17 +65,17 @@ def test_a_verdict_is_turned_round_only_when_it_was_contradicted_twice() -> None
     yes, no = [answer(1, True), answer(2, True)], [answer(1, False), answer(2, False)]
     known = after(yes, no)
     assert (known.verdict, known.doubts, known.settled()) == (ReachVerdict.REACHABLE, 1, False)
-    assert heard(known, yes, 3).doubts == 0
-    assert heard(known, [], 3) == known
+    assert with_answers(known, yes, 3).doubts == 0
+    assert with_answers(known, [], 3) == known
     assert REACH_DOUBTS_MAX == 2
-    turned = heard(known, no, 3)
+    turned = with_answers(known, no, 3)
     assert (turned.verdict, turned.settled()) == (ReachVerdict.UNREACHABLE, True)
 
 
 def test_old_answers_are_forgotten_and_all_of_them_together_the_verdict() -> None:
     known = after([answer(1, True), answer(2, True)])
-    assert heard(known, [], REACH_ANSWER_AGE_S - 1).verdict is ReachVerdict.REACHABLE
-    assert heard(known, [], REACH_ANSWER_AGE_S) == Reachability()
+    assert with_answers(known, [], REACH_ANSWER_AGE_S - 1).verdict is ReachVerdict.REACHABLE
+    assert with_answers(known, [], REACH_ANSWER_AGE_S) == Reachability()
 
 
 @given(st.lists(st.builds(answer, st.integers(1, 40), st.booleans(), st.floats(0, 10)), max_size=40))

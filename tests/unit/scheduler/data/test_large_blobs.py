@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from cyxnode.p2p.store.backends import FolderStorage
-from cyxnode.p2p.store.stored_blob import END
+from cyxnode.p2p.store.stored_blob import TRAILER
 from cyxnode.protocol.envelope.cid import CHUNK_BYTES, chunks_in, cid_of_leaves, leaf_of
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.limits.data import FETCHED_KEPT_S
@@ -22,7 +22,7 @@ async def test_a_juror_with_a_small_disk_reads_the_last_chunk_of_64_gib(tmp_path
     last, shelf = noise(CHUNK_BYTES), FolderStorage(tmp_path / "worker")
     leaves = leaf_of(bytes(CHUNK_BYTES)) * (chunks_in(SIZE) - 1) + leaf_of(last)
     cid = cid_of_leaves(leaves, SIZE)
-    shelf.write(cid, SIZE - CHUNK_BYTES, last + leaves + END.pack(LATER_MS, 0, SIZE))
+    shelf.write(cid, SIZE - CHUNK_BYTES, last + leaves + TRAILER.pack(LATER_MS, 0, SIZE))
     async with data_world() as world:
         worker = await world.node(1, 2 * SIZE, shelf)
         juror = await world.node(2, 32 * MIB, FolderStorage(tmp_path / "juror"))

@@ -27,7 +27,7 @@ async def test_a_contract_is_paid_and_only_a_majority_computes(autojump_clock, i
         await trio.sleep(5)
         worker = world["worker"]
         assert not worker.compute.sessions and not worker.compute.checkpoints and not worker.node.duties()
-        assert len(worker.store._held) == 2 + (instalments > 1), "the data, the result and its history"
+        assert len(worker.store._blobs) == 2 + (instalments > 1), "the data, the result and its history"
         assert not list(worker.journal.items(PREFIX)) and len(worker.node.records.of(deal.job).claims) == 1
 
 
