@@ -26,6 +26,7 @@ from ...executor.worker import landlock
 from ...executor.worker.sandbox import NO_SANDBOX, choose_sandbox
 from ...install import HERE, PYTHON_MIN, package_name, pinned_versions
 from ...ledger.identity_journal import open_node_journal
+from ...ledger.journal import JournalInUse
 from ...protocol.errors import LocalError
 from ...protocol.units import base58
 from ..limits import CHECK_TIMEOUT_S, DISK_FREE_MIN_BYTES, DISK_FREE_WANTED_BYTES
@@ -99,9 +100,9 @@ def check_journal(folder: Path) -> Sequence[CheckResult]:
     try:
         with closing(open_node_journal(path)) as journal:
             deque(journal.items(b""), maxlen=0)
+    except JournalInUse:
+        return [success(f"{path} is in use by a running process")]
     except LocalError as error:
-        if "in use" in error.message:
-            return [success(f"{path} is in use by a running process")]
         return [failure(error.message, error.fix)]
     return [success(f"{path} opens")]
 
