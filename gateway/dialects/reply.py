@@ -193,8 +193,8 @@ async def _stream_response(formatter: ResponseFormatter, buffer: _ResponseBuffer
         text = await buffer.read() if text is None else text
         while text:
             await _send(send, data + formatter.format_delta(text, aligner.advance(text)))
-            text = await buffer.read()
             data = b""
+            text = await buffer.read()
     except CyxError as error:
         return await _send(send, data + formatter.format_error(error))
     assert buffer.response is not None
