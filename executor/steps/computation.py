@@ -213,7 +213,7 @@ class Computation:
     def measure_sensitivity(self, state: State, step: int) -> None:
         """Run the forward pass of `step` to measure how far rounding can move each masked activation.
 
-        The caller must be perturbing the operands. Afterwards the masks from `taking` apply only to values that this
+        The caller must be perturbing the operands. Afterwards the worker's masks apply only to values that this
         perturbation brings close to a non-differentiable point. Raises OrderAtFault if the step fails.
         """
         assert self._sides is not None, "the worker's activation masks must be set first"
