@@ -271,13 +271,6 @@ def bundled(name: str, kind: type[Any]) -> Decorator:
     return decorate
 
 
-def parse_arguments(kind: type[T], arguments: Sequence[str] = ()) -> T:
-    """Build the dataclass `kind` from a command line and the environment, without reading a settings file."""
-    command = click.command()(options_from(kind)(lambda config: config))
-    config: T = command.main(list(arguments), standalone_mode=False)
-    return config
-
-
 def filled_from(kind: type[T], config: Any, **overrides: Any) -> T:
     """Build the dataclass `kind` from the fields of `config` that have the same names, and from `overrides`."""
     names = {field.name for field in dataclasses.fields(kind)}  # type: ignore[arg-type]

@@ -79,11 +79,6 @@ class SlotStatus:
     paused: str  # why it takes no jobs: a rule of the owner, or a failure; empty while it does
 
 
-def cpu_slot(memory_mb: int) -> DeviceSlot:
-    """Return a CPU slot that always has `memory_mb`, for work and for judging."""
-    return DeviceSlot("cpu", ("cpu",), ram_mb=memory_mb, judging_mb=memory_mb)
-
-
 NO_SLOT = DeviceSlot("cpu", (), ram_mb=0, judging_mb=0, name="", failure="this node has no slot at the moment")
 
 

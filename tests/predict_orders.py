@@ -22,10 +22,10 @@ from cyxnode.protocol.contract.statements import FLOAT32
 from cyxnode.protocol.messages.presence import ModelOffer
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import BatchDone, Finding, JudgingTask, Order, RevealState, TrialResult, WorkDone
-from cyxnode.protocol.slots import cpu_slot
 from cyxnode.protocol.tree import Part, ShownState
 from cyxnode.scheduler.buyer.request import JobRequest
 from cyxnode.scheduler.buyer.terms import JobTerms
+from fixed_slots import cpu_slot
 from training_orders import CPU, result_of, small_module
 
 ROWS, BATCH = 45, 4  # twelve batches, the last of a single example

@@ -28,7 +28,7 @@ from cyxnode.protocol.messages.trade import Announce, Bid
 from cyxnode.protocol.order import encode_order, order_hash
 from cyxnode.protocol.ports.compute import Order, TrialResult, WorkSession
 from cyxnode.protocol.ports.ledger import Ledger
-from cyxnode.protocol.slots import DeviceSlot, cpu_slot
+from cyxnode.protocol.slots import DeviceSlot
 from cyxnode.protocol.units import JobId, NodeId
 from cyxnode.scheduler.buyer.auction.sale import Sale, Sales
 from cyxnode.scheduler.buyer.quote import Quote
@@ -43,6 +43,7 @@ from cyxnode.scheduler.worker.jurors import JurorCount
 from cyxnode.scheduler.worker.quoting import Offer, Situation, objection, overstated
 from cyxnode.scheduler.worker.throughput import Throughput
 from cyxnode.simulation.world.clock import SeededRandomness, VirtualClock
+from fixed_slots import cpu_slot
 
 POOL = pool_id("float32")
 UNITS = 100

@@ -15,12 +15,12 @@ from cyxnode.executor.answers.compute import AnswerCompute
 from cyxnode.executor.text.model import ModelManifest
 from cyxnode.protocol.messages.presence import ModelOffer
 from cyxnode.protocol.ports.compute import Models
-from cyxnode.protocol.slots import cpu_slot
 from cyxnode.protocol.units import NodeId
 from cyxnode.scheduler.buyer.request import JobRequest
 from cyxnode.scheduler.buyer.service import BuyerService
 from cyxnode.scheduler.node import Node, open_node
 from cyxnode.simulation.world.world import BALANCE, STAKE, Peer, World, open_world
+from fixed_slots import cpu_slot
 from node_world import MACHINE, PLAN
 
 WISH = JobRequest.of_flat(ORDER, {}, work_mflop=300_000, state_bytes=0, memory_mb=1, model="sim", weighed_tokens=4_000)

@@ -13,7 +13,8 @@ from cyxnode.executor.worker import capacity
 from cyxnode.executor.worker.budget import HostBudget
 from cyxnode.executor.worker.capacity import SlotCapacity
 from cyxnode.executor.worker.wire import MemoryLease, Ready
-from cyxnode.protocol.slots import cpu_slot, judging_mb
+from cyxnode.protocol.slots import judging_mb
+from fixed_slots import cpu_slot
 
 GB = 10**9
 V2 = {

@@ -11,11 +11,11 @@ from msgspec.structs import replace as altered
 from cyxnode.client.requester.explanation import explain
 from cyxnode.executor.inprocess.simulated import SimulatedCompute, fixed_verdict
 from cyxnode.protocol.ports.compute import ClaimStatus, Finding
-from cyxnode.protocol.slots import cpu_slot
 from cyxnode.scheduler.buyer.auction.sellers import Sellers
 from cyxnode.scheduler.buyer.log.job_log import read_job_logs
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.simulation.world.world import BALANCE, open_world
+from fixed_slots import cpu_slot
 from node_world import PLAN, add_nodes, wish
 
 pytestmark = pytest.mark.slow

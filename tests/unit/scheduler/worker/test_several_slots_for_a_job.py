@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 from cyxnode.protocol.contract.accounts import Purse
-from cyxnode.protocol.slots import cpu_slot
 from cyxnode.scheduler.worker.leases import Leases, slots_needed
 from cyxnode.scheduler.worker.quoting import Offer, quote
+from fixed_slots import cpu_slot
 from sale_world import announce, situation
 
 JOB, RICH = bytes(32), Purse(bytes(32), 10**9, 10**9, 0, 10**9, 0, 0, 0, 1)
