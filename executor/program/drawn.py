@@ -189,7 +189,7 @@ def _recurrent(name: str) -> Callable[..., tuple[Tensor, ...]]:
             return tuple(call(x, hidden, weights, biases, layers, *options))
         directions = 1 + bidirectional
         states = [hidden] if has_one_state else list(hidden)
-        weights_per_layer = directions * (4 if biases else 2)
+        weights_per_layer = len(weights) // layers
         final_states = []
         for layer in range(layers):
             initial_state = [state[directions * layer : directions * (layer + 1)] for state in states]
