@@ -47,7 +47,7 @@ def test_an_honest_claim_is_right(optimizer: str) -> None:
 
 @pytest.mark.long
 def test_numbers_near_an_edge_fall_as_they_did_for_the_worker(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(shaking, "RELATIVE_NOISE", 1e-6)  # coarse enough to flip activations in most steps
+    monkeypatch.setattr(shaking.Noise.__init__, "__defaults__", (1e-6,))  # flips activations in most steps
     checked = judged_order("deep", "sgd", 16)
     worker = Coarse(checked, CPU)
     trainer, outcome = train(worker)

@@ -53,7 +53,7 @@ def test_an_honest_claim_is_right_without_a_whole_state(kind, optimizer):
 
 @pytest.mark.long
 def test_activation_masks_serve_a_sample_too(monkeypatch):
-    monkeypatch.setattr(shaking, "RELATIVE_NOISE", 1e-6)
+    monkeypatch.setattr(shaking.Noise.__init__, "__defaults__", (1e-6,))
     found, asked, _ = judged(Coarse(judged_order("deep", "sgd", 16), CPU), (3, 6, 9, 12))
     assert found == Judgement(Verdict.RIGHT)
     assert (Part.SIDES,) in {ask.parts for ask in asked}
