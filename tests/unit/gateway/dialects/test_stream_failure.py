@@ -16,6 +16,6 @@ class FailingWorker(Worker):
 
 async def test_a_failure_after_the_first_text_does_not_repeat_the_opening_event():
     body = {"model": "sim", "max_tokens": 9, "stream": True, "messages": [{"role": "user", "content": "Rain?"}]}
-    events = await ask(anthropic.messages, FailingWorker("Yes"), body)
+    events = await ask(anthropic.message, FailingWorker("Yes"), body)
     assert events.count(b"event: message_start") == 1
     assert events.index(b"Yes") < events.index(b"event: error")
