@@ -22,7 +22,7 @@ from reporting.store import changed_options, store_result
 from torch import Tensor, nn
 
 from cyxnode.executor.device.determinism import pin_torch
-from cyxnode.executor.judging.perturbation import rounding
+from cyxnode.executor.judging.perturbation import measure_rounding
 from cyxnode.executor.judging.port import State
 from cyxnode.executor.judging.rule import NOISE_MAX
 from cyxnode.executor.steps.computation import Computation
@@ -92,11 +92,11 @@ def measure(make: Callable[[], Any], pixels: int) -> dict[str, float]:
     gradient = {name: value for name, value in compute.gradient(initial_state, 0).items() if name[0] == "g"}
     step_s = time.process_time() - start_s
     masks = compute.sides(initial_state, 0, cautious=True)
-    masked_computation = compute.taking(masks)
+    masked_computation = compute.with_masks(masks)
     return {
-        "decided": l2_norm(finish(rounding(lambda: compute.gradient(initial_state, 0), gradient, 1)))
+        "decided": l2_norm(finish(measure_rounding(lambda: compute.gradient(initial_state, 0), gradient, 1)))
         / l2_norm(gradient),
-        "settled": l2_norm(finish(rounding(lambda: masked_computation.gradient(initial_state, 0), gradient, 1)))
+        "settled": l2_norm(finish(measure_rounding(lambda: masked_computation.gradient(initial_state, 0), gradient, 1)))
         / l2_norm(gradient),
         "sides_mb": len(masks) / 1e6,
         "step_cpu_s": step_s,

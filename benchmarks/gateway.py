@@ -25,7 +25,7 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 
 from commands import ready_line, started
 from cyxnode.executor.backends.llama import LlamaInference, LlamaModel
-from cyxnode.gateway.limits import SOUGHT_AGAIN_S
+from cyxnode.gateway.limits import MODEL_SEARCH_INTERVAL_S
 from cyxnode.protocol.inference import InferTask, TokensGenerated
 from small_model import small_gguf, small_model
 
@@ -101,7 +101,9 @@ async def measure(client: httpx.AsyncClient, gateway: psutil.Process, repetition
     fastest_direct, fastest_gateway = (tuple(map(min, zip(*times, strict=True))) for times in zip(*pairs, strict=True))
     shares = sorted(direct_times[1] / gateway_times[1] for direct_times, gateway_times in pairs)
     tail = max(0, int(repetitions / 2 - 0.98 * repetitions**0.5) - 1)  # Pairs beyond each end of the 95 % interval.
-    search_times = [await time_unknown_model(client, SOUGHT_AGAIN_S) for _ in range(11)]  # Each one starts a search.
+    search_times = [
+        await time_unknown_model(client, MODEL_SEARCH_INTERVAL_S) for _ in range(11)
+    ]  # Each one starts a search.
     cached_times = [await time_unknown_model(client) for _ in range(repetitions)]
     stream_times = list[Times | None]()
 

@@ -170,7 +170,7 @@ def main() -> int:
         os.execve(sys.executable, [sys.executable, *sys.argv], {**os.environ, **JUROR})
     rows = list(judge_jobs([plan for plan in plans(arguments.jobs) if arguments.only in (None, plan.family)]))
     outcomes = count_outcomes(rows)
-    rejected_honest_rows = [row for row in rows if row.honest and row.finding.false]
+    rejected_honest_rows = [row for row in rows if row.honest and row.finding.invalid]
     passed_cheats = [row for row in rows if not row.honest and outcome_of(row.finding) == "passed"]
     report = {
         "torch": torch.__version__,

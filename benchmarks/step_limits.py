@@ -106,7 +106,7 @@ def judge_revealed_step(job: Job, step: int, after: State, masks: bytes) -> Step
 
     def with_worker_masks() -> Generator[None, None, Computation]:
         yield
-        return compute.taking(masks)
+        return compute.with_masks(masks)
 
     return result_of(
         rule.judge_step(compute, step, before, after, compute.gradient(before, step), step, with_worker_masks)

@@ -88,7 +88,7 @@ class Discovery:
             self.dht.table.size(),
             len(exchange.bootstrap_nodes),
             bool(self.execution_class),
-            self.presence.connections.short,
+            self.presence.connections.has_few_peers,
             self.dht.serving,
         )
 
@@ -140,7 +140,7 @@ class Discovery:
     async def _walk(self) -> bool:
         result = await self.dht.find_closest(self.raw.node_id)
         log.info("DHT lookup finished", answered=len(result.lookup.closest()), table=self.dht.table.size())
-        if self.presence.connections.short:
+        if self.presence.connections.has_few_peers:
             self._suggest("dht", result.contacts, b"")
         return bool(result.lookup.closest())
 

@@ -40,7 +40,7 @@ class Account:
         return self.profile.home / self.profile.name
 
 
-surrounding: list[Account] = []  # one per open local network, innermost last
+local_network_accounts: list[Account] = []  # one per open local network, innermost last
 
 
 def find_account(
@@ -57,8 +57,8 @@ def find_account(
 
     With an `invite` file, or CYXNODE_INVITE, the home first joins that network.
     """
-    if surrounding and home is None and rpc is None and invite is None:
-        defaults = surrounding[-1]
+    if local_network_accounts and home is None and rpc is None and invite is None:
+        defaults = local_network_accounts[-1]
     else:
         folder = Path(home) if home is not None else default_home()
         if invite := invite or os.environ.get("CYXNODE_INVITE"):

@@ -28,8 +28,8 @@ from ..scheduler.buyer.service import BuyerService
 from ..scheduler.buyer.terms import JobTerms
 from .limits import TOKENS_READ_PER_S_ASSUMED
 
-FOUND_WITHIN_S = 10.0
-ADDED_FOUND_WITHIN_S = 45.0  # for a model of this home's registry, which a running node may not have announced yet
+FIND_TIMEOUT_S = 10.0
+FIND_REGISTERED_TIMEOUT_S = 45.0  # for a model of this home's registry, which a running node may not have announced yet
 POLL_INTERVAL_S = 0.5
 NAMES_SHOWN_MAX = 8
 ID_DIGITS_MIN = 8
@@ -59,7 +59,7 @@ class ModelProviders:
         return self.offer.context_length
 
     @property
-    def talks(self) -> int:
+    def max_concurrency(self) -> int:
         """The number of conversations that all nodes together can serve concurrently."""
         return sum(offer.at_once for offer in self.nodes.values())
 
@@ -85,7 +85,7 @@ async def find_model(
     nodes: int = 1,
     judged: bool = False,
     only: frozenset[NodeId] = frozenset(),
-    within_s: float = FOUND_WITHIN_S,
+    within_s: float = FIND_TIMEOUT_S,
 ) -> ModelProviders:
     """Find a text generation model by name or id, waiting up to `within_s` for `nodes` nodes to serve it.
 
@@ -191,7 +191,7 @@ def inference_request(providers: ModelProviders, task: InferTask, terms: JobTerm
     return JobRequest(order, size, replace(terms, sellers=providers.sellers), model=providers.name)
 
 
-def conversation_with(providers: ModelProviders, budget: MicroCyx, longest: InferTask | None = None) -> JobRequest:
+def conversation_request(providers: ModelProviders, budget: MicroCyx, longest: InferTask | None = None) -> JobRequest:
     """Build the request for a conversation.
 
     It reserves CONVERSATION_S of generation and at least two responses like `longest`, but no more than `budget` buys.
@@ -202,7 +202,7 @@ def conversation_with(providers: ModelProviders, budget: MicroCyx, longest: Infe
     seconds = CONVERSATION_S
     throughput *= PROMPT_TOKEN_UNITS if providers.dimensions else GENERATED_TOKEN_UNITS
     if longest is not None:
-        seconds = max(seconds, 2 * order.units_most(longest) / throughput)
+        seconds = max(seconds, 2 * order.max_task_units(longest) / throughput)
     if budget:
         seconds = min(seconds, budget / providers.cost(UNITS_MAX) * UNITS_MAX / throughput)
     work = max(1, int(seconds * REFERENCE_MFLOP_PER_S))

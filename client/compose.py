@@ -24,7 +24,7 @@ from ..ledger.identity_journal import open_buyer_journal
 from ..p2p.addresses import parse_address
 from ..p2p.admission.bans import Bans
 from ..p2p.admission.deny_list import DenyList
-from ..p2p.limits.reach import REACH_PATIENCE_S
+from ..p2p.limits.reach import RELAY_WAIT_S
 from ..p2p.reach.reachability import ReachVerdict, is_public
 from ..p2p.sharing.transport import SharedTransport, Sharing
 from ..p2p.store.store import file_store
@@ -43,7 +43,7 @@ from ..scheduler.wire.supervision import plain_nursery, supervised
 from .config import load_config
 from .network.following import AddressFollower
 from .network.funding import faucet_of, top_up
-from .network.membership import least_jury
+from .network.membership import network_min_jury
 from .profile import program_id
 from .programs import ProgramFiles
 from .seeds import no_peers_error, seeds
@@ -52,11 +52,11 @@ from .world import SystemClock, SystemRandomness
 if TYPE_CHECKING:
     from trio_typing import TaskStatus
 
-    from ..scheduler.buyer.request import News
+    from ..scheduler.buyer.request import JobUpdate
     from ..scheduler.buyer.service import BuyerService
     from .account import Account
 
-    Opened = Callable[[Callable[[News], None]], AbstractAsyncContextManager[BuyerService]]
+    ServiceOpener = Callable[[Callable[[JobUpdate], None]], AbstractAsyncContextManager[BuyerService]]
 
 STORE_QUOTA_BYTES = 50 * 1024**3  # the minimum; a large disk allows STORE_DISK_SHARE of its size
 STORE_DISK_SHARE = 0.75
@@ -82,7 +82,7 @@ class Endpoints:
 
 @asynccontextmanager
 async def open_client(
-    key: KeyPair, folder: Path, endpoints: Endpoints, observe: Callable[[News], None], *, faucet: bool = False
+    key: KeyPair, folder: Path, endpoints: Endpoints, observe: Callable[[JobUpdate], None], *, faucet: bool = False
 ) -> AsyncIterator[BuyerService]:
     """Connect a buyer to the real network.
 
@@ -91,7 +91,7 @@ async def open_client(
     """
     from ..scheduler.buyer.service import open_requester
 
-    min_jury = least_jury(folder.parent, endpoints.program, load_config(folder.parent).network.get("min_jurors"))
+    min_jury = network_min_jury(folder.parent, endpoints.program, load_config(folder.parent).network.get("min_jurors"))
     with closing(open_buyer_journal(folder / "journal")) as journal, ProgramFiles(folder).joined() as programs:
         check_peers(folder, endpoints, journal)
         follower = AddressFollower.of(folder.parent, endpoints.rpc, endpoints.program)
@@ -128,7 +128,7 @@ async def open_client(
                 nursery.cancel_scope.cancel()
 
 
-def connection(account: Account) -> tuple[Opened, Path]:
+def connection(account: Account) -> tuple[ServiceOpener, Path]:
     """Return a function that connects as `account` given an event callback, and the account's folder.
 
     Raises LocalError if the key file is invalid.
@@ -200,7 +200,7 @@ def _shared_transport(
 
 def _jobs_of(service: BuyerService) -> set[bytes]:
     """Return the ids of the auctions and contracts about which peers may contact this process."""
-    current_ids = (run.record.told.job for run in service.runs)
+    current_ids = (run.recorder.job_log.job for run in service.runs)
     return {*(job for job in current_ids if job is not None), *service.purchases.running}
 
 
@@ -210,9 +210,9 @@ async def _poll_cancel_requests(service: BuyerService) -> None:
     cancelled_numbers = set[int]()
     while True:
         await trio.sleep(CANCEL_POLL_S)
-        cancelled_numbers &= {run.record.told.number for run in service.runs}
+        cancelled_numbers &= {run.recorder.job_log.number for run in service.runs}
         for run in service.runs:
-            job_log = run.record.told
+            job_log = run.recorder.job_log
             if (
                 job_log.number not in cancelled_numbers
                 and job_log.job is not None
@@ -250,7 +250,7 @@ async def _wait_until_reachable(transport: Libp2pTransport, bootstrap: tuple[str
     joins_networks = len({address.node for address in bootstrap_addresses}) < len(
         bootstrap_addresses
     )  # then one network's dial-back proves nothing
-    with trio.move_on_after(REACH_PATIENCE_S):
+    with trio.move_on_after(RELAY_WAIT_S):
         while not (report := transport.reach_report).relays and (
             joins_networks or report.leaning is not ReachVerdict.REACHABLE
         ):

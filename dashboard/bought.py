@@ -18,7 +18,7 @@ from ..protocol.ports.machine import Journal
 from ..scheduler.buyer.log.costs import last_endpoint
 from ..scheduler.buyer.log.job_log import JobLog, numbers_kept, read_job_log
 from ..scheduler.buyer.log.phases import JobPhase
-from ..scheduler.worker.throughput import PACE
+from ..scheduler.worker.throughput import THROUGHPUT_KEY
 from .status import JobRow, Spending
 
 STATUSES = {"draft": "queued", "claimed": "verifying", "carried": "verified", "settled": "completed"}
@@ -125,7 +125,7 @@ class BoughtJobs:
         self._costs = costs
         self._followed = followed
         self.endpoint = last_endpoint(journal)
-        self.has_sold = next(journal.items(PACE), None) is not None
+        self.has_sold = next(journal.items(THROUGHPUT_KEY), None) is not None
 
 
 def _with_history(row: JobRow, job_log: JobLog, *, running: bool) -> JobRow:

@@ -41,7 +41,7 @@ def now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-async def blocking(call: Callable[..., T], *arguments: object, **keywords: object) -> T:
+async def run_in_thread(call: Callable[..., T], *arguments: object, **keywords: object) -> T:
     """Run `call` in a thread, so that waiting for the disk or another process does not stall the event loop."""
     return await trio.to_thread.run_sync(partial(call, *arguments, **keywords))
 
@@ -69,13 +69,13 @@ class EarningsSync:
         """Return the key's account id in the record, creating the account if necessary."""
         if self._account is None or not self.record.path.exists():
             network = (await self.ledger.config()).genesis, self.ledger.program
-            self._account = await blocking(self.record.account, network, self.owner)
+            self._account = await run_in_thread(self.record.account, network, self.owner)
             self._settled = None
         return self._account
 
     async def earnings(self) -> Earnings:
         """Return the earnings recorded so far."""
-        return await blocking(self.record.earnings, await self.account())
+        return await run_in_thread(self.record.earnings, await self.account())
 
     async def read_balances(self, purse: Purse | None) -> None:
         wallet = await self.ledger.wallet(self.owner)
@@ -89,7 +89,7 @@ class EarningsSync:
             at_risk_micro_cyx=purse.at_risk if purse else 0,
         )
         paid = purse.done if purse else 0
-        await blocking(self.record.update, await self.account(), now_ms(), balances=balances, work_paid=paid)
+        await run_in_thread(self.record.update, await self.account(), now_ms(), balances=balances, work_paid=paid)
 
     async def update(self) -> Purse | None:
         """Record all new transactions and return the escrow account.
@@ -104,12 +104,14 @@ class EarningsSync:
             if self._settled is not None and last_purse == purse and trio.current_time() < at_s + FULL_SYNC_INTERVAL_S:
                 return purse
             for address in (self._purse_address, self.owner):
-                since = await blocking(self.record.cursor, account, address)
-                await blocking(self.record.queue, account, address, await self._list_transactions(address, since))
+                since = await run_in_thread(self.record.cursor, account, address)
+                await run_in_thread(self.record.queue, account, address, await self._list_transactions(address, since))
             await self.read_balances(purse)
             booked, waiting = await self._book_queued(account)
             if not waiting and purse == await self.ledger.purse(self.owner):
-                await blocking(self.record.reconcile, account, purse.balance + purse.stake if purse else 0, now_ms())
+                await run_in_thread(
+                    self.record.reconcile, account, purse.balance + purse.stake if purse else 0, now_ms()
+                )
             # An endpoint's history may trail its accounts, so every change is followed by one more pass.
             quiet = not booked and not waiting and last_purse == purse
             self._settled = trio.current_time() - (0 if quiet else FULL_SYNC_INTERVAL_S), purse
@@ -134,7 +136,7 @@ class EarningsSync:
     async def _book_queued(self, account: int) -> tuple[int, int]:
         """Record the queued transactions. Return how many were recorded, and how many are not available yet."""
         booked = waiting = 0
-        while batch := await blocking(self.record.queued, account, SYNC_BATCH, waiting):
+        while batch := await run_in_thread(self.record.queued, account, SYNC_BATCH, waiting):
             bookings = list[Booking]()
             try:
                 for signature, _, unix_s in batch:
@@ -145,7 +147,7 @@ class EarningsSync:
                         waiting += 1
             finally:
                 with trio.CancelScope(shield=True):
-                    await blocking(self.record.book, account, bookings)
+                    await run_in_thread(self.record.book, account, bookings)
             booked += len(bookings)
         return booked, waiting
 

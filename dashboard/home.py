@@ -23,7 +23,7 @@ from ..protocol.units import NodeId, base58
 from ..scheduler.wire.supervision import plain_nursery
 from .bought import BoughtJobs
 from .diagnosis import outages
-from .earnings import EarningsSync, blocking, now_ms
+from .earnings import EarningsSync, now_ms, run_in_thread
 from .limits import CHAIN_TIMEOUT_S, IDENTITIES_MAX, JOBS_SHOWN, SYNC_INTERVAL_S
 from .network import NetworkWatcher
 from .record import RECORD_FILE, EarningsAccount, EarningsRecord
@@ -75,9 +75,9 @@ class HomeReader:
         This never waits for the chain. Anything that cannot be read is reported in a note.
         """
         async with self._lock:
-            identities, notes = await blocking(self._scan_identities)
+            identities, notes = await run_in_thread(self._scan_identities)
             reports = await self._reports(identities)
-            status, open_jobs = await blocking(self._gather, identities, reports, limit, notes)
+            status, open_jobs = await run_in_thread(self._gather, identities, reports, limit, notes)
         if self.nursery is not None and trio.current_time() >= self._chain_due_s:
             self._chain_due_s = math.inf
             self.nursery.start_soon(self._read_in_background)
@@ -131,10 +131,10 @@ class HomeReader:
 
         Returns '' on success. Otherwise it returns the reason or raises CyxError.
         """
-        account = await blocking(identity.record.latest)
-        settings = await blocking(load_config, self.home)
+        account = await run_in_thread(identity.record.latest)
+        settings = await run_in_thread(load_config, self.home)
         last_rpc = identity.bought.endpoint or (account.state.rpc if account is not None else "")
-        last_rpc = last_rpc and await blocking(current_rpc, self.home, last_rpc)
+        last_rpc = last_rpc and await run_in_thread(current_rpc, self.home, last_rpc)
         configured_rpc = settings.get(["run" if identity.bought.has_sold else "submit"], "rpc")
         program = program_id(self.program or settings.get([], "program"))
         if last_rpc and not self.rpc:
@@ -156,7 +156,7 @@ class HomeReader:
                 return "the endpoint serves another network, or its chain was reset"
             sync = EarningsSync(identity.record, ledger, rpc, owner)
             if purse is not None and (purse.stake or purse.done or (account is not None and account.state.is_node)):
-                await blocking(identity.record.update, await sync.account(), now_ms(), is_node=True)
+                await run_in_thread(identity.record.update, await sync.account(), now_ms(), is_node=True)
                 await sync.update()
             elif account is not None or purse is not None or (await ledger.wallet(owner)).micro_cyx:
                 await sync.read_balances(purse)

@@ -31,7 +31,7 @@ from ..protocol.ports.machine import Clock
 from ..protocol.units import JobId, NodeId, base58, parse_id
 from ..scheduler.peers.service import PresenceService
 from ..scheduler.wire.wire import Wire
-from .earnings import blocking
+from .earnings import run_in_thread
 from .limits import (
     CHAIN_TIMEOUT_S,
     JURORS_FRESH_S,
@@ -121,7 +121,7 @@ class NetworkWatcher:
         while True:
             await trio.sleep(ROSTER_INTERVAL_S)
             seen_members = list(heard_members(self.presence, self.presence.state.staked))
-            await blocking(remember, self.home, self.presence.wire.genesis, seen_members, self._clock.unix_ms())
+            await run_in_thread(remember, self.home, self.presence.wire.genesis, seen_members, self._clock.unix_ms())
 
     async def _watch(self) -> None:
         try:
@@ -141,10 +141,10 @@ class NetworkWatcher:
 
     async def _survey(self, stack: AsyncExitStack) -> None:
         try:
-            rpc, program, bootstrap, invited_genesis = await blocking(self._settings)
+            rpc, program, bootstrap, invited_genesis = await run_in_thread(self._settings)
         except CyxError as error:
             return self._publish((), [Diagnosis("settings", f"The network's settings cannot be used: {error}")])
-        roster = await blocking(load_roster, self.home)
+        roster = await run_in_thread(load_roster, self.home)
         if not (rpc or bootstrap or roster.members or self.ledger):
             return self._publish((), [NO_NETWORK])
         problems = []
@@ -231,7 +231,7 @@ class NetworkWatcher:
         now_ms = self._clock.unix_ms()
         online = {member.node for member in seen_members if now_ms - member.last_seen_ms < DEAD_AFTER_MS}
         registered = [KnownMember(node=node, last_seen_ms=at_ms, staked=True) for node, at_ms in self._jurors.items()]
-        roster = await blocking(remember, self.home, presence.wire.genesis, [*seen_members, *registered], now_ms)
+        roster = await run_in_thread(remember, self.home, presence.wire.genesis, [*seen_members, *registered], now_ms)
         # In a large network a node hears only its own gossip shard.
         members = [member for member in roster.members if presence.cell.holds(NodeId(member.node))]
         # If the chain has not been read, fall back on the members last known to have stake.

@@ -23,7 +23,7 @@ from ..scheduler.contract.watcher import NO_JOB
 from ..scheduler.node import Node
 from ..scheduler.wire.supervision import contained, plain_nursery, supervised
 from .diagnosis import NodeFacts, OtherJurors, diagnose
-from .earnings import EarningsSync, blocking, now_ms
+from .earnings import EarningsSync, now_ms, run_in_thread
 from .limits import (
     CHAIN_SILENT_S,
     LOCAL_SYNC_INTERVAL_S,
@@ -91,7 +91,7 @@ class NodeObserver:
     async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Observe the node until cancelled. The task counts as started once `earnings` is loaded from the record."""
         chain = self.node.chain
-        previous_handler = chain.tell
+        previous_handler = chain.emit
         changed = trio.Event()
 
         def on_event(job: JobId, event: JobEvent | Progress) -> None:
@@ -101,7 +101,7 @@ class NodeObserver:
             if isinstance(event, Paid) or (isinstance(event, Reached) and event.stage == "claim paid"):
                 self._wake.set()
 
-        chain.tell = on_event
+        chain.emit = on_event
         try:
             await self._load()
             task_status.started()
@@ -114,7 +114,7 @@ class NodeObserver:
                     await supervised(NO_JOB, self._save)
                     await trio.sleep(SAVE_INTERVAL_S)
         finally:
-            chain.tell = previous_handler
+            chain.emit = previous_handler
             with trio.CancelScope(deadline=trio.current_time() + SAVE_INTERVAL_S, shield=True):
                 await self._save()
 
@@ -140,7 +140,7 @@ class NodeObserver:
                 self._jurors = jurors
 
     async def slots(self) -> list[SlotRow]:
-        return await blocking(slot_rows, self.node.offers.slot_status())
+        return await run_in_thread(slot_rows, self.node.offers.slot_status())
 
     async def report(self) -> NodeReport:
         await self.refresh()
@@ -201,7 +201,9 @@ class NodeObserver:
 
     async def _load(self) -> None:
         try:
-            await blocking(self.sync.record.update, await self.sync.account(), now_ms(), is_node=True, rpc=self.rpc)
+            await run_in_thread(
+                self.sync.record.update, await self.sync.account(), now_ms(), is_node=True, rpc=self.rpc
+            )
             self.earnings = await self.sync.earnings()
         except CyxError as error:
             self._error = error
@@ -216,7 +218,7 @@ class NodeObserver:
                     await self._load()
                 await self.sync.update()
                 earnings = await self.sync.earnings()
-                account = await blocking(self.sync.record.latest)
+                account = await run_in_thread(self.sync.record.latest)
                 self.earnings = earnings
                 self._balances = account.state.balances if account is not None else None
                 self._error = None

@@ -27,7 +27,7 @@ def _lock(folder: Path) -> FileLock:
 
 
 @contextmanager
-def published(folder: Path, url: str) -> Iterator[None]:
+def publish_url(folder: Path, url: str) -> Iterator[None]:
     """Publish the node's dashboard URL while the context is open.
 
     The operating system releases the lock if the node is killed, so a stale URL is never used.

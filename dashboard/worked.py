@@ -19,7 +19,7 @@ from ..scheduler.contract.events import PAID, JobEvent, Paid, Reached, Troubled
 from ..scheduler.contract.training_metrics import TrainingMetrics
 from ..scheduler.node import Node
 from ..scheduler.worker.contract_run import ContractRun
-from .earnings import blocking, now_ms
+from .earnings import now_ms, run_in_thread
 from .record import EarningsRecord
 from .status import ClaimRow, JobRow, OpenContract
 
@@ -80,7 +80,7 @@ class WorkedJobs:
             self._changed = set()
             try:
                 if changed:
-                    await blocking(record.put_jobs, account, [self._rows[job][0] for job in changed])
+                    await run_in_thread(record.put_jobs, account, [self._rows[job][0] for job in changed])
             except BaseException:
                 self._changed |= changed
                 raise

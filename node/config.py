@@ -27,7 +27,7 @@ from ..p2p.admission.deny_list import DenyList
 from ..protocol.contract.footprint import mbit_text
 from ..protocol.errors import LocalError
 from ..protocol.limits.presence import DISPLAY_NAME_MAX_CHARS
-from ..protocol.limits.trade import ROLL_LEAST, UPLINK_DEFAULT_BYTES_PER_S
+from ..protocol.limits.trade import POOL_MIN_JURORS, UPLINK_DEFAULT_BYTES_PER_S
 from ..protocol.units import MicroCyx, parse_cyx
 from .owner.config import OwnerConfig
 from .uplink import checked_uplink
@@ -134,7 +134,7 @@ class ProviderConfig(PeerConfig):
         group=Heading.NETWORK,
     )
     min_jurors: int = setting(
-        ROLL_LEAST,
+        POOL_MIN_JURORS,
         "Bid for a job only if at least this many other nodes can verify it as jurors. This limits what the node "
         "sells, not what you buy. An invite sets the default.",
         type=click.IntRange(0, 4096),

@@ -20,7 +20,7 @@ import trio
 
 from ..protocol.errors import LocalError
 from ..protocol.hub import HubFile
-from ..protocol.limits.data import HUB_PAUSES_S, HUB_REDIRECTS_MAX, HUB_TIMEOUT_S, HUB_WAIT_MAX_S
+from ..protocol.limits.data import HUB_REDIRECTS_MAX, HUB_RETRY_DELAYS_S, HUB_TIMEOUT_S, HUB_WAIT_MAX_S
 from ..protocol.ports.hub import HubBusy, HubFailed
 
 if TYPE_CHECKING:
@@ -120,7 +120,7 @@ class HttpHub:
         from ..common.proxies import AsyncRoutedTransport
 
         received = 0
-        backoff = iter(HUB_PAUSES_S)
+        backoff = iter(HUB_RETRY_DELAYS_S)
         requested_wait_s = 0.0
         async with httpx2.AsyncClient(
             timeout=HUB_TIMEOUT_S, transport=AsyncRoutedTransport(), trust_env=False
@@ -136,7 +136,7 @@ class HttpHub:
                             if offset > received:
                                 yield chunk[received - offset :]
                                 received = offset
-                                backoff = iter(HUB_PAUSES_S)
+                                backoff = iter(HUB_RETRY_DELAYS_S)
                     retry = _Retry(f"sends {received} bytes instead of {file.size}")
                 except _Retry as error:
                     retry = error

@@ -17,7 +17,7 @@ from ..dashboard.home import HomeReader
 from ..dashboard.network import NetworkWatcher
 from ..dashboard.node import NodeObserver
 from ..dashboard.record import EarningsRecord
-from ..dashboard.running import NODE_PATH, published
+from ..dashboard.running import NODE_PATH, publish_url
 from ..dashboard.web import dashboard_routes, json_response
 from ..ledger.client.http import open_http_rpc
 from ..scheduler.contract.watcher import NO_JOB
@@ -62,6 +62,6 @@ async def open_monitor(
         )
         routes = [*dashboard_routes(reader), Route(NODE_PATH, report)]
         async with open_metrics(listen or ANY_PORT, gauges, routes) as url:
-            with published(folder, url):
+            with publish_url(folder, url):
                 yield url
         nursery.cancel_scope.cancel()

@@ -107,7 +107,7 @@ async def measure_cpu(
             return
         log.info("speed measured", mflop_per_s=throughputs)
         for precision, mflop_per_s in throughputs.items():
-            bidder.pace_of(slot).measured(mflop_per_s, parse_precision(precision))
+            bidder.throughput_of(slot).measured(mflop_per_s, parse_precision(precision))
         return
 
 

@@ -25,9 +25,11 @@ StopReason = Literal["end", "length", "context"]  # end token, `num_predict` rea
 Penalty = Annotated[int, Meta(ge=-limits.PENALTY_MICRO_MAX, le=limits.PENALTY_MICRO_MAX)]
 Repetition = Annotated[int, Meta(ge=MICRO**2 // limits.REPETITION_MICRO_MAX, le=limits.REPETITION_MICRO_MAX)]
 PromptText = Annotated[str, Meta(max_length=limits.PROMPT_MAX_BYTES)]
-Likely = tuple[Annotated[bytes, Meta(max_length=limits.TOKEN_TEXT_MAX_BYTES)], Annotated[int, Meta(ge=-(2**53), le=0)]]
+TokenLogprob = tuple[
+    Annotated[bytes, Meta(max_length=limits.TOKEN_TEXT_MAX_BYTES)], Annotated[int, Meta(ge=-(2**53), le=0)]
+]
 """The text of a token, and the natural logarithm of its probability, scale 10^6."""
-Odds = Annotated[tuple[Likely, ...], Meta(min_length=1, max_length=limits.LIKELIEST_MAX + 1)]
+TokenLogprobs = Annotated[tuple[TokenLogprob, ...], Meta(min_length=1, max_length=limits.TOP_LOGPROBS_MAX + 1)]
 """The log probabilities at one position: the chosen token, then the most likely ones. They are taken before penalties,
 temperature, top-k, top-p and structured output apply."""
 Tokens = tuple[Annotated[int, Meta(ge=0, lt=2**32)], ...]
@@ -60,7 +62,7 @@ class InferTask(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     turns: Annotated[tuple[Turn, ...], Meta(max_length=limits.TURNS_MAX)] = ()  # before each prompt, the oldest first
     begun: PromptText = ""  # a prefill, from which each response continues
     plain: bool = False  # continue each prompt as raw text, without the model's chat template
-    form: Annotated[str, Meta(max_length=limits.FORM_MAX_BYTES)] = ""  # JSON schema for structured output, if any
+    form: Annotated[str, Meta(max_length=limits.SCHEMA_MAX_BYTES)] = ""  # JSON schema for structured output, if any
     temperature_micro: Annotated[int, Meta(ge=0, le=limits.TEMPERATURE_MICRO_MAX)] = 0  # 0 is greedy
     top_k: Annotated[int, Meta(ge=1, le=limits.TOP_K_MAX)] = 40  # has no effect on greedy decoding
     top_p_ppm: Annotated[int, Meta(ge=1, le=MICRO)] = MICRO  # the probability mass for nucleus sampling
@@ -71,7 +73,7 @@ class InferTask(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     seed: Annotated[int, Meta(ge=0, le=2**53)] = 0
     dimensions: Annotated[int, Meta(ge=0, le=limits.DIMENSIONS_MAX)] = 0  # embedding size; 0 generates text
     cut: bool = False  # truncate an embedding input that exceeds the context, instead of refusing it
-    logprobs: Annotated[int, Meta(ge=0, le=limits.LIKELIEST_MAX)] | None = None
+    logprobs: Annotated[int, Meta(ge=0, le=limits.TOP_LOGPROBS_MAX)] | None = None
     """The number of most likely alternatives to report with each token. None reports no log probabilities."""
     salt: Annotated[str, Meta(max_length=64)] = ""
     """Partitions the prefix cache, which prevents a timing side channel. A buyer uses one salt per customer."""
@@ -108,7 +110,7 @@ class TokensGenerated:
     prompt_tokens: InputTokenCount = 0  # input tokens, including the system prompt; 0 while unknown
     stop_reason: StopReason | None = None  # set in the final chunk
     vector: Vector = b""  # the embedding, if requested, as little-endian float32
-    logprobs: tuple[Odds, ...] = ()  # one entry for each of `tokens`, if requested
+    logprobs: tuple[TokenLogprobs, ...] = ()  # one entry for each of `tokens`, if requested
 
 
 @dataclass(frozen=True, slots=True)

@@ -229,7 +229,7 @@ class ConversationOrder(_Order, frozen=True, kw_only=True, tag="conversation"):
         """Return the contract units that a response costs."""
         return prompt_tokens * self.prompt_units + generated_tokens * self.generated_units
 
-    def units_most(self, task: InferTask) -> int:
+    def max_task_units(self, task: InferTask) -> int:
         """Return the contract units that the longest possible response to a task would cost."""
         return self.units_of(max_prompt_tokens(task), 0 if task.dimensions else task.num_predict)
 

@@ -14,7 +14,7 @@ import trio
 
 from ..protocol.contract.accounts import Contract
 from ..protocol.contract.statements import model_pool
-from ..protocol.limits.compute import OFFERS_LOOK_S
+from ..protocol.limits.compute import OFFERS_POLL_S
 from ..protocol.limits.deal import LEAVING_S
 from ..protocol.order import ConversationOrder, decode_order
 from ..protocol.ports.compute import Compute, Models, Order
@@ -161,7 +161,7 @@ class Node:
             await self.presence.duplicate_guard.alone.wait()
             served = dict.fromkeys(stored_conversations(self.party.journal))
             # Pass a live view: before a slow endpoint responds, we may start a new contract that its response lists.
-            await self.worker.resume(but=ChainMap[JobId, Any](self.bidder.holders, served))
+            await self.worker.resume(but=ChainMap[JobId, Any](self.bidder.active_leases, served))
             await self.presence.duplicate_guard.duplicate_detected.wait()
 
     # pausing and leaving --------------------------------------------------------------------------------------------
@@ -239,7 +239,7 @@ class Node:
                 self.update_pools()
                 await self.presence.announce_capability()
                 self.presence.connections.wake.set()
-            await trio.sleep(OFFERS_LOOK_S)
+            await trio.sleep(OFFERS_POLL_S)
 
 
 @asynccontextmanager

@@ -84,7 +84,9 @@ def attempt(operation: Operation, calls: int) -> int:
     for seed in range(calls):
         generator = random.Random(f"{operation.name} {seed}")
         torch.manual_seed(seed)
-        positional_types = operation.places[: generator.randint(operation.needed, len(operation.places))]
+        positional_types = operation.positional[
+            : generator.randint(operation.required_count, len(operation.positional))
+        ]
         keywords = {
             key: random_argument(kind, generator, allow_empty)
             for key, kind in operation.named.items()

@@ -200,7 +200,7 @@ class World:
             if isinstance(signed.message, Announce):
                 bidder.on_announce(Signed(signed.sender, signed.message, signed.raw))
 
-        async with market.attend(POOL, hear):
+        async with market.subscribe(POOL, hear):
             await trio.sleep_forever()
 
     async def buyer(self, *, balance: int = 1_000 * CYX) -> Sales:

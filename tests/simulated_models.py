@@ -19,7 +19,7 @@ from cyxnode.executor.data.tokens import encode_prompt
 from cyxnode.executor.device.class_digest import class_digest
 from cyxnode.executor.text.model import EXCESS_MAX_PPM, ModelFiles, ModelManifest, check_manifest, check_task, model_id
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
-from cyxnode.protocol.inference import Generated, InferenceCheck, InferTask, Odds, StopReason, TokensGenerated
+from cyxnode.protocol.inference import Generated, InferenceCheck, InferTask, StopReason, TokenLogprobs, TokensGenerated
 from cyxnode.protocol.limits.compute import MODELS_OFFERED_MAX
 from cyxnode.protocol.limits.shared import MICRO
 from cyxnode.protocol.messages.presence import ModelOffer
@@ -73,7 +73,7 @@ class SimulatedInferenceSession:
             answers.append(self._claim(index, tokens, elapsed_ms))
         return tuple(answers)
 
-    def _odds(self, token: int) -> tuple[Odds, ...]:
+    def _odds(self, token: int) -> tuple[TokenLogprobs, ...]:
         """Each token is as likely as it can be, and all others are not."""
         if self._task.logprobs is None:
             return ()

@@ -186,8 +186,8 @@ def result_of(work: Generator[Any, Any, Any]) -> Any:
 
 
 def outcome_of(finding: StepFinding) -> str:
-    if finding.unclear:
+    if finding.unverifiable:
         return "not judged"
-    if finding.false:
+    if finding.invalid:
         return "slashed"
     return "grey" if finding.inconclusive else "passed"

@@ -20,7 +20,7 @@ import torch
 from cyxnode.client.requester.packed import read_packed
 from cyxnode.common.files import read_or_map
 from cyxnode.executor.device.description import CPU
-from cyxnode.executor.device.determinism import USUAL, pin_torch
+from cyxnode.executor.device.determinism import DEFAULT_CPU_SETTINGS, pin_torch
 from cyxnode.executor.steps.batches import TrainingBatches
 from cyxnode.executor.steps.computation import Computation, StepGradient
 from cyxnode.executor.steps.order import CheckedOrder, check_order
@@ -40,7 +40,7 @@ def measure() -> dict[str, float]:
         order = f"{folder}/job.order"
         cpu_seconds(["-m", "cyxnode.cli.main", "finetune", MODEL, str(data), "--pack", order, "--home", folder])
         processes = {}
-        for name, variables in {"worker": USUAL.environment, "trl": {}}.items():
+        for name, variables in {"worker": DEFAULT_CPU_SETTINGS.environment, "trl": {}}.items():
             command = [sys.executable, "-P", "-m", __name__, name, order]
             environment = os.environ | ENVIRONMENT | variables
             process = subprocess.Popen(

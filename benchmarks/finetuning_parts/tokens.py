@@ -30,7 +30,7 @@ def ratios_by_dataset(batch_size: int | None = None) -> dict[str, float]:
     """Return the ratio of all tokens to useful tokens for each dataset."""
     from transformers import LlamaConfig
 
-    from cyxnode.frontend.finetuning.batches import batched
+    from cyxnode.frontend.finetuning.batches import plan_batches
 
     config = LlamaConfig(vocab_size=128_256, intermediate_size=14_336)
     ratios = {}
@@ -38,7 +38,9 @@ def ratios_by_dataset(batch_size: int | None = None) -> dict[str, float]:
     for name, (median, longest) in DATA.items():
         lengths = long_tailed(CONVERSATIONS, median, longest)
         data = conversations(lengths, config.vocab_size)
-        plan = batched(Job(data=data, validation=0, recipe=Recipe(precision="bf16"), **options), config, "").data.train
+        plan = plan_batches(
+            Job(data=data, validation=0, recipe=Recipe(precision="bf16"), **options), config, ""
+        ).data.train
         ratios[name] = sum(math.prod(plan.shapes[shape]) for shape in plan.entries[0, :, 0]) / int(lengths.sum())
     return ratios
 

@@ -23,17 +23,17 @@ async def read_earnings(folder: Path, wallet: WalletSession, purse: Purse | None
 
     Returns None if the key has never run a node. A failure prints a warning and also returns None.
     """
-    from ...dashboard.earnings import EarningsSync, blocking, now_ms
+    from ...dashboard.earnings import EarningsSync, now_ms, run_in_thread
     from ...dashboard.limits import CHAIN_TIMEOUT_S
     from ...dashboard.record import EarningsRecord
 
     record = EarningsRecord(folder)
     sync = EarningsSync(record, wallet.ledger, wallet.rpc, NodeId(wallet.address))
     try:
-        latest = await blocking(record.latest)
+        latest = await run_in_thread(record.latest)
         if purse is None or not (purse.stake or purse.done or (latest is not None and latest.state.is_node)):
             return None
-        await blocking(record.update, await sync.account(), now_ms(), is_node=True)
+        await run_in_thread(record.update, await sync.account(), now_ms(), is_node=True)
         with trio.move_on_after(CHAIN_TIMEOUT_S):
             await sync.update()
         return await sync.earnings()

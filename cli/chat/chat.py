@@ -89,15 +89,15 @@ class _Chat:
         """Join the network, chat until the input ends, and print the cost."""
         from rich.console import Console
 
-        from ...client.asking import ADDED_FOUND_WITHIN_S, FOUND_WITHIN_S, find_model
+        from ...client.asking import FIND_REGISTERED_TIMEOUT_S, FIND_TIMEOUT_S, find_model
         from ...client.local.models import is_model_registered
         from ..submit.render import JobView
 
         open_buyer, _ = self.options.join()
         timeout_s = (
-            ADDED_FOUND_WITHIN_S
+            FIND_REGISTERED_TIMEOUT_S
             if is_model_registered(self.options.profile.home, self.options.model)
-            else FOUND_WITHIN_S
+            else FIND_TIMEOUT_S
         )
         async with open_buyer(JobView(Console(stderr=True)).observe) as service, trio.open_nursery() as nursery:
             providers = await find_model(service, self.options.model, only=self.options.node, within_s=timeout_s)
@@ -118,10 +118,10 @@ class _Chat:
         Returns True when the input ends, and False if another worker is needed, because this one failed or closed an
         idle contract. An unanswered prompt is then sent to the next worker.
         """
-        from ...client.asking import conversation_with
+        from ...client.asking import conversation_request
 
         remaining_budget = max(1, self.budget - self._cost()) if self.budget else 0
-        async with service.converse(conversation_with(providers, MicroCyx(remaining_budget))) as conversation:
+        async with service.converse(conversation_request(providers, MicroCyx(remaining_budget))) as conversation:
             self.conversations.append(conversation)
             try:
                 await self._converse(conversation, history)

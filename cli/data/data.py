@@ -9,7 +9,7 @@ import click
 
 from ...common.text import aligned, plain
 from ...frontend.datasets import store
-from ...frontend.readers.load import Reading, pieces
+from ...frontend.readers.load import ReadOptions, pieces
 from ...frontend.readers.text import WINDOW
 from ..options.settings import home_option
 from .look import dataset_entries, dataset_json, first_rows, summary
@@ -60,7 +60,7 @@ def add(
     folder of images with one subfolder per class, or `digits`."""
     column_names = _split_names(columns)
     categorical_names = _split_names(categorical)
-    reading = Reading(
+    reading = ReadOptions(
         column_names, categorical=categorical_names or (), window=window, size=size, tokenizer=tokenizer, length=length
     )
     dataset_name = name or store.name_for(source)

@@ -11,7 +11,7 @@ from ...client.profile import Profile, load_key, program_id
 from ...client.seeds import SeedSources, seeds
 from ...client.world import SystemClock
 from ...common.listen import parse_listen
-from ...executor.limits import WORKER_START_MAX_S
+from ...executor.limits import WORKER_START_TIMEOUT_S
 from ...ledger.client.http import open_http_rpc
 from ...ledger.client.json_rpc import JsonRpc
 from ...ledger.client.ledger import LedgerClient
@@ -100,7 +100,7 @@ class Examination:
             Check("key", in_thread(lambda: machine.check_key(self.key_path))),
             Check("journal", in_thread(lambda: machine.check_journal(self.folder))),
             Check("sandbox", in_thread(machine.check_sandbox)),
-            Check("gpu", check_gpu, WORKER_START_MAX_S),
+            Check("gpu", check_gpu, WORKER_START_TIMEOUT_S),
             Check("port", check_port),
             Check("rpc", chain.rpc),
             Check("genesis", chain.genesis),

@@ -169,7 +169,7 @@ async def _serve(options: GatewayOptions, models: list[LocalModel], budget: Micr
         key_store = Keys(folder / FOLDER)
         market = Market(service, options.node, options.prefer == "fastest", options.usd_per_cyx)
         budgets = Budgets(key_store, options.daily_budget)
-        router = Router(service, market, nursery, budget, partial(budgets.spend, budgets.whole))
+        router = Router(service, market, nursery, budget, partial(budgets.spend, budgets.gateway_account))
         context = GatewayContext(market, router, budgets, JobSession(service, nursery, folder))
         app = gateway_app(context, local=is_loopback(options.listen[0]), no_key=options.no_key)
         url = await nursery.start(partial(serve_app, app, *options.listen))

@@ -62,10 +62,10 @@ def list_keys(home: Path, name: str, as_json: bool) -> None:
         spent = Budgets(key_store).spent(key)
         if as_json:
             limit_names = ("budget_micro_cyx", "per_day_micro_cyx", "per_minute")
-            fields = {"name": key.name, "spent_micro_cyx": spent.in_all, "spent_today_micro_cyx": spent.today}
+            fields = {"name": key.name, "spent_micro_cyx": spent.total, "spent_today_micro_cyx": spent.today}
             click.echo(json.dumps({**fields, **{name: getattr(key, name) or None for name in limit_names}}))
         else:
-            click.echo(f"{plain(key.name):20} {format_cyx(MicroCyx(spent.in_all))} CYX spent{_limits_text(key, spent)}")
+            click.echo(f"{plain(key.name):20} {format_cyx(MicroCyx(spent.total))} CYX spent{_limits_text(key, spent)}")
 
 
 @keys.command("remove")

@@ -39,7 +39,7 @@ def checkpoint(job_id: str, output: Path, profile: Profile, bootstrap: SeedSourc
     """Save the weights (or predictions) of the last paid instalment of the running job JOB_ID. The job continues."""
     from ...client.requester.checkpoint import last_checkpoint
     from ...client.requester.job_index import open_job_index
-    from ...client.requester.results import writable
+    from ...client.requester.results import ensure_writable
     from ...client.requester.session import open_session
 
     with open_job_index(profile.home, profile.name) as job_index:
@@ -53,7 +53,7 @@ def checkpoint(job_id: str, output: Path, profile: Profile, bootstrap: SeedSourc
     units = UNITS[job_log.placed.kind]
     if output.is_dir() and not adapter:
         raise LocalError(f"{output} is a folder", field="output", fix="name a file, such as weights.safetensors")
-    writable(output if adapter else output.parent)
+    ensure_writable(output if adapter else output.parent)
 
     async def fetch() -> Checkpoint | None:
         async with open_session(account_for(profile, bootstrap, job_log)) as session:

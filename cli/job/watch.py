@@ -131,7 +131,7 @@ async def follow_progress(presence: PresenceService, job: JobId) -> AsyncIterato
             with suppress(trio.WouldBlock):
                 send_channel.send_nowait(signed.message)
 
-    async with presence.wire.attend(job_topic(job), STATUS_KINDS, on_message):
+    async with presence.wire.subscribe(job_topic(job), STATUS_KINDS, on_message):
         async for digest in receive_channel:
             yield digest
 

@@ -20,7 +20,7 @@ from ...common.text import plain
 from ...executor.models.hub.location import FILES, QUANTISATIONS
 from ...frontend.exporting.export import servable_gguf
 from ...protocol.errors import LocalError
-from ...protocol.limits.conversation import TALKS_MAX
+from ...protocol.limits.conversation import CONVERSATIONS_MAX
 from ...protocol.units import parse_cyx
 from ..options.settings import Command, bundled, home_option
 
@@ -111,7 +111,7 @@ class AddOptions:
     "--max-concurrency",
     "at_once",
     former=("--at-once",),
-    type=click.IntRange(1, TALKS_MAX),
+    type=click.IntRange(1, CONVERSATIONS_MAX),
     default=None,
     help="Maximum concurrent conversations on a model server (default: 8, or 1 with --ollama).",
 )

@@ -40,7 +40,7 @@ def registry_lines(registry: ModelRegistry) -> list[str]:
     """Return one line per model, with its price and whether it is loaded, or with why it is not served."""
     lines = []
     for model in registry.served:
-        problem = registry.why_not(model)
+        problem = registry.unavailable_reason(model)
         record = model.registered.record
         state = f"{price_text(record)}, {'warm' if model.warm else 'cold'}" if not problem else f"not served: {problem}"
         lines.append(f"model {plain(record.manifest.name)} ({model.registered.short_id}): {plain(state)}")
@@ -50,7 +50,7 @@ def registry_lines(registry: ModelRegistry) -> list[str]:
 def registry_json(registry: ModelRegistry) -> list[dict[str, Any]]:
     """Return one JSON object for each model and each unreadable record of the registry."""
     return [
-        {**model_json(model.registered), "warm": model.warm, "not_served": registry.why_not(model)}
+        {**model_json(model.registered), "warm": model.warm, "not_served": registry.unavailable_reason(model)}
         for model in registry.served
     ] + [{"record": str(fault.path), "not_served": fault.reason} for fault in registry.faults]
 

@@ -45,12 +45,12 @@ async def deploy_on_cluster(rpc: Rpc, folder: NetworkFolder, state: NetworkState
     if cost.needed:
         click.echo(
             f"Deploying costs at most {format_sol(cost.needed)} SOL, nearly all of it rent for the program. "
-            f"The network's authority {base58(authority)} holds {format_sol(cost.held)} SOL.",
+            f"The network's authority {base58(authority)} holds {format_sol(cost.balance)} SOL.",
             err=True,
         )
-        transfer = await _payers_share(rpc, options, authority, cost.needed - cost.held)
+        transfer = await _payers_share(rpc, options, authority, cost.needed - cost.balance)
         if transfer:
-            grants = (cost.held + transfer - cost.needed) // _GRANT_LAMPORTS
+            grants = (cost.balance + transfer - cost.needed) // _GRANT_LAMPORTS
             click.echo(
                 f"It gets {format_sol(transfer)} SOL from {options.payer}: enough for that, "
                 f"and to fund {grants} members with `cyxnode network grant`.",

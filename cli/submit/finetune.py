@@ -162,9 +162,9 @@ def finetune(
     check_validation(data, arguments)
     show_phases()
     with collecting_rarely():
-        from ...client.requester.adapter import AdapterPlan, free_folder
+        from ...client.requester.adapter import AdapterPlan, prepare_adapter_folder
 
-        folder = "" if options.output is None or options.is_offline else str(free_folder(options.output))
+        folder = "" if options.output is None or options.is_offline else str(prepare_adapter_folder(options.output))
         options.check()
         with importing("PyTorch and transformers"):
             from ...client.training.finetuning import Finetuning

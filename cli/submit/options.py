@@ -23,7 +23,7 @@ from ..options.paying import send_policy
 from ..options.settings import Command
 
 if TYPE_CHECKING:
-    from ...client.compose import Opened
+    from ...client.compose import ServiceOpener
     from ...client.requester.client import Client
 
 PROGRAM_TERMS = (
@@ -121,7 +121,7 @@ class AccountOptions:
     def account(self) -> Account:
         return Account(self.profile, self.bootstrap, self.faucet, policy=send_policy())
 
-    def join(self) -> tuple[Opened, Path]:
+    def join(self) -> tuple[ServiceOpener, Path]:
         """Return a function that connects to the network as this buyer, and the identity's folder."""
         from ...client.compose import connection
 
@@ -169,10 +169,10 @@ class SubmitOptions(AccountOptions):
         Raises LocalError for an invalid key, an unwritable folder, or --pin without a running Kubo.
         """
         from ...client.requester.pinning import check_pin
-        from ...client.requester.results import writable
+        from ...client.requester.results import ensure_writable
 
         if self.pin and self.detach:
             raise LocalError("cannot be combined with --detach", field="pin", fix="cyxnode job result JOB --pin")
         check_pin(self.pin and not self.estimate)
         _, folder = self.join()
-        return writable(self.output or folder / "results")
+        return ensure_writable(self.output or folder / "results")

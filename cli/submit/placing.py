@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from ...client.requester.result import Result
     from ...protocol.errors import LocalError
     from ...scheduler.buyer.capacity import NoNodeFits
-    from ...scheduler.buyer.request import JobRequest, News
+    from ...scheduler.buyer.request import JobRequest, JobUpdate
     from ...scheduler.buyer.service import BuyerService
     from .render import JobView
 
@@ -73,7 +73,10 @@ def estimate_job(options: SubmitOptions, job: JobRequest | MakeRequest, advise: 
 
 
 def show_job(
-    options: SubmitOptions, job: JobRequest | MakeRequest, view: JobView, on_event: Callable[[News], None] | None = None
+    options: SubmitOptions,
+    job: JobRequest | MakeRequest,
+    view: JobView,
+    on_event: Callable[[JobUpdate], None] | None = None,
 ) -> Result:
     """Submit a job, show its estimate and events, and return its result. Each event also goes to `on_event`."""
     from ...client.requester.session import open_session
@@ -82,7 +85,7 @@ def show_job(
     results = options.results_folder()
     begin_phase("asking the network for prices")
 
-    def observe(event: News) -> None:
+    def observe(event: JobUpdate) -> None:
         view.observe(event)
         if on_event is not None:
             on_event(event)

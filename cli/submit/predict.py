@@ -92,7 +92,7 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
     Flags override the job file. The worker and its jurors can read the model, inputs and outputs, and so can their
     replacements after a failover.
     """
-    from ...client.requester.results import check_free_space, writable
+    from ...client.requester.results import check_free_space, ensure_writable
 
     if options.detach and options.output is not None and options.output.suffix in FORMATS:
         fix = "name a folder: `job result` puts the outputs there, as safetensors"
@@ -104,7 +104,7 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
     file = options.output if options.output is not None and options.output.suffix in FORMATS else None
     show_phases()
     if file is not None and not options.dry_run:
-        writable(file.parent)
+        ensure_writable(file.parent)
         options = replace(options, output=None)
     if not options.dry_run:
         options.check_network()

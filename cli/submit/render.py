@@ -17,7 +17,7 @@ from ...common.text import elapsed_text, plain, unmarked
 from ...install import shell_line
 from ...protocol.evidence.frozen.receipt5 import NOT_VERIFIED
 from ...scheduler.buyer.log.phases import FINAL, JobPhase
-from ...scheduler.buyer.request import News, Stage
+from ...scheduler.buyer.request import JobUpdate, Stage
 
 WATERFALL = (
     ("deposit", "submitted", "deposited"),
@@ -75,7 +75,7 @@ class JobView:
             self._update_bar()
             await trio.sleep(TICK_S)
 
-    def observe(self, event: News) -> None:
+    def observe(self, event: JobUpdate) -> None:
         """Show the job's next event."""
         lines = self.progress.update(event, self._now_s())
         self._update_bar()

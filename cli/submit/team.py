@@ -8,7 +8,7 @@ import click
 
 from ...client.json_keys import with_standard_keys
 from ...client.requester.results import check_free_space, money_json, save_combined
-from ...client.training.chart import HELD_OUT
+from ...client.training.chart import VALIDATION_PREFIX
 from ...client.training.following import end_metrics, tracking
 from ...client.training.reporters import Record
 from ...client.training.training import Training
@@ -53,7 +53,11 @@ def train_team(options: SubmitOptions, training: Training, record: Record) -> in
     by_job = {job.job: job.receipt for job in jobs if job.receipt is not None}
     weights, receipts = save_combined(result.job, result.weights, by_job, folder)
     last_row = tracker.rows[-1] if tracker.rows else {}
-    validation = {name.removeprefix(HELD_OUT): value for name, value in last_row.items() if name.startswith(HELD_OUT)}
+    validation = {
+        name.removeprefix(VALIDATION_PREFIX): value
+        for name, value in last_row.items()
+        if name.startswith(VALIDATION_PREFIX)
+    }
     if options.as_json:
         outcome = {"job_id": result.job, "status": result.status, "reason": result.reason, "weights": weights}
         parts = {"jobs": [job.job for job in jobs], "receipts": receipts}

@@ -231,10 +231,10 @@ def submit_training(
             return train_team(options, training, record)
         tracker = ProgressTracker(lambda share, text: None, record, warns=False)
         view = JobView()
-        result = show_job(options, request, view, tracker.hear)
+        result = show_job(options, request, view, tracker.on_event)
         if not result.is_there and (upload_request := upload_instead(request, result.unsold_reasons)):
             view = JobView()
-            result = show_job(options, upload_request, view, tracker.hear)
+            result = show_job(options, upload_request, view, tracker.on_event)
         result = finish(result, measure=training.measure)
         tracker.conclude(result, prepared.order.steps)
         return conclude(result, view, as_json=options.as_json)

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from ...common.screen import is_watched
 from ...protocol.errors import LocalError
-from ..account import NAME, Account, surrounding
+from ..account import NAME, Account, local_network_accounts
 from ..loop import OpenContext, call, call_async, close_shared, keep_open
 from ..profile import Profile
 from ..seeds import SeedSources
@@ -84,7 +84,7 @@ class LocalNetwork:
             raise
         network = self._network.value
         profile = Profile(network.home, NAME, None, network.rpc, None)
-        surrounding.append(Account(profile, SeedSources(network.bootstrap), faucet=True))
+        local_network_accounts.append(Account(profile, SeedSources(network.bootstrap), faucet=True))
         self._log_line(f"up; in a terminal: export CYXNODE_HOME={network.home} CYXNODE_RPC={network.rpc}")
 
     async def _stop(self) -> None:
@@ -92,7 +92,9 @@ class LocalNetwork:
         self._network = None
         if network is None:
             return
-        surrounding[:] = [account for account in surrounding if account.profile.home != network.value.home]
+        local_network_accounts[:] = [
+            account for account in local_network_accounts if account.profile.home != network.value.home
+        ]
         await close_shared(network.value.home)
         try:
             await network.close()

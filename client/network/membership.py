@@ -34,7 +34,7 @@ def joined_invite(home: Path) -> Invite | None:
         raise LocalError(error.message, field="invite", fix=fix) from None
 
 
-def least_jury(home: Path, program: bytes, local_min: object = None) -> int:
+def network_min_jury(home: Path, program: bytes, local_min: object = None) -> int:
     """Return the minimum jury size on the network that runs `program`.
 
     Only the network's signed invite can lower it, or the `local_min` that a local network has written into its home's

@@ -16,7 +16,7 @@ import msgspec
 from ...common.files import read_or_map, write_atomically
 from ...frontend.finetuning.settings import QUANTIZATION_FILE, QUANTIZATION_KEY, TEMPLATE_KEY
 from ...protocol.errors import LocalError
-from .results import writable
+from .results import ensure_writable
 from .saved_checkpoints import checkpoint_files
 
 CONFIG = "adapter_config.json"
@@ -39,12 +39,12 @@ class AdapterPlan(msgspec.Struct, frozen=True):
         return msgspec.json.encode(self).decode()
 
 
-def free_folder(folder: Path) -> Path:
+def prepare_adapter_folder(folder: Path) -> Path:
     """Create the folder for a new adapter and return its absolute path.
 
     Raises LocalError if it is not writable or already holds a model, so call this before paying.
     """
-    folder = writable(folder.expanduser().absolute())
+    folder = ensure_writable(folder.expanduser().absolute())
     if (folder / WEIGHTS).exists() or (folder / "config.json").exists():
         raise LocalError(
             f"{folder} already holds a model or adapter", field="output", fix="remove it, or choose another"

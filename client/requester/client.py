@@ -17,7 +17,7 @@ import trio
 
 from ...common.phases import begin_phase
 from ...frontend.request import prepare_request
-from ...scheduler.buyer.request import JobRequest, News, Stage
+from ...scheduler.buyer.request import JobRequest, JobUpdate, Stage
 from ...scheduler.contract.watcher import NO_JOB
 from ...scheduler.wire.supervision import supervised
 from ..account import find_account
@@ -141,7 +141,7 @@ class Client(BaseClient):
         """Return the jobs of this identity, newest first."""
         return self._call_session(JobSession.summaries, limit)
 
-    def watch(self, job: str, *, after: int = 0) -> Iterator[News]:
+    def watch(self, job: str, *, after: int = 0) -> Iterator[JobUpdate]:
         """Yield the job's events (state changes and metrics) until it ends.
 
         Events are counted from when this process began to follow the job, and the first `after` of them are skipped.
@@ -232,7 +232,7 @@ class AsyncClient(BaseClient):
         """Return the jobs of this identity, newest first."""
         return await self._call_session(JobSession.summaries, limit)
 
-    async def watch(self, job: str, *, after: int = 0) -> AsyncIterator[News]:
+    async def watch(self, job: str, *, after: int = 0) -> AsyncIterator[JobUpdate]:
         """Yield the job's events until it ends, like `Client.watch`."""
         cursor, events = await self._call_session(JobSession.events, job, after)
         while events:

@@ -96,8 +96,8 @@ def _causes(job_log: JobLog) -> tuple[Cause, ...]:
 
 def _notes(job_log: JobLog, now_ms: int) -> tuple[str, ...]:
     notes = []
-    if job_log.trouble is not None:
-        at_ms, detail = job_log.trouble
+    if job_log.last_problem is not None:
+        at_ms, detail = job_log.last_problem
         ago = f", {max(0, now_ms - at_ms) // 1000} s ago" if not job_log.ended else ""
         notes.append(f"last error{ago}: {detail}")
     if len(job_log.jobs) > 1:

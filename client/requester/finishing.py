@@ -65,8 +65,8 @@ async def keep_checkpoint(recorder: JobRecorder, results: Path, step: int, progr
 
     A failure is only logged, because all checkpoints are written again when the job ends.
     """
-    job = recorder.told.name
-    plan = recorder.told.placed.adapter if recorder.told.placed is not None else ""
+    job = recorder.job_log.name
+    plan = recorder.job_log.placed.adapter if recorder.job_log.placed is not None else ""
 
     def write() -> None:
         weights = write_checkpoint(program, checkpoint, step, results, job)
@@ -76,7 +76,7 @@ async def keep_checkpoint(recorder: JobRecorder, results: Path, step: int, progr
     try:
         await trio.to_thread.run_sync(write)
     except OSError as error:
-        recorder.trouble(f"the checkpoint of step {step} is not written yet: {error}")
+        recorder.warn(f"the checkpoint of step {step} is not written yet: {error}")
     else:
         recorder.observe(Stage(SAVED, recorder.clock.unix_ms(), f"the checkpoint of step {step}"))
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 import trio
 
 from ...scheduler.buyer.job_run import JobRun
-from ...scheduler.buyer.request import News
+from ...scheduler.buyer.request import JobUpdate
 from ..limits import BUFFERED_EVENTS_MAX
 
 
@@ -26,15 +26,15 @@ class FollowedJob:
     failure: Exception | None = None
     encoded_answers: bytes | memoryview | None = None  # an inference result, as the bytes behind the receipt's CID
     event_count: int = 0  # includes events that the buffer has dropped
-    _events: deque[News] = field(default_factory=lambda: deque(maxlen=BUFFERED_EVENTS_MAX))
+    _events: deque[JobUpdate] = field(default_factory=lambda: deque(maxlen=BUFFERED_EVENTS_MAX))
     _changed: trio.Event = field(default_factory=trio.Event)
 
     @property
     def name(self) -> str:
         """The job's current id, or an empty string before it has one."""
-        return self.run.record.told.name if self.run is not None and self.run.record.told.jobs else ""
+        return self.run.recorder.job_log.name if self.run is not None and self.run.recorder.job_log.jobs else ""
 
-    def add_event(self, event: News) -> None:
+    def add_event(self, event: JobUpdate) -> None:
         """Append an event and wake the readers."""
         self._events.append(event)
         self.event_count += 1
@@ -54,7 +54,7 @@ class FollowedJob:
             raise self.failure
         return self.name
 
-    async def events_after(self, cursor: int) -> tuple[int, list[News]]:
+    async def events_after(self, cursor: int) -> tuple[int, list[JobUpdate]]:
         """Wait for events after the first `cursor`, and return the total count and the new events still buffered.
 
         An empty list means that the job has ended.

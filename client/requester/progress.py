@@ -14,7 +14,7 @@ from ...protocol.limits.trade import INSTALMENT_S
 from ...scheduler.buyer.duration import verification_steps
 from ...scheduler.buyer.log.phases import stage_label
 from ...scheduler.buyer.recorder import evaluation_text
-from ...scheduler.buyer.request import JobRequest, Measured, News, Stage
+from ...scheduler.buyer.request import JobRequest, JobUpdate, Measured, Stage
 
 TICK_S = 1.0  # interval between calls of `due_lines`
 FIRST_LINES_S = 10.0  # interval between log lines at the start of a stage; it then grows
@@ -92,7 +92,7 @@ class JobProgress:
         sizes = {"this machine": request.data_bytes - request.hub_bytes, "the hub": request.hub_bytes}
         self._download = ", ".join(f"{size_text(size)} from {source}" for source, size in sizes.items() if size)
 
-    def update(self, event: News, now_s: float) -> list[Line]:
+    def update(self, event: JobUpdate, now_s: float) -> list[Line]:
         """Take the next event, and return the lines that a log gets for it immediately."""
         return self._on_stage(event, now_s) if isinstance(event, Stage) else self._on_report(event, now_s)
 

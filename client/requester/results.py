@@ -35,7 +35,7 @@ RESULT_KINDS: Mapping[JobKind, str] = {
 """The key in RESULTS that each kind of job produces."""
 
 
-def writable(folder: Path) -> Path:
+def ensure_writable(folder: Path) -> Path:
     """Create `folder` if needed and return it. Raises LocalError if it is not writable; call this before paying."""
     with _translate_os_errors(folder):
         folder.mkdir(parents=True, exist_ok=True)

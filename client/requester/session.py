@@ -21,7 +21,7 @@ from ...scheduler.buyer.job_run import JobRun
 from ...scheduler.buyer.log.job_log import JobLog, numbers_kept, numbers_named, read_job_log
 from ...scheduler.buyer.log.phases import JobPhase
 from ...scheduler.buyer.quote import Quote
-from ...scheduler.buyer.request import JobRequest, JobResult, Measured, News
+from ...scheduler.buyer.request import JobRequest, JobResult, JobUpdate, Measured
 from ...scheduler.buyer.service import BuyerService
 from ...scheduler.buyer.terms import JobTerms
 from ...scheduler.wire.supervision import plain_nursery
@@ -36,7 +36,7 @@ from .integrity import set_aside_damaged
 from .job_index import RESULTS, JobIndex
 from .locations import RESULTS_FOLDER, stored_location
 from .result import Result, read_result
-from .results import check_free_space, result_saver, save_result, writable
+from .results import check_free_space, ensure_writable, result_saver, save_result
 from .saved_checkpoints import written_checkpoints
 from .summary import JobSummary, summarise
 
@@ -70,7 +70,7 @@ class JobSession:
     service: BuyerService
     nursery: trio.Nursery
     folder: Path
-    observe: Callable[[News], None] | None = None
+    observe: Callable[[JobUpdate], None] | None = None
     opened_s: float = field(default_factory=trio.current_time)
     jobs: list[FollowedJob] = field(default_factory=list)
     statuses: Cache[int, JobSummary] = field(default_factory=lambda: Cache(JOBS_LISTED_MAX, STATUS_CACHE_TTL_S))
@@ -107,7 +107,7 @@ class JobSession:
         Any error up to that point is raised here. The job's files go to `results`. With `detach`, the job is followed
         only until a worker has a contract.
         """
-        folder = writable(results or self.folder / RESULTS_FOLDER)
+        folder = ensure_writable(results or self.folder / RESULTS_FOLDER)
         check_free_space(folder, Quote.of(job).request.result_bytes)
 
         async def work(run: JobRun) -> JobResult:
@@ -123,7 +123,7 @@ class JobSession:
     async def summaries(self, limit: int) -> tuple[JobSummary, ...]:
         """Return up to `limit` jobs, newest first, with costs read from the chain when this process joined or later."""
         with trio.move_on_after(ACCOUNTS_READ_TIMEOUT_S):
-            await self.service.funds.books.looked.wait()
+            await self.service.funds.bookkeeper.first_pass_done.wait()
         summaries = [await self._summary(number) for number in numbers_kept(self.service.party.journal)[:limit]]
         return tuple(summary for summary in summaries if summary is not None)
 
@@ -145,7 +145,7 @@ class JobSession:
             self.statuses.put(number, summary)
         return summary
 
-    async def events(self, name: str, cursor: int) -> tuple[int, list[News]]:
+    async def events(self, name: str, cursor: int) -> tuple[int, list[JobUpdate]]:
         """Wait for a job's events after the first `cursor`, and return the next cursor and those events.
 
         Conversations, and jobs that ended before this process started, have no events. If another process follows the
@@ -157,14 +157,14 @@ class JobSession:
 
     def checkpoints(self, name: str) -> dict[int, Path]:
         """Return the files of the checkpoints paid so far by step, including those under the job's earlier ids."""
-        job_log = self.book.find(name)
-        results = self.book.results_folder(job_log)
+        job_log = self.job_index.find(name)
+        results = self.job_index.results_folder(job_log)
         ids = (base58(announcement.job) for announcement in job_log.jobs)
         return {step: path for job in ids for step, path in written_checkpoints(results, job).items()}
 
     async def cancel(self, name: str) -> None:
         """Cancel a job. Work that is already done is still claimed and paid."""
-        job_log = self.book.find(name)
+        job_log = self.job_index.find(name)
         if self._is_followed_elsewhere(job_log):
             return self.service.party.programs.request_cancel(job_log.number)
         job = self._find_or_resume(name, cancel=True)
@@ -177,7 +177,7 @@ class JobSession:
         job = self._find_or_resume(name)
         if job is not None:
             await job.wait_finished()
-        return self.book.find(name)
+        return self.job_index.find(name)
 
     async def result(self, name: str, *, adapter: str = "", pin: bool = False, fetch_again: bool = False) -> Result:
         """Wait for a job to end, and return its result after exporting and pinning it as requested.
@@ -185,23 +185,23 @@ class JobSession:
         `adapter` replaces the job's own `AdapterPlan`. With `fetch_again`, the files of an already finished job are
         downloaded again.
         """
-        fetch_again = fetch_again and self.book.find(name).ended
+        fetch_again = fetch_again and self.job_index.find(name).ended
         job_log = await self.ended(name)
         is_conversation = job_log.placed is not None and job_log.placed.kind == "converse"
-        damage = await trio.to_thread.run_sync(set_aside_damaged, self.book.results(job_log))
+        damage = await trio.to_thread.run_sync(set_aside_damaged, self.job_index.results(job_log))
         for note in damage:
             log.warning("a result is fetched again", cause=note)
-        files = self.book.results(job_log)
+        files = self.job_index.results(job_log)
         is_missing = RESULTS.keys().isdisjoint(files) and (job_log.phase is JobPhase.SETTLED or "receipt" in files)
         if not is_conversation and job_log.archived is None and (damage or is_missing or fetch_again):
             await self._resume(job_log).wait_finished()
         if not job_log.account.is_final:
-            await self.service.funds.books.try_update(job_log.number)
+            await self.service.funds.bookkeeper.try_update(job_log.number)
             job_log.read_costs()
         answers = next((job.encoded_answers for job in self.jobs if job.name == job_log.name), None)
         adapter = adapter or (job_log.placed.adapter if job_log.placed is not None else "")
-        result = read_result(job_log, self.book.results(job_log))
-        folder = self.book.results_folder(job_log)
+        result = read_result(job_log, self.job_index.results(job_log))
+        folder = self.job_index.results_folder(job_log)
         if not adapter and not pin:
             return result
         return await trio.to_thread.run_sync(
@@ -213,11 +213,11 @@ class JobSession:
         ledger = self.service.party.ledger
         wallet = await ledger.wallet(ledger.signer)
         purse = await ledger.purse(ledger.signer)
-        locked = sum(job_log.account.money.locked_micro_cyx for job_log in self.service.funds.books.pending())
+        locked = sum(job_log.account.money.locked_micro_cyx for job_log in self.service.funds.bookkeeper.pending())
         return Balance(wallet.micro_cyx + (purse.balance if purse is not None else 0), wallet.lamports, locked)
 
     @property
-    def book(self) -> JobIndex:
+    def job_index(self) -> JobIndex:
         """The index of all jobs in the journal."""
         return JobIndex(self.folder, self.service.party.journal)
 
@@ -227,9 +227,9 @@ class JobSession:
         Returns None for a job that ended earlier, and for a conversation, which only its own process drives. Raises
         LocalError if there is no such job.
         """
-        job_log = self.book.find(name)
+        job_log = self.job_index.find(name)
         for job in self.jobs:
-            number = job.resumed_number or (job.run.record.told.number if job.run is not None else 0)
+            number = job.resumed_number or (job.run.recorder.job_log.number if job.run is not None else 0)
             if number == job_log.number and (job_log.ended or job.failure is None):
                 return job
         if job_log.ended or (job_log.placed is not None and job_log.placed.kind == "converse"):
@@ -244,13 +244,13 @@ class JobSession:
                 await run.cancel()
             return await run.resume(job_log)
 
-        job = self._follow(work, self.book.results_folder(job_log))
+        job = self._follow(work, self.job_index.results_folder(job_log))
         job.resumed_number = job_log.number
         return job
 
     def _is_running(self, job_log: JobLog) -> bool:
         return any(
-            run.record.told.number == job_log.number for run in self.service.runs
+            run.recorder.job_log.number == job_log.number for run in self.service.runs
         ) or self._is_followed_elsewhere(job_log)
 
     def _is_followed_elsewhere(self, job_log: JobLog) -> bool:
@@ -258,7 +258,7 @@ class JobSession:
 
     async def _wait_for_other_program(self, name: str) -> None:
         """Wait while another process follows the job, because that process downloads the result."""
-        job_log = self.book.find(name)
+        job_log = self.job_index.find(name)
         if job_log.placed is None or job_log.placed.kind != "converse":
             while self._is_followed_elsewhere(job_log):  # noqa: ASYNC110 -- a lock file has no event
                 await trio.sleep(OTHER_PROGRAM_POLL_S)
@@ -274,9 +274,9 @@ class JobSession:
     async def _run_job(self, job: FollowedJob, work: Callable[[JobRun], Awaitable[JobResult]], results: Path) -> None:
         """Run a job to its end, and store its events and any failure in `job` for the readers."""
 
-        def on_event(event: News) -> None:
+        def on_event(event: JobUpdate) -> None:
             if isinstance(event, Measured) and job.run is not None:
-                self.metrics.put(job.run.record.told.number, event)
+                self.metrics.put(job.run.recorder.job_log.number, event)
             job.add_event(event)
             if self.observe is not None:
                 self.observe(event)
@@ -284,7 +284,7 @@ class JobSession:
         failure: Exception | None = LocalError("is detached", field="job", fix="request its result to resume it")
         try:
             with job.scope, self.service.running(result_saver(results), on_event) as job.run:
-                job.run.keep_checkpoint = partial(keep_checkpoint, job.run.record, results)
+                job.run.keep_checkpoint = partial(keep_checkpoint, job.run.recorder, results)
                 result = await work(job.run)
                 save_result(result, results)
                 job.encoded_answers = result.result if result.kind == "infer" else None
@@ -296,7 +296,9 @@ class JobSession:
 
 
 @asynccontextmanager
-async def open_session(account: Account, observe: Callable[[News], None] | None = None) -> AsyncIterator[JobSession]:
+async def open_session(
+    account: Account, observe: Callable[[JobUpdate], None] | None = None
+) -> AsyncIterator[JobSession]:
     """Join the network as `account`."""
     open_service, folder = connection(account)
     async with open_service(lambda event: None) as service, plain_nursery() as nursery:

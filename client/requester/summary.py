@@ -104,8 +104,8 @@ def _reason(job_log: JobLog, *, is_detached: bool) -> str:
         return f"`submit` exited or was detached: cyxnode job explain {job_log.name[:ID_SHOWN]}"
     if job_log.ended:
         return job_log.shortcoming
-    if job_log.trouble is not None:
-        return job_log.trouble[1]
+    if job_log.last_problem is not None:
+        return job_log.last_problem[1]
     labels = Counter(
         decline_text(decline.code or decline.reason, decline.hint).label for decline in job_log.declines.values()
     )

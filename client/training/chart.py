@@ -17,7 +17,7 @@ from ...scheduler.contract.training_metrics import STANDARD
 
 Row = Mapping[str, float]
 Points = list[tuple[float, float]]
-HELD_OUT = "validation_"
+VALIDATION_PREFIX = "validation_"
 DERIVED = "batch_time_ms", "total_time_ms", *(f"{kind}_{name}" for kind in ("batch", "epoch") for name in STANDARD)
 """Timings, and variants of metrics that a row already has under their plain names."""
 NOT_PLOTTED = ("step", "epoch", "learning_rate", *DERIVED)
@@ -37,8 +37,10 @@ class Panel:
 
 def panels(rows: Sequence[Row]) -> list[Panel]:
     """Return one panel per metric, in order of first appearance."""
-    names = dict.fromkeys(name.removeprefix(HELD_OUT) for row in rows for name in row if name not in NOT_PLOTTED)
-    return [Panel(name, _points(rows, name), _points(rows, HELD_OUT + name)) for name in names]
+    names = dict.fromkeys(
+        name.removeprefix(VALIDATION_PREFIX) for row in rows for name in row if name not in NOT_PLOTTED
+    )
+    return [Panel(name, _points(rows, name), _points(rows, VALIDATION_PREFIX + name)) for name in names]
 
 
 def _points(rows: Sequence[Row], name: str) -> Points:

@@ -19,9 +19,9 @@ from ...frontend.finetuning.settings import (
     module_names,
 )
 from ...protocol.errors import LocalError
-from ...scheduler.buyer.request import News
+from ...scheduler.buyer.request import JobUpdate
 from ...scheduler.buyer.terms import terms_of
-from ..requester.adapter import AdapterPlan, free_folder
+from ..requester.adapter import AdapterPlan, prepare_adapter_folder
 from ..requester.client import Client, check_reachable
 from ..requester.progress import loss_lines
 from .preflight import check_finetuning
@@ -49,7 +49,7 @@ def finetune(
     quantize: str | None = None,
     adapter: str | PathLike[str] | None = None,
     beta: float | None = None,
-    watch: Callable[[News], None] | None = None,
+    watch: Callable[[JobUpdate], None] | None = None,
     tensorboard: str | PathLike[str] | None = None,
     client: Client | None = None,
     **training: Any,
@@ -93,7 +93,7 @@ def finetune(
         **{name: training.pop(name) for name in OBJECTIVE_OPTIONS if name in training},
     )
     check_finetuning(model, data, settings, training)
-    folder = "" if output is None else str(free_folder(Path(output)))
+    folder = "" if output is None else str(prepare_adapter_folder(Path(output)))
     with showing_phases():
         network = client or Client()
         check_reporters(terms_of({"report_to": training.get("report_to")}).report_to, tensorboard)

@@ -11,12 +11,12 @@ from dataclasses import dataclass, field
 
 from ...common.screen import Show, elapsed_s, is_watched, log_line, progress_bar, tell
 from ...protocol.errors import ExecutionFailed
-from ...scheduler.buyer.request import JobRequest, Measured, News, Stage
+from ...scheduler.buyer.request import JobRequest, JobUpdate, Measured, Stage
 from ...scheduler.contract.training_metrics import STANDARD
 from ..requester.client import Client
 from ..requester.progress import TICK_S, JobProgress, Line
 from ..requester.result import Result
-from .chart import HELD_OUT
+from .chart import VALIDATION_PREFIX
 from .reporters import Record
 
 
@@ -30,13 +30,13 @@ def follow(client: Client, job: str, tracker: ProgressTracker) -> Result:
     try:
         for event in client.watch(job):
             event_count += 1
-            tracker.hear(event)
+            tracker.on_event(event)
     except BaseException as error:
         client.cancel(job)
         tell(["cancelling: completed work is paid; press Ctrl-C again to detach from the job"])
         for event in client.watch(job, after=event_count):
             if isinstance(error, KeyboardInterrupt):
-                tracker.hear(event)
+                tracker.on_event(event)
         result = client.result(job)
         if not isinstance(error, KeyboardInterrupt) or not result.is_there:
             raise
@@ -56,7 +56,7 @@ def end_metrics(rows: Sequence[Mapping[str, float]], best_step: int | None = Non
     """
     times = [row["total_time_ms"] for row in rows if "total_time_ms" in row]
     metrics = {"total_time_ms": times[-1]} if times else {}
-    prefix = HELD_OUT if any(f"{HELD_OUT}loss" in row for row in rows) else "epoch_"
+    prefix = VALIDATION_PREFIX if any(f"{VALIDATION_PREFIX}loss" in row for row in rows) else "epoch_"
     if epoch_rows := [row for row in rows if f"{prefix}loss" in row]:
         final = next((row for row in epoch_rows if best_step and row["step"] == best_step), epoch_rows[-1])
         metrics |= {f"final_{name}": final[prefix + name] for name in STANDARD if prefix + name in final}
@@ -70,7 +70,7 @@ class ProgressTracker:
 
     show: Show
     record: Record
-    watch: Callable[[News], None] | None = None
+    watch: Callable[[JobUpdate], None] | None = None
     warns: bool = True
     """Whether to warn that the job is not verified. A note on the progress bar would be overwritten."""
     rows: list[dict[str, float]] = field(default_factory=list)
@@ -93,7 +93,7 @@ class ProgressTracker:
         for label, text in lines if self.writes_log else ():
             log_line(self._now_s(), label, text)
 
-    def hear(self, event: News) -> None:
+    def on_event(self, event: JobUpdate) -> None:
         """Update the display and the metrics with the job's next event."""
         lines = []
         match event:
@@ -128,7 +128,7 @@ class ProgressTracker:
         index = sum(row["step"] < step for row in self.rows)
         if index == len(self.rows) or self.rows[index]["step"] != step:
             self.rows.insert(index, {"step": step})
-        row = self.rows[index] | {HELD_OUT + name: value for name, value in validation.items()}
+        row = self.rows[index] | {VALIDATION_PREFIX + name: value for name, value in validation.items()}
         if row != self.rows[index]:
             self.rows[index] = row
             self.record(row)
@@ -137,7 +137,7 @@ class ProgressTracker:
         self.share = event.share
         if not event.batch and not event.validation:
             return
-        validation = {HELD_OUT + name: value for name, value in event.validation.items()}
+        validation = {VALIDATION_PREFIX + name: value for name, value in event.validation.items()}
         row = {
             "step": event.step,
             "epoch": event.epoch,
@@ -158,7 +158,7 @@ class ProgressTracker:
 
 @contextmanager
 def tracking(
-    request: JobRequest, record: Record, watch: Callable[[News], None] | None = None
+    request: JobRequest, record: Record, watch: Callable[[JobUpdate], None] | None = None
 ) -> Iterator[ProgressTracker]:
     """Yield a tracker that shows a bar to a user who is watching, and otherwise writes lines to standard error."""
     ended = threading.Event()

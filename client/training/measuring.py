@@ -14,7 +14,7 @@ from ...executor.data.tensors import Array, read_tensors
 from ...executor.data.token_stream import TokenBatches
 from ...executor.program.check import LOSS_ITEMS, METRIC_ITEMS
 from ...frontend.capture.placeholders import is_shapes_only
-from ...frontend.capture.untouched import untouched
+from ...frontend.capture.untouched import preserve_state
 from ...frontend.jobs.class_loss import counting_items
 from ...frontend.jobs.fitting import Step, tensors_of
 from ...frontend.jobs.job import PreparedJob
@@ -25,17 +25,17 @@ from ..limits import EVALUATION_BATCH
 from .predict import outputs
 
 
-def measured_whole(prepared: PreparedJob, weights: bytes | memoryview) -> dict[str, float]:
+def dataset_metrics(prepared: PreparedJob, weights: bytes | memoryview) -> dict[str, float]:
     """Return the whole-dataset metrics of the trained `weights` by name, or none without a validation set.
 
     If the model raises an exception, this only warns, so that a failing metric never loses a paid result.
     """
-    if prepared.held_out is None or not prepared.whole_metrics:
+    if prepared.held_out is None or not prepared.dataset_metrics:
         return {}
     try:
         return _compute_metrics(prepared, prepared.held_out, weights)
     except Exception as error:  # the user's code may raise anything
-        warnings.warn(f"{', '.join(prepared.whole_metrics)} could not be computed: {error}", stacklevel=2)
+        warnings.warn(f"{', '.join(prepared.dataset_metrics)} could not be computed: {error}", stacklevel=2)
         return {}
 
 
@@ -43,10 +43,10 @@ def _compute_metrics(prepared: PreparedJob, validation: Columns, weights: bytes 
     metrics = dict[str, float]()
     module = prepared.model
     with using_weights(module, read_tensors(weights)):
-        if PERPLEXITY in prepared.whole_metrics:
+        if PERPLEXITY in prepared.dataset_metrics:
             metrics[PERPLEXITY] = math.exp(mean_metrics(prepared.step, module, _validation_set(prepared))["loss"])
         if metric_functions := {
-            name: measure for name, measure in prepared.whole_metrics.items() if measure is not None
+            name: measure for name, measure in prepared.dataset_metrics.items() if measure is not None
         }:
             output = outputs(module, model_inputs(module, validation))
             target = tensors_of(validation, slice(None))["y"]
@@ -54,7 +54,7 @@ def _compute_metrics(prepared: PreparedJob, validation: Columns, weights: bytes 
     return metrics
 
 
-def measured_means(prepared: PreparedJob, weights: Mapping[str, Array]) -> dict[str, float]:
+def validation_means(prepared: PreparedJob, weights: Mapping[str, Array]) -> dict[str, float]:
     """Return the mean validation loss and step metrics of `weights`.
 
     The result is empty if there is no validation set or the model cannot run on this machine.
@@ -85,7 +85,7 @@ def mean_metrics(step: Step, module: nn.Module, data: Columns | TokenBatches) ->
     total = dict[str, float]()
     items = 0.0
     counting_step = counting_items(step, lambda _: True)
-    with untouched(module), mixing_types(module), torch.no_grad():
+    with preserve_state(module), mixing_types(module), torch.no_grad():
         module.eval()
         for batch in _batches_of(data):
             output = counting_step(module, on_model_device(module, batch))

@@ -13,14 +13,14 @@ from torch import Tensor, nn
 from ...executor.data.tensors import read_tensors
 from ...executor.steps.layout import aligned_copy
 from ...executor.steps.predictions import OUTPUTS
-from ...frontend.capture.untouched import untouched
+from ...frontend.capture.untouched import preserve_state
 from ...frontend.jobs.data import load_named
 from ...frontend.jobs.fitting import tensors_of
 from ...frontend.jobs.module import mixing_types, on_model_device
 from ...frontend.jobs.predictions import BATCH, ModelInputs, model_inputs, prediction_request
 from ...protocol.errors import LocalError
 from ...protocol.units import Precision
-from ...scheduler.buyer.request import JobRequest, News
+from ...scheduler.buyer.request import JobRequest, JobUpdate
 from ...scheduler.buyer.terms import TermKeywords, terms_of
 from ..limits import EVALUATION_BATCH
 from ..requester.client import Client, check_reachable
@@ -36,7 +36,7 @@ class PredictOptions(TermKeywords, total=False):
 
     batch_size: int  # examples that are computed, verified and paid together (default 32)
     precision: Precision  # see `train`
-    watch: Callable[[News], None]  # called with each event
+    watch: Callable[[JobUpdate], None]  # called with each event
     client: Client
     pin: bool  # see `train`
 
@@ -108,11 +108,11 @@ def check_prediction(data: Any, budget: str | float | None, options: PredictOpti
 def outputs(module: nn.Module, examples: ModelInputs) -> Tensor:
     """Run `module` on this machine, in batches that bound memory use, and return the concatenated outputs."""
     batch_outputs = []
-    with untouched(module), mixing_types(module), torch.no_grad():
+    with preserve_state(module), mixing_types(module), torch.no_grad():
         module.eval()
         for first in range(0, examples.columns.rows, EVALUATION_BATCH):
             batch = tensors_of(examples.columns, slice(first, first + EVALUATION_BATCH))
-            batch_outputs.append(examples.try_out(module, on_model_device(module, batch)).cpu())
+            batch_outputs.append(examples.run_with_diagnosis(module, on_model_device(module, batch)).cpu())
     return torch.cat(batch_outputs)
 
 

@@ -24,7 +24,7 @@ from ...common.screen import tell
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import REPORTERS
-from .chart import DERIVED, HELD_OUT
+from .chart import DERIVED, VALIDATION_PREFIX
 
 Record = Callable[[Mapping[str, float]], None]  # takes one row of metrics, including its step
 Reporter = Callable[[Mapping[str, float], int], None]
@@ -103,7 +103,9 @@ def _with_trainer_names(report: Reporter) -> Reporter:
 
     def report_renamed(metrics: Mapping[str, float], step: int) -> None:
         trainer_metrics = {
-            f"eval/{key.removeprefix(HELD_OUT)}" if key.startswith(HELD_OUT) else f"train/{key}": value
+            f"eval/{key.removeprefix(VALIDATION_PREFIX)}"
+            if key.startswith(VALIDATION_PREFIX)
+            else f"train/{key}": value
             for key, value in metrics.items()
             if key not in ("epoch", *DERIVED)
         }

@@ -14,7 +14,7 @@ from torch import Tensor, nn
 from ...executor.data.columns import Columns
 from ...executor.data.tensors import read_tensors
 from ...executor.steps.frozen import shared_tensor
-from ...frontend.capture.placeholders import has_numbers
+from ...frontend.capture.placeholders import has_values
 from ...frontend.datasets.encoding import encoding_of
 from ...frontend.jobs.data import load_like, load_named
 from ...frontend.jobs.hub_weights import pin_base_revision
@@ -102,7 +102,7 @@ class Run:
         for name, tensor in self._submitted_state.items():
             canonical_name = first_names.setdefault(id(tensor), name)  # tied weights are one tensor with several names
             array = self._trained.get(canonical_name)
-            if has_numbers(tensor):
+            if has_values(tensor):
                 tensors[name] = tensor.detach() if array is None else shared_tensor(array)
         return tensors
 

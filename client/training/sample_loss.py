@@ -15,7 +15,7 @@ from ...executor.program.check import CheckedGraph
 from ...executor.steps.layout import array_of
 from ...executor.steps.order import pass_mflop
 from ...frontend.capture.placeholders import is_shapes_only
-from ...frontend.capture.untouched import untouched
+from ...frontend.capture.untouched import preserve_state
 from ...frontend.jobs.fitting import tensors_of
 from ...frontend.jobs.job import PreparedJob
 from ...frontend.jobs.module import mixing_types, on_model_device, using_weights
@@ -76,7 +76,7 @@ def _norm_statistics(prepared: PreparedJob, sample: Columns, weights: Weights) -
             norms[prefix] = module
     if not norms:
         return {}
-    with untouched(model), mixing_types(model), torch.no_grad():
+    with preserve_state(model), mixing_types(model), torch.no_grad():
         model.eval()
         for norm in norms.values():
             norm.train().momentum = 1.0

@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 
 from ...executor.data.columns import blob
 from ...executor.data.plan import training_blob
-from ...executor.data.scratch import joined
+from ...executor.data.scratch import join_arrays
 from ...executor.data.tensors import write_tensors
 from ...executor.data.token_blob import write_token_blob
 from ...executor.program.check import read_program
@@ -35,13 +35,13 @@ from ...protocol.order import TrainOrder
 from ...protocol.units import MicroCyx
 from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.recorder import EarlyStopping
-from ...scheduler.buyer.request import JobRequest, Measured, News
+from ...scheduler.buyer.request import JobRequest, JobUpdate, Measured
 from ...scheduler.buyer.terms import JobTerms
 from ..requester.client import Client
 from ..requester.result import Result
-from .chart import HELD_OUT
+from .chart import VALIDATION_PREFIX
 from .following import ProgressTracker, end_metrics
-from .measuring import measured_means
+from .measuring import validation_means
 from .outer_step import OuterOptimizer
 from .sample_loss import sample_loss
 
@@ -106,7 +106,7 @@ class Team:
             round_events = _RoundEvents(tracker, number, self.rounds, steps_done, requests[0].units)
             steps_done += requests[0].units
             try:
-                round_results, is_interrupted = _run_concurrently(client, requests, round_events.hear)
+                round_results, is_interrupted = _run_concurrently(client, requests, round_events.on_event)
             except LocalError as error:
                 if error.field != "max_cost":
                     raise
@@ -129,7 +129,7 @@ class Team:
                 if self._nodes == 1
                 else outer.step(results, last=is_interrupted or number + 1 == self.rounds)
             )
-            event = round_events.end(measured_means(self._prepared, weights))
+            event = round_events.end(validation_means(self._prepared, weights))
             if is_interrupted or (early_stopping is not None and early_stopping.is_over(event)):
                 reason = "cancelled" if is_interrupted or early_stopping is None else early_stopping.reason
                 break
@@ -139,7 +139,7 @@ class Team:
                 parameters = [weights[name] for name in document.names("trained")]
                 buffers = [weights[name] for name in document.names("written")]
                 requests = self._round_requests(
-                    number + 1, [joined([*parameters, *state, *buffers]) for state in optimizer_states]
+                    number + 1, [join_arrays([*parameters, *state, *buffers]) for state in optimizer_states]
                 )
         # Read jobs with locked funds again, because refunds may have arrived since.
         jobs = [client.result(job.job) if job.money.locked_micro_cyx else job for job in jobs]
@@ -240,7 +240,7 @@ class _RoundEvents:
         self._ms_before = end_metrics(tracker.rows).get("total_time_ms", 0)
         self._last = Measured((number + 1) / rounds, steps_before + steps, number, {}, {}, 0.0, 0.0)
 
-    def hear(self, event: News) -> None:
+    def on_event(self, event: JobUpdate) -> None:
         """Forward an event to the tracker. The end of this job is withheld, because the run continues."""
         if isinstance(event, Measured):
             metrics = {name: value for name, value in event.metrics.items() if not name.startswith(("final_", "best_"))}
@@ -253,20 +253,20 @@ class _RoundEvents:
                 epoch=self._round_index,
                 metrics=metrics,
             )
-            self._tracker.hear(self._last)
+            self._tracker.on_event(self._last)
         elif event.name not in ("completed", "cancelled"):
-            self._tracker.hear(event)
+            self._tracker.on_event(event)
 
     def end(self, validation: Mapping[str, float]) -> Measured:
         """Report the validation metrics of the round's combined weights, and return that event."""
-        metrics = {HELD_OUT + name: value for name, value in validation.items()}
+        metrics = {VALIDATION_PREFIX + name: value for name, value in validation.items()}
         event = replace(self._last, validation=validation, metrics={**self._last.metrics, **metrics})
-        self._tracker.hear(event)
+        self._tracker.on_event(event)
         return event
 
 
 def _run_concurrently(
-    client: Client, requests: Sequence[JobRequest], on_event: Callable[[News], None]
+    client: Client, requests: Sequence[JobRequest], on_event: Callable[[JobUpdate], None]
 ) -> tuple[list[Result], bool]:
     """Run jobs concurrently, and return their results and whether Ctrl-C ended them early.
 

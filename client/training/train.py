@@ -25,7 +25,7 @@ from ...frontend.jobs.settings import default, job_and_rest, only_given
 from ...frontend.readers.chats import ChatTokenizer
 from ...protocol.errors import LocalError
 from ...protocol.units import Precision
-from ...scheduler.buyer.request import News
+from ...scheduler.buyer.request import JobUpdate
 from ...scheduler.buyer.terms import JobTerms, TermKeywords
 from ..requester.client import Client, check_reachable
 from ..requester.finishing import warn_of_errors
@@ -36,7 +36,7 @@ from .run import Run
 from .training import Training, checked_terms
 
 
-class More(TrainerNames, TermKeywords, total=False):
+class TrainOptions(TrainerNames, TermKeywords, total=False):
     """Less common keywords of `train`: the remaining fields of `Recipe` and `Job`, and the job's terms."""
 
     schedule: Literal["constant", "linear", "cosine"]
@@ -95,10 +95,10 @@ def train(
     metrics: Sequence[str | Measure] | str | None = None,
     patience: int | None = None,
     budget: str | float | None = None,
-    watch: Callable[[News], None] | None = None,
+    watch: Callable[[JobUpdate], None] | None = None,
     tensorboard: str | PathLike[str] | None = None,
     client: Client | None = None,
-    **more: Unpack[More],
+    **more: Unpack[TrainOptions],
 ) -> Run:
     """Train `module` on the network and return a `Run`. The module is unchanged until `run.load_into(module)`.
 
@@ -146,7 +146,7 @@ def train(
 def run_training(
     training: Training,
     terms: JobTerms,
-    watch: Callable[[News], None] | None,
+    watch: Callable[[JobUpdate], None] | None,
     tensorboard: str | PathLike[str] | None,
     client: Client | None,
     *,

@@ -26,7 +26,7 @@ from ..requester.locations import RESULTS_FOLDER
 from ..requester.pinning import check_pin
 from ..requester.result import Result
 from .following import ProgressTracker, follow
-from .measuring import measured_whole
+from .measuring import dataset_metrics
 from .reporters import check_reporters
 from .team import Team
 
@@ -44,7 +44,7 @@ class Training:
         if terms.rounds and not terms.nodes and not quiet:
             warn("rounds has no effect without nodes")
         self.prepared = prepared
-        self.measure = partial(measured_whole, prepared)
+        self.measure = partial(dataset_metrics, prepared)
         self.request = replace(training_request(prepared, terms, quiet=quiet), adapter=adapter)
         self.team = Team(prepared, terms) if terms.nodes else None
 

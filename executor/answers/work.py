@@ -24,7 +24,7 @@ from ...protocol.limits.verification import PERTURBED_RUNS_MAX
 from ...protocol.order import ConversationOrder
 from ...protocol.ports.compute import BatchDone, InferenceSession, TrialResult, WorkDone
 from ...protocol.tree import Part, ShownState, single
-from ..limits import MODEL_TRY_TOKENS
+from ..limits import MODEL_TEST_TOKENS
 
 OpenSession = Callable[[InferTask], AbstractAsyncContextManager[InferenceSession]]
 Emit = Callable[[Any], Awaitable[None]]
@@ -62,7 +62,7 @@ class AnswerWork:
             first_s = first_s or last_s
             # A model server that reports no token ids usually sends one token per piece.
             tokens += len(piece.tokens) or bool(piece.text)
-            if piece.last or tokens >= MODEL_TRY_TOKENS:
+            if piece.last or tokens >= MODEL_TEST_TOKENS:
                 scope.cancel()
 
         with trio.CancelScope() as scope:
@@ -172,7 +172,7 @@ class ConversationTrial(AnswerWork):
         is_warm: Callable[[], bool] = lambda: True,
     ) -> None:
         """Build the trial's task. An embedding model (`dimensions` > 0) reads words instead of generating them."""
-        tokens = MODEL_TRY_TOKENS
+        tokens = MODEL_TEST_TOKENS
         if dimensions:
             task = InferTask(prompts=(" ".join(["Hello"] * tokens),), dimensions=dimensions, cut=True)
         else:

@@ -16,7 +16,7 @@ import trio
 from ...protocol.causes import cause_of, shortened
 from ...protocol.errors import ExecutionFailed, TransientError
 from ...protocol.limits.compute import MODEL_SERVER_BUSY_S
-from ..limits import MODEL_SERVER_AGAIN_S, MODEL_SERVER_CONNECT_S, MODEL_SERVER_REPLY_MAX_BYTES
+from ..limits import MODEL_SERVER_CONNECT_S, MODEL_SERVER_REPLY_MAX_BYTES, MODEL_SERVER_RETRY_INTERVAL_S
 from .openai_api import BUSY_STATUSES, server_error
 from .repeated_text import abort_stream
 
@@ -95,7 +95,7 @@ class ModelServerClient:
                         raise server_error(response.status_code, await response.aread(), index)
                     yield response
                     return
-            await trio.sleep(MODEL_SERVER_AGAIN_S)
+            await trio.sleep(MODEL_SERVER_RETRY_INTERVAL_S)
 
 
 @asynccontextmanager

@@ -27,8 +27,8 @@ from ..device.determinism import ENVIRONMENT
 from ..limits import (
     MODEL_FILE_MAX_BYTES,
     MODEL_SILENCE_MAX_S,
-    WORKER_EXIT_MAX_S,
-    WORKER_FORK_MAX_S,
+    WORKER_EXIT_TIMEOUT_S,
+    WORKER_FORK_TIMEOUT_S,
     WORKER_MEMORY_MAX_BYTES,
     WORKER_TIME_MAX_S,
 )
@@ -83,15 +83,15 @@ class LlamaModel:
                 yield ProcessInferenceSession(exchange, task)
             finally:
                 # Do not wait for the process to acknowledge the stop; the next session does that.
-                deadline = trio.current_time() + WORKER_EXIT_MAX_S
+                deadline = trio.current_time() + WORKER_EXIT_TIMEOUT_S
                 with trio.CancelScope(shield=True, deadline=deadline), suppress(ExecutionFailed):
                     await pipe.send(StopTraining())
 
     async def _ready_pipe(self) -> WorkerPipe:
         """Wait until the process is ready for a task and return its pipe. Replace it if it is dead or unresponsive."""
-        with trio.move_on_after(WORKER_FORK_MAX_S), suppress(CyxError):
+        with trio.move_on_after(WORKER_FORK_TIMEOUT_S), suppress(CyxError):
             while not self._is_idle and self._pipe.alive:
-                self._is_idle = isinstance(await self._pipe.receive(silence_max_s=WORKER_FORK_MAX_S), Ready)
+                self._is_idle = isinstance(await self._pipe.receive(silence_max_s=WORKER_FORK_TIMEOUT_S), Ready)
         if not self._is_idle or not self._pipe.alive:
             log.warning("model_process_replaced", model=self._manifest.name)
             await self._pipe.close()

@@ -91,7 +91,7 @@ class LlamaProcess(Service):
 
     def start(self, path: str, context: int) -> None:
         """Load the file, once nothing but it and libraries can be reached."""
-        keeps = landlock.keep_to_libraries(path)
+        keeps = landlock.restrict_to_libraries(path)
         try:
             if landlock.version() and not keeps:
                 raise ExecutionFailed("the model process cannot drop its access to the user's files (Landlock)")
@@ -101,24 +101,24 @@ class LlamaProcess(Service):
             library = open_library(xllamacpp.xllamacpp.__file__)
             limit_threads()
             confined = seccomp.confine()
-            self._engine = LlamaEngine(LoadedFile(library, path, context, THREADS, self._look_up), context)
+            self._engine = LlamaEngine(LoadedFile(library, path, context, THREADS, self._poll_commands), context)
         except CyxError as error:
-            self._give_up(error)
+            self._exit_with_error(error)
         self._ready = Ready({}, "cpu", "yes" if confined else "no", "yes" if keeps else "no", forks=False)
         self._send(self._ready)
 
-    def _look_up(self) -> None:
+    def _poll_commands(self) -> None:
         """Also before each computation of the model, which may take seconds."""
         if not self._commands.empty():
             raise _Left
-        self._live()
+        self._heartbeat()
 
     def _do(self, command: Any) -> None:
         # a Stop comes next
         with suppress(_Left):
             super()._do(command)
 
-    def _answer(self, command: Any) -> object:
+    def _handle(self, command: Any) -> object:
         match command:
             case LoadModel(task=task):
                 self._engine.serve(task.salt)
@@ -144,7 +144,7 @@ def main(path: str, context: str, memory_bytes: str) -> None:
     limit_self(memory_bytes=int(memory_bytes), seconds=_SECONDS_MAX, niceness=0)
     allow_mapped(0)
     process = LlamaProcess()
-    process.keep_output()
+    process.redirect_stdout()
     try:
         process.start(path, int(context))
         process.serve()

@@ -17,10 +17,10 @@ import numpy as np
 import trio
 
 from ...protocol.errors import ExecutionFailed, LocalError
-from ...protocol.inference import Generated, InferTask, Odds, StopReason, TokensGenerated
+from ...protocol.inference import Generated, InferTask, StopReason, TokenLogprobs, TokensGenerated
 from ...protocol.limits.compute import CONTEXT_MAX, MODEL_SERVER_SILENCE_S
 from ..device.class_digest import class_digest
-from ..limits import MODEL_CONTEXT_DEFAULT, MODEL_LOOK_PATIENCE_S
+from ..limits import MODEL_CONTEXT_DEFAULT, MODEL_POLL_TIMEOUT_S
 from ..text.model import ModelFiles, ModelManifest, check_manifest, check_task
 from . import ollama_api as api
 from .http_client import ModelServerClient, open_client
@@ -57,7 +57,7 @@ class OllamaSession(RepeatingSession):
         started = trio.current_time()
         pieces = list[str]()
         is_thinking = False
-        logprobs = tuple[Odds, ...]()
+        logprobs = tuple[TokenLogprobs, ...]()
         logprobs_ok = self._task.logprobs is None
         path, request = await self._request(index)
         last: api.Completion | None = None
@@ -248,7 +248,7 @@ async def open_ollama(
 
 async def is_ollama(url: str) -> bool:
     """Return whether the OpenAI-compatible server at `url` is Ollama. Raises TransientError if it is down."""
-    async with open_client(url, MODEL_LOOK_PATIENCE_S, "start it") as client:
+    async with open_client(url, MODEL_POLL_TIMEOUT_S, "start it") as client:
         with suppress(ExecutionFailed):
             # A cyxnode gateway sends the same greeting but cannot render templates. Only it serves /openapi.json.
             greeting = await client.get("/")

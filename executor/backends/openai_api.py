@@ -15,7 +15,7 @@ from msgspec import Meta
 
 from ...protocol.causes import shortened
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError, TransientError
-from ...protocol.inference import InferTask, Likely, Odds, Penalties
+from ...protocol.inference import InferTask, Penalties, TokenLogprob, TokenLogprobs
 from ...protocol.limits.compute import CONTEXT_MAX, TOKEN_TEXT_MAX_BYTES
 from ...protocol.limits.shared import MICRO
 
@@ -31,7 +31,7 @@ class Token(msgspec.Struct):
     bytes: list[int] | None = None
     top_logprobs: list[Token] = []
 
-    def as_pair(self) -> Likely:
+    def as_pair(self) -> TokenLogprob:
         text = self.token.encode() if self.bytes is None else bytes(self.bytes)
         # A token that the output schema forbids is reported with the lowest possible float.
         return text[:TOKEN_TEXT_MAX_BYTES], min(0, max(-(2**53), round(MICRO * self.logprob)))
@@ -170,7 +170,7 @@ def text_of(choice: ServerChoice, is_thinking: bool) -> tuple[str, bool]:
     return reasoning + text, not text and (is_thinking or bool(reasoning))
 
 
-def chunk_logprobs(choice: ServerChoice, top_count: int | None) -> tuple[Odds, ...]:
+def chunk_logprobs(choice: ServerChoice, top_count: int | None) -> tuple[TokenLogprobs, ...]:
     """Return a chunk's log-probabilities with `top_count` alternatives per token, or none if `top_count` is None."""
     tokens = (choice.logprobs and choice.logprobs.content) or []
     if top_count is None:

@@ -19,10 +19,10 @@ import numpy as np
 import trio
 
 from ...protocol.errors import ExecutionFailed, LocalError
-from ...protocol.inference import Generated, InferenceCheck, InferTask, Odds, StopReason, TokensGenerated
+from ...protocol.inference import Generated, InferenceCheck, InferTask, StopReason, TokenLogprobs, TokensGenerated
 from ...protocol.limits.compute import MODEL_SERVER_SILENCE_S
 from ..device.class_digest import class_digest
-from ..limits import MODEL_LOOK_PATIENCE_S
+from ..limits import MODEL_POLL_TIMEOUT_S
 from ..text.model import ModelFiles, check_manifest, check_task
 from .http_client import ModelServerClient, open_client
 from .openai_api import (
@@ -94,7 +94,7 @@ class ServerSession(RepeatingSession):
         is_thinking = False
         usage = ServerUsage()
         reason = ""
-        logprobs = tuple[Odds, ...]()
+        logprobs = tuple[TokenLogprobs, ...]()
         logprobs_ok = self._task.logprobs is None
         tokens = list[int]()
         emitted_count = 0
@@ -262,5 +262,5 @@ async def models_at(url: str) -> dict[str, int]:
     """
     if not re.fullmatch(r"https?://([\w.-]+|\[[0-9a-fA-F:.]+\])(:\d{1,5})?(/[\w./-]*)?", url, re.ASCII):
         raise LocalError(f"{url[:80]!r} is not a URL", field="from", fix="write it like http://127.0.0.1:8000/v1")
-    async with open_server(url, silence_max_s=MODEL_LOOK_PATIENCE_S) as backend:
+    async with open_server(url, silence_max_s=MODEL_POLL_TIMEOUT_S) as backend:
         return await backend.models()

@@ -126,7 +126,7 @@ class Columns(Mapping[str, Array]):
         return LocalError(message, field=self.source, fix=fix)
 
 
-def check_alike(first: Columns, part: Columns) -> None:
+def check_same_schema(first: Columns, part: Columns) -> None:
     """Raise LocalError unless both datasets have the same columns, dtypes and example shapes."""
     for name in [*first, *part]:
         if name not in part or name not in first:
@@ -147,7 +147,7 @@ def split(columns: Columns, held_out: float = HELD_OUT, seed: int = _SPLIT_SEED)
     data gives the same blobs everywhere. Examples with one source position, such as the turns of a conversation, stay
     together.
     """
-    check_share(held_out)
+    check_validation_fraction(held_out)
     if held_out == 0:
         return columns.take(slice(columns.rows - columns.held_out)), None
     if columns.held_out:
@@ -157,7 +157,7 @@ def split(columns: Columns, held_out: float = HELD_OUT, seed: int = _SPLIT_SEED)
     return columns.take(train_rows), columns.take(validation_rows)
 
 
-def check_share(held_out: float) -> None:
+def check_validation_fraction(held_out: float) -> None:
     """Raise LocalError unless `held_out` is a valid validation fraction."""
     if not 0 <= held_out < 1:
         raise LocalError(f"is {held_out}", field="validation", fix="give a fraction of the examples, such as 0.2, or 0")

@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 
 from ..limits import DATASET_MAX_BYTES
 from .columns import IGNORED, PLAN, Columns, blob
-from .scratch import computed
+from .scratch import compute_in_chunks
 from .shuffle import permutation
 from .tensors import Array
 
@@ -134,7 +134,7 @@ def trimmed_plan(columns: Columns, batch: int, epochs: int, seed: int) -> BatchP
         return None
     plan = shuffled_plan(columns, batch, epochs, seed)
     width = labels.shape[1]
-    lengths = computed(len(labels), lambda rows: width - (labels[rows, ::-1] != IGNORED).argmax(1))
+    lengths = compute_in_chunks(len(labels), lambda rows: width - (labels[rows, ::-1] != IGNORED).argmax(1))
     batch_lengths = np.stack([lengths[epoch[:, 1:]].max(1) for epoch in plan.entries])
     cuts = np.quantile(batch_lengths, np.arange(1, _TRIMMED_LENGTHS + 1) / _TRIMMED_LENGTHS, method="higher")
     cuts = np.ceil(np.maximum(cuts, _TRIMMED_SHARE_MIN * width) / _TRIMMED_MULTIPLE) * _TRIMMED_MULTIPLE

@@ -51,7 +51,7 @@ def no_space_error(error: OSError, size: int) -> LocalError:
     return LocalError(f"has no space left: {error.strerror}", field=str(folder()), fix=fix)
 
 
-def computed(rows: int, compute: Callable[[slice], Array]) -> Array:
+def compute_in_chunks(rows: int, compute: Callable[[slice], Array]) -> Array:
     """Build an array of any size by calling `compute` for a few rows at a time."""
     first = compute(slice(0, 1))
     shape = (rows, *first.shape[1:])
@@ -61,12 +61,12 @@ def computed(rows: int, compute: Callable[[slice], Array]) -> Array:
     return result
 
 
-def converted(array: Array, dtype: type[np.generic]) -> Array:
+def convert_dtype(array: Array, dtype: type[np.generic]) -> Array:
     """Convert an array of any size to `dtype`."""
-    return array if array.dtype == dtype else computed(len(array), lambda rows: array[rows].astype(dtype))
+    return array if array.dtype == dtype else compute_in_chunks(len(array), lambda rows: array[rows].astype(dtype))
 
 
-def allocated(rows: int, examples: Sequence[tuple[np.dtype[Any], tuple[int, ...]]]) -> list[Array]:
+def allocate_arrays(rows: int, examples: Sequence[tuple[np.dtype[Any], tuple[int, ...]]]) -> list[Array]:
     """Allocate zeroed arrays of `rows` rows, given the dtype and shape of one row of each.
 
     The arrays share one buffer, so that many small ones cannot add up to exhaust RAM.
@@ -82,7 +82,7 @@ def allocated(rows: int, examples: Sequence[tuple[np.dtype[Any], tuple[int, ...]
 
 def take_rows(arrays: Mapping[str, Array], rows: Array) -> dict[str, Array]:
     """Copy the given rows of each array, in that order."""
-    targets = allocated(len(rows), [(array.dtype, array.shape[1:]) for array in arrays.values()])
+    targets = allocate_arrays(len(rows), [(array.dtype, array.shape[1:]) for array in arrays.values()])
     for array, target in zip(arrays.values(), targets, strict=True):
         for piece in in_pieces(target):
             target[piece] = array[rows[piece]]
@@ -92,10 +92,10 @@ def take_rows(arrays: Mapping[str, Array], rows: Array) -> dict[str, Array]:
 def spooled_tensors(tensors: Mapping[str, Array]) -> memoryview:
     """Serialize like `write_tensors`, but to disk if the result is large."""
     head, names = head_of(layout_of(tensors))
-    return joined([tensors[name] for name in names], head)
+    return join_arrays([tensors[name] for name in names], head)
 
 
-def joined(arrays: Sequence[Array], head: bytes = b"") -> memoryview:
+def join_arrays(arrays: Sequence[Array], head: bytes = b"") -> memoryview:
     """Concatenate `head` and the arrays' bytes, on disk if the result is large."""
     result = scratch(len(head) + sum(array.nbytes for array in arrays))
     result[: len(head)] = np.frombuffer(head, np.uint8)

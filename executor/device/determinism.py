@@ -81,10 +81,12 @@ class CpuSettings:
             )
 
 
-USUAL = CpuSettings()  # supported by x86 machines of the last ten years
+DEFAULT_CPU_SETTINGS = CpuSettings()  # supported by x86 machines of the last ten years
 
 
-def configure_environment(environment: MutableMapping[str, str] = os.environ, arithmetic: CpuSettings = USUAL) -> None:
+def configure_environment(
+    environment: MutableMapping[str, str] = os.environ, arithmetic: CpuSettings = DEFAULT_CPU_SETTINGS
+) -> None:
     """Set the variables that affect bitwise results in `environment`, overriding existing values."""
     environment.update(arithmetic.environment)
 

@@ -59,7 +59,7 @@ def classify_error(error: Exception, subject: str, device: torch.device) -> Orde
 
 
 @contextmanager
-def failures_named() -> Iterator[None]:
+def translate_torch_errors() -> Iterator[None]:
     """Convert torch's errors in this block to one-line errors of ours. A GPU may report a failure at any call."""
     try:
         yield

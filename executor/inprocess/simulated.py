@@ -61,7 +61,7 @@ REFERENCE_ENTRIES = 64
 REPORTS = 8  # approximate number of progress reports per order, each with a checkpoint
 REPORT_INTERVAL_MAX_S = 60.0  # long orders report more often, to stay within this interval
 Emit = Callable[[BatchDone], Awaitable[None]]
-Says = Callable[[JudgingTask], Awaitable[Finding]]
+VerdictOverride = Callable[[JudgingTask], Awaitable[Finding]]
 
 
 def simulated_order(
@@ -259,7 +259,7 @@ class SimulatedCompute:
     judge_s: float = 2.0
     memory_mb: int = 64_000
     lies: Misbehavior = HONEST
-    says: Says | None = None
+    says: VerdictOverride | None = None
     dies_at: int = 0
     dies_always: bool = False
     judged: int = 0
@@ -317,7 +317,7 @@ class SimulatedCompute:
         return self.judge_s if workload is None else self.hardware.judging_s(workload)
 
 
-def fixed_verdict(status: ClaimStatus) -> Says:
+def fixed_verdict(status: ClaimStatus) -> VerdictOverride:
     """Build a lazy juror that returns `status` for every claim without checking it, so its probe is wrong."""
 
     async def judge(task: JudgingTask) -> Finding:

@@ -25,7 +25,7 @@ def judge_bf16_batch(
         measurement, distances = _measure(compute, batch, juror_outputs)
     except OrderAtFault:
         return StepFinding(
-            math.inf, "it is numerically unstable: bf16 rounding errors dominate the result", unclear=True
+            math.inf, "it is numerically unstable: bf16 rounding errors dominate the result", unverifiable=True
         )
     return (yield from judge_distances(measurement, distances(worker_outputs), seed))
 

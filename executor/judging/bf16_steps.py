@@ -27,7 +27,7 @@ def judge_bf16_gradient(
     yield
     exact = _float32_gradient(compute, before, step)
     if exact is None:
-        return StepFinding(math.inf, "its gradient cannot be computed in float32", unclear=True)
+        return StepFinding(math.inf, "its gradient cannot be computed in float32", unverifiable=True)
     tensors = _norms(after[name] - exact[name] for name in _names(exact, "g."))
     worker_distances = _prepend_total(tensors, _buffer_distances(before, after, exact))
     return (yield from judge_distances(_measure(compute, step, before, gradient, exact), worker_distances, seed))

@@ -68,13 +68,15 @@ def judge_distances(
             return StepFinding(
                 float(excess[worst]),
                 "it is numerically unstable: bf16 rounding errors dominate the result",
-                unclear=True,
+                unverifiable=True,
             )
         if excess[worst] <= 1:
             yield
             if error.hides_half_a_batch():
                 return StepFinding(
-                    float(excess[worst]), "the tolerance is so wide that half of the batch would pass too", unclear=True
+                    float(excess[worst]),
+                    "the tolerance is so wide that half of the batch would pass too",
+                    unverifiable=True,
                 )
             return StepFinding(float(excess[worst]))
         for _ in range(COARSE_SAMPLES):
@@ -82,7 +84,7 @@ def judge_distances(
             error.sample(coarse=True)
     except OrderAtFault:  # the computation fails under perturbed rounding
         return StepFinding(
-            math.inf, "it is numerically unstable: bf16 rounding errors dominate the result", unclear=True
+            math.inf, "it is numerically unstable: bf16 rounding errors dominate the result", unverifiable=True
         )
     coarse_excess = error.excess_beyond_grey_zone(worker_distances)
     if coarse_excess.max() <= 1:

@@ -14,9 +14,9 @@ class StepFinding:
 
     excess: float
     reason: str = ""
-    unclear: bool = False  # the step is numerically unstable, so it cannot be verified
+    unverifiable: bool = False  # the step is numerically unstable, so it cannot be verified
     inconclusive: bool = False  # in the grey zone just beyond a bf16 limit
 
     @property
-    def false(self) -> bool:
-        return not self.unclear and not self.inconclusive and self.excess > 1
+    def invalid(self) -> bool:
+        return not self.unverifiable and not self.inconclusive and self.excess > 1

@@ -258,11 +258,11 @@ class _Juror:
         detailed_reason = (
             f"{reason} ({finding.excess:.3g} times the limit)" if math.isfinite(finding.excess) else reason
         )
-        if finding.false:
+        if finding.invalid:
             raise _VerdictReached(Judgement(Verdict.FALSE, detailed_reason, unit))
         if finding.inconclusive:
             self._record_doubt(Verdict.INCONCLUSIVE, detailed_reason, unit)
-        elif finding.unclear and (require_stable or finding.reason == _DEAD_REASON):
+        elif finding.unverifiable and (require_stable or finding.reason == _DEAD_REASON):
             self._record_doubt(Verdict.UNCLEAR, reason, unit)
 
     def _sample_passes(self, unit: int) -> QueryGenerator[bool]:
@@ -279,18 +279,18 @@ class _Juror:
         before = {**sample.of(weights), **(yield from self._state(unit - 1, self._moments, sample))}
         after = {**(yield from self._state(unit, (Part.WEIGHTS, *self._moments, Part.GRADIENT), sample))}
         after |= yield from self._state(unit, (Part.BUFFERS,))
-        if check_update(self._compute.optimizer(step), before, after).false:
+        if check_update(self._compute.optimizer(step), before, after).invalid:
             return False
         compute = cast(TrainingPort, SampledTraining(self._compute, weights, sample))
         finding = yield from self._judge_gradient(compute, unit, before, after, juror_gradient)
-        return not (finding.false or finding.unclear or finding.inconclusive)
+        return not (finding.invalid or finding.unverifiable or finding.inconclusive)
 
     def _judge_whole(self, unit: int) -> QueryGenerator[StepFinding]:
         step = self._claim.step_of_leaf(unit - 1)
         before = yield from self._state(unit - 1)
         after = yield from self._state(unit, HASHED)
         update = check_update(self._compute.optimizer(step), before, after)
-        if update.false:
+        if update.invalid:
             return update
         # Drop the tensors that are no longer needed, to free memory for activations.
         before = select_parts(before, "wb")
@@ -308,8 +308,8 @@ class _Juror:
         finding = yield from self._judge_gradient(self._compute, unit, before, after, juror_gradient)
         if is_empty and finding.excess <= 1:  # half of an empty batch also passes, which is no sign of instability
             return StepFinding(finding.excess)
-        if not finding.false and dead_for_juror and self._min_active_entries:
-            return StepFinding(finding.excess, _DEAD_REASON, unclear=True)
+        if not finding.invalid and dead_for_juror and self._min_active_entries:
+            return StepFinding(finding.excess, _DEAD_REASON, unverifiable=True)
         return finding
 
     def _judge_gradient(
@@ -325,7 +325,7 @@ class _Juror:
         reply = yield StateQuery(step, (Part.SIDES,))
         try:
             if reply is not None:
-                return compute.taking(bytes(reply.parts.get(Part.SIDES, b"")))
+                return compute.with_masks(bytes(reply.parts.get(Part.SIDES, b"")))
             problem = "was not provided"
         except RemoteError as error:
             problem = str(error)

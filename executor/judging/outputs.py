@@ -56,7 +56,7 @@ def judge_outputs(
     noise = yield from _measure_noise(recompute, juror_outputs, seed)
     if noise is None:
         reason = "it is numerically unstable: rounding errors dominate the result"
-        return StepFinding(plain_finding.excess, reason, unclear=True)
+        return StepFinding(plain_finding.excess, reason, unverifiable=True)
     return _compare(worker_outputs, juror_outputs, noise)
 
 

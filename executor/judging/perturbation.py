@@ -236,7 +236,7 @@ def _casts_to_integer(kwargs: Mapping[str, Any] | None) -> bool:
     return isinstance(dtype, torch.dtype) and not dtype.is_floating_point and not dtype.is_complex
 
 
-def rounding(
+def measure_rounding(
     attempt: Callable[[], State], baseline: State, seed: int, repetitions: int = REPETITIONS
 ) -> Generator[None, None, State | None]:
     """Return each element's largest deviation from `baseline` over perturbed runs, or None if a run fails."""

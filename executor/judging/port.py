@@ -80,11 +80,11 @@ class TrainingPort(Protocol):
     def sides(self, state: State, step: int, *, cautious: bool = False) -> bytes:
         """Return the step's activation masks. With `cautious`, include only entries that any worker would record."""
 
-    def taking(self, sides: bytes) -> TrainingPort:
+    def with_masks(self, sides: bytes) -> TrainingPort:
         """Return a copy that follows another machine's masks for one step. Raises RemoteError if they are malformed."""
 
     def measure_sensitivity(self, state: State, step: int) -> None:
-        """Measure, while the caller perturbs operands, which values the masks from `taking` may override."""
+        """Measure, while the caller perturbs operands, which values the masks from `with_masks` may override."""
 
     def gradient(self, state: State, step: int) -> State:
         """Return the step's gradients `g.*` and updated buffers `b.*`. `state` needs no optimizer state."""

@@ -32,7 +32,7 @@ from .arithmetic import (
 )
 from .bf16_steps import can_be_judged_in_bf16, judge_bf16_gradient
 from .finding import StepFinding as StepFinding
-from .perturbation import REPETITIONS, count_failures, rounding, run_perturbed
+from .perturbation import REPETITIONS, count_failures, measure_rounding, run_perturbed
 from .port import State, TrainingPort
 from .update import check_update
 
@@ -60,7 +60,7 @@ def judge_step(
 ) -> Generator[Y | None, S, StepFinding]:
     """Verify the transition from `before` to `after`, which also holds the worker's gradient."""
     update = check_update(compute.optimizer(step), before, after)
-    if update.false:
+    if update.invalid:
         return update
     finding = yield from judge_gradient(compute, step, before, after, gradient, seed, fetch_masks)
     return replace(finding, excess=max(finding.excess, update.excess))
@@ -78,11 +78,11 @@ def judge_gradient(
     """Verify the worker's gradient and buffers in `after`. Yields None as a heartbeat.
 
     `gradient` is the juror's result from `attempt_gradient`. `seed` must be secret, so that a worker cannot prepare for
-    it. `fetch_masks` returns `compute` with the worker's activation masks; see `TrainingPort.taking`.
+    it. `fetch_masks` returns `compute` with the worker's activation masks; see `TrainingPort.with_masks`.
     """
     if gradient is None:
         failure_count = yield from count_failures(lambda: compute.gradient(before, step), seed)
-        return StepFinding(math.inf, "this step fails when it is recomputed", unclear=failure_count < REPETITIONS)
+        return StepFinding(math.inf, "this step fails when it is recomputed", unverifiable=failure_count < REPETITIONS)
     if compute.precision == "bf16":
         return (yield from judge_bf16_gradient(compute, step, before, after, gradient, seed))
     plain_finding = _compare(before, after, gradient, None)
@@ -102,7 +102,7 @@ def judge_gradient(
     noise = yield from _bounded_rounding(compute, step, before, gradient, seed)
     if noise is None:
         return StepFinding(
-            plain_finding.excess, "it is numerically unstable: rounding errors dominate the result", unclear=True
+            plain_finding.excess, "it is numerically unstable: rounding errors dominate the result", unverifiable=True
         )
     return _compare(before, after, masked_gradient, noise)
 
@@ -139,7 +139,7 @@ def _bounded_rounding(
 ) -> Generator[None, None, State | None]:
     """Apply `bounded_rounding` to a step's gradient and buffers, with the activation masks held fixed."""
     try:
-        masked_compute = compute.taking(compute.sides(state, step, cautious=True)) if compute.has_edges else compute
+        masked_compute = compute.with_masks(compute.sides(state, step, cautious=True)) if compute.has_edges else compute
     except OrderAtFault:
         return None
     baseline = {name: value for name, value in gradient.items() if value.is_floating_point()}
@@ -153,7 +153,7 @@ def bounded_rounding(
 
     Returns None if a perturbed run fails, or if the relative error exceeds `NOISE_MAX`.
     """
-    noise = yield from rounding(attempt, baseline, seed, repetitions)
+    noise = yield from measure_rounding(attempt, baseline, seed, repetitions)
     names = [name for name in baseline if not name.startswith("b.")]  # a forged buffer saves no work
     if noise is None:
         return None

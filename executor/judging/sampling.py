@@ -108,8 +108,8 @@ class SampledTraining:
     def measure_sensitivity(self, state: State, step: int) -> None:
         self._compute.measure_sensitivity(self._full_state, step)
 
-    def taking(self, sides: bytes) -> SampledTraining:
-        return SampledTraining(self._compute.taking(sides), self._full_state, self._sample)
+    def with_masks(self, sides: bytes) -> SampledTraining:
+        return SampledTraining(self._compute.with_masks(sides), self._full_state, self._sample)
 
     def variant(self, name: Any) -> SampledTraining:
         return SampledTraining(self._compute.variant(name), self._full_state, self._sample)

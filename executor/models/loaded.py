@@ -17,7 +17,7 @@ import trio
 
 from ...protocol.errors import CyxError, ExecutionFailed, TransientError
 from ...protocol.inference import ModelKind
-from ..limits import MODEL_IDLE_MAX_S, MODEL_ROOM_MAX_S
+from ..limits import MODEL_IDLE_MAX_S, MODEL_MEMORY_WAIT_TIMEOUT_S
 from .memory import LoadedModel, check_fits_budget, choose_evictions, idle, mebibytes
 from .served import ServedModel
 from .sources import ModelHandle, ModelSource
@@ -82,7 +82,7 @@ class LoadedModels:
 
     async def _evict_for(self, size: int) -> None:
         self.check(size)
-        with trio.move_on_after(MODEL_ROOM_MAX_S):
+        with trio.move_on_after(MODEL_MEMORY_WAIT_TIMEOUT_S):
             while True:
                 changed = self._changed
                 loaded = tuple(self._loaded)

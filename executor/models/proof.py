@@ -9,10 +9,10 @@ import trio
 
 from ...protocol.errors import ExecutionFailed
 from ...protocol.inference import LOCAL_KINDS, Generated, InferTask, ModelKind, TokensGenerated
-from ..limits import MODEL_TRY_TOKENS
+from ..limits import MODEL_TEST_TOKENS
 from .sources import ModelHandle
 
-_TASK = InferTask(prompts=("Hi",), num_predict=MODEL_TRY_TOKENS)
+_TASK = InferTask(prompts=("Hi",), num_predict=MODEL_TEST_TOKENS)
 
 
 async def run_self_test(
@@ -30,7 +30,7 @@ async def run_self_test(
 
     task = msgspec.structs.replace(_TASK, dimensions=dimensions)
     if dimensions:
-        task = msgspec.structs.replace(task, prompts=(" ".join(["Hi"] * MODEL_TRY_TOKENS),), cut=True)
+        task = msgspec.structs.replace(task, prompts=(" ".join(["Hi"] * MODEL_TEST_TOKENS),), cut=True)
     async with loaded.session(task) as session:
         (answer,) = await session.generate(emit)
         if answer.tokens or kind in (*LOCAL_KINDS, "ollama"):  # other servers cannot verify text without its tokens

@@ -20,7 +20,7 @@ from ...protocol.causes import cause_of, shortened
 from ...protocol.errors import LocalError
 from ...protocol.inference import LOCAL_KINDS
 from ...protocol.limits.compute import DIMENSIONS_MAX, MODEL_NAME_MAX_CHARS, TOKENS_PER_S_ASSUMED
-from ...protocol.limits.conversation import TALKS_MAX
+from ...protocol.limits.conversation import CONVERSATIONS_MAX
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import REFERENCE_MICRO_PER_S
 from ...protocol.messages.fields import Amount
@@ -51,7 +51,7 @@ class ModelRecord(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     """The model's name on that server."""
     dimensions: Annotated[int, Meta(ge=0, le=DIMENSIONS_MAX)] = 0
     """The embedding size of an OpenAI-compatible server's model, or 0 for a generative one."""
-    at_once: Annotated[int, Meta(ge=1, le=TALKS_MAX)] = 1
+    at_once: Annotated[int, Meta(ge=1, le=CONVERSATIONS_MAX)] = 1
     """The number of conversations that the model's server handles concurrently."""
     tokens_per_s_micro: Annotated[int, Meta(ge=0, le=2**53)] = 0
     """The throughput measured when the model was added, or 0 if it was not measured."""

@@ -29,7 +29,7 @@ from ...protocol.limits.compute import MODELS_OFFERED_MAX
 from ...protocol.limits.conversation import MODEL_LOAD_WAIT_S
 from ...protocol.messages.presence import ModelOffer
 from ...protocol.ports.compute import InferenceSession
-from ..limits import MODEL_FAILURES_MAX, MODEL_LOOK_S, MODEL_RETRY_S
+from ..limits import MODEL_FAILURES_MAX, MODEL_POLL_INTERVAL_S, MODEL_RETRY_S
 from ..text.model import check_task
 from .loaded import LoadedModels
 from .proof import run_self_test
@@ -80,7 +80,7 @@ class ModelRegistry:
         offers = (entry.offer() for entry in self._served.values())
         return tuple(offer for offer in offers if offer is not None)[:MODELS_OFFERED_MAX]
 
-    def why_not(self, entry: ServedModel) -> str:
+    def unavailable_reason(self, entry: ServedModel) -> str:
         """Return why a model is not offered, or '' if it is."""
         if not entry.reason and all(offer.model != entry.registered.id for offer in self.offers()):
             return f"a node offers {MODELS_OFFERED_MAX} models at most, the first by name"
@@ -251,7 +251,7 @@ class ModelRegistry:
     async def run(self) -> None:
         """Periodically refresh the registry and unload idle models, until cancelled."""
         while True:
-            await trio.sleep(MODEL_LOOK_S)
+            await trio.sleep(MODEL_POLL_INTERVAL_S)
             await self.refresh()
             await self.unload_idle()
 

@@ -39,9 +39,9 @@ class BatchJuror:
         for unit in units:
             finding = yield from self._check_unit(unit)
             reason = f"unit {unit}: {finding.reason} ({finding.excess:.3g} times the limit)"
-            if finding.false:
+            if finding.invalid:
                 return Finding(ClaimStatus.INVALID, reason)
-            if finding.unclear or finding.inconclusive:
+            if finding.unverifiable or finding.inconclusive:
                 doubt = doubt or reason
         return Finding(ClaimStatus.INCONCLUSIVE, doubt) if doubt else Finding(ClaimStatus.VALID)
 
@@ -54,7 +54,9 @@ class BatchJuror:
             juror_outputs = attempt()
         except OrderAtFault:
             failure_count = yield from count_failures(attempt, self._seed)
-            return StepFinding(math.inf, "this batch fails when it is recomputed", unclear=failure_count < REPETITIONS)
+            return StepFinding(
+                math.inf, "this batch fails when it is recomputed", unverifiable=failure_count < REPETITIONS
+            )
         worker_outputs = aligned_copy(self._outputs[rows], juror_outputs.device)
         return (
             yield from judge_batch(

@@ -21,7 +21,7 @@ from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from .dataflow import Dataflow, deferred_casts, mutable_values, operands
 from .document import Graph, GraphNode, ProgramDocument, TensorSpec
-from .drawn import DRAWN
+from .drawn import RANDOM_OPERATORS
 from .draws import RandomStream
 from .edges import EDGES, POOL, TOP_K, Edges, top_k
 from .embedding_bag import EMBEDDING_BAG, embedding_bag
@@ -237,7 +237,7 @@ class GraphRunner:
                 if index in state.loss_capacities:
                     kwargs["capacity"] = state.loss_capacities[index]
                 if draws is not None and call.is_random:
-                    values[self._first + index] = DRAWN[node.operation](draws, *args, **kwargs)
+                    values[self._first + index] = RANDOM_OPERATORS[node.operation](draws, *args, **kwargs)
                 else:
                     values[self._first + index] = function(*args, **kwargs)
                 del args, kwargs  # converted weights must not outlive their use
@@ -297,7 +297,9 @@ def _build_call(node: GraphNode, device: torch.device, written: bool) -> _Call:
     signature = operations().get(node.operation)
     if signature and "device" in signature.named and kwargs.get("device") is None:
         kwargs["device"] = device  # torch's default is the CPU
-    return _Call(function, [_decode(arg, device) for arg in node.args], kwargs, node.grad, node.operation in DRAWN)
+    return _Call(
+        function, [_decode(arg, device) for arg in node.args], kwargs, node.grad, node.operation in RANDOM_OPERATORS
+    )
 
 
 def _decode(value: Any, device: torch.device) -> Any:

@@ -245,9 +245,9 @@ class _CheckWalk:
         return spec
 
     def _check_arguments(self, operation: Operation, node: GraphNode, location: str) -> None:
-        if not operation.needed <= len(node.args) <= len(operation.places):
-            _refuse(self._field + location, f"has {len(node.args)} arguments, but takes {len(operation.places)}")
-        pairs = [*zip(operation.places, node.args, strict=False)]
+        if not operation.required_count <= len(node.args) <= len(operation.positional):
+            _refuse(self._field + location, f"has {len(node.args)} arguments, but takes {len(operation.positional)}")
+        pairs = [*zip(operation.positional, node.args, strict=False)]
         if node.named:
             pairs += [(operation.named.get(key, ""), value) for key, value in node.named.items()]
         for kind, value in pairs:

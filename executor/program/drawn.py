@@ -205,7 +205,7 @@ def _recurrent(name: str) -> Callable[..., tuple[Tensor, ...]]:
     return run
 
 
-DRAWN: Mapping[str, Callable[..., Any]] = {
+RANDOM_OPERATORS: Mapping[str, Callable[..., Any]] = {
     PACKED_ATTENTION: lambda draws, *args, **kwargs: packed_attention(*args, **kwargs, draws=draws),
     "alpha_dropout.default": _alpha_dropout,
     "bernoulli.default": _bernoulli,

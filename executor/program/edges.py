@@ -21,7 +21,7 @@ import torch
 from torch import Tensor
 
 from ...protocol.errors import RemoteError
-from ...protocol.limits.compute import SIDES_MAX_BYTES
+from ...protocol.limits.compute import MASKS_MAX_BYTES
 from .windows import Windows
 
 NEAR = 2.0**-10
@@ -44,7 +44,7 @@ _MASKED = 1e8
 EdgeFinder = Callable[[Sequence[Any]], tuple[float, ...]]
 _Record = tuple[bytes, bytes]
 """One operation's record: flat indices, and for each the side or, for pooling, the selected input's index."""
-_Records = Annotated[list[_Record], msgspec.Meta(max_length=SIDES_MAX_BYTES // RECORD_OVERHEAD_BYTES)]
+_Records = Annotated[list[_Record], msgspec.Meta(max_length=MASKS_MAX_BYTES // RECORD_OVERHEAD_BYTES)]
 
 
 def _fixed_edges(*edges: float) -> EdgeFinder:
@@ -124,7 +124,7 @@ class SideRecorder:
     def __init__(self, *, cautious: bool = False) -> None:
         self._records: list[tuple[bytes, ...]] = []
         self._cautious = cautious
-        self._remaining_bytes = SIDES_MAX_BYTES // (2 if cautious else 1)
+        self._remaining_bytes = MASKS_MAX_BYTES // (2 if cautious else 1)
 
     def visit(self, operand: Tensor, edge: float, *, write: bool) -> Tensor:
         distances = operand.detach().reshape(-1) - edge
@@ -173,9 +173,9 @@ class Sides:
     """Another machine's activation masks for one step. Raises RemoteError if the untrusted bytes are invalid."""
 
     def __init__(self, encoded: bytes) -> None:
-        if len(encoded) > SIDES_MAX_BYTES:
+        if len(encoded) > MASKS_MAX_BYTES:
             raise RemoteError(
-                f"the activation masks have {len(encoded)} bytes, but at most {SIDES_MAX_BYTES} are allowed"
+                f"the activation masks have {len(encoded)} bytes, but at most {MASKS_MAX_BYTES} are allowed"
             )
         try:
             self._records = msgspec.msgpack.decode(encoded, type=_Records)

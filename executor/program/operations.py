@@ -36,12 +36,12 @@ _OPEN_SLICE_END = (1 << 63) - 1  # PyTorch's end index for an open-ended slice
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """One row of the table. `places` and `named` hold the type codes of positional and keyword arguments."""
+    """One row of the table. `positional` and `named` hold the type codes of positional and keyword arguments."""
 
     name: str
     family: Family
-    places: tuple[str, ...]
-    needed: int  # the number of required positional arguments
+    positional: tuple[str, ...]
+    required_count: int  # the number of required positional arguments
     named: Mapping[str, str]
 
 

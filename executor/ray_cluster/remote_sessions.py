@@ -19,7 +19,7 @@ from ...protocol.tree import Part, ShownState
 from ...protocol.units import Buffer, base58
 from ...scheduler.wire.supervision import plain_nursery
 from ..training.case import StateRequest, WantedChunks
-from ..worker.files import opened
+from ..worker.files import open_blobs
 from ..worker.kept_checkpoints import KeptCheckpoints
 from ..worker.wire import Probed, Rechecked, ShownParts
 from .channel import SlotChannel, data_ranges, without_parts
@@ -163,7 +163,7 @@ async def _send_blobs(channel: SlotChannel, order: Order) -> None:
 async def _send_blob(channel: SlotChannel, blob: Blob) -> None:
     if not isinstance(blob, BlobFile):
         return await channel.send_bytes(blob)
-    with opened([blob]) as (file,):
+    with open_blobs([blob]) as (file,):
         await channel.send_file(file, data_ranges(file, min(blob.size, os.fstat(file).st_size)))
 
 
@@ -173,5 +173,5 @@ async def _send_chunks(channel: SlotChannel, order: Order, chunks: tuple[int, ..
         raise ExecutionFailed("the worker process requested chunks of a dataset that it already has in full")
     await blob.bring(chunks)
     starts = [chunk * CHUNK_BYTES for chunk in chunks if 0 <= chunk * CHUNK_BYTES < blob.size]
-    with opened([blob]) as (file,):
+    with open_blobs([blob]) as (file,):
         await channel.send_file(file, [(start, min(CHUNK_BYTES, blob.size - start)) for start in starts])

@@ -156,7 +156,7 @@ class Computation:
     def with_program(self, program: Program) -> Computation:
         """Return a copy that runs a transformed graph with the same model tensors and inputs.
 
-        The copy shares the frozen weights, initial state, layout, data and any activation masks from `taking`.
+        The copy shares the frozen weights, initial state, layout, data and any activation masks from `with_masks`.
         """
         clone = self.on_one_device()
         clone.checked = replace(self.checked, program=program)
@@ -201,7 +201,7 @@ class Computation:
         _require_finite_loss(self.attempt(state, step, recorder), step)
         return recorder.encoded()
 
-    def taking(self, sides: bytes) -> Computation:
+    def with_masks(self, sides: bytes) -> Computation:
         """Return a copy that follows another machine's activation masks near non-differentiable points.
 
         The copy is valid only for the step in which `sides` were recorded. Raises RemoteError if they are malformed.

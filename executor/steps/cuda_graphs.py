@@ -29,7 +29,7 @@ from .packing import copies, copy_into, packed_copies
 
 Result = tuple[dict[str, Tensor], dict[str, Tensor]]
 """The return value of `Model.attempt`: the outputs, then the gradients and buffers."""
-OTHER_BITS = "a replay gave other bits than the eager run"
+REPLAY_MISMATCH = "a replay gave other bits than the eager run"
 STEPS_MIN = 4  # capturing does not pay off for fewer steps
 BATCH_MAX_MS = 1_000.0
 """Slower batches run eagerly: their launch overhead is negligible, and a pause cannot interrupt a replay."""
@@ -192,7 +192,7 @@ class BatchGraphs:
             self._buffers = {f"b.{name}": torch.empty_like(state[f"b.{name}"]) for name in self._model.buffers}
         result = self._replay(key, state, batch, replay_rng)
         if self._digest(result) != expected or replay_rng.position != rng.position:
-            raise _EagerFallback(OTHER_BITS)
+            raise _EagerFallback(REPLAY_MISMATCH)
         return result
 
     def _reason_not_to_capture(self, eager_ms: float, allocated_before: int, state: State) -> str:

@@ -40,7 +40,7 @@ NODE_MFLOP = 0.25
 STEP_MFLOP = 4  # fixed overhead per step, for its batch, loss and Merkle leaf
 WEIGHT_FLOP = 40  # overhead per weight for the optimizer and hashing, which are memory-bound
 LARGE_FLOP = 16_000_000
-LARGE_QUICKER = 16
+LARGE_SPEEDUP = 16
 """The speedup of an operation's FLOPs beyond `LARGE_FLOP`, since large matrix products use the CPU fully.
 
 Steps of eleven models, from tabular ones to transformers, took between a third of and twice the time estimated from the
@@ -146,7 +146,7 @@ def steps_of(order: TrainOrder, batches_per_epoch: int) -> int:
 def pass_mflop(checked_graph: CheckedGraph) -> float:
     """Return the cost of one forward pass in MFLOP, adjusted to be proportional to its run time."""
     small_flop = sum(min(cost, LARGE_FLOP) for cost in checked_graph.costs)
-    return (small_flop + (checked_graph.operations - small_flop) / LARGE_QUICKER) / MICRO + NODE_MFLOP / 3 * len(
+    return (small_flop + (checked_graph.operations - small_flop) / LARGE_SPEEDUP) / MICRO + NODE_MFLOP / 3 * len(
         checked_graph.graph.nodes
     )
 

@@ -18,7 +18,7 @@ from functools import lru_cache
 from weakref import WeakValueDictionary
 
 from ...protocol.errors import LocalError
-from ..limits import FORM_BEGUN_STEPS_MAX, FORM_STACKS_KEPT, FORM_STEPS_MAX, FORM_WAYS_MAX
+from ..limits import FORM_PARSES_MAX, FORM_PREFIX_STEPS_MAX, FORM_STACK_CACHE_SIZE, FORM_STEPS_MAX
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -90,7 +90,7 @@ class OutputGrammar:
     def __init__(self, root: Part, named: Mapping[str, Part]) -> None:
         self._named = named
         self._stacks = WeakValueDictionary[tuple[int, int], Stack]()
-        self._tops = lru_cache(FORM_STACKS_KEPT)(self._read_tops)
+        self._tops = lru_cache(FORM_STACK_CACHE_SIZE)(self._read_tops)
         self._steps = 0
         for part in (root, *named.values()):
             if not self._tops(self._on(part, None)):
@@ -104,7 +104,7 @@ class OutputGrammar:
     def begun(self, text: bytes) -> State:
         """The state after the beginning of a text. Raises LocalError when that takes too long to tell."""
         state = self.start
-        most = self._steps + FORM_BEGUN_STEPS_MAX
+        most = self._steps + FORM_PREFIX_STEPS_MAX
         for place in range(len(text)):
             state = self.after(state, text[place : place + 1])
             if self._steps > most:
@@ -122,9 +122,9 @@ class OutputGrammar:
             for stack in state:
                 if stack is not None and isinstance(stack.part, OneOf) and byte in stack.part.allowed:
                     found.update(dict.fromkeys(self._tops(stack.rest)))
-                    if len(found) >= FORM_WAYS_MAX:
+                    if len(found) >= FORM_PARSES_MAX:
                         break
-            state = tuple(found)[:FORM_WAYS_MAX]
+            state = tuple(found)[:FORM_PARSES_MAX]
         return state
 
     def next_bytes(self, state: State) -> frozenset[int]:
@@ -144,7 +144,7 @@ class OutputGrammar:
         todo = [stack]
         seen = set[Stack | None]()
         found = list[Stack | None]()
-        while todo and len(found) < FORM_WAYS_MAX:
+        while todo and len(found) < FORM_PARSES_MAX:
             self._steps += 1
             stack = todo.pop()
             if stack in seen:

@@ -9,7 +9,7 @@ import torch
 from ...protocol.errors import LocalError
 from ...protocol.inference import InferTask
 from ..data.tokens import encode_prompt
-from ..device.failures import failures_named
+from ..device.failures import translate_torch_errors
 from .decoder import Decoder, check_model
 from .model import ModelFiles
 from .writing import TextGenerator, check, encode_prompts, generate
@@ -27,5 +27,5 @@ class TorchGenerator(TextGenerator):
         encode_prompts(task, encode_prompt, context)
         if sha256(model.weights).digest() != model.manifest.digest:
             raise LocalError("does not match the weights", field="model.digest", fix="fetch the weights again")
-        with failures_named():
+        with translate_torch_errors():
             super().__init__(Decoder(document, context, model.weights, device), task)

@@ -35,7 +35,7 @@ _FIXES = {
     "turns": f"at most {limits.TURNS_MAX}, each of a role (system, user or assistant) and {_TEXT_LIMIT}",
     "begun": _TEXT_LIMIT,
     "plain": "true or false",
-    "form": f"a JSON schema of at most {limits.FORM_MAX_BYTES} bytes",
+    "form": f"a JSON schema of at most {limits.SCHEMA_MAX_BYTES} bytes",
     "top_p_ppm": f"from 1 to {MICRO}",
     "min_p_ppm": f"from 0 to {MICRO}",
     "penalties": f"from -{limits.PENALTY_MICRO_MAX} to {limits.PENALTY_MICRO_MAX}; repetition_micro from {MICRO // 2}",
@@ -45,7 +45,7 @@ _FIXES = {
     "seed": "from 0 to 2^53",
     "dimensions": f"from 0 (text generation) to {limits.DIMENSIONS_MAX}",
     "cut": "true or false",
-    "logprobs": f"from 0 to {limits.LIKELIEST_MAX}, or none",
+    "logprobs": f"from 0 to {limits.TOP_LOGPROBS_MAX}, or none",
 }
 _ERROR_LOCATION = re.compile(r"(?s)(.*?)(?: - at `\$\.?(.*)`)?")
 

@@ -14,11 +14,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from ...protocol.errors import LocalError
-from ...protocol.inference import Generated, InferenceCheck, InferTask, Odds, StopReason, TokensGenerated
+from ...protocol.inference import Generated, InferenceCheck, InferTask, StopReason, TokenLogprobs, TokensGenerated
 from ...protocol.limits.compute import TOKEN_TEXT_MAX_BYTES
 from ...protocol.limits.shared import MICRO
 from ..data.tokens import TextStream
-from ..device.failures import failures_named
+from ..device.failures import translate_torch_errors
 from ..limits import TOKENS_DELAY_MAX_MS
 from .claimed_text import judge, malformed, stop_reason
 from .engine import Engine, text_of
@@ -65,7 +65,7 @@ class TextGenerator:
 def generate(generator: TextGenerator) -> Generator[TokensGenerated | None, None, tuple[Generated, ...]]:
     """Answer each prompt. Raises ExecutionFailed when the model computes NaN or infinity."""
     answers = []
-    with failures_named():
+    with translate_torch_errors():
         for index in range(len(generator.prompts)):
             answers.append((yield from _generate_one(generator, index)))
     return tuple(answers)
@@ -127,7 +127,7 @@ def _trace(logits: NDArray[np.float32], tokens: Sequence[int]) -> bytes:
     return b"".join(struct.pack("<f", row[token]) for row, token in zip(logits, tokens, strict=True))
 
 
-def _logprobs(engine: Engine, logits: NDArray[np.float32], token: int, top_count: int | None) -> Odds | None:
+def _logprobs(engine: Engine, logits: NDArray[np.float32], token: int, top_count: int | None) -> TokenLogprobs | None:
     """Return the log-probabilities of `token` and the `top_count` likeliest tokens, or None if not requested."""
     if top_count is None:
         return None
@@ -162,10 +162,12 @@ class TokenBuffer:
         self._clock = clock
         self._stream = TextStream()
         self._pending: list[int] = []
-        self._logprobs: list[Odds] = []
+        self._logprobs: list[TokenLogprobs] = []
         self._sent_at = float("-inf")
 
-    def push(self, token: int, stop: StopReason | None, logprobs: Odds | None = None) -> TokensGenerated | None:
+    def push(
+        self, token: int, stop: StopReason | None, logprobs: TokenLogprobs | None = None
+    ) -> TokensGenerated | None:
         """Add a token, and return an event if one is due."""
         now = self._clock()
         last = stop is not None
@@ -197,7 +199,7 @@ def check(generator: TextGenerator, claimed: Generated) -> Generator[None, None,
     trace = b""
     grammar = generator.grammar_cursor(sampling)
     yield
-    with failures_named():
+    with translate_torch_errors():
         for logits, tokens in _prefill(generator, prompt, claimed.tokens):
             prefix = claimed.tokens[: len(token_gaps) + len(logits) - 1]
             penalised_logits = penalised(logits, generator.task.penalties, prompt, prefix)

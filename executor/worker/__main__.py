@@ -26,7 +26,7 @@ from ...protocol.tree import Part, ShownState
 from ...protocol.units import Buffer
 from ..data.mapped import map_file
 from ..device.determinism import CpuSettings, Instructions, configure_environment
-from ..device.failures import OUT_OF_MEMORY, failures_named
+from ..device.failures import OUT_OF_MEMORY, translate_torch_errors
 from ..limits import THREAD_STACK_BYTES, THREADS_PER_CORE, WORKER_TIME_MAX_S
 from ..text.model import ModelFiles
 from ..training.case import WantedChunks
@@ -102,7 +102,7 @@ def main(arguments: list[str]) -> None:
     limit_worker(options, arithmetic.threads, gpu=gpu)
     exit_on_stdin_close(True)
     worker = WorkerService(arithmetic, memory_bytes, gpu=gpu)
-    worker.keep_output()
+    worker.redirect_stdout()
     try:
         worker.start(options)
         worker.listen()
@@ -181,7 +181,7 @@ class WorkerService(Service):
             self._device = self._open_gpu(options) if self._gpu else description.CPU
             hardware = description.describe(self._device) | {"threads": str(self._arithmetic.threads)}
         except CyxError as error:
-            self._give_up(error)
+            self._exit_with_error(error)
         exit_on_stdin_close(False)
         limit_memory(self._memory_bytes + self._pool_threads * THREAD_STACK_BYTES, gpu=self._gpu)
         self._ready = Ready(hardware, str(self._device), "no", "yes" if self._uses_landlock else "no", forks=False)
@@ -212,8 +212,10 @@ class WorkerService(Service):
 
     def _restrict_file_access(self, gpu_files: Sequence[str] = (), scratch: Sequence[str] = ()) -> None:
         ranks = self._ranks > 1
-        if self._uses_landlock and not landlock.keep_to_libraries(gpu_files=gpu_files, scratch=scratch, ranks=ranks):
-            self._give_up(ExecutionFailed("the worker cannot drop its access to the user's files (Landlock)"))
+        if self._uses_landlock and not landlock.restrict_to_libraries(
+            gpu_files=gpu_files, scratch=scratch, ranks=ranks
+        ):
+            self._exit_with_error(ExecutionFailed("the worker cannot drop its access to the user's files (Landlock)"))
 
     def finish_sandbox(self) -> None:
         """Apply the sandbox layers that would have kept torch from loading, then tell the node that we are ready."""
@@ -221,7 +223,7 @@ class WorkerService(Service):
         self._training.start_threads(self._arithmetic.threads)
         seccomp_status = "yes" if self._uses_seccomp and seccomp.confine(gpu=self._gpu, ranks=self._ranks > 1) else "no"
         if self._ready.forks and seccomp_status != self._ready.seccomp:
-            self._give_up(ExecutionFailed("the worker can no longer filter its system calls (seccomp)"))
+            self._exit_with_error(ExecutionFailed("the worker can no longer filter its system calls (seccomp)"))
         if self._gpu:
             self._startup.exercise(self._device)  # if seccomp breaks the driver, fail now rather than in a job
         self._send(replace(self._ready, seccomp=seccomp_status, forks=False))
@@ -240,7 +242,7 @@ class WorkerService(Service):
                 super()._send(lease)
         super()._send(message)
 
-    def _answer(self, command: Command) -> object:
+    def _handle(self, command: Command) -> object:
         match command:
             case LoadOrder(encoded, sizes, in_part):
                 if command.memory_bytes is not None:
@@ -293,7 +295,7 @@ class WorkerService(Service):
     def _recheck(self, units: Sequence[int]) -> str:
         """Recheck `units` with other kernels. Running out of memory there is ignored, as it does not show a fault."""
         try:
-            with failures_named():
+            with translate_torch_errors():
                 return self._drive(self._work_session().recheck(units))
         except DeviceFailed as error:
             if str(error).startswith(OUT_OF_MEMORY):
@@ -310,7 +312,7 @@ class WorkerService(Service):
                 return cast("Finding", stop.value)
             state = None
             if request is None:
-                self._live()
+                self._heartbeat()
                 continue
             self._send(request)
             state = self._receive_state()
@@ -347,7 +349,7 @@ class WorkerService(Service):
         self._generator: TorchGenerator = self._generation.TorchGenerator(model, command.task, self._device)
         return Alive()
 
-    def _look_up(self) -> None:
+    def _poll_commands(self) -> None:
         if self._work is not None and not self._commands.empty() and isinstance(self._next_command(), StopTraining):
             self._work.stop()
 

@@ -12,7 +12,7 @@ from .descriptors import memfd_create
 
 
 @contextmanager
-def opened(blobs: Iterable[Blob]) -> Iterator[list[int]]:
+def open_blobs(blobs: Iterable[Blob]) -> Iterator[list[int]]:
     """Yield a descriptor for each blob, and close them on exit. Raises ExecutionFailed if a file is missing."""
     with ExitStack() as stack:
         files = []

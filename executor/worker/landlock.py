@@ -62,7 +62,7 @@ def version() -> int:
     return max(0, int(_libc.syscall(_CREATE, None, ctypes.c_size_t(0), _ASK_VERSION)))
 
 
-def keep_to_libraries(
+def restrict_to_libraries(
     *extra_paths: str, gpu_files: Sequence[str] = (), scratch: Sequence[str] = (), ranks: bool = False
 ) -> bool:
     """Restrict file access to reading libraries and `extra_paths`. Return False if the kernel cannot.

@@ -12,9 +12,9 @@ import trio
 
 from ...protocol.errors import ExecutionFailed, LocalError
 from ..device.availability import find_gpu
-from ..device.determinism import USUAL, CpuSettings, DeviceChoice
+from ..device.determinism import DEFAULT_CPU_SETTINGS, CpuSettings, DeviceChoice
 from ..device.gpus import gpu_minors, visible_gpus
-from ..limits import WORKER_HEARTBEAT_TIMEOUT_S, WORKER_START_MAX_S, WORKER_TIME_MAX_S
+from ..limits import WORKER_HEARTBEAT_TIMEOUT_S, WORKER_START_TIMEOUT_S, WORKER_TIME_MAX_S
 from .pipes import WorkerPipe
 from .pool import first_frame, fork
 from .sandbox import Sandbox, worker_command
@@ -31,7 +31,7 @@ class WorkerSettings:
     sandbox: Sandbox
     memory_bytes: int  # RAM limit, in addition to what torch itself takes
     device: DeviceChoice = "auto"
-    arithmetic: CpuSettings = USUAL
+    arithmetic: CpuSettings = DEFAULT_CPU_SETTINGS
     silence_max_s: float = WORKER_HEARTBEAT_TIMEOUT_S
     time_max_s: float = WORKER_TIME_MAX_S  # per command of a session
     other_kernels: bool = False  # see `startup.use_other_kernels`
@@ -67,7 +67,7 @@ async def start_worker(settings: WorkerSettings) -> tuple[WorkerPipe, Ready]:
     gpu_environment = {"CUDA_VISIBLE_DEVICES": settings.gpu} if on_gpu and settings.gpu else {}
     command = worker_command(settings.sandbox, arguments, cpu.environment | gpu_environment, gpu=on_gpu)
     pipe = WorkerPipe.start(*command)
-    return pipe, await first_frame(pipe, within_s=WORKER_START_MAX_S)
+    return pipe, await first_frame(pipe, within_s=WORKER_START_TIMEOUT_S)
 
 
 @asynccontextmanager

@@ -18,7 +18,7 @@ import trio
 
 from ...protocol.causes import shortened
 from ...protocol.errors import ExecutionFailed
-from ..limits import WORKER_EXIT_MAX_S, WORKER_FILE_BYTES_MAX, WORKER_READ_BYTES, WORKER_STDERR_TAIL_BYTES
+from ..limits import WORKER_EXIT_TIMEOUT_S, WORKER_FILE_BYTES_MAX, WORKER_READ_BYTES, WORKER_STDERR_TAIL_BYTES
 from .descriptors import memfd_create, seal_size
 from .process import ForkedProcess, StartedProcess, WorkerProcess
 from .wire import (
@@ -176,7 +176,7 @@ class WorkerPipe:
         return os.lseek(self._errors, 0, os.SEEK_CUR)
 
     async def _reap(self) -> int | None:
-        with trio.move_on_after(WORKER_EXIT_MAX_S):
+        with trio.move_on_after(WORKER_EXIT_TIMEOUT_S):
             return await self._process.ended()
         return None
 

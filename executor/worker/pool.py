@@ -16,7 +16,7 @@ import trio
 
 from ...protocol.errors import CyxError, ExecutionFailed
 from ..device.class_digest import class_digest
-from ..limits import GPU_RETRY_S, WARM_IDLE_MAX_S, WORKER_FORK_MAX_S
+from ..limits import GPU_RETRY_S, WARM_IDLE_MAX_S, WORKER_FORK_TIMEOUT_S
 from .pipes import WorkerPipe
 from .wire import Ready
 
@@ -173,7 +173,7 @@ class Pool:
 async def fork(parent: WorkerPipe) -> WorkerPipe:
     """Fork a worker from a fork server and wait until it is ready. Raises ExecutionFailed if that fails."""
     worker = parent.fork()
-    await first_frame(worker, within_s=WORKER_FORK_MAX_S)
+    await first_frame(worker, within_s=WORKER_FORK_TIMEOUT_S)
     return worker
 
 

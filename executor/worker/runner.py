@@ -23,7 +23,7 @@ from ...protocol.ports.machine import BlobFile
 from ...protocol.slots import DeviceSlot
 from ...protocol.units import Buffer
 from ..device.class_digest import class_digest
-from ..device.determinism import USUAL, CpuSettings, DeviceChoice
+from ..device.determinism import DEFAULT_CPU_SETTINGS, CpuSettings, DeviceChoice
 from ..limits import WORKER_HEARTBEAT_TIMEOUT_S, WORKER_TIME_MAX_S, WORKERS_MAX
 from ..text.model import ModelFiles, check_manifest, check_task
 from .budget import HostBudget
@@ -31,7 +31,7 @@ from .capacity import SlotCapacity, default_memory_bytes
 from .code_paths import code_paths, confirmed_finding
 from .conversation import WorkerExchange
 from .family import ProcessFamily
-from .files import opened
+from .files import open_blobs
 from .inference import ProcessInferenceSession
 from .kept_checkpoints import KeptCheckpoints
 from .large import Collector, scratch_file
@@ -229,7 +229,7 @@ class ProcessRunner:
 
 def _pass_files(order: Order, pipe: WorkerPipe, *extra_files: int) -> LoadOrder:
     """Pass an order's files to a worker, and return the command that describes them."""
-    with opened(order.blobs.values()) as files:
+    with open_blobs(order.blobs.values()) as files:
         pipe.give([*files, *extra_files])
     return LoadOrder(
         order.encoded, {cid: len(blob) for cid, blob in order.blobs.items()}, _chunk_fetcher(order) is not None
@@ -246,7 +246,7 @@ async def open_runner(
     *,
     sandbox: SandboxChoice = "auto",
     device: DeviceChoice = "auto",
-    arithmetic: CpuSettings = USUAL,
+    arithmetic: CpuSettings = DEFAULT_CPU_SETTINGS,
     warm: int = 1,
     memory_bytes: int | None = None,
     silence_max_s: float = WORKER_HEARTBEAT_TIMEOUT_S,

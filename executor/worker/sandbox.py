@@ -31,7 +31,7 @@ from ..limits import (
     WORKER_NICENESS,
     WORKER_PACKAGE_PARTS,
     WORKER_SCRATCH_MAX_BYTES,
-    WORKER_START_MAX_S,
+    WORKER_START_TIMEOUT_S,
     WORKER_THREADS_MAX,
     WORKER_TIME_MAX_S,
 )
@@ -72,7 +72,7 @@ def _probe() -> str | None:
         return "bwrap is not installed"
     command = bubblewrap([_python(), "-c", ""], {}, gpu=False)
     try:
-        outcome = subprocess.run(command, capture_output=True, timeout=WORKER_START_MAX_S, check=False)
+        outcome = subprocess.run(command, capture_output=True, timeout=WORKER_START_TIMEOUT_S, check=False)
     except (OSError, subprocess.TimeoutExpired) as error:
         return f"bwrap does not run: {error}"
     if outcome.returncode != 0:

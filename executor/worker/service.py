@@ -18,7 +18,7 @@ from typing import Any, NoReturn, TypeVar, cast
 
 from ...protocol.causes import shortened
 from ...protocol.errors import CyxError
-from ..device.failures import failures_named
+from ..device.failures import translate_torch_errors
 from ..limits import ORDER_BLOBS_MAX, WORKER_HEARTBEAT_INTERVAL_MS, WORKER_READ_BYTES
 from ..program.interruption import INTERRUPTION
 from .parent import REPORTS
@@ -37,7 +37,7 @@ class Service(ABC):
         self._sent_at = 0.0
 
     @staticmethod
-    def keep_output() -> None:
+    def redirect_stdout() -> None:
         """Move the frame stream to its own descriptor, so that stray prints cannot corrupt it."""
         os.dup2(1, REPORTS)
         os.dup2(2, 1)
@@ -74,8 +74,8 @@ class Service(ABC):
     def _do(self, command: Any) -> None:
         """Run one command and send its reply, or a `WorkerFailure` for any error."""
         try:
-            with failures_named():
-                answer = self._answer(command)
+            with translate_torch_errors():
+                answer = self._handle(command)
             self._send(answer)
         except BrokenPipeError:
             raise
@@ -91,7 +91,7 @@ class Service(ABC):
             )
 
     @abstractmethod
-    def _answer(self, command: Any) -> object: ...
+    def _handle(self, command: Any) -> object: ...
 
     def _drive(self, steps: Generator[object, None, T]) -> T:
         """Run a generator, sending its events and treating None as a heartbeat. Return its result."""
@@ -103,14 +103,14 @@ class Service(ABC):
             if event is not None:
                 self._send(event)
             else:
-                self._live()
-            self._look_up()
+                self._heartbeat()
+            self._poll_commands()
 
     @abstractmethod
-    def _look_up(self) -> None:
+    def _poll_commands(self) -> None:
         """Handle any urgent command, such as a stop request. This is called between steps."""
 
-    def _live(self) -> None:
+    def _heartbeat(self) -> None:
         """Send a heartbeat, unless a message was sent recently."""
         if time.monotonic() - self._sent_at > WORKER_HEARTBEAT_INTERVAL_MS / 1000:
             self._send(Alive())
@@ -121,6 +121,6 @@ class Service(ABC):
             data = data[os.write(REPORTS, data[:WORKER_READ_BYTES]) :]
         self._sent_at = time.monotonic()
 
-    def _give_up(self, error: CyxError) -> NoReturn:
+    def _exit_with_error(self, error: CyxError) -> NoReturn:
         self._send(to_failure(error))
         os._exit(1)

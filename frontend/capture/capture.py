@@ -28,16 +28,16 @@ from .encoding import encode
 from .flattening import FlatGraph, flatten
 from .folding import fold
 from .holding import TensorTable, check_materialized
-from .placeholders import has_numbers, is_shapes_only
+from .placeholders import has_values, is_shapes_only
 from .reference_run import evaluate, run_on_shapes, run_reference
 from .step import Batch, Loss, TrainingStep, columns, program_name, scalar_names
 from .substitution import fake_batch, traceable
 from .traced import TracedStep
 from .tracing import trace
-from .untouched import untouched
-from .zero_gradients import still_numbers
+from .untouched import preserve_state
+from .zero_gradients import find_zero_gradients
 
-NOT_REHEARSED = (
+SHAPES_ONLY_WARNING = (
     "the model was captured from its shapes: no real step was run on this machine. The first real step is the "
     "worker's trial run, before any payment"
 )
@@ -97,7 +97,7 @@ def capture(
     def inputs_for(batch: dict[str, Tensor]) -> dict[str, Tensor]:
         return fake_batch(batch) if on_shapes else batch
 
-    with traceable(step), following_autocast(precision) as autocast, untouched(step) as restore:
+    with traceable(step), following_autocast(precision) as autocast, preserve_state(step) as restore:
 
         def reset() -> None:
             restore()
@@ -140,7 +140,7 @@ def capture(
             restore()
             last_document = msgspec.structs.replace(document, training=document.other_shapes[-1])
             compare_training(last_document, tensors, other_batches[-1], reference)
-        zero_gradients = () if shapes_only else still_numbers(document, tensors, examples)
+        zero_gradients = () if shapes_only else find_zero_gradients(document, tensors, examples)
         if any(map(may_decompose, flat_graphs)):
             document, tensors, flat_graphs = _assemble(
                 TensorTable.of(step), graphs, outputs, trained, attach, decomposed=True
@@ -158,7 +158,7 @@ def captured_of(
 ) -> CapturedTraining:
     """Build the result of a capture. Call this after the step's original tensors have been restored."""
     if is_shapes_only(step):
-        warnings.warn_explicit(NOT_REHEARSED, UserWarning, "cyxnode", 0)  # No source line is at fault.
+        warnings.warn_explicit(SHAPES_ONLY_WARNING, UserWarning, "cyxnode", 0)  # No source line is at fault.
     return CapturedTraining(
         document, tensors, precision, {program_name(path): parameter for path, parameter in step.named_parameters()}
     )
@@ -225,7 +225,7 @@ def _assemble(
 def _check_module(module: nn.Module) -> None:
     check_materialized(module)
     for name, value in (*module.named_parameters(), *module.named_buffers()):
-        if value.requires_grad and has_numbers(value) and value.dtype != torch.float32:
+        if value.requires_grad and has_values(value) and value.dtype != torch.float32:
             kind = str(value.dtype).removeprefix("torch.")
             fix = "call module.float(), or requires_grad_(False) on frozen weights"
             if value.is_complex():

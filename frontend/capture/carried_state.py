@@ -30,7 +30,7 @@ from torch.utils.weak import WeakIdKeyDictionary
 
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import STEPS_MAX
-from .placeholders import has_numbers
+from .placeholders import has_values
 from .python_state import PythonState, StateContainer
 from .questions import is_random
 from .step import TrainingStep
@@ -230,7 +230,7 @@ class _Dataflow(TorchFunctionMode):
         if entry := self._lookup(tensor):
             return entry
         spec = f"{tensor.dtype} {tuple(tensor.shape)}"
-        if not has_numbers(tensor) or tensor.is_meta:
+        if not has_values(tensor) or tensor.is_meta:
             return spec, False
         with torch._C._DisableFuncTorch():
             values = tensor.detach().to_dense().cpu().flatten().clone(memory_format=torch.contiguous_format)

@@ -15,7 +15,7 @@ import torch
 from torch import fx
 from torch.utils import _pytree as pytree
 
-from ...executor.program.drawn import DRAWN
+from ...executor.program.drawn import RANDOM_OPERATORS
 from .traced import AUTOCAST, GRAD, LINE, TracedStep, annotations_of
 
 _ASSERTIONS = (
@@ -175,7 +175,7 @@ def without_dead_code(operations: list[OperatorCall], outputs: dict[str, Any]) -
     for operation in reversed(operations):
         if operation.name.partition(".")[0] in _ASSERTIONS:
             continue
-        if id(operation) in live_ids or operation.name in DRAWN or operation.written():
+        if id(operation) in live_ids or operation.name in RANDOM_OPERATORS or operation.written():
             live_operations.append(operation)
             live_ids.update(map(id, operation.operands()))
     return live_operations[::-1]

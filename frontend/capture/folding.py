@@ -13,7 +13,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from ...executor.program.drawn import DRAWN
+from ...executor.program.drawn import RANDOM_OPERATORS
 from .flattening import FlatGraph, GraphInput, OperatorCall, without_dead_code
 
 FOLDED_ELEMENTS_MAX = 1 << 20  # Larger tensors are not folded, so the nodes compute them.
@@ -59,7 +59,9 @@ def _mutated_operations(graph: FlatGraph) -> set[int]:
 
 
 def _can_be_computed(operation: OperatorCall) -> bool:
-    is_deterministic_aten = operation.schema is not None and "::" not in operation.name and operation.name not in DRAWN
+    is_deterministic_aten = (
+        operation.schema is not None and "::" not in operation.name and operation.name not in RANDOM_OPERATORS
+    )
     result = operation.result
     return (
         is_deterministic_aten

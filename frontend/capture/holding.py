@@ -18,7 +18,7 @@ from torch.nn.parameter import is_lazy
 from ...executor.program.document import ModelTensor
 from ...protocol.errors import LocalError
 from .encoding import dtype_and_shape
-from .placeholders import has_numbers
+from .placeholders import has_values
 from .step import TrainingStep, program_name
 
 
@@ -77,7 +77,7 @@ class TensorTable:
                 "option"
             )
             raise LocalError(f"modifies the trainable {name} in place", field=write_locations[name], fix=fix)
-        if name in write_locations and not has_numbers(self.tensors[name]):
+        if name in write_locations and not has_values(self.tensors[name]):
             fix = "download it by naming it in from_hub(..., load=[...])"
             raise LocalError(
                 f"writes to {name}, whose values were not downloaded", field=write_locations[name], fix=fix
@@ -103,7 +103,7 @@ def tensor_identity(value: Tensor) -> object:
     """Return a key that is equal for tied weights."""
     return (
         (value.data_ptr(), value.shape, value.stride(), value.dtype)
-        if has_numbers(value) and value.data_ptr()
+        if has_values(value) and value.data_ptr()
         else id(value)
     )
 

@@ -13,7 +13,7 @@ import torch
 from torch import Tensor
 from torch.overrides import TorchFunctionMode
 
-from .placeholders import has_numbers
+from .placeholders import has_values
 
 _ELEMENTWISE = frozenset(
     ("alpha_dropout", "alpha_dropout_", "bernoulli_", "dropout", "dropout_", "exponential_", "normal_", "rand_like",
@@ -25,7 +25,7 @@ def call_in_index_order(func: Any, args: Sequence[Any], kwargs: Mapping[str, Any
     """Call `func` so that it draws random numbers in index order. The result keeps its usual memory layout."""
     name = str(getattr(func, "__name__", "")).partition(".")[0]
     x = args[0] if args else None
-    if name not in _ELEMENTWISE or not isinstance(x, Tensor) or not has_numbers(x):
+    if name not in _ELEMENTWISE or not isinstance(x, Tensor) or not has_values(x):
         return func(*args, **kwargs)
     if x.layout != torch.strided or x.is_contiguous():
         return func(*args, **kwargs)

@@ -24,7 +24,7 @@ from .placeholders import is_shapes_only
 from .reference_run import evaluate
 from .step import Loss, TrainingStep
 from .substitution import fake_batch, traceable
-from .untouched import untouched
+from .untouched import preserve_state
 
 _ROWS_MIN = 2  # Batch normalization cannot train on a single row.
 
@@ -69,7 +69,12 @@ def _affordable_rows(
         return None
     from torch.utils.flop_counter import FlopCounterMode
 
-    with traceable(step), following_autocast(precision), untouched(step), FlopCounterMode(display=False) as counter:
+    with (
+        traceable(step),
+        following_autocast(precision),
+        preserve_state(step),
+        FlopCounterMode(display=False) as counter,
+    ):
         begin_training(module)
         evaluate(step, fake_batch(batch))
     step_flop: int = 3 * counter.get_total_flops()

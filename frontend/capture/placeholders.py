@@ -76,14 +76,14 @@ class Placeholder(Tensor):
         return NeedsWeights(f"{action} needs the values of {self.source}, which are on the hub", field="model", fix=fix)
 
 
-def has_numbers(tensor: Tensor) -> bool:
+def has_values(tensor: Tensor) -> bool:
     """Return whether a tensor has real values, as opposed to being a placeholder or a fake tensor."""
     return not isinstance(tensor, Placeholder | FakeTensor)
 
 
 def is_shapes_only(module: nn.Module) -> bool:
     """Return whether any of the module's weights has no values on this machine."""
-    return not all(map(has_numbers, module.parameters()))
+    return not all(map(has_values, module.parameters()))
 
 
 @contextmanager

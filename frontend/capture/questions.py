@@ -18,7 +18,7 @@ from torch.overrides import TorchFunctionMode
 from torch.utils import _pytree as pytree
 
 from .index_order import call_in_index_order
-from .placeholders import has_numbers
+from .placeholders import has_values
 from .places import Line
 
 Answers = defaultdict[Line, deque[Any]]
@@ -43,7 +43,7 @@ class AnswerRecorder(TorchFunctionMode):
         self, func: Any, types: Sequence[type], args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None
     ) -> Any:
         result = call_in_index_order(func, args, kwargs or {})
-        if func in _FINITENESS_CHECKS and not has_numbers(result):
+        if func in _FINITENESS_CHECKS and not has_values(result):
             return torch.tensor(func in (torch.isfinite, Tensor.isfinite)).expand(result.shape)
         if func in _VALUE_READS:
             frame = sys._getframe(1)

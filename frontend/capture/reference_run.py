@@ -23,7 +23,7 @@ from torch.fx.experimental.symbolic_shapes import GuardOnDataDependentSymNode
 from ...protocol.causes import headline_of, shortened
 from ...protocol.errors import LocalError
 from .operator_hints import data_dependent
-from .placeholders import NeedsWeights, has_numbers, stays_shapes_only
+from .placeholders import NeedsWeights, has_values, stays_shapes_only
 from .places import error_location, place, stack_lines
 from .questions import AnswerRecorder, Answers
 from .step import TrainingStep, program_name
@@ -132,7 +132,7 @@ def _run_forward(step: TrainingStep, batch: dict[str, Tensor]) -> dict[str, Tens
         raise LocalError(
             f"returns {description}, not a float32 scalar", field="loss", fix="return the mean over the batch"
         )
-    if has_numbers(loss) and not math.isfinite(value := float(loss.detach())):
+    if has_values(loss) and not math.isfinite(value := float(loss.detach())):
         raise LocalError(f"is {value} for the first batch", field="loss", fix="look for a division by zero")
     return results
 

@@ -16,7 +16,7 @@ import torch
 from torch import Tensor, nn
 from torch.nn.parameter import is_lazy
 
-from .placeholders import has_numbers
+from .placeholders import has_values
 from .python_state import PythonState
 
 _COPIED_MAX = 1 << 26  # A tensor outside the module with more elements is treated as data, and not restored.
@@ -24,13 +24,13 @@ _ARRAY_MAX = 1 << 16  # The corresponding limit for NumPy arrays.
 
 
 @contextmanager
-def untouched(module: nn.Module) -> Iterator[Callable[[], None]]:
+def preserve_state(module: nn.Module) -> Iterator[Callable[[], None]]:
     """Restore the module's modes, Python state, buffers, weights, gradients and all random generators on exit.
 
     Yields a function that performs the same restoration on demand.
     """
     state = PythonState(module)
-    saved_tensors = [(value, value.detach().clone()) for value in _changeable(module, state) if has_numbers(value)]
+    saved_tensors = [(value, value.detach().clone()) for value in _changeable(module, state) if has_values(value)]
     arrays = [(array, array.copy()) for array in small_arrays(state)]
     generators = [(item, item.get_state()) for _, item in state.objects.values() if isinstance(item, torch.Generator)]
     gradients = [(parameter, parameter.grad, parameter.requires_grad) for parameter in module.parameters()]

@@ -26,7 +26,7 @@ from .reference_run import evaluate
 from .step import TrainingStep, program_name
 from .substitution import traceable
 from .tracing import trace
-from .untouched import untouched
+from .untouched import preserve_state
 
 Use = Callable[[nn.Module, Mapping[str, Tensor]], Tensor]
 
@@ -45,7 +45,7 @@ def capture_use(
     step = TrainingStep(
         module, lambda module, batch: {"loss": torch.zeros(()), result: use(module, batch)}, paired=False
     )
-    with traceable(step), following_autocast(precision) as autocast, untouched(step) as restore:
+    with traceable(step), following_autocast(precision) as autocast, preserve_state(step) as restore:
 
         def reset() -> None:
             restore()

@@ -25,7 +25,7 @@ _NOISE_FLOOR = 1e-13  # A fraction of the largest float64 gradient.
 _WIDER = {"float32": "float64", "bfloat16": "float64", "float16": "float64", "complex64": "complex128"}
 
 
-def still_numbers(
+def find_zero_gradients(
     document: ProgramDocument, tensors: Mapping[str, Tensor], batch: Mapping[str, Tensor]
 ) -> tuple[ZeroGradientSpan, ...]:
     """Return the index ranges whose gradient is only rounding noise, in the order of the tensors."""

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import numpy as np
 
-from ...executor.data.columns import Columns, check_alike
+from ...executor.data.columns import Columns, check_same_schema
 from ...executor.data.mapped import map_file
 from ...executor.data.tensors import TYPES, Array, bytes_of_array, type_name
 from ...executor.limits import DATASET_MAX_BYTES, EXAMPLES_MAX, NOTE_MAX_CHARS, NOTES_MAX, PIECE_MAX_BYTES
@@ -57,7 +57,7 @@ def _write(folder: Path, pieces: Iterable[Columns]) -> Manifest:
         notes |= dict.fromkeys(
             shortened(note, NOTE_MAX_CHARS).encode(errors="replace").decode() for note in piece.notes
         )
-        check_alike(first, piece)
+        check_same_schema(first, piece)
         if dict(piece.classes) != dict(first.classes):
             raise piece.refusal(
                 "has text labels that first appear late in the data", "convert them to class indices first"

@@ -11,7 +11,7 @@ from dataclasses import replace
 import numpy as np
 
 from ...executor.data.columns import Columns, check_finite
-from ...executor.data.scratch import computed, in_pieces
+from ...executor.data.scratch import compute_in_chunks, in_pieces
 from ...executor.data.tensors import Array
 from ...protocol.causes import shortened
 from .joining import renumbered
@@ -109,8 +109,8 @@ def _match_channels(column: Array, train_column: Array) -> Array:
     }:
         return column
     if train_column.shape[1] == 3:
-        return computed(len(column), lambda rows: column[rows].repeat(3, axis=1))
-    return computed(
+        return compute_in_chunks(len(column), lambda rows: column[rows].repeat(3, axis=1))
+    return compute_in_chunks(
         len(column), lambda rows: ((column[rows] * _LUMA).sum(1, keepdims=True) + 0x8000 >> 16).astype(np.uint8)
     )
 

@@ -13,7 +13,7 @@ from typing import IO
 import numpy as np
 
 from ...executor.data.columns import Columns
-from ...executor.data.scratch import allocated, folder, no_space_error
+from ...executor.data.scratch import allocate_arrays, folder, no_space_error
 from ...executor.data.tensors import TYPES, Array, bytes_of_array, type_name
 from ...executor.limits import DATASET_MAX_BYTES, EXAMPLES_MAX, LOADED_MAX_BYTES
 from ...protocol.errors import LocalError
@@ -167,7 +167,7 @@ class Spool:
         """Return all examples added so far: in memory if they are small, and otherwise mapped from disk."""
         if self._first is None:
             raise LocalError("has no examples", field=self._source, fix="provide at least one")
-        empty = allocated(self.rows, [(TYPES[dtype], shape) for dtype, shape in self._widest])
+        empty = allocate_arrays(self.rows, [(TYPES[dtype], shape) for dtype, shape in self._widest])
         arrays = dict(zip(self._first, map(np.asarray, empty), strict=True))
         classes = {name: numbers.final() for name, numbers in self._classes.items()}
         tables = {name: table for name, (_, table) in classes.items() if table is not None}

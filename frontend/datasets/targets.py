@@ -13,7 +13,7 @@ from typing import Literal
 import numpy as np
 
 from ...executor.data.columns import IGNORED, Columns, check_finite
-from ...executor.data.scratch import computed, converted, in_pieces
+from ...executor.data.scratch import compute_in_chunks, convert_dtype, in_pieces
 from ...executor.data.tensors import Array, as_numeric
 from ...protocol.causes import shortened
 from .class_checks import NOT_AVAILABLE, date_fix, first_date, is_perhaps_missing
@@ -110,7 +110,7 @@ def stack_columns(columns: Columns, names: list[str]) -> Array:
         if columns[name].ndim > 1:
             message = f"column {name!r} has examples of shape {list(columns[name].shape[1:])}, not scalars"
             raise columns.refusal(message, f"use it as the only input: inputs=[{name!r}]")
-    return computed(
+    return compute_in_chunks(
         columns.rows, lambda rows: np.stack([as_numeric(columns[name][rows]).astype(np.float32) for name in names], 1)
     )
 
@@ -145,7 +145,7 @@ def _class_targets(columns: Columns, y: Array, output: tuple[int, ...], ignored:
         row = int(fractional_rows[0])
         message = f"has {y[row]} in {columns.place(row)}, but this loss expects class indices"
         raise columns.refusal(message, "use a regression loss, such as mse_loss")
-    y = converted(y, np.int64)
+    y = convert_dtype(y, np.int64)
     classes = output[0] if output else 0
     invalid_rows = rows_where(y, lambda values: ((values < 0) | (values >= classes)) & (values != ignored))
     if not len(invalid_rows):
@@ -172,7 +172,7 @@ def _regression_targets(columns: Columns, y: Array, output: tuple[int, ...]) -> 
     if "y" in columns.classes:
         names = ", ".join(columns.classes["y"][:3])
         raise columns.refusal(f"targets are classes ({names}, …), not numbers", "use cross_entropy as the loss")
-    y = converted(y, np.float32) if y.dtype.kind in "iubf" else y
+    y = convert_dtype(y, np.float32) if y.dtype.kind in "iubf" else y
     if y.shape[1:] == output:
         return y
     if [side for side in y.shape[1:] if side != 1] == [side for side in output if side != 1]:

@@ -7,8 +7,8 @@ from dataclasses import dataclass, replace
 import numpy as np
 from numpy.typing import NDArray
 
-from ...executor.data.columns import IGNORED, Columns, check_share, split_rows
-from ...executor.data.scratch import allocated, in_pieces
+from ...executor.data.columns import IGNORED, Columns, check_validation_fraction, split_rows
+from ...executor.data.scratch import allocate_arrays, in_pieces
 from ...executor.data.tensors import Array
 from ...executor.data.token_stream import TokenStream, ids_and_labels, masked_tokens
 
@@ -54,7 +54,7 @@ class TokenExamples:
 
     def split(self, share: float) -> tuple[TokenExamples, TokenExamples | None]:
         """Return the training and the validation set, as `columns.split` chooses them. Raises LocalError."""
-        check_share(share)
+        check_validation_fraction(share)
         if share and not self.held_out:
             train, validation = split_rows(self.rows, share, self.source, groups=self.places)
         else:
@@ -72,7 +72,7 @@ class TokenExamples:
     def padded(self, rows: range, width: int) -> Columns:
         """Return consecutive examples as `input_ids` and `labels`, padded on the right."""
         part = self.take(np.array(rows))
-        token_ids, labels = map(np.asarray, allocated(len(part.stream), [(np.dtype(np.int64), (width,))] * 2))
+        token_ids, labels = map(np.asarray, allocate_arrays(len(part.stream), [(np.dtype(np.int64), (width,))] * 2))
         labels[:] = IGNORED
         for number, length in enumerate(part.stream.lengths):
             token_ids[number, :length], labels[number, :length] = ids_and_labels(part.stream.sequence(number))
@@ -103,7 +103,7 @@ def without_padding(columns: Columns) -> TokenExamples:
     labels_differ = any(
         ((labels[rows] != token_ids[rows]) & (labels[rows] != IGNORED)).any() for rows in in_pieces(labels)
     )
-    (tokens,) = allocated(int(lengths.sum()), [(np.dtype(np.int32), (2,) if labels_differ else ())])
+    (tokens,) = allocate_arrays(int(lengths.sum()), [(np.dtype(np.int32), (2,) if labels_differ else ())])
     for rows in in_pieces(labels):
         is_kept = np.arange(labels.shape[1]) < lengths[rows, None]
         kept_ids = token_ids[rows][is_kept].astype(np.int64)

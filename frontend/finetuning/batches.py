@@ -12,7 +12,7 @@ from ...executor.data.columns import Columns
 from ...executor.data.scratch import in_pieces
 from ...executor.data.token_stream import NOT_PADDING, POSITIONS, SEQUENCE_IDS, TokenBatches
 from ...executor.program.fused import QUERIES_MAX
-from ...executor.steps.order import LARGE_QUICKER
+from ...executor.steps.order import LARGE_SPEEDUP
 from ...protocol.errors import LocalError
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import LARGE_UNIT_MFLOP
@@ -37,7 +37,7 @@ _CONVERSATIONS_MAX = 32
 _ATTENTION_WIDTHS = 6  # At a row width of about this many hidden sizes, attention costs as much as all other layers.
 
 
-def batched(
+def plan_batches(
     job: Job,
     config: Any,
     device: str,
@@ -198,4 +198,4 @@ def _is_large(job: Job, config: Any, device: str, tokens: float, keys: float) ->
     forward_flop = (
         2 * (layers * layer_weights + getattr(text_config, "vocab_size", 0) * hidden) + 4 * layers * hidden * keys
     )
-    return bool(3 * forward_flop * tokens * job.recipe.accumulation / LARGE_QUICKER / MICRO > LARGE_UNIT_MFLOP)
+    return bool(3 * forward_flop * tokens * job.recipe.accumulation / LARGE_SPEEDUP / MICRO > LARGE_UNIT_MFLOP)

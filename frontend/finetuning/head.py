@@ -20,7 +20,7 @@ from torch.nn import functional
 from ..capture.equal_layers import few_layers
 from ..capture.substitution import traceable
 from ..capture.tracing import quietly_exporting
-from ..capture.untouched import untouched
+from ..capture.untouched import preserve_state
 
 LOSS_FUNCTION = "_loss_function"  # The attribute in which a Transformers model stores a custom `loss_function`.
 _TOKENS = 8
@@ -58,7 +58,7 @@ def probe_head(model: Any, forward: Callable[[Tensor], Any]) -> Head | None:
     probe_logits = torch.randn(1, _TOKENS, classes, generator=generator) * torch.logspace(-1, 2, _TOKENS)[:, None]
     probe_logits[0, -1, 0] = _TINY
     probe_logits[0, -1, 1 % classes] = -_HUGE  # A negative logit adds no loss.
-    with few_layers(model), traceable(model), untouched(model), torch.enable_grad(), quietly_exporting():
+    with few_layers(model), traceable(model), preserve_state(model), torch.enable_grad(), quietly_exporting():
         try:
             return _run_probe(model, lambda: forward(tokens), probe_logits.requires_grad_(), tokens[0])
         except Exception:  # Capture will report the model's error, with its source line.

@@ -28,7 +28,7 @@ from ..jobs.recipe import whole
 from ..jobs.settings import JOB_NAMES, job_and_rest
 from ..readers.load import load_tokens
 from .base_model import BaseModel
-from .batches import batched
+from .batches import plan_batches
 from .loss import with_chunked_loss
 from .objectives import SFT, Objective, ObjectiveChoice
 from .precision import GpuPrecision
@@ -105,7 +105,7 @@ def lora_job(
         validation = _tokenize(validation, tokenizer, length, choice)
         _check_form(validation, objective)
     job = replace(job, data=train, validation=validation, tokenizer=tokenizer)
-    job = batched(job, base.config, device, objective, settings, gpu_precision)
+    job = plan_batches(job, base.config, device, objective, settings, gpu_precision)
     begin_phase("building the model")
     precision = job.recipe.precision or "float32"
     base_module = None if settings.upload_base else base.with_hub_weights(precision)

@@ -17,7 +17,7 @@ from torch import nn
 from torch.utils.data import DataLoader, IterableDataset
 
 from ...common.files import default_home
-from ...executor.data.columns import Columns, check_finite, check_share, split, split_rows
+from ...executor.data.columns import Columns, check_finite, check_validation_fraction, split, split_rows
 from ...executor.data.plan import BatchPlan, trimmed_plan
 from ...executor.data.token_stream import TokenBatches
 from ...protocol.errors import LocalError
@@ -29,7 +29,7 @@ from ..datasets.store import source_of
 from ..datasets.targets import select_columns
 from ..ipfs.uri import is_ipfs
 from ..readers.epochs import EpochRecording, TrainingLength, record_loader
-from ..readers.load import Reading, is_indexed_dataset, load, pieces, transformed_splits
+from ..readers.load import ReadOptions, is_indexed_dataset, load, pieces, transformed_splits
 from ..readers.loaders import has_indices
 from ..readers.pictures import height_and_width
 from ..readers.redrawing import differs_when_read_again, random_state, record_dataset
@@ -98,7 +98,7 @@ def training_encoding(job: Job) -> Columns | None:
     first = next(
         pieces(
             source,
-            Reading(
+            ReadOptions(
                 _column_names("inputs", job.inputs), size=job.size, categorical=job.categorical, **text_options(job)
             ),
         ),
@@ -267,7 +267,7 @@ def validation_fraction(validation: Any) -> float | None:
         return 0.0
     if isinstance(validation, bool) or not isinstance(validation, Real):
         return None
-    check_share(float(validation))
+    check_validation_fraction(float(validation))
     return float(validation)
 
 

@@ -17,7 +17,7 @@ from torch import Tensor, nn
 from torch.nn import functional
 
 from ...executor.data.columns import IGNORED, Columns
-from ...executor.data.scratch import converted
+from ...executor.data.scratch import convert_dtype
 from ...executor.data.tensors import Array
 from ...executor.steps.layout import aligned_copy
 from ...protocol.causes import shortened
@@ -49,7 +49,7 @@ class StepSetup:
     step: Step
     train: Columns
     held_out: Columns | None
-    whole_metrics: Mapping[str, Measure | None]
+    dataset_metrics: Mapping[str, Measure | None]
     """Metrics that need the entire validation set. None marks a metric that is derived from the loss."""
     notes: tuple[str, ...] = ()  # Notes for the user on how the step converts the inputs.
 
@@ -137,16 +137,16 @@ def _fit_paired_loss(
     validation = validation and convert_targets(validation)
     loss_function = loss or (functional.cross_entropy if is_classification else functional.mse_loss)
     threshold = binary_threshold(loss)
-    measures, whole_metrics = resolve_metrics(
+    measures, dataset_metrics = resolve_metrics(
         metric_list, threshold is not None or (is_classification and train["y"].dtype.kind == "i")
     )
     if threshold is not None:
         measures = {name: for_binary_outputs(metric, threshold) for name, metric in measures.items()}
-        whole_metrics = {
-            name: metric and for_binary_outputs(metric, threshold) for name, metric in whole_metrics.items()
+        dataset_metrics = {
+            name: metric and for_binary_outputs(metric, threshold) for name, metric in dataset_metrics.items()
         }
     elif is_classification:
-        whole_metrics = {name: metric and ignoring(metric, ignored) for name, metric in whole_metrics.items()}
+        dataset_metrics = {name: metric and ignoring(metric, ignored) for name, metric in dataset_metrics.items()}
         if any(len(rows_where(part["y"], lambda y: y == ignored)) for part in (train, validation) if part is not None):
             measures = {name: ignoring(metric, ignored) for name, metric in measures.items()}
 
@@ -157,7 +157,7 @@ def _fit_paired_loss(
             name: metric(prediction, target) for name, metric in measures.items()
         }
 
-    return StepSetup(step, train, validation, whole_metrics, conversion.notes)
+    return StepSetup(step, train, validation, dataset_metrics, conversion.notes)
 
 
 def _ignored_target(loss: Any, output: tuple[int, ...]) -> int:
@@ -197,4 +197,4 @@ def _check_unambiguous_targets(train: Columns) -> None:
 def _with_float_targets(columns: Columns) -> Columns:
     """Convert integer and boolean targets to float32, keeping their shape."""
     y = columns["y"]
-    return replace(columns, arrays={**columns, "y": converted(y, np.float32) if y.dtype.kind in "iub" else y})
+    return replace(columns, arrays={**columns, "y": convert_dtype(y, np.float32) if y.dtype.kind in "iub" else y})

@@ -19,7 +19,7 @@ from torch import Tensor, nn
 
 from ...executor.data.tensors import Array
 from ...protocol.errors import LocalError
-from ..capture.placeholders import has_numbers
+from ..capture.placeholders import has_values
 from .module import unsaved_tensors
 
 RECORD = "cyxnode:frozen"
@@ -68,7 +68,7 @@ class FrozenRecord:
             if self.has_own_seed
             else saved_names | {name for name, tensor in fixed.items() if tensor.numel() > 1}
         )
-        if not any(has_numbers(fixed[name]) for name in names):
+        if not any(has_values(fixed[name]) for name in names):
             return {}
         registered = {name for name, _ in (*self.model.named_parameters(), *self.model.named_buffers())}
         recorded_tensors = {
@@ -118,7 +118,7 @@ def _rows(weights: Mapping[str, Array]) -> list[list[float]]:
 
 def _tensors(model: nn.Module) -> dict[str, Tensor]:
     tensors = {**dict(model.named_parameters()), **dict(model.named_buffers()), **unsaved_tensors(model)}
-    return {name: tensor for name, tensor in tensors.items() if has_numbers(tensor) and tensor.layout == torch.strided}
+    return {name: tensor for name, tensor in tensors.items() if has_values(tensor) and tensor.layout == torch.strided}
 
 
 def _key(name: str, tensor: Tensor) -> int:

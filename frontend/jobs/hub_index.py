@@ -26,7 +26,7 @@ from ...protocol.causes import cause_of
 from ...protocol.envelope.codec import read_json
 from ...protocol.errors import LocalError, TransientError
 from ...protocol.hub import PATH_PATTERN, REPOSITORY_PATTERN, HubFile, access_key
-from ...protocol.limits.data import HUB_FILES_MAX, HUB_PAUSES_S, HUB_TIMEOUT_S, STORED_MAX_BYTES
+from ...protocol.limits.data import HUB_FILES_MAX, HUB_RETRY_DELAYS_S, HUB_TIMEOUT_S, STORED_MAX_BYTES
 from ...protocol.order import AnyOrder
 
 try:
@@ -201,7 +201,7 @@ def _read_part(file: RemoteFile | HubFile, start: int, count: int) -> bytes:
 def _read_range(url: str, start: int, count: int, gated: bool) -> bytes:
     """Download a byte range, resuming interrupted responses. `huggingface_hub` only retries until a response starts."""
     data = bytearray()
-    retry_delays = iter(HUB_PAUSES_S)
+    retry_delays = iter(HUB_RETRY_DELAYS_S)
     while (received_bytes := len(data)) < count:
         headers = {"Range": f"bytes={start + received_bytes}-{start + count - 1}", "Accept-Encoding": "identity"}
         headers |= hf.utils.build_hf_headers(token=gated)  # httpx drops the token at a redirect to another host
@@ -218,7 +218,7 @@ def _read_range(url: str, start: int, count: int, gated: bool) -> bytes:
                     if offset > start + count:
                         break
         if len(data) < count:
-            retry_delays = iter(HUB_PAUSES_S) if len(data) > received_bytes else retry_delays
+            retry_delays = iter(HUB_RETRY_DELAYS_S) if len(data) > received_bytes else retry_delays
             if (delay_s := next(retry_delays, None)) is None:
                 raise OSError("its responses break off")
             time.sleep(delay_s)

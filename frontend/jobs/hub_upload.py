@@ -13,7 +13,7 @@ from msgspec.structs import replace as replace_struct
 
 from ...common.screen import tell
 from ...common.text import size_text
-from ...executor.data.scratch import joined, spooled_tensors
+from ...executor.data.scratch import join_arrays, spooled_tensors
 from ...executor.data.tensors import Array
 from ...executor.program.operations import SIZES
 from ...executor.steps.frozen import FrozenTensor, shared_tensor
@@ -70,7 +70,7 @@ def _as_uploaded(tensor: FrozenTensor) -> Array:
     array = tensor.array
     spec = tensor.held
     if array is None:
-        array = np.frombuffer(joined(tensor.parts), tensor.parts[0].dtype).reshape(spec.shape)
+        array = np.frombuffer(join_arrays(tensor.parts), tensor.parts[0].dtype).reshape(spec.shape)
     if spec.dtype in ("float32", tensor.stored_dtype):
         return array
     return array_of(shared_tensor(array).to(getattr(torch, spec.dtype)))

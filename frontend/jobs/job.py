@@ -21,7 +21,7 @@ from ..capture.holding import check_materialized
 from ..capture.placeholders import stays_shapes_only
 from ..capture.step import TrainingStep as CapturedStep
 from ..capture.substitution import traceable
-from ..capture.untouched import untouched
+from ..capture.untouched import preserve_state
 from ..readers.chats import tokenizer_of
 from .capturing import capture_training, is_objective, warn_of_untrained
 from .data import TokenData, load_job_data, training_data
@@ -49,7 +49,7 @@ class PreparedJob:
     step: Step
     train: Columns
     held_out: Columns | None
-    whole_metrics: Mapping[str, Measure | None]  # see `StepSetup`
+    dataset_metrics: Mapping[str, Measure | None]  # see `StepSetup`
     plan: BatchPlan | None = None
     notes: tuple[str, ...] = ()  # routine changes to the data, for the user
     preview: Preview | None = None  # One decoded example, if the data are conversations.
@@ -75,12 +75,12 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
     begin_phase("capturing the training step")
     step = CapturedStep(job.model, named_loss(job.loss), paired=False)
     layers = few_layers(job.model) if is_objective(job.loss) else nullcontext()
-    with layers, traceable(step), following_autocast(job.recipe.precision), untouched(step):
+    with layers, traceable(step), following_autocast(job.recipe.precision), preserve_state(step):
         fit = build_step(job.model, job.loss, job.metrics, data.train, data.held_out)
     train = fit.train
     validation = fit.held_out
-    if fit.whole_metrics and validation is not None and stays_shapes_only(job.model):
-        message = f"{next(iter(fit.whole_metrics))} is computed on this machine, where the model cannot run"
+    if fit.dataset_metrics and validation is not None and stays_shapes_only(job.model):
+        message = f"{next(iter(fit.dataset_metrics))} is computed on this machine, where the model cannot run"
         raise LocalError(message, field="metrics", fix="leave it out, or return it from your loss for each batch")
     preview = preview_of(data.train, job.tokenizer) if tokens is None else tokens.preview
     notes = [*data.notes, *fit.notes, *(check_end_token(job.model, job.tokenizer) if preview else ())]
@@ -126,7 +126,7 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
         fit.step,
         train,
         validation,
-        fit.whole_metrics,
+        fit.dataset_metrics,
         plan,
         tuple(notes),
         preview,

@@ -19,9 +19,9 @@ from torch.nn import functional
 from torch.nn.modules.module import register_module_forward_pre_hook
 
 from ...protocol.errors import LocalError
-from ..capture.placeholders import has_numbers
+from ..capture.placeholders import has_values
 from ..capture.reference_run import user_code_error
-from ..capture.untouched import untouched
+from ..capture.untouched import preserve_state
 from .metrics import Measure
 from .module import input_conversion, main_output, output_shape
 from .parts import TupleBatch
@@ -109,7 +109,7 @@ def takes_output_and_target(loss: Any, module: nn.Module, x: Tensor, y: Tensor) 
     A loss that takes (module, batch) fails this probe, since an output is not callable. Raises LocalError if the loss
     fails both ways without ever calling the module.
     """
-    with untouched(module), torch.no_grad(), warnings.catch_warnings():
+    with preserve_state(module), torch.no_grad(), warnings.catch_warnings():
         warnings.simplefilter("ignore")
         module.eval()
         try:
@@ -152,7 +152,7 @@ def needs_reshaped_targets(loss: Callable[[Tensor, Tensor], Tensor], output: Ten
     """
     if target.shape == output.shape or target.numel() != output.numel():
         return False
-    if not has_numbers(output):
+    if not has_values(output):
         message = f"has targets of shape {list(target.shape[1:])} for outputs of shape {list(output.shape[1:])}"
         raise LocalError(
             message,

@@ -12,7 +12,7 @@ from ...executor.program.document import decode_document
 from ..capture.capture import CapturedTraining, begin_training
 from ..capture.placeholders import Placeholder
 from ..capture.places import is_user_file
-from ..capture.untouched import untouched
+from ..capture.untouched import preserve_state
 from .definition import Job
 from .recipe import warn
 
@@ -32,7 +32,7 @@ def eval_mode_notes(model: nn.Module) -> list[str]:
     """
     if not model.training or all(module.training for module in model.modules()):
         return []
-    with untouched(model):
+    with preserve_state(model):
         begin_training(model)
         eval_modules = {module for module in model.modules() if not module.training}
         model.train()

@@ -18,8 +18,8 @@ from ...executor.steps.frozen import shared_tensor
 from ...protocol.causes import cause_of, headline_of, shortened
 from ...protocol.errors import LocalError
 from ..capture.autocast import following_autocast
-from ..capture.placeholders import has_numbers
-from ..capture.untouched import untouched
+from ..capture.placeholders import has_values
+from ..capture.untouched import preserve_state
 
 
 def unsaved_tensors(model: nn.Module) -> dict[str, Tensor]:
@@ -29,7 +29,7 @@ def unsaved_tensors(model: nn.Module) -> dict[str, Tensor]:
         for path, module in model.named_modules()
         for name, value in (*vars(module).items(), *module._buffers.items())
         if isinstance(value, Tensor) and (name not in module._buffers or name in module._non_persistent_buffers_set)
-        if has_numbers(value) and not value.requires_grad and not value.is_meta
+        if has_values(value) and not value.requires_grad and not value.is_meta
     }
 
 
@@ -170,7 +170,7 @@ def mixing_types(model: nn.Module) -> AbstractContextManager[object]:
 
 def output_shape(model: nn.Module, x: Tensor) -> tuple[int, ...]:
     """Return the shape of the model's output for one example."""
-    with untouched(model), mixing_types(model), torch.no_grad():
+    with preserve_state(model), mixing_types(model), torch.no_grad():
         model.eval()
         output = output_of(model, x)
     if not isinstance(output, Tensor):

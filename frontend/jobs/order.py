@@ -12,7 +12,7 @@ from msgspec import UNSET
 
 from ...executor.data.columns import Columns
 from ...executor.data.plan import BatchPlan, training_blob
-from ...executor.data.scratch import joined
+from ...executor.data.scratch import join_arrays
 from ...executor.data.tensors import Array
 from ...executor.data.token_blob import write_token_blob
 from ...executor.data.token_stream import TokenBatches
@@ -156,7 +156,7 @@ def memory_of(needed_bytes: int, terms: JobTerms) -> dict[str, int]:
 
 def state_of(document: ProgramDocument, tensors: Mapping[str, Array]) -> memoryview:
     """Serialize the initial training state. The optimizer state is omitted, because it starts at zero."""
-    return joined([tensors[name] for name in (*document.names("trained"), *document.names("written"))])
+    return join_arrays([tensors[name] for name in (*document.names("trained"), *document.names("written"))])
 
 
 def request_of(order: TrainOrder, blobs: Mapping[str, bytes | memoryview], terms: JobTerms | None = None) -> JobRequest:

@@ -85,7 +85,7 @@ class ModelInputs:
         """Run the module on a batch. The module's exceptions propagate unchanged."""
         return _tensor(module(**batch) if self.conversion is None else module(self.conversion(batch["x"])))
 
-    def try_out(self, module: nn.Module, batch: Mapping[str, Tensor]) -> Tensor:
+    def run_with_diagnosis(self, module: nn.Module, batch: Mapping[str, Tensor]) -> Tensor:
         """Run the module on a batch like `use`, but explain a failure on `x` with a LocalError."""
         return (
             self.use(module, batch)

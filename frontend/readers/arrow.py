@@ -23,7 +23,7 @@ from ...protocol.errors import LocalError
 from ..datasets.class_checks import HEADER_FIX, date_note
 from .labels import MISSING, PLAIN_NUMBER, are_quantities, not_a_number, spelling_note
 from .pictures import ImageReader
-from .reading import Reading
+from .reading import ReadOptions
 from .values import LEAVE_OUT, Classes, class_names, numbers
 
 Read = Callable[[Sequence[str]], Iterator[Any]]
@@ -65,7 +65,7 @@ class ArrowSource:
     This is off by default, so that the author of an untrusted table cannot pull the user's local files into a job.
     """
 
-    def pieces(self, reading: Reading) -> Iterator[Columns]:
+    def pieces(self, reading: ReadOptions) -> Iterator[Columns]:
         """Yield the selected columns, batch by batch."""
         names = chosen_columns(self.schema, reading.keep, self.source)
         kinds = {name: self.schema.field(name).type for name in names}
@@ -150,7 +150,7 @@ class ArrowSource:
                 break
         return f"row {row}"
 
-    def _image_reader(self, name: str, reading: Reading) -> ImageReader:
+    def _image_reader(self, name: str, reading: ReadOptions) -> ImageReader:
         files = (file for batch in self.read([name]) for file in self._files(batch.column(name)))
         return ImageReader(files, self.source, reading.size)
 

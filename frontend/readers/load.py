@@ -31,11 +31,11 @@ from .ipfs import downloaded, ipfs_pieces
 from .loaders import loader_columns
 from .npz import npy_pieces, npz_pieces
 from .parquet import parquet_pieces
-from .reading import Reading as Reading
+from .reading import ReadOptions as ReadOptions
 from .tables import arrow_pieces, has_transform, hugging_face_pieces, pandas_pieces, splits_of
 from .text import text_pieces
 
-_FILE_READERS: dict[str, Callable[[Path, Reading], Iterator[Columns]]] = {
+_FILE_READERS: dict[str, Callable[[Path, ReadOptions], Iterator[Columns]]] = {
     ".csv": lambda path, reading: csv_pieces(path, reading.keep, reading.categorical, reading.target_column),
     ".tsv": lambda path, reading: csv_pieces(path, reading.keep, reading.categorical, reading.target_column),
     ".parquet": parquet_pieces,
@@ -48,11 +48,13 @@ _FILE_READERS: dict[str, Callable[[Path, Reading], Iterator[Columns]]] = {
 def load(source: Any, *, target: str | None = None, inputs: Sequence[str] | None = None, **options: Any) -> Columns:
     """Read a whole source.
 
-    `target` and `inputs` name the columns that become `y` and `x`, and `options` are fields of `Reading`. Warns about
-    data that is changed or omitted. Raises LocalError with the location in the source.
+    `target` and `inputs` name the columns that become `y` and `x`, and `options` are fields of `ReadOptions`. Warns
+    about data that is changed or omitted. Raises LocalError with the location in the source.
     """
     keep = [*inputs, *([target] if target else [])] if inputs is not None else None
-    columns = join(pieces(source, Reading(**{"keep": keep, "target_column": target, **options})), _source_name(source))
+    columns = join(
+        pieces(source, ReadOptions(**{"keep": keep, "target_column": target, **options})), _source_name(source)
+    )
     warn(columns.source, columns.notes)
     return select_columns(columns, target, inputs, options.get("categorical", ()))
 
@@ -97,9 +99,9 @@ def transformed_splits(source: Any) -> tuple[Any, Any] | None:
     return train, validation
 
 
-def pieces(source: Any, reading: Reading | None = None) -> Iterator[Columns]:
+def pieces(source: Any, reading: ReadOptions | None = None) -> Iterator[Columns]:
     """Read a source in pieces that all have the same columns, so that it may be larger than memory."""
-    reading = reading or Reading()
+    reading = reading or ReadOptions()
     source = tuple(source) if _is_pair(source) else source
     if isinstance(source, Dataset):
         return iter([source.columns()])
@@ -151,7 +153,7 @@ def _source_name(source: Any) -> str:
     return str(source) if isinstance(source, str | Path) else "data"
 
 
-def _path_pieces(source: str | Path, reading: Reading) -> Iterator[Columns]:
+def _path_pieces(source: str | Path, reading: ReadOptions) -> Iterator[Columns]:
     if source == "digits":
         return iter([digits()])
     path = Path(source)

@@ -14,7 +14,7 @@ from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
 from ..datasets.optional import import_arrow
 from .arrow import PAD_LISTS, ArrowSource, chosen_columns, is_text
-from .reading import Reading
+from .reading import ReadOptions
 from .values import LEAVE_OUT, Classes
 
 _ROWS_MAX = 65_536  # The maximum number of rows per piece.
@@ -24,7 +24,7 @@ _VALUE_BYTES = 8  # The size of a decoded number.
 _BUFFER_BYTES = 64 * 1024  # The buffer per column. Without it, pyarrow reads a whole column chunk at once.
 
 
-def parquet_pieces(path: Path, reading: Reading) -> Iterator[Columns]:
+def parquet_pieces(path: Path, reading: ReadOptions) -> Iterator[Columns]:
     """Yield the rows of a Parquet file in pieces of bounded size."""
     arrow = import_arrow(str(path))
     from pyarrow import parquet

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class Reading:
+class ReadOptions:
     """Options that control how a source is read."""
 
     keep: Sequence[str] | None = None  # The table columns to read, or None for all.

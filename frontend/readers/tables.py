@@ -17,12 +17,12 @@ from ..datasets.optional import import_arrow
 from .arrow import ArrowSource
 from .examples import example_pieces
 from .parts import part_of
-from .reading import Reading
+from .reading import ReadOptions
 
 _ROWS_MAX = 65_536  # The maximum number of rows per piece.
 
 
-def pandas_pieces(frame: Any, reading: Reading) -> Iterator[Columns]:
+def pandas_pieces(frame: Any, reading: ReadOptions) -> Iterator[Columns]:
     """Yield a DataFrame in pieces, without its index. Categorical text columns keep their codes."""
     arrow = import_arrow("data")
     if not frame.columns.is_unique:
@@ -65,13 +65,13 @@ def _rows_per_piece(table: Any) -> int:
     return int(max(1, min(_ROWS_MAX, PIECE_MAX_BYTES * table.num_rows // max(1, table.nbytes))))
 
 
-def arrow_pieces(table: Any, reading: Reading) -> Iterator[Columns]:
+def arrow_pieces(table: Any, reading: ReadOptions) -> Iterator[Columns]:
     """Yield a pyarrow table in pieces."""
     rows = _rows_per_piece(table)
     return ArrowSource("data", table.schema, lambda names: iter(table.select(names).to_batches(rows))).pieces(reading)
 
 
-def hugging_face_pieces(dataset: Any, reading: Reading) -> Iterator[Columns]:
+def hugging_face_pieces(dataset: Any, reading: ReadOptions) -> Iterator[Columns]:
     """Yield a `Dataset` or `DatasetDict` in pieces. A test split is used for validation if there is no other."""
     if not isinstance(dataset, Mapping):
         yield from _split_pieces(dataset, reading)
@@ -108,7 +108,7 @@ def _class_label(feature: Any) -> tuple[str, ...]:
     return tuple(getattr(feature, "names", None) or ())
 
 
-def _split_pieces(dataset: Any, reading: Reading) -> Iterator[Columns]:
+def _split_pieces(dataset: Any, reading: ReadOptions) -> Iterator[Columns]:
     if has_transform(dataset):
         return example_pieces(dataset)
     if not dataset.format["output_all_columns"] and set(dataset.format["columns"]) != set(dataset.column_names):

@@ -11,7 +11,7 @@ from typing import Any
 
 import numpy as np
 
-from ...executor.data.scratch import converted
+from ...executor.data.scratch import convert_dtype
 from ...executor.data.tensors import BFLOAT16, Array
 from ...executor.limits import CLASS_NAME_MAX_CHARS, CLASSES_MAX
 from ...protocol.errors import LocalError
@@ -57,7 +57,7 @@ def numbers(array: Array, name: str, source: str) -> Array:
     match array.dtype.kind:
         case "f":
             with np.errstate(over="ignore"):  # infinity is refused later, by its row
-                return converted(array, np.float32) if array.size else array.astype(np.float32)
+                return convert_dtype(array, np.float32) if array.size else array.astype(np.float32)
         case "c":
             return array.astype(np.complex64, copy=False)
         case "b" | "i" | "u":
@@ -66,7 +66,7 @@ def numbers(array: Array, name: str, source: str) -> Array:
             if array.dtype == np.uint64 and array.size and int(array.max()) > np.iinfo(np.int64).max:
                 message = f"column {name!r} has {array.max()}, which does not fit in int64"
                 raise LocalError(message, field=source, fix="make it smaller")
-            return converted(array, np.int64) if array.size else array.astype(np.int64)
+            return convert_dtype(array, np.int64) if array.size else array.astype(np.int64)
     if array.dtype.kind == "O" and array.size:
         non_numbers = ((index, item) for index, item in enumerate(array.flat) if not isinstance(item, int | float))
         index, item = next(non_numbers, (0, None))

@@ -30,7 +30,7 @@ _OWED = msgspec.json.Decoder(dict[str, Annotated[int, msgspec.Meta(ge=0)]])
 class Spent(NamedTuple):
     """A key's spending in micro-CYX, in total and on the current day."""
 
-    in_all: int
+    total: int
     today: int
 
 
@@ -48,18 +48,18 @@ class Budgets:
     _waiting: trio.lowlevel.ParkingLot = field(default_factory=trio.lowlevel.ParkingLot, compare=False)
 
     @property
-    def whole(self) -> Key:
+    def gateway_account(self) -> Key:
         """A pseudo-key for the gateway itself, to which every purchase is also charged."""
         return Key(name="this gateway", digest="all", per_day_micro_cyx=self.per_day)
 
     def _accounts_for(self, key: Key) -> tuple[Key, ...]:
         """Return the accounts that a purchase with `key` is charged to."""
-        return (key, self.whole) if self.keys.has(key) else (self.whole,)
+        return (key, self.gateway_account) if self.keys.has(key) else (self.gateway_account,)
 
     def spent(self, key: Key) -> Spent:
         """Return what `key` has spent. The amounts are stored on disk, so a restart does not renew a budget."""
-        in_all, day, amount = self._read(f"{key.digest}.spent", _parse_spent, (0, 0, 0))
-        return Spent(in_all, amount if day == _today() else 0)
+        total, day, amount = self._read(f"{key.digest}.spent", _parse_spent, (0, 0, 0))
+        return Spent(total, amount if day == _today() else 0)
 
     def remaining(self, key: Key) -> float:
         """Return the budget in micro-CYX that remains if each open job costs its maximum; infinity without a budget."""
@@ -102,13 +102,13 @@ class Budgets:
 
     def _exhausted_error(self, account: Key) -> Refused:
         owed = sum(self.owed(account).values())
-        if account.budget_micro_cyx and account.budget_micro_cyx <= self.spent(account).in_all + owed:
+        if account.budget_micro_cyx and account.budget_micro_cyx <= self.spent(account).total + owed:
             budget = f"{format_cyx(MicroCyx(account.budget_micro_cyx))} CYX"
             fix = "use another key"
         else:
             budget = f"{format_cyx(MicroCyx(account.per_day_micro_cyx))} CYX a day"
             fix = "try again after midnight UTC"
-            fix += ", or start it with a higher --daily-budget" if account == self.whole else ""
+            fix += ", or start it with a higher --daily-budget" if account == self.gateway_account else ""
         fix = f"wait for its jobs, or {fix}" if owed else fix
         return Refused(402, f"{account.name} has nothing left of its {budget}", field="api_key", fix=fix)
 
@@ -150,8 +150,8 @@ class Budgets:
 
     def _charge(self, account: Key, amount: MicroCyx) -> None:
         if amount:
-            in_all, today = self.spent(account)
-            self.keys.write(f"{account.digest}.spent", f"{in_all + amount} {_today()} {today + amount}".encode())
+            total, today = self.spent(account)
+            self.keys.write(f"{account.digest}.spent", f"{total + amount} {_today()} {today + amount}".encode())
 
 
 def _parse_spent(data: bytes) -> tuple[int, int, int]:

@@ -13,7 +13,7 @@ import trio
 
 from ...client.requester.session import JobSession
 from ...protocol.errors import DamagedRecord
-from ...protocol.limits.job import ACCOUNTS_AGAIN_S, DEFAULT_BUDGET_PRICES
+from ...protocol.limits.job import ACCOUNTS_RETRY_S, DEFAULT_BUDGET_PRICES
 from ...protocol.units import JobId, MicroCyx, format_cyx, parse_id
 from ...scheduler.buyer.request import JobRequest
 from ...scheduler.wire.supervision import supervised
@@ -62,7 +62,10 @@ class Orders:
     def resume(self) -> None:
         """Resume watching the jobs that have not been charged yet."""
         keys_by_job = dict[str, Key]()
-        for key in self.budgets.whole, *self.budgets.keys.all():  # jobs without a key are charged only to the gateway
+        for key in (
+            self.budgets.gateway_account,
+            *self.budgets.keys.all(),
+        ):  # jobs without a key are charged only to the gateway
             keys_by_job |= dict.fromkeys(self.budgets.owed(key), key)
         for job_id, key in keys_by_job.items():
             self._follow(key, job_id)
@@ -73,8 +76,8 @@ class Orders:
     async def _charge(self, key: Key, job_id: str) -> None:
         """Charge a job once all its contracts have ended. If the exact cost is unknown, charge its upper bound."""
         await self.session.ended(job_id)
-        while (money := self.session.book.find(job_id).account.money).locked_micro_cyx:  # noqa: ASYNC110
-            await trio.sleep(ACCOUNTS_AGAIN_S)
+        while (money := self.session.job_index.find(job_id).account.money).locked_micro_cyx:  # noqa: ASYNC110
+            await trio.sleep(ACCOUNTS_RETRY_S)
         if money.at_most_micro_cyx is None:
             raise DamagedRecord(f"the cost of job {job_id}", "it is not known", fix="restore the journal from a backup")
         self.budgets.settle(key, job_id, MicroCyx(money.at_most_micro_cyx))

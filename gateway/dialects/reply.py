@@ -17,7 +17,7 @@ from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
 from ...protocol.errors import CyxError
-from ...protocol.inference import Odds
+from ...protocol.inference import TokenLogprobs
 from ...protocol.limits.shared import MICRO
 from ...protocol.units import MicroCyx, base58, format_cyx
 from ...scheduler.wire.supervision import plain_nursery
@@ -42,7 +42,7 @@ class ResponseFormatter(Protocol):
     def format_start(self) -> bytes:
         """Encode the events that precede the first text."""
 
-    def format_delta(self, text: str, logprobs: Sequence[Odds] = ()) -> bytes:
+    def format_delta(self, text: str, logprobs: Sequence[TokenLogprobs] = ()) -> bytes:
         """Encode the next piece of text, with the log-probabilities of the tokens that end in it if requested."""
 
     def format_end(self, response: CompletedResponse) -> bytes:
@@ -66,7 +66,7 @@ class _ResponseBuffer:
     receipt: str = field(default_factory=receipt_id)
     response: CompletedResponse | None = None
     error: CyxError | None = None
-    logprobs: list[Odds] = field(default_factory=list)
+    logprobs: list[TokenLogprobs] = field(default_factory=list)
     _full_text: str = ""
     _released_chars: int = 0
     _first_text_ns: int = 0

@@ -20,7 +20,7 @@ from ...client.requester.session import JobSession
 from ...client.requester.summary import JobSummary
 from ...client.requester.worker_figures import saved_worker_figures
 from ...scheduler.buyer.log.phases import FINAL, JobPhase
-from ...scheduler.buyer.request import News, Stage
+from ...scheduler.buyer.request import JobUpdate, Stage
 from ...scheduler.wire.supervision import plain_nursery
 from ..auth.keys import Key, Keys
 from ..dialects.reply import encode_event, json_response
@@ -69,7 +69,7 @@ async def show_job(visible_jobs: VisibleJobs, request: Request) -> Response:
     summary = await visible_jobs.find(request)
     body = _job_json(summary) | {"metrics": visible_jobs.session.metrics.get(summary.number)}
     if summary.status == JobPhase.SETTLED.value:
-        files = visible_jobs.session.book.results(await visible_jobs.session.ended(summary.job_id))
+        files = visible_jobs.session.job_index.results(await visible_jobs.session.ended(summary.job_id))
         body["receipt_id"] = summary.job_id if "receipt" in files else None
         body |= saved_worker_figures(files)
         if "answers" in files:
@@ -80,7 +80,7 @@ async def show_job(visible_jobs: VisibleJobs, request: Request) -> Response:
 async def fetch_result(visible_jobs: VisibleJobs, request: Request) -> Response:
     """Wait for a job to end and download its result: weights or predictions as safetensors, responses as JSON."""
     name = (await visible_jobs.find(request)).job_id
-    job_index = visible_jobs.session.book
+    job_index = visible_jobs.session.job_index
     job_log = await visible_jobs.session.ended(name)
     path = next((path for kind, path in job_index.results(job_log).items() if kind in RESULTS), None)
     if path is None:
@@ -120,7 +120,7 @@ async def watch_job(visible_jobs: VisibleJobs, request: Request) -> _EventStream
     name = (await visible_jobs.find(request)).job_id
     cursor, events = await visible_jobs.session.events(name, 0)
     if not events:  # this process is not running the job, so replay its recorded stages
-        job_log = visible_jobs.session.book.find(name)
+        job_log = visible_jobs.session.job_index.find(name)
         events = [Stage(stage, at_ms, job_log.details.get(stage, "")) for stage, at_ms in job_log.stages.items()]
     return _EventStream(visible_jobs.session, name, cursor, events)
 
@@ -132,7 +132,7 @@ class _EventStream:
     session: JobSession
     name: str
     cursor: int
-    backlog: list[News]
+    backlog: list[JobUpdate]
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         headers = [(b"content-type", b"text/event-stream"), (b"cache-control", b"no-store")]
@@ -155,7 +155,7 @@ async def _cancel_on_disconnect(receive: Receive, scope: trio.CancelScope) -> No
     scope.cancel()
 
 
-def _encode_job_event(job_event: News) -> bytes:
+def _encode_job_event(job_event: JobUpdate) -> bytes:
     return encode_event(job_event, "stage" if isinstance(job_event, Stage) else "progress")
 
 

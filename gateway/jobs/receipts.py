@@ -67,7 +67,7 @@ async def show_answer_receipt(visible_jobs: VisibleJobs, request: Request) -> Re
         fix = f"use the x-cyxnode-receipt header of a finished response, one of the last {RECEIPTS_MAX}"
         raise Refused(404, f"there is no response {name[:64]}", field="receipt_id", fix=fix)
     try:
-        job_log = visible_jobs.session.book.find(base58(stub.job))
+        job_log = visible_jobs.session.job_index.find(base58(stub.job))
     except LocalError:
         raise Refused(
             404, "the response's contract is no longer stored", field="receipt_id", fix="fetch receipts sooner"

@@ -32,7 +32,7 @@ async def network(market: Market, own_nodes: OwnNodes, budgets: Budgets, request
             "identity": base58(session.service.party.me),
             "balance_cyx": format_cyx(MicroCyx(balance.micro_cyx)),
             "locked_micro_cyx": balance.locked_micro_cyx,
-            "spent_today_micro_cyx": budgets.spent(budgets.whole if key.sees_all else key).today,
+            "spent_today_micro_cyx": budgets.spent(budgets.gateway_account if key.sees_all else key).today,
             "usd_per_cyx": market.usd_per_cyx or None,
             "models": [_model_json(providers, market.latencies) for providers in models],
             "nodes": [{"id": base58(node), **_node_json(offer)} for node, offer in sorted(nodes.items())],

@@ -11,7 +11,7 @@ from pathlib import Path
 from ...client.cache import Cache
 from ...client.profile import load_key
 from ...client.requester.session import JobSession
-from ...dashboard.earnings import blocking
+from ...dashboard.earnings import run_in_thread
 from ...dashboard.record import EarningsRecord, net_of_shares
 from ...protocol.errors import LocalError
 from ...protocol.units import NodeId, base58
@@ -43,7 +43,7 @@ class OwnNodes:
                 if purse is None or not purse.stake:
                     continue
                 network = (await ledger.config()).genesis, ledger.program
-                earned = await blocking(_earned, path.parent, network, purse.done)
+                earned = await run_in_thread(_earned, path.parent, network, purse.done)
             except LocalError:
                 continue  # the dashboard's status says what is wrong with that identity
             money = {"earned": earned, "balance": purse.balance, "stake": purse.stake}

@@ -17,7 +17,7 @@ import trio
 from ...protocol.contract.money import earned
 from ...protocol.errors import CyxError
 from ...protocol.inference import InferTask, Turn
-from ...protocol.limits.conversation import PLACE_HELD_S
+from ...protocol.limits.conversation import IDLE_RESERVATION_S
 from ...protocol.units import MicroCyx, NodeId
 from ...scheduler.buyer.auction.sellers import ANYBODY, Sellers
 from ...scheduler.buyer.conversation import Conversation
@@ -44,7 +44,7 @@ class WorkerConnection:
     def take(self, dialogue: tuple[Turn, ...]) -> None:
         """Mark the connection as busy with `dialogue`, and suspend its idle timeout."""
         self.last_dialogue = dialogue
-        self.was_reserved = self.scope.deadline - trio.current_time() > CONNECTION_IDLE_S - PLACE_HELD_S
+        self.was_reserved = self.scope.deadline - trio.current_time() > CONNECTION_IDLE_S - IDLE_RESERVATION_S
         self.free = False
         self.scope.deadline = math.inf
 

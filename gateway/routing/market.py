@@ -25,7 +25,7 @@ from ...protocol.messages.presence import ModelOffer
 from ...protocol.units import NodeId, parse_id
 from ...scheduler.buyer.auction.sellers import Sellers
 from ...scheduler.buyer.service import BuyerService
-from ..limits import FASTEST_RANKED_MAX, SOUGHT_AGAIN_S
+from ..limits import FASTEST_RANKED_MAX, MODEL_SEARCH_INTERVAL_S
 from ..refusals import Refused
 from .latency import LatencyHistory
 from .token_estimator import TokenEstimator
@@ -49,7 +49,7 @@ class Market:
     token_estimator: TokenEstimator = field(default_factory=TokenEstimator)
     latencies: LatencyHistory = field(default_factory=LatencyHistory)
     _survey_lock: trio.Lock = field(default_factory=trio.Lock)
-    _recent_survey: Cache[None, bool] = field(default_factory=lambda: Cache(1, SOUGHT_AGAIN_S))
+    _recent_survey: Cache[None, bool] = field(default_factory=lambda: Cache(1, MODEL_SEARCH_INTERVAL_S))
 
     async def refresh(self) -> None:
         """Survey the live nodes, unless the last survey is still fresh."""

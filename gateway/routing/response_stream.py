@@ -10,7 +10,7 @@ from typing import Any, Literal
 
 import trio
 
-from ...protocol.inference import InferTask, Odds
+from ...protocol.inference import InferTask, TokenLogprobs
 from ...protocol.units import JobId, MicroCyx, NodeId
 
 
@@ -48,7 +48,7 @@ class CompletedResponse:
     vectors: tuple[bytes, ...] = ()
     """One little-endian float32 embedding per input text. `ended` is 'length' if a text was truncated."""
     usd_per_cyx: float = 0.0  # the configured exchange rate, or 0
-    logprobs: tuple[Odds, ...] = ()  # includes tokens that were removed from the text
+    logprobs: tuple[TokenLogprobs, ...] = ()  # includes tokens that were removed from the text
     receipt: str = ""  # the receipt's id
     signed: bytes = b""  # the worker's Answered, in its envelope
     first_text_ns: int = 0  # time.monotonic_ns() when the first text reached a `ReplyApp`, or 0
@@ -75,7 +75,7 @@ class ResponseStream:
     stop_sequence: str = ""  # the one that ended the response, if any
     _pending: str = ""
     tokens: int = 0  # tokens received, or pieces of text if the worker reports no tokens
-    logprobs: list[Odds] = field(default_factory=list)  # a token's entry is added before its text is emitted
+    logprobs: list[TokenLogprobs] = field(default_factory=list)  # a token's entry is added before its text is emitted
     reserve: Callable[[int], AbstractAsyncContextManager[None]] = lambda most: nullcontext()
     """Reserves a maximum cost in micro-CYX before anything is bought. Entering it may wait or raise Refused."""
     charge: Callable[[MicroCyx], None] = lambda cost: None  # called with the cost of each contributing worker

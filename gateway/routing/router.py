@@ -15,7 +15,7 @@ import msgspec
 import structlog
 import trio
 
-from ...client.asking import ModelProviders, conversation_with
+from ...client.asking import ModelProviders, conversation_request
 from ...protocol.contract.money import earned
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError, RemoteError, TransientError
 from ...protocol.inference import InferTask, max_billable_tokens
@@ -152,7 +152,7 @@ class Router:
                 if connection is None and not verdicts:
                     return  # only a disputed response justifies buying a contract
                 if connection is None:
-                    self._buy(pool, conversation_with(providers, self.budget, task))
+                    self._buy(pool, conversation_request(providers, self.budget, task))
                     await pool.changed.wait()
                     continue
                 connection.charge = self.charge
@@ -190,7 +190,7 @@ class Router:
         the model already loaded.
         """
         pool = self._pool_of(providers)
-        request = conversation_with(providers, self.budget, task)
+        request = conversation_request(providers, self.budget, task)
         if request.size.weighed_tokens < max_billable_tokens(task):
             fix = "request fewer tokens, or start the gateway with a higher --budget"
             raise LocalError("could cost more than the budget of one contract", field="max_tokens", fix=fix)
@@ -210,7 +210,7 @@ class Router:
                 pool.waiting -= 1
             if len(pool.workers) == 1 < len(providers.nodes) and not pool.no_other_workers:
                 self._buy(pool, request, pool.workers)
-            elif not pool.ready and len(pool) < providers.talks:
+            elif not pool.ready and len(pool) < providers.max_concurrency:
                 self._buy(pool, request)
             return connection
         raise TransientError(f"all {len(pool)} workers have been busy for {CONNECTION_WAIT_S:.0f} s")

@@ -29,7 +29,7 @@ from ...protocol.order import TrainOrder
 from ...protocol.units import JobId
 from ...scheduler.buyer.auction.sellers import Sellers
 from ...scheduler.buyer.log.phases import stage_label
-from ...scheduler.buyer.request import Measured, News
+from ...scheduler.buyer.request import JobUpdate, Measured
 from ...scheduler.buyer.terms import terms_of
 from ...scheduler.wire.supervision import supervised
 from ..auth.keys import Key, Keys
@@ -278,7 +278,7 @@ def _plan(folder: Path) -> str:
     return AdapterPlan(msgspec.json.decode((folder / CONFIG).read_bytes()), str(folder)).encode()
 
 
-def _tuning_event(job_event: News) -> Event:
+def _tuning_event(job_event: JobUpdate) -> Event:
     if not isinstance(job_event, Measured):
         label = stage_label(job_event.name, unverified=job_event.unverified)
         detail = job_event.detail.replace(" units", " steps")

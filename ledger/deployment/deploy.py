@@ -32,7 +32,7 @@ class Cost:
     """The lamports that a deployment needs at its peak, including refundable rent, and those that the payer holds."""
 
     needed: int
-    held: int
+    balance: int
 
 
 def buffer_key(payer: Keypair, program: Pubkey, elf: bytes) -> Keypair:
@@ -96,10 +96,10 @@ async def install_or_upgrade(
         raise LocalError(f"{address} is already deployed, with different code", field="program-key", fix=fix)
     buffer = buffer_key(payer, address, elf)
     cost = await deployment_cost(rpc, payer.pubkey(), buffer.pubkey(), elf, deployment)
-    shortfall = cost.needed + reserve - cost.held
+    shortfall = cost.needed + reserve - cost.balance
     if shortfall > 0:
         missing = f"{shortfall / 10**9:.9f}".rstrip("0").rstrip(".")
-        text = f"{payer.pubkey()} holds {cost.held / 10**9:.4f} SOL, and {missing} are missing"
+        text = f"{payer.pubkey()} holds {cost.balance / 10**9:.4f} SOL, and {missing} are missing"
         fix = f"send it {missing} SOL; the rent for the upload buffer is refunded at the end"
         raise LocalError(text, field="payer", fix=fix)
     if deployment is None:

@@ -132,8 +132,8 @@ async def remaining_cost(rpc: Rpc, plan: DeploymentPlan) -> Cost:
     upload = await deployment_cost(rpc, payer, buffer, plan.elf, deployment)
     later_cost = await _cost_after_upload(rpc, plan)
     if deployment is not None and deployment.holds(plan.elf):
-        return Cost(later_cost and later_cost + await rpc.rent(0), upload.held)
-    return Cost(upload.needed + later_cost, upload.held)
+        return Cost(later_cost and later_cost + await rpc.rent(0), upload.balance)
+    return Cost(upload.needed + later_cost, upload.balance)
 
 
 async def _cost_after_upload(rpc: Rpc, plan: DeploymentPlan) -> int:

@@ -18,7 +18,7 @@ from peft import get_peft_model
 from ...executor.program.nf4 import quantize
 from ...executor.steps.computation import Computation
 from ...executor.steps.order import CheckedOrder, check_order
-from ...frontend.capture.capture import NOT_REHEARSED
+from ...frontend.capture.capture import SHAPES_ONLY_WARNING
 from ...frontend.finetuning.base_model import BaseModel
 from ...frontend.finetuning.lora import lora_job
 from ...frontend.finetuning.settings import FinetuneSettings
@@ -47,7 +47,7 @@ class ExampleJob:
 def example_job(precision: Precision) -> ExampleJob:
     """Prepare the job as `cyxnode finetune` does, and download the model. Raises LocalError or TransientError."""
     with warnings.catch_warnings():
-        warnings.filterwarnings("ignore", NOT_REHEARSED)
+        warnings.filterwarnings("ignore", SHAPES_ONLY_WARNING)
         job = lora_job(MODEL, CHATS, FinetuneSettings(quantize="nf4"), {"precision": precision, "validation": 0})[0]
         prepared = prepare(job)
     blobs = {**prepared.blobs, **{file.cid: verified_file(file).data for file in prepared.order.hub_files}}

@@ -58,7 +58,7 @@ def judge_steps(
 
     def with_activation_masks(state: State, step: int) -> Generator[None, None, Computation]:
         yield
-        return juror_compute.taking(worker_compute.sides(state, step))
+        return juror_compute.with_masks(worker_compute.sides(state, step))
 
     state = worker_compute.first
     max_excess = 0.0
@@ -72,6 +72,6 @@ def judge_steps(
         finding = result_of(judge_step(juror_compute, step, juror_state, juror_next_state, gradient, step, apply_masks))
         state = next_state
         max_excess = max(max_excess, finding.excess)
-        if finding.unclear or finding.excess > 1:
+        if finding.unverifiable or finding.excess > 1:
             return max_excess, f"step {step}: {finding.reason}"
     return max_excess, ""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import torch
 
 from ...executor.steps.computation import Computation
-from ...executor.steps.cuda_graphs import OTHER_BITS, STEPS_MIN
+from ...executor.steps.cuda_graphs import REPLAY_MISMATCH, STEPS_MIN
 from ...executor.steps.order import check_order
 from ...protocol.tree import PartHashes
 from ...protocol.units import Precision
@@ -24,8 +24,8 @@ def compare_graphs(device: torch.device, precision: Precision) -> tuple[bool, st
         with compute.graphed(STEPS_MIN) as graphs:
             if graphs is None:
                 return False, "graphs need cyxnode's own kernels"
-            problems[name] = OTHER_BITS if _train_and_hash(compute) != expected else graphs.fallback_reason
-    passed = "" in problems.values() and OTHER_BITS not in problems.values()
+            problems[name] = REPLAY_MISMATCH if _train_and_hash(compute) != expected else graphs.fallback_reason
+    passed = "" in problems.values() and REPLAY_MISMATCH not in problems.values()
     return passed, "; ".join(f"{name}: {reason or 'the same bits'}" for name, reason in problems.items())
 
 

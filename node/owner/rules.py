@@ -20,7 +20,7 @@ from .config import OwnerConfig
 from .hours import Hours
 
 PAUSE_FILE = "paused"  # in the identity's folder
-CHECK_S = 0.5
+POLL_INTERVAL_S = 0.5
 COOLING_CELSIUS = 5.0  # Work resumes this far below the temperature limit.
 RESUME_SHARE = 0.9  # Work resumes below this fraction of the power or memory limit.
 POWER_MEAN_S = 5.0  # the draw falls as soon as work stops, so work resumes by the mean over this time
@@ -46,7 +46,7 @@ class StopReason:
 class Rule:
     """A condition that is checked every `interval_s` seconds, in a thread if the rule is `blocking`."""
 
-    interval_s = CHECK_S
+    interval_s = POLL_INTERVAL_S
     blocking = False
 
     def check(self, now_s: float) -> list[StopReason]:
@@ -120,7 +120,7 @@ class PowerRule(Rule):
     meters: Sequence[Callable[[], float | None]]
     blocking = True
     _over: bool = False
-    _recent: deque[float] = field(default_factory=lambda: deque(maxlen=round(POWER_MEAN_S / CHECK_S)))
+    _recent: deque[float] = field(default_factory=lambda: deque(maxlen=round(POWER_MEAN_S / POLL_INTERVAL_S)))
 
     def check(self, now_s: float) -> list[StopReason]:
         readings = [read() for read in self.meters]

@@ -2,7 +2,7 @@
 
 The server is py-libp2p's handler behind `gate.py`, with our own routing table and provider store. The lookup is our own
 (`lookup.py`), because the library's follows new peers without limit, leaves its connections open, and stops as soon as
-it finds a provider locally. Here one lookup runs at a time, queries at most DHT_QUESTIONS_MAX peers, and afterwards
+it finds a provider locally. Here one lookup runs at a time, queries at most DHT_QUERIES_MAX peers, and afterwards
 closes the connections that only it needed.
 """
 
@@ -33,7 +33,7 @@ from ..limits.discovery import (
     DHT_LOOKUP_TIMEOUT_S,
     DHT_NEWCOMERS_MAX,
     DHT_PARALLEL,
-    DHT_QUESTION_TIMEOUT_S,
+    DHT_QUERY_TIMEOUT_S,
     DHT_REQUEST_MAX_BYTES,
     FOUND_PEERS_MAX,
 )
@@ -228,7 +228,7 @@ class Dht:
         """Send one request. Raises PeerUnreachable, or RemoteError if the response is invalid."""
         was_connected = node in self._raw.connected()
         raw = b""
-        with trio.move_on_after(DHT_QUESTION_TIMEOUT_S):
+        with trio.move_on_after(DHT_QUERY_TIMEOUT_S):
             raw = await self._exchange(node, message.SerializeToString())
         if not was_connected and node in self._raw.connected():
             self._opened.add(node)

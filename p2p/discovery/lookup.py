@@ -1,7 +1,7 @@
 """An iterative Kademlia lookup, as a state machine without I/O.
 
 The closest unqueried peers are queried first, at most DHT_PARALLEL at a time. The lookup ends when the `width` closest
-peers that have not failed have all answered, or after DHT_QUESTIONS_MAX queries. Only `width` peers are taken from each
+peers that have not failed have all answered, or after DHT_QUERIES_MAX queries. Only `width` peers are taken from each
 response, so that a malicious peer cannot prolong the lookup.
 """
 
@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 
 from ...protocol.units import NodeId
-from ..limits.discovery import DHT_BUCKET_SIZE, DHT_PARALLEL, DHT_QUESTIONS_MAX
+from ..limits.discovery import DHT_BUCKET_SIZE, DHT_PARALLEL, DHT_QUERIES_MAX
 from ..peer_id import peer_id_bytes
 
 
@@ -28,7 +28,7 @@ class Lookup:
     key: bytes
     me: NodeId
     width: int = DHT_BUCKET_SIZE
-    questions: int = DHT_QUESTIONS_MAX  # the maximum number of queries
+    questions: int = DHT_QUERIES_MAX  # the maximum number of queries
     asked: int = 0  # the number of queries so far
     hops: dict[NodeId, int] = field(default_factory=dict)
     """The number of referrals that led to each discovered peer, which is 0 for the initial ones."""

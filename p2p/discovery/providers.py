@@ -19,7 +19,7 @@ from ..limits.discovery import (
     DHT_PROVIDER_EXPIRES_S,
     DHT_PROVIDERS_PER_KEY_MAX,
     DHT_PROVIDERS_PER_SUBNET_MAX,
-    DHT_PROVIDERS_TOLD_MAX,
+    DHT_PROVIDERS_SENT_MAX,
 )
 from .lookup import distance
 
@@ -66,7 +66,7 @@ class Providers:
             (node, record.addresses) for node, record in self._keys.get(key, {}).items() if record.expires_s > now_s
         ]
         # With a fixed selection, an attacker who floods a key could hide the other providers (docs/adr/0016).
-        return dict(self.rng.sample(providers, min(len(providers), DHT_PROVIDERS_TOLD_MAX)))
+        return dict(self.rng.sample(providers, min(len(providers), DHT_PROVIDERS_SENT_MAX)))
 
     def expire(self, now_s: float) -> None:
         """Remove the expired records."""

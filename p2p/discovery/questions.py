@@ -18,7 +18,7 @@ from ...protocol.errors import RemoteError
 from ...protocol.limits.shared import ADDRESSES_MAX, ID_BYTES
 from ...protocol.units import NodeId
 from ..addresses import parse_address
-from ..limits.discovery import DHT_BUCKET_SIZE, DHT_PROVIDERS_TOLD_MAX
+from ..limits.discovery import DHT_BUCKET_SIZE, DHT_PROVIDERS_SENT_MAX
 from ..peer_id import node_of_bytes, peer_id_bytes
 from .gate import AdmittedRequest, DiscoveryRefusal
 from .raw_streams import decode_addresses, dialable_addresses, with_peer
@@ -124,7 +124,7 @@ def read_answer(raw: bytes, request: Message, sender_host: str) -> DhtAnswer:
         raise RemoteError("a DHT response does not match the query")
     return DhtAnswer(
         closer=_contacts(message.closerPeers, DHT_BUCKET_SIZE + 1, sender_host),
-        providers=_contacts(message.providerPeers, DHT_PROVIDERS_TOLD_MAX, sender_host),
+        providers=_contacts(message.providerPeers, DHT_PROVIDERS_SENT_MAX, sender_host),
     )
 
 

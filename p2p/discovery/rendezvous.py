@@ -38,7 +38,7 @@ from ..limits.discovery import (
     RENDEZVOUS_PER_SUBNET_MAX,
     RENDEZVOUS_REGISTRATIONS_MAX,
     RENDEZVOUS_REQUEST_MAX_BYTES,
-    RENDEZVOUS_TOLD_MAX,
+    RENDEZVOUS_SENT_MAX,
     RENDEZVOUS_TTL_MIN_S,
     RENDEZVOUS_TTL_S,
 )
@@ -107,7 +107,7 @@ class RendezvousPoint:
         if len(query.cookie) > 4:
             return DiscoveryRefusal("cookie")
         self._shuffle(query.ns)
-        query.limit = min(query.limit or RENDEZVOUS_TOLD_MAX, RENDEZVOUS_TOLD_MAX)
+        query.limit = min(query.limit or RENDEZVOUS_SENT_MAX, RENDEZVOUS_SENT_MAX)
         return None
 
     def _shuffle(self, name: str) -> None:
@@ -172,15 +172,15 @@ async def register(raw: RawStreams, genesis: bytes, point: NodeId, namespace: st
 
 
 async def discover(raw: RawStreams, genesis: bytes, point: NodeId, namespace: str) -> dict[NodeId, tuple[str, ...]]:
-    """Return up to RENDEZVOUS_TOLD_MAX other nodes registered at `point`, with their addresses.
+    """Return up to RENDEZVOUS_SENT_MAX other nodes registered at `point`, with their addresses.
 
     Raises PeerUnreachable.
     """
     peers, _ = await _call_with_timeout(
-        point, partial(_client(raw, genesis, point).discover, namespace, RENDEZVOUS_TOLD_MAX)
+        point, partial(_client(raw, genesis, point).discover, namespace, RENDEZVOUS_SENT_MAX)
     )
     addresses_by_node: dict[NodeId, tuple[str, ...]] = {}
-    for peer in peers[:RENDEZVOUS_TOLD_MAX]:
+    for peer in peers[:RENDEZVOUS_SENT_MAX]:
         node = node_of(peer.peer_id)
         if node is not None and node != raw.node_id:
             advertised_addresses = [str(address) for address in peer.addrs[: 2 * ADDRESSES_MAX]]

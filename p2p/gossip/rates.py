@@ -3,7 +3,7 @@
 - Messages beyond a forwarder's limit are dropped without validation.
 - Messages beyond an author's limit are neither delivered nor forwarded, so a flood stops at the author's neighbours.
   Only accepted messages are charged, so replaying old ones cannot use up an author's tokens.
-- An author that directly sends GOSSIP_GROSS times its limit is penalised as for invalid messages. A forwarder is never
+- An author that directly sends GOSSIP_ABUSE times its limit is penalised as for invalid messages. A forwarder is never
   penalised for another author's rate, since it cannot know our counts.
 - A message costs one token per record, or more if its records are large.
 """
@@ -17,7 +17,7 @@ from ...protocol.ports.transport import GossipMessage, GossipVerdict
 from ...protocol.units import NodeId
 from ..admission.buckets import Buckets
 from ..limits.transport import (
-    GOSSIP_GROSS,
+    GOSSIP_ABUSE,
     GOSSIP_PER_AUTHOR,
     GOSSIP_PER_AUTHOR_ELSEWHERE,
     GOSSIP_PER_FORWARDER,
@@ -70,7 +70,7 @@ class GossipRates:
         kind = kind if kind in GOSSIP_PER_AUTHOR else ""
         if kind not in self._authors:
             per_s, burst = GOSSIP_PER_AUTHOR.get(kind, GOSSIP_PER_AUTHOR_ELSEWHERE)
-            abuse_rate = (per_s * GOSSIP_GROSS, burst * GOSSIP_GROSS)
+            abuse_rate = (per_s * GOSSIP_ABUSE, burst * GOSSIP_ABUSE)
             self._authors[kind] = _AuthorBuckets(Buckets((per_s, burst)), Buckets(abuse_rate))
         if len(self._by_topic) >= TOPIC_CACHE_SIZE:
             self._by_topic.clear()

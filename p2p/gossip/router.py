@@ -16,8 +16,8 @@ from libp2p.pubsub.pubsub import Pubsub
 from ..admission.buckets import Buckets
 from ..limits.transport import (
     GOSSIP_BACKOFFS_MAX,
-    GOSSIP_JOINED_AGAIN_S,
     GOSSIP_JOINS_PER_PEER,
+    GOSSIP_RESUBSCRIBE_S,
     TOPIC_MAX_CHARS,
 )
 
@@ -63,7 +63,7 @@ class QuietPubsub(Pubsub):
         disconnects from it.
         """
         while True:
-            await trio.sleep(GOSSIP_JOINED_AGAIN_S)
+            await trio.sleep(GOSSIP_RESUBSCRIBE_S)
             hello = self.get_hello_packet()
             for queue in tuple(self.peer_queues.values()):
                 queue.push(hello)

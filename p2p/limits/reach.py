@@ -20,7 +20,7 @@ REACH_CHECK_S = 300.0
 REACH_SOON_S = 15.0  # interval between rounds while the verdict is missing or contradicted
 REACH_REFUSED_S = 60.0  # retry interval for a peer that refused a dial-back
 REACH_SETTLES_S = 3.0  # how long the status must be stable before it is reported to the operator
-REACH_PATIENCE_S = 6.0  # how long a probably unreachable buyer waits for a relay before advertising its addresses
+RELAY_WAIT_S = 6.0  # how long a probably unreachable buyer waits for a relay before advertising its addresses
 NAMED_PEERS_MAX = 64  # peers with a configured address, which are asked first and may act as relays
 # port forwarding
 UPNP_ANSWER_MS = 1_000  # how long a search waits for responses

@@ -1,6 +1,6 @@
 """Limits on streams, gossip, bans and inbound connections."""
 
-from ...protocol.limits.conversation import TALKS_MAX
+from ...protocol.limits.conversation import CONVERSATIONS_MAX
 from ...protocol.limits.data import SERVED_PER_PEER_MAX
 from ...protocol.limits.shared import (
     CLOCK_SKEW_MS,
@@ -19,7 +19,7 @@ PEERS_REMEMBERED_MAX = 512  # peers, the connected ones included, whose keys, pr
 STREAMS_SHARE = 3
 """A peer's inbound streams are limited to a third of the free ones, so a few peers cannot take them all."""
 STREAMS_PER_PEER_MAX = INBOUND_STREAMS_MAX // (1 + STREAMS_SHARE)  # the resulting limit for a sole peer
-assert TALKS_MAX < STREAMS_PER_PEER_MAX, "a gateway could not have as many conversations as a node sells"
+assert CONVERSATIONS_MAX < STREAMS_PER_PEER_MAX, "a gateway could not have as many conversations as a node sells"
 STREAMS_OF_ANY_KIND_MAX = 512
 """The limit on inbound streams including gossip, discovery, relays, libp2p's own protocols, and streams whose protocol
 is still being negotiated."""
@@ -34,16 +34,16 @@ PROTOCOL_MAX_CHARS = 128
 TOPIC_MAX_CHARS = 128
 KEEPALIVE_INTERVAL_S = 10.0
 assert KEEPALIVE_INTERVAL_S < STREAM_IDLE_TIMEOUT_S, "a healthy stream would break whenever it is idle"
-PULSE_INTERVAL_S = 4.0  # a peer is pinged after this much silence
-CONNECTION_SILENCE_MAX_S = 16.0  # silence that ends a connection; checked every PULSE_INTERVAL_S
-assert 1_000 * (CONNECTION_SILENCE_MAX_S + PULSE_INTERVAL_S) < DEAD_AFTER_MS, (
+PING_INTERVAL_S = 4.0  # a peer is pinged after this much silence
+CONNECTION_SILENCE_MAX_S = 16.0  # silence that ends a connection; checked every PING_INTERVAL_S
+assert 1_000 * (CONNECTION_SILENCE_MAX_S + PING_INTERVAL_S) < DEAD_AFTER_MS, (
     "presence would take a peer for dead before its connection is closed"
 )
 GOSSIP_DEGREE = 6
 GOSSIP_DEGREE_LOW = 4
 GOSSIP_DEGREE_HIGH = 12
 GOSSIP_HEARTBEAT_S = 1
-GOSSIP_JOINED_AGAIN_S = 30.0  # interval for resending subscriptions, since a peer that missed one forwards nothing
+GOSSIP_RESUBSCRIBE_S = 30.0  # interval for resending subscriptions, since a peer that missed one forwards nothing
 GOSSIP_OUTBOUND_QUEUE_MAX = 1024
 GOSSIP_OUTBOUND_MAX_BYTES = 4 * 1024 * 1024  # queued bytes per peer; further messages are dropped and counted
 GOSSIP_STALL_S = 30.0  # a peer that reads no queued gossip for this long is disconnected
@@ -76,7 +76,7 @@ assert GOSSIP_PER_AUTHOR["presence"][0] > 7 * 1_000 / HEARTBEAT_INTERVAL_MS, (
 )
 GOSSIP_PER_AUTHOR_ELSEWHERE = (100.0, 1024)  # the shared limit for all other kinds of topic
 GOSSIP_PER_FORWARDER = (500.0, 4096)  # records per second and burst size, across all topics and authors
-GOSSIP_GROSS = 4  # beyond this multiple of its rate limit, an author's direct messages count as rejected
+GOSSIP_ABUSE = 4  # beyond this multiple of its rate limit, an author's direct messages count as rejected
 PEERS_BANNED_MAX = 1024
 DENY_LIST_MAX = 65_536
 DENY_LIST_POLL_S = 1.0

@@ -1,6 +1,6 @@
 """Detects dead connections, such as those to a frozen process or a sleeping machine.
 
-- After PULSE_INTERVAL_S of silence, the peer gets a yamux ping, which every libp2p implementation answers.
+- After PING_INTERVAL_S of silence, the peer gets a yamux ping, which every libp2p implementation answers.
 - After CONNECTION_SILENCE_MAX_S of silence, the connection is closed, before presence gives up on the peer.
 - A peer that keeps reading our backlog counts as alive, since the ping is queued behind that backlog.
 - Among several connections with a peer, the newest direct one is used. An older one may predate the peer's restart.
@@ -23,7 +23,7 @@ from libp2p.stream_muxer.yamux import yamux
 
 from ...protocol.causes import shortened
 from ...protocol.limits.shared import SHUTDOWN_TIMEOUT_S
-from ..limits.transport import CONNECTION_SILENCE_MAX_S, PULSE_INTERVAL_S
+from ..limits.transport import CONNECTION_SILENCE_MAX_S, PING_INTERVAL_S
 
 if TYPE_CHECKING:
     from .attributes import Patches
@@ -41,7 +41,7 @@ class KeepaliveAction(Enum):
 
 @dataclass(slots=True)
 class SilenceTimer:
-    """Measures a peer's silence at checks every PULSE_INTERVAL_S. The caller passes the current time."""
+    """Measures a peer's silence at checks every PING_INTERVAL_S. The caller passes the current time."""
 
     checked_at_s: float
     heard_at_s: float
@@ -55,7 +55,7 @@ class SilenceTimer:
             self.heard_at_s = heard_at_s
             self.silent_s = 0.0
             return KeepaliveAction.NOTHING
-        self.silent_s += min(elapsed_s, PULSE_INTERVAL_S)
+        self.silent_s += min(elapsed_s, PING_INTERVAL_S)
         return KeepaliveAction.HANG_UP if self.silent_s >= CONNECTION_SILENCE_MAX_S else KeepaliveAction.ASK
 
 
@@ -72,14 +72,14 @@ def detect_dead_connections(patches: Patches) -> None:
         started_s = trio.current_time()
         silence = SilenceTimer(started_s, started_s)
         while not self.event_shutting_down.is_set():
-            with trio.move_on_after(PULSE_INTERVAL_S):
+            with trio.move_on_after(PING_INTERVAL_S):
                 await self.event_shutting_down.wait()
                 return
             action = silence.look(trio.current_time(), getattr(self.secured_conn, "heard_at_s", started_s))
             if action is KeepaliveAction.HANG_UP:
                 await _disconnect(self, silence.silent_s)
             elif action is KeepaliveAction.ASK:
-                with trio.move_on_after(PULSE_INTERVAL_S):
+                with trio.move_on_after(PING_INTERVAL_S):
                     await _send_ping(self)
 
     def newest_connection(self: Any, connections: list[Any]) -> Any:

@@ -28,7 +28,7 @@ def approvals_needed(jurors: int, quorum: int) -> int:
     return min(majority(jurors), quorum or SIGNERS_MAX)
 
 
-def surely_drawn(online: int, registered: int) -> int:
+def min_online_drawn(online: int, registered: int) -> int:
     """Return how many online jurors a jury has in the worst case."""
     return online - max(0, registered - JURORS_MAX)
 

@@ -31,7 +31,7 @@ def largest_deposit(terms: Terms, config: Config) -> MicroCyx:
     return deposit(terms, earned(terms, terms.instalment) + 1, config) if terms.instalment else MicroCyx(0)
 
 
-def least_deposit(kind: str, terms: Terms, config: Config) -> MicroCyx:
+def min_deposit(kind: str, terms: Terms, config: Config) -> MicroCyx:
     """Return the minimum stake needed to start a contract. An inference job cannot begin with a shorter claim."""
     units = _shortest_first_claim(terms) if kind in ("train", "predict") else terms.instalment
     return largest_deposit(replace(terms, instalment=units), config)

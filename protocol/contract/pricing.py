@@ -77,7 +77,7 @@ def max_judging_s(fee: int, rate_micro_per_s: int = limits.REFERENCE_MICRO_PER_S
     counts as that rate.
     """
     rate = max(rate_micro_per_s, limits.REFERENCE_MICRO_PER_S)
-    return limits.JUDGING_LEAST_S + limits.JUDGING_PATIENCE * fee / rate
+    return limits.JUDGING_MIN_S + limits.JUDGING_TIME_FACTOR * fee / rate
 
 
 def _fee(pool: bytes, fetch_mb: int, judged_mflop: int, judged_price: int) -> MicroCyx:
@@ -88,7 +88,7 @@ def _fee(pool: bytes, fetch_mb: int, judged_mflop: int, judged_price: int) -> Mi
     """
     cpu_cost = -(-judged_mflop * limits.REFERENCE_MICRO_PER_S // limits.REFERENCE_MFLOP_PER_S)
     if precision_of(pool) is None:  # verifying a response needs only a prefill pass
-        compute_fee = -(-cpu_cost // limits.PREFILL_SAVES)
+        compute_fee = -(-cpu_cost // limits.PREFILL_SPEEDUP)
     else:
         compute_fee = min(max(judged_price, 0 if is_large(pool) else cpu_cost), limits.FEE_PRICE_MAX * cpu_cost)
     fetch_fee = limits.JUROR_COST_MICRO_PER_MB * fetch_mb

@@ -93,7 +93,7 @@ def fetch_ms(announce: Announce, bid: Bid) -> int:
     This is the download time at the minimum speed, capped by the largest of one minute, the paid working time, and
     SLOWEST times the download time that the price includes.
     """
-    slowest_download_ms = limits.FETCH_BEGINS_MS + announce.data_mb * MB * 1_000 // limits.DATA_LEAST_BYTES_PER_S
+    slowest_download_ms = limits.FETCH_BEGINS_MS + announce.data_mb * MB * 1_000 // limits.DATA_MIN_BYTES_PER_S
     return min(
         slowest_download_ms, max(limits.FETCH_LEAST_MS, bid.work_ms, limits.SLOWEST * 1_000 * fetch_s(announce.data_mb))
     )
@@ -101,13 +101,13 @@ def fetch_ms(announce: Announce, bid: Bid) -> int:
 
 def slow_upload_ms(announce: Announce) -> int:
     """Return how much longer than `fetch_ms` a buyer on a slow line may upload. The worker sells its slot meanwhile."""
-    return min(limits.SLOW_UPLOAD_MAX_MS, 1_000 * _uploaded_bytes(announce) // limits.BUYER_LEAST_BYTES_PER_S)
+    return min(limits.SLOW_UPLOAD_MAX_MS, 1_000 * _uploaded_bytes(announce) // limits.BUYER_MIN_BYTES_PER_S)
 
 
-def least_upload_bytes_per_s(announce: Announce, bid: Bid) -> int:
+def min_upload_bytes_per_s(announce: Announce, bid: Bid) -> int:
     """Return the upload speed below which a worker drops the job, since the data would not arrive in time."""
     needed_bytes_per_s = 1_000 * _uploaded_bytes(announce) // (fetch_ms(announce, bid) + slow_upload_ms(announce))
-    return min(limits.DATA_LEAST_BYTES_PER_S, max(limits.BUYER_LEAST_BYTES_PER_S, needed_bytes_per_s))
+    return min(limits.DATA_MIN_BYTES_PER_S, max(limits.BUYER_MIN_BYTES_PER_S, needed_bytes_per_s))
 
 
 def _uploaded_bytes(announce: Announce) -> int:
@@ -116,7 +116,7 @@ def _uploaded_bytes(announce: Announce) -> int:
 
 def unit_ms(announce: Announce, bid: Bid) -> int:
     """Return the maximum time that a bid allows for one unit."""
-    return 1 + bid.work_ms * limits.SLOWER_MOST // announce.units
+    return 1 + bid.work_ms * limits.SLOWDOWN_MAX // announce.units
 
 
 def attempt_ms(announce: Announce, bid: Bid) -> int:

@@ -7,13 +7,13 @@ TOKEN_UNITS_MAX = 10_000  # units that one token may count for
 assert TOKEN_UNITS_MAX * 100_000 < UNITS_MAX, "a contract would not hold a conversation of 100,000 tokens"
 PIECE_MAX_CHARS = 4_096
 PIECES_MAX = 2 * PREDICT_MAX  # chunks per response; a token with a long text takes several
-PIECES_APART_S = 0.08  # minimum interval between chunks, so a fast model sends several tokens in each
+PIECE_INTERVAL_S = 0.08  # minimum interval between chunks, so a fast model sends several tokens in each
 REPLY_MAX_BYTES = 64 * 1024  # size of a response that is sent for verification
 SILENT_TOKENS_MAX = 8  # tokens that may add no text: control tokens, and an incomplete character
-SIGNED_WITHIN_S = 60.0  # time after a response in which the buyer must sign for it, reconnecting if necessary
-TALKS_MAX = 64  # concurrent conversations per model on one node
+SIGNING_TIMEOUT_S = 60.0  # time after a response in which the buyer must sign for it, reconnecting if necessary
+CONVERSATIONS_MAX = 64  # concurrent conversations per model on one node
 CONVERSATION_IDLE_S = 600.0  # the worker closes the contract after this long without a prompt
-PLACE_HELD_S = 15.0
+IDLE_RESERVATION_S = 15.0
 """How long a node reserves capacity for an idle buyer. Afterwards the buyer can continue only until another buyer takes
 that capacity."""
 ANSWER_SILENT_S = 150.0  # a buyer abandons a worker that sends nothing for this long
@@ -24,6 +24,6 @@ FIRST_TOKEN_S = 290.0  # time allowed for a worker to load the model and process
 assert FIRST_TOKEN_S > MODEL_LOAD_WAIT_S, "the buyer would not be told that the model is still loading"
 KEEPALIVE_S = 30.0  # interval between empty chunks until the first token
 assert KEEPALIVE_S < ANSWER_SILENT_S, "a worker that loads or reads would be given up"
-ATTACHED_WITHIN_S = 10.0  # time allowed for a new stream to name its contract
+STREAM_ATTACH_TIMEOUT_S = 10.0  # time allowed for a new stream to name its contract
 REJOIN_DELAYS_S = (0.0, 0.2, 1.0, 5.0)  # delays before a buyer reopens a broken stream
-assert sum(REJOIN_DELAYS_S) < SIGNED_WITHIN_S, "an answer would be given up before its buyer could come back"
+assert sum(REJOIN_DELAYS_S) < SIGNING_TIMEOUT_S, "an answer would be given up before its buyer could come back"

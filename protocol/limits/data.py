@@ -1,7 +1,7 @@
 """Limits on storing, serving and fetching blobs."""
 
 from .shared import FRAME_MAX_BYTES, INBOUND_STREAMS_MAX
-from .trade import DATA_LEAST_BYTES_PER_S
+from .trade import DATA_MIN_BYTES_PER_S
 
 # store
 STORED_MAX_BYTES = 64 * 1024**3  # size of one blob, enough for the frozen weights of a large model
@@ -14,29 +14,29 @@ HUB_FILES_MAX = 128  # files per order; a worker process gets their descriptors 
 SERVED_MAX = 32  # concurrent streams; each holds one chunk and its unsent data in memory
 SERVED_PER_PEER_MAX = 4
 assert SERVED_MAX < INBOUND_STREAMS_MAX, "nobody would be told to wait"
-PLACE_WAIT_S = 6.0  # how long a request waits for a free stream before it is answered with BUSY
+SERVE_QUEUE_TIMEOUT_S = 6.0  # how long a request waits for a free stream before it is answered with BUSY
 GRANTS_MAX = 16_384  # access grants across all jobs
-CHUNK_TAKEN_S = 20.0  # time allowed for a peer to read a chunk or to request the next range
+CHUNK_TIMEOUT_S = 20.0  # time allowed for a peer to read a chunk or to request the next range
 # fetching
 RANGE_CHUNKS = 16  # chunks per request: 4 MiB
-SOURCES_AT_ONCE = 3
+CONCURRENT_SOURCES_MAX = 3
 SOURCES_MAX = 16
 SLOW_AFTER_S = 5.0  # how far a source may fall behind the minimum speed
 SLOW_TICK_S = 0.05  # waiting is counted in ticks, so a stall of this machine counts as only one
 ANSWER_S = 10.0  # time allowed for a source to answer a request, which may need a read of the chain
-assert PLACE_WAIT_S < ANSWER_S, "nobody would hear that a source is busy"
+assert SERVE_QUEUE_TIMEOUT_S < ANSWER_S, "nobody would hear that a source is busy"
 TRIES_MAX = 3  # consecutive attempts per source without a new chunk
 RETRY_S = 0.5
 HUB_TIMEOUT_S = 30.0  # timeout for a model hub's response, and for each piece of a file
 HUB_REDIRECTS_MAX = 20  # as huggingface_hub
-HUB_PAUSES_S = (1.0, 2.0, 4.0, 8.0, 8.0)  # delays between retries without progress, as in huggingface_hub
+HUB_RETRY_DELAYS_S = (1.0, 2.0, 4.0, 8.0, 8.0)  # delays between retries without progress, as in huggingface_hub
 HUB_WAIT_MAX_S = 660.0  # total wait for rate limits per download: two of Hugging Face's five-minute windows
 ACCESS_SAMPLES = 8  # samples per gated file, by which a buyer proves that it can read the file
 ACCESS_SAMPLE_BYTES = 4_096
 LOAD_MB_PER_S = 50  # expected speed of checking the data and loading the model before the first step
 LOADED_AT_ONCE_MB = 1_024  # the memory that a worker is expected to fill within TRIAL_STARTS_MS
 WHOLE_MAX_BYTES = 16 * 1024**2  # above this dataset size, jurors fetch only the chunks that their steps need
-BEGINNING_CHUNKS = 5  # the chunks that hold a dataset's header; see TENSOR_HEADER_MAX_BYTES
-RESULT_LEAST_BYTES_PER_S = 100_000  # a worker's uplink carries its result to the buyer and three jurors at once
+HEADER_CHUNKS = 5  # the chunks that hold a dataset's header; see TENSOR_HEADER_MAX_BYTES
+RESULT_MIN_BYTES_PER_S = 100_000  # a worker's uplink carries its result to the buyer and three jurors at once
 READS_MAX = 2  # attempts to read a blob; a chunk that is damaged on disk is fetched again in between
-assert RANGE_CHUNKS * FRAME_MAX_BYTES <= SLOW_AFTER_S * DATA_LEAST_BYTES_PER_S, "no range would come in time"
+assert RANGE_CHUNKS * FRAME_MAX_BYTES <= SLOW_AFTER_S * DATA_MIN_BYTES_PER_S, "no range would come in time"

@@ -19,8 +19,8 @@ RESULTS_KEPT_S = 7 * 24 * 3_600  # retention of results for a buyer that is offl
 
 # reading the chain
 CONTRACT_READ_S = (2.0, 30.0)  # poll interval of a contract: shortly after a change, and otherwise
-CHAIN_AGAIN_S = (1.0, 30.0)  # initial and maximum backoff after the chain did not answer
-STRANGERS_READ_S = 0.4  # cache lifetime of a contract for peers' requests, so that they cannot force chain reads
+CHAIN_BACKOFF_S = (1.0, 30.0)  # initial and maximum backoff after the chain did not answer
+CONTRACT_CACHE_S = 0.4  # cache lifetime of a contract for peers' requests, so that they cannot force chain reads
 CONTRACTS_KNOWN_MAX = 1_024  # entries in that cache
 
 # the worker
@@ -28,24 +28,24 @@ MOVES_MAX = 4  # how often a computation may move to another slot after losing i
 SLOT_WAIT_S = 120.0  # wait for a compatible slot, before restarting on other hardware or giving up
 WORK_TRIES = 2  # the worker gives up after this many crashed computations
 ALIVE_INTERVAL_S = 10.0  # interval between keepalives from worker to buyer
-PROGRESS_LEAST_S = 0.5  # minimum interval between progress reports
+PROGRESS_MIN_INTERVAL_S = 0.5  # minimum interval between progress reports
 MOMENTS_MAX = 64  # samples per progress report; beyond that, every second epoch is omitted
 REPORT_S = 5.0  # timeout for delivering a report; the next report repeats its contents
 FAILED_CLAIMS_MAX = 2  # consecutive failed claims after which a worker closes the contract
 CLAIM_LAMPORTS = 100_000  # the wallet balance that a worker needs for `claim`, `seat` and `judge`
-CLAIM_AGAIN_S = 10.0  # interval between checks whether the jurors and the funds allow a claim
+CLAIM_RETRY_S = 10.0  # interval between checks whether the jurors and the funds allow a claim
 RECHECKED_FROM_S = 60.0  # claims with less bid time are not rechecked, since the delay outweighs the risk
 STEPS_RECHECKED = 2  # maximum steps that a worker rechecks before it claims
 LEAVING_S = 60.0  # how long a stopping node waits for the jurors of its open claims
 STAKE_STEP = 10 * MICRO  # a node raises its stake in multiples of this amount
-STAKE_AGAIN_S = 60.0  # retry interval after a node could not raise its stake
+STAKE_RETRY_S = 60.0  # retry interval after a node could not raise its stake
 REFILL_CHECK_S = 600.0  # interval between checks whether the node needs SOL from the faucet
 
 # collecting approvals
-LOOKING_INTERVAL_S = 3.0  # interval between keepalives from a juror during verification
+JUROR_KEEPALIVE_S = 3.0  # interval between keepalives from a juror during verification
 JUROR_SILENT_S = 10.0
-assert 3 * LOOKING_INTERVAL_S < JUROR_SILENT_S, "one lost sign of life would replace a juror"
-JUROR_AGAIN_S = (15.0, 300.0)  # initial and maximum backoff for a juror that gave no verdict
+assert 3 * JUROR_KEEPALIVE_S < JUROR_SILENT_S, "one lost sign of life would replace a juror"
+JUROR_BACKOFF_S = (15.0, 300.0)  # initial and maximum backoff for a juror that gave no verdict
 
 # the buyer
 WORKER_SILENT_S = 180.0  # a buyer that was online gives notice after this much silence; a restart takes less
@@ -55,20 +55,20 @@ SILENT_MOST_S = 1_800.0  # upper limit of that allowance
 LATE_TIMES = 2  # a worker is late after this multiple of the time that it bid for an instalment
 REDIAL_S = 15.0  # silence after which a buyer looks up its worker and dials it
 SUSPENDED_S = 5.0  # a timer delay or clock jump of this size means that the process or machine was suspended
-FETCH_AGAIN_S = (1.0, 300.0)  # initial and maximum backoff for fetching a paid result
-RESULT_SOUGHT_S = 120.0  # how long a buyer tries to fetch a closed contract's result before reporting who is offline
+FETCH_BACKOFF_S = (1.0, 300.0)  # initial and maximum backoff for fetching a paid result
+RESULT_SEARCH_S = 120.0  # how long a buyer tries to fetch a closed contract's result before reporting who is offline
 
 # the juror
-CHECK_IN_AGAIN_S = 60.0  # retry interval after a failed registration
+CHECK_IN_RETRY_S = 60.0  # retry interval after a failed registration
 CAPABILITY_CHECK_S = 30.0  # interval between checks whether the node can still judge
-JUROR_DISK_LEAST_BYTES = 64 * 10**6  # with less room in its store, a node leaves its pools
+JUROR_DISK_MIN_BYTES = 64 * 10**6  # with less room in its store, a node leaves its pools
 CHECKING_OUT_S = 15.0  # time allowed to end the registrations at shutdown, when the chain may already be gone
-JUDGED_AT_ONCE = 2
-WAITING_WITH_PLACE_S = 5.0  # how long a verification waits for states before it lets another one run
+CONCURRENT_VERIFICATIONS = 2
+VERIFICATION_YIELD_S = 5.0  # how long a verification waits for states before it lets another one run
 VERIFICATIONS_MAX = 1_024  # open or cached verifications; each has cost its worker a deposit
 VERIFICATIONS_PER_WORKER_MAX = 16  # open verifications per worker, of which one runs at a time
 VERIFICATION_TRIES = 4  # attempts per claim whose states did not arrive
-VERIFICATION_MOST_S = 24 * 3_600.0  # upper limit on a verification, regardless of the judging time
-SHOWS_AT_ONCE = 32  # concurrent requests for states that a node serves
+VERIFICATION_MAX_S = 24 * 3_600.0  # upper limit on a verification, regardless of the judging time
+CONCURRENT_SHOWS_MAX = 32  # concurrent requests for states that a node serves
 SHOWS_PER_PEER_MAX = 2  # keeps a slow reader from blocking others, but allows a retry after a broken stream
 SHOW_TRIES = 3

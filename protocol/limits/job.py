@@ -2,15 +2,17 @@
 
 from .shared import GOSSIP_MESSAGE_MAX_BYTES
 
-REST_OFFERED_S = 900.0  # how long the remainder of a partly paid job is offered
-REST_AGAIN_S = 30.0  # interval between two auctions for that remainder
+RESALE_TIMEOUT_S = 900.0  # how long the remainder of a partly paid job is offered
+RESALE_INTERVAL_S = 30.0  # interval between two auctions for that remainder
 INCONCLUSIVE_MAX = 2  # workers whose claims could not be verified, after which a job fails: one may have a bad GPU
-ENDED_WITHIN_S = 20.0  # how long a buyer that has its result waits for the contract to close
+CLOSING_TIMEOUT_S = 20.0  # how long a buyer that has its result waits for the contract to close
 ORDER_KEPT_S = 24 * 3_600.0  # retention of an order's data for the winner; a contract extends it
-PRICE_LOOKS = 5  # attempts to find a suitable node when the buyer has set no price
-PRICE_LOOK_S = 2.0  # interval between those attempts
-PRICES_RISE = 4  # the default offer is the highest live price plus a quarter, since nodes adjust their speed estimates
-PRICES_APART = 4  # the default offer is at most this multiple of the median live price
+PRICE_POLLS = 5  # attempts to find a suitable node when the buyer has set no price
+PRICE_POLL_S = 2.0  # interval between those attempts
+PRICE_MARGIN_DIVISOR = (
+    4  # the default offer is the highest live price plus a quarter, since nodes adjust their speed estimates
+)
+PRICE_SPREAD = 4  # the default offer is at most this multiple of the median live price
 JURORS_ASKED_MAX = 16  # jurors that a buyer probes to see whether they are online
 JURORS_ASKED_S = 10.0  # timeout for those probes
 CPU_PRICED_MAX_S = 7_200  # CPUs that would take longer do not set the default price of a job that fits a GPU
@@ -18,9 +20,9 @@ CONTRACT_LAMPORTS = 8_000_000  # escrowed per contract, for its refundable rent 
 WORKER_LAMPORTS = 60_000  # the part of CONTRACT_LAMPORTS that goes to a paid worker
 RELEASE_LAMPORTS = 5_000  # the fee of a Release, which the program upgrade adds to each contract that it converts
 DEFAULT_BUDGET_PRICES = 3  # the default budget as a multiple of the price limit, since a failover may cost more
-ACCOUNTS_LOOK_S = 600.0  # interval between checks for overdue contracts of the wallet
-ACCOUNTS_AGAIN_S = 30.0  # the shorter interval after a chain error, or when a contract is about to end
-ACCOUNTED_WITHIN_S = 20.0  # how long a finished job waits to read its cost from the chain
+ACCOUNTS_POLL_S = 600.0  # interval between checks for overdue contracts of the wallet
+ACCOUNTS_RETRY_S = 30.0  # the shorter interval after a chain error, or when a contract is about to end
+ACCOUNTING_TIMEOUT_S = 20.0  # how long a finished job waits to read its cost from the chain
 HISTORY_LAG_S = 600.0  # how long a transaction that is missing from an endpoint's history is requested again
 PAY_TAKEN_S = 3.0  # the usual time after a conversation until its worker has collected its pay
 ABANDONED_TIMES = 48  # any command of the buyer gives notice to a worker this many judging times (a day) late

@@ -14,15 +14,15 @@ CELL_LINGER_S = 720.0  # how long a node keeps publishing to its old cells after
 assert CELL_LINGER_S > 1.1 * CELL_REVIEW_S, "a node that reshards late would consider the others dead"
 PEERS_WANTED = 8  # target connections within the node's class, or to any nodes if it offers nothing
 PEERS_OF_CELL = 4  # target connections within the node's cell, through which presence gossip spreads
-ALL_HAVE_SPOKEN_S = 12.0  # delay after startup until a node checks whether another process uses its key
-assert 1_000 * ALL_HAVE_SPOKEN_S > HEARTBEAT_LATEST_MS, "the other process might not have sent a heartbeat yet"
-NEAR_ASKED = 3  # peers that are asked in that check
+DUPLICATE_CHECK_S = 12.0  # delay after startup until a node checks whether another process uses its key
+assert 1_000 * DUPLICATE_CHECK_S > HEARTBEAT_LATEST_MS, "the other process might not have sent a heartbeat yet"
+DUPLICATE_CHECK_PEERS = 3  # peers that are asked in that check
 PEERS_ASKED_MAX = 32  # nodes that one request may ask for by name
 DISPLAY_NAME_MAX_CHARS = 40
 SLOT_GROUPS_MAX = 8  # kinds of devices that one capability record lists
 RECORDS_MAX = 128  # Capability records and heartbeats in one PeersAnswer
 LOCATE_ASKED_MAX = 3  # peers in a node's cell that are asked for its address, in addition to bootstrap nodes
-LOCATE_AGAIN_S = 10.0  # minimum interval between lookups of the same node
+LOCATE_RETRY_S = 10.0  # minimum interval between lookups of the same node
 EXCHANGE_SHORT_S = 5.0  # interval between peer exchanges while there are too few connections
 EXCHANGE_INTERVAL_S = 60.0
 OBSERVER_FORGETS_MS = 90_000  # expiry of a peer at a bootstrap node, which sees it only in peer exchanges

@@ -24,16 +24,16 @@ assert BIDS_COUNTED_MAX * BID_MAX_BYTES + ANNOUNCE_MAX_BYTES < GOSSIP_MESSAGE_MA
     "a full award would fit no gossip message"
 )
 BIDS_HEARD_MAX = 512  # bids that a buyer keeps per job: 330 kB
-PURSES_READ_AT_ONCE = 8  # concurrent reads of escrow accounts, per auction or per pool
-LOOK_AGAIN_S = 1.0  # retry interval for state that is missing on the chain, since an RPC server may lag
+CONCURRENT_PURSE_READS = 8  # concurrent reads of escrow accounts, per auction or per pool
+CHAIN_REREAD_S = 1.0  # retry interval for state that is missing on the chain, since an RPC server may lag
 SILENT_WINNER_S = 2.0  # time allowed for a winner to request the order or decline, before the next bid wins
 STARTS_IN_MAX_S = 60.0  # bids with a later start are ignored, since their award would stay valid that long
 AWARD_HOLDS_SLOTS = 150  # minimum validity of an award after the bid's start time: one minute
-ROLL_LEAST = 20  # jurors with enough memory that a pool needs before its nodes bid; test networks need fewer
-DATA_LEAST_BYTES_PER_S = 1_000_000  # minimum download speed while a slot waits for the order and its data
+POOL_MIN_JURORS = 20  # jurors with enough memory that a pool needs before its nodes bid; test networks need fewer
+DATA_MIN_BYTES_PER_S = 1_000_000  # minimum download speed while a slot waits for the order and its data
 FETCH_BEGINS_MS = 5_000  # time allowed for connecting and for fetching the order itself
 FETCH_LEAST_MS = 60_000  # cap on the download time of a short job; see `ranking.fetch_ms`
-BUYER_LEAST_BYTES_PER_S = 100_000  # minimum upload speed of a buyer: 0.8 Mbit/s
+BUYER_MIN_BYTES_PER_S = 100_000  # minimum upload speed of a buyer: 0.8 Mbit/s
 SLOW_UPLOAD_MAX_MS = 900_000  # how long a worker keeps downloading after it has released the slot
 SLOW_UPLOADS_MAX = 2  # concurrent downloads of that kind per worker
 HINT_MAX_CHARS = 256  # length of a node's explanation for declining
@@ -42,10 +42,10 @@ TRIAL_UNITS = 5
 """The time allowed for a trial, in multiples of a unit's maximum time. The first unit runs twice, and then eight times
 at half speed with perturbed rounding, which takes about 19 times its bid time."""
 TRIAL_MAX_MS = 300_000  # maximum wait for a trial, however long a unit is; other nodes may then try too
-AWARDS_AT_ONCE_MAX = 8  # concurrent awards grow with each silent winner, so that many cost at most a minute
+OPEN_AWARDS_MAX = 8  # concurrent awards grow with each silent winner, so that many cost at most a minute
 VOID_SLOTS = 10  # slots after an award expires until any contract started from it must be visible
 UNDERSTATED = 3, 2  # an order may need 3/2 of the announced work, which is only an estimate
-SLOWER_MOST = 4  # a unit may take this multiple of its bid time, since the machine may be busy
+SLOWDOWN_MAX = 4  # a unit may take this multiple of its bid time, since the machine may be busy
 # reference speeds and prices, on which all nodes must agree
 REFERENCE_MFLOP_PER_S = 5_000  # about one CPU core
 REFERENCE_MICRO_PER_S = 20_000  # the price of that core
@@ -53,8 +53,8 @@ REFERENCE_GPU_MFLOP_PER_S = 1_000_000  # an A100 in float32, estimated
 REFERENCE_GPU_MICRO_PER_S = 400_000  # the price of that GPU
 SLOWEST = 10  # a bid may take this multiple of the time at the reference speed
 SLOWEST_LEAST_MS = 60_000  # a bid may always take this long
-PACE_WRONG_MOST = 4  # maximum factor by which finished jobs correct a machine's measured throughput
-PACE_SHOWN_S = 3_600.0  # how long such a correction lasts
+SPEED_CORRECTION_MAX = 4  # maximum factor by which finished jobs correct a machine's measured throughput
+SPEED_CORRECTION_TTL_S = 3_600.0  # how long such a correction lasts
 # pools
 LARGE_UNIT_MFLOP = 60 * REFERENCE_MFLOP_PER_S  # a job whose steps take a CPU core over a minute goes to a large pool
 LARGE_POOL_MIN_MFLOP_PER_S = 50 * REFERENCE_MFLOP_PER_S  # about 4 TFLOP/s in large matrix products
@@ -85,12 +85,12 @@ BF16_JUDGING_CPU = 2
 BF16_JUDGING_GPU = 5
 """The relative cost of judging a bf16 step compared with a float32 step, on a CPU and on a GPU. The juror computes the
 step in float32 and in several ways in bf16, and on a GPU float32 takes 6 to 8 times as long as bf16."""
-PREFILL_SAVES = 15  # how many times faster prefilling a response is than generating it
+PREFILL_SPEEDUP = 15  # how many times faster prefilling a response is than generating it
 FEE_PRICE_MAX = 4  # a job's price raises its fee only up to this multiple of the reference price
 OVERSTATED = 3, 2  # a worker refuses a fee or a juror memory above three halves of its own estimate
 MEMORY_USUAL_MB = 1_024  # every juror has this much memory, so requiring it is always acceptable
-JUDGING_LEAST_S = 600.0  # base time limit of a juror's computation
-JUDGING_PATIENCE = 10  # the limit grows by this multiple of the time that the fee pays for
+JUDGING_MIN_S = 600.0  # base time limit of a juror's computation
+JUDGING_TIME_FACTOR = 10  # the limit grows by this multiple of the time that the fee pays for
 IGNORED_S = 600.0  # how long a node ignores a buyer whose order was misdescribed or whose awards never started
 EMPTY_AWARDS_MAX = 2  # awards that never started, after which the party that lost time ignores the other
 IGNORED_MAX = 1_024

@@ -22,13 +22,13 @@ PIECE_BYTES = 8 * 1024**2  # how much of a state or result is in memory at a tim
 IN_MEMORY_MAX_BYTES = 1024**2  # a larger part of a state is received into a file
 KEEPALIVE_INTERVAL_S = 10.0  # interval between empty frames while a state is being rebuilt
 SHOWS_UNTHROTTLED = 128  # parts that one peer is shown at full speed; four steps take 40, or 80 if all fail
-WAITING_MOST_S = 3 * 3_600.0  # maximum wait for one state to be rebuilt
+REBUILD_TIMEOUT_S = 3 * 3_600.0  # maximum wait for one state to be rebuilt
 PASSED_ON_FROM_BYTES = 16 * 10**6  # from this result size on, jurors ask each other before they ask the worker
 PASSED_ON_S = 600.0  # how long a juror serves verified states to other jurors
-UPLOAD_LEAST_BYTES_PER_S = 32_000  # minimum speed at which a worker's blobs must reach a juror
+UPLOAD_MIN_BYTES_PER_S = 32_000  # minimum speed at which a worker's blobs must reach a juror
 DRAWN_SAVED_AFTER_S = 5.0  # a last claim that is approved sooner needs no copy of its drawn states
 
 # work that costs more than its bid
 OVERRUN_TIMES = 4
-OVERRUN_LEAST_S = 60.0  # minimum delay that counts as an overrun; load, checkpoints or validation can explain less
+OVERRUN_MIN_S = 60.0  # minimum delay that counts as an overrun; load, checkpoints or validation can explain less
 OVERRUN_CHECK_S = 5.0

@@ -11,7 +11,7 @@ from typing import Annotated, Literal
 
 from msgspec import Meta
 
-from ..inference import InferTask, Odds
+from ..inference import InferTask, TokenLogprobs
 from ..limits.compute import CONTEXT_MAX, DIMENSIONS_MAX, PREDICT_MAX, PROMPTS_MAX
 from ..limits.conversation import PIECE_MAX_CHARS, PIECES_MAX, REPLY_MAX_BYTES
 from ..units import Bytes32
@@ -57,7 +57,9 @@ class Piece(JobMessage, frozen=True):
     text: Annotated[str, Meta(max_length=PIECE_MAX_CHARS)]
     tokens: Annotated[bytes, Meta(max_length=4 * PREDICT_MAX)]  # little-endian uint32; empty for text-only backends
     vector: Annotated[bytes, Meta(max_length=4 * DIMENSIONS_MAX)] = b""  # float32, little-endian
-    logprobs: Annotated[tuple[Odds, ...], Meta(max_length=PREDICT_MAX)] = ()  # for each of `tokens`, if that was asked
+    logprobs: Annotated[
+        tuple[TokenLogprobs, ...], Meta(max_length=PREDICT_MAX)
+    ] = ()  # for each of `tokens`, if that was asked
 
 
 class Answered(JobMessage, frozen=True):

@@ -16,7 +16,7 @@ from ..limits.compute import (
     MODELS_OFFERED_MAX,
     PROMPT_TOKEN_UNITS,
 )
-from ..limits.conversation import TALKS_MAX
+from ..limits.conversation import CONVERSATIONS_MAX
 from ..limits.presence import DISPLAY_NAME_MAX_CHARS, PEERS_ASKED_MAX, RECORDS_MAX, SLOT_GROUPS_MAX
 from ..limits.shared import ID_BYTES
 from ..units import Bytes32, Precision
@@ -59,7 +59,7 @@ class ModelOffer(Message, frozen=True):
     """Measured output tokens per second (input tokens for an embedding model), scaled by 10^6. 0 if not measured."""
     warm: bool  # whether the model is loaded
     dimensions: Annotated[int, Meta(ge=0, le=DIMENSIONS_MAX)] = 0  # embedding size; 0 for a text model
-    at_once: Annotated[int, Meta(ge=1, le=TALKS_MAX)] = 1  # maximum concurrent conversations
+    at_once: Annotated[int, Meta(ge=1, le=CONVERSATIONS_MAX)] = 1  # maximum concurrent conversations
 
     def cost(self, tokens: int) -> int:
         """Return the price of this many billable tokens, in micro-CYX."""

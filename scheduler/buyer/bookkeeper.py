@@ -55,7 +55,7 @@ class Bookkeeper:
     ledger: Ledger
     journal: Journal
     clock: Clock
-    looked: trio.Event = field(default_factory=trio.Event)  # Set after the first pass of `run`.
+    first_pass_done: trio.Event = field(default_factory=trio.Event)  # Set after the first pass of `run`.
     _job_locks: WeakValueDictionary[int, trio.Lock] = field(default_factory=WeakValueDictionary)  # by job number
     _scheduled_reads: dict[int, float] = field(default_factory=dict)  # When to read each job next, by job number.
     _wake: trio.Event = field(default_factory=trio.Event)
@@ -159,7 +159,7 @@ class Bookkeeper:
 
     async def try_update(self, number: int) -> None:
         """Call `update` with a timeout and log any error, for callers that prefer stale figures to a failure."""
-        with trio.move_on_after(limits.ACCOUNTED_WITHIN_S):
+        with trio.move_on_after(limits.ACCOUNTING_TIMEOUT_S):
             try:
                 await self.update(number)
             except CyxError as error:
@@ -238,25 +238,25 @@ class Bookkeeper:
                     del self._scheduled_reads[number]
                     await self.update(number)
                     if number in pending_numbers(self.journal):
-                        next_poll_at = min(next_poll_at, trio.current_time() + limits.ACCOUNTS_AGAIN_S)
+                        next_poll_at = min(next_poll_at, trio.current_time() + limits.ACCOUNTS_RETRY_S)
             except CyxError as error:
                 log.info("could not update job costs", cause=str(error))
-                next_poll_at = trio.current_time() + limits.ACCOUNTS_AGAIN_S
+                next_poll_at = trio.current_time() + limits.ACCOUNTS_RETRY_S
                 self._scheduled_reads.clear()  # These jobs are pending, so the next full pass reads them.
-            self.looked.set()
+            self.first_pass_done.set()
             self._wake = trio.Event()
             with trio.move_on_at(min([next_poll_at, *self._scheduled_reads.values()])):
                 await self._wake.wait()
 
     async def _next_poll_s(self, still_open: list[Contract]) -> float:
         if not still_open:
-            return limits.ACCOUNTS_LOOK_S
+            return limits.ACCOUNTS_POLL_S
         waits = (await self.ledger.config()).waits
         slots = (
             min(closable_from(contract, waits) or abandoned_from(contract, waits) for contract in still_open)
             - await self.ledger.slot()
         )
-        return min(limits.ACCOUNTS_LOOK_S, max(limits.ACCOUNTS_AGAIN_S, slots * self.ledger.slot_ms / 1_000 + 1))
+        return min(limits.ACCOUNTS_POLL_S, max(limits.ACCOUNTS_RETRY_S, slots * self.ledger.slot_ms / 1_000 + 1))
 
     async def _read(self, record: ContractRecord) -> None:
         ledger = self.ledger

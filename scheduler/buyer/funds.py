@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 import trio
 
 from ...protocol.errors import CyxError, LocalError, NotFinalYet, TransientError
-from ...protocol.limits.job import ACCOUNTED_WITHIN_S, CONTRACT_LAMPORTS
+from ...protocol.limits.job import ACCOUNTING_TIMEOUT_S, CONTRACT_LAMPORTS
 from ...protocol.ports.ledger import Faucet, Ledger
 from ...protocol.ports.programs import FundsReservation, Programs, SingleProgram
 from ...protocol.units import MicroCyx
@@ -29,7 +29,7 @@ class Funds:
     """Reserves and deposits the funds for a buyer's open auctions."""
 
     ledger: Ledger
-    books: Bookkeeper
+    bookkeeper: Bookkeeper
     programs: Programs = field(default_factory=SingleProgram)
     faucet: Faucet | None = None
     _for_sale: dict[int, int] = field(default_factory=dict)  # The reserved amount, by job number.
@@ -54,7 +54,7 @@ class Funds:
                 self.release(number)
                 raise
             if transaction:
-                self.books.sent(number, transaction)
+                self.bookkeeper.sent(number, transaction)
             return transaction
 
     async def afford(self, recorder: JobRecorder, rest: Quote) -> Quote:
@@ -62,9 +62,9 @@ class Funds:
 
         Raise LocalError if they allow none.
         """
-        job_log = recorder.told
+        job_log = recorder.job_log
         with suppress(TransientError):  # If the chain is unreachable, open contracts count at their full price.
-            await self.books.update(job_log.number)
+            await self.bookkeeper.update(job_log.number)
         job_log.read_costs()
         account = job_log.account
         limits = job_log.limits
@@ -73,23 +73,23 @@ class Funds:
         if not allowance.price:
             raise exhausted(account, limits, allowance, expected_price)
         if allowance.price < expected_price:  # a cheap node may still take it
-            recorder.trouble(str(exhausted(account, limits, allowance, expected_price)))
+            recorder.warn(str(exhausted(account, limits, allowance, expected_price)))
         price_limit = min(allowance.price, rest.price_limit) if rest.default_budget else allowance.price
         return replace(rest, price_limit=MicroCyx(max(1, price_limit)), cost_left=allowance.cost)
 
     async def accounted(self, recorder: JobRecorder, result: JobResult) -> JobResult:
         """Return `result` with the job's current costs, after waiting for the finality that the user configured."""
-        with trio.move_on_after(ACCOUNTED_WITHIN_S):
+        with trio.move_on_after(ACCOUNTING_TIMEOUT_S):
             try:
-                await self.books.update(recorder.told.number)
+                await self.bookkeeper.update(recorder.job_log.number)
             except CyxError as error:
-                recorder.trouble(f"could not refresh the cost, so it is the last value read from the chain: {error}")
+                recorder.warn(f"could not refresh the cost, so it is the last value read from the chain: {error}")
         try:
             await self.ledger.finalized(lambda: recorder.stage("not final yet", "its transactions are confirmed"))
         except NotFinalYet as error:
-            recorder.trouble(str(error))
-        recorder.told.read_costs()
-        return replace(result, money=recorder.told.account.money)
+            recorder.warn(str(error))
+        recorder.job_log.read_costs()
+        return replace(result, money=recorder.job_log.account.money)
 
     def release(self, number: int) -> None:
         """Release a job's reservation, because its contract has started or its auction has failed."""

@@ -11,7 +11,7 @@ import trio
 
 from ...protocol.contract.accounts import Contract
 from ...protocol.errors import TransientError
-from ...protocol.limits.job import ENDED_WITHIN_S
+from ...protocol.limits.job import CLOSING_TIMEOUT_S
 from ...protocol.limits.shared import STATE_MAX_BYTES
 from ...protocol.order import AnyOrder, TrainOrder, decode_order
 from ...protocol.units import Buffer, parse_id
@@ -34,34 +34,34 @@ class JobEnding:
 
     purchases: Purchases
     funds: Funds
-    record: JobRecorder
+    recorder: JobRecorder
     save: Save
     is_cancelled: Callable[[], bool]
     early_stop_reason: Callable[[], str]
 
     @property
     def receipts(self) -> ReceiptLog:
-        return ReceiptLog(self.record, self.purchases.chain, self.purchases.records.data.store)
+        return ReceiptLog(self.recorder, self.purchases.chain, self.purchases.records.data.store)
 
     async def release(self, contract: Contract) -> None:
         """Try to reclaim a closed contract's rent. If this fails, a later command with the same wallet does it."""
-        with trio.move_on_after(ENDED_WITHIN_S), suppress(TransientError):
-            await self.funds.books.release(contract)
+        with trio.move_on_after(CLOSING_TIMEOUT_S), suppress(TransientError):
+            await self.funds.bookkeeper.release(contract)
 
     async def conclude(self, purchase: Purchase, work: PaidWork) -> JobResult:
         """Finish a job whose result was delivered, and return the result with its receipt and costs."""
-        recorder = self.record
-        with trio.move_on_after(ENDED_WITHIN_S):
+        recorder = self.recorder
+        with trio.move_on_after(CLOSING_TIMEOUT_S):
             await purchase.ended.wait()
         if not purchase.ended.is_set():
-            recorder.trouble("the result is saved and paid; the worker has not closed the contract yet")
+            recorder.warn("the result is saved and paid; the worker has not closed the contract yet")
         self.fill_curve(work)
         saved = await self._gather_saved(decode_order(work.order), work.paid_claims)
         shortcoming = self.early_stop_reason() or work.claim.ended
         stage = "cancelled" if self.is_cancelled() else "completed"
-        recorder.tell(Reached(stage, clipped(shortcoming or "accepted and paid"), complete=not shortcoming))
+        recorder.emit(Reached(stage, clipped(shortcoming or "accepted and paid"), complete=not shortcoming))
         job_result = recorder.result()
-        end_plan(recorder.journal, recorder.told.number)
+        end_plan(recorder.journal, recorder.job_log.number)
         job_result = _with_outputs(job_result, work.result, self.receipts.receipt(work), saved)
         self._keep_for_summary(work, job_result.receipt)
         if purchase.contract.closed:
@@ -74,26 +74,26 @@ class JobEnding:
             return None
         contracts = self.receipts.paid_before(order.before) + ([last] if last else [])
         saved = await gather_saved(self.purchases.records.data, contracts)
-        self.record.note_saved(saved)
+        self.recorder.note_saved(saved)
         return saved
 
     def fill_curve(self, work: PaidWork) -> None:
         if isinstance(order := decode_order(work.order), TrainOrder):
-            self.record.fill_curve(order.before, (read_claim(claim.file) for claim in work.claims))
+            self.recorder.fill_curve(order.before, (read_claim(claim.file) for claim in work.claims))
 
     def _keep_for_summary(self, work: PaidWork, receipt: dict[str, Any] | None) -> None:
         """Log the last claim and all approving jurors for the job summary. Their signatures are in the receipt."""
-        job_log = self.record.told
+        job_log = self.recorder.job_log
         juror_ids = (receipt or {}).get("verified_by", ())
         if "claim" not in job_log.evidence:
-            self.record.tell(Kept("claim", work.claims[-1].file))
+            self.recorder.emit(Kept("claim", work.claims[-1].file))
         for juror in sorted({*work.contract.signers, *(parse_id(juror_id, field="juror") for juror_id in juror_ids)}):
             if juror not in job_log.opinions:
-                self.record.tell(Kept("opinion", b"", by=juror))
+                self.recorder.emit(Kept("opinion", b"", by=juror))
 
     async def end_early(self, plan: JobPlan | None, stage: str, reason: str) -> JobResult:
         """Finish an incomplete job, and return the result of its last paid instalment if there is one."""
-        recorder = self.record
+        recorder = self.recorder
         partial_result = await self.receipts.last_result(plan.request.order.before) if plan is not None else None
         saved = None
         if plan is not None and partial_result is not None:
@@ -105,7 +105,7 @@ class JobEnding:
                 or f"{done_units} of {done_units + plan.request.units} units are done: {reason}"
             )
         job_result = recorder.result(stage, reason)
-        end_plan(recorder.journal, recorder.told.number)
+        end_plan(recorder.journal, recorder.job_log.number)
         return await self.funds.accounted(
             recorder, job_result if partial_result is None else _with_outputs(job_result, *partial_result, saved)
         )

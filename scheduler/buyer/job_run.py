@@ -53,7 +53,7 @@ class JobRun:
     sales: Sales
     purchases: Purchases
     funds: Funds
-    record: JobRecorder
+    recorder: JobRecorder
     save: Save
     has_other_worker: Callable[[JobRequest, NodeId], Awaitable[bool]]
     """Returns whether the live nodes could run and verify a request without the given worker."""
@@ -72,7 +72,7 @@ class JobRun:
     _stopped_early: bool = False
 
     def __post_init__(self) -> None:
-        self._seller = JobSeller(self.sales, self.purchases, self.funds, self.record)
+        self._seller = JobSeller(self.sales, self.purchases, self.funds, self.recorder)
 
     async def run(self, quote: Quote, results: str = "", *, detach: bool = False) -> JobResult:
         """Run the job to its end, or with `detach` only until a worker has started.
@@ -81,20 +81,20 @@ class JobRun:
         continue are raised.
         """
         await self.place(quote, results)
-        forget_plan(self.record.journal, max(0, self.record.told.number - limits.JOB_LOGS_MAX))
+        forget_plan(self.recorder.journal, max(0, self.recorder.job_log.number - limits.JOB_LOGS_MAX))
         self._save_plan(JobPlan(quote))
         self._early_stopping = _early_stopping_for(quote.request)
         first_outcome = await self._run_auction(quote)
         if detach and isinstance(first_outcome, Purchase):
-            return await self.funds.accounted(self.record, self.record.result())
+            return await self.funds.accounted(self.recorder, self.recorder.result())
         return await self._run_to_end(first_outcome)
 
     async def resume(self, job_log: JobLog) -> JobResult:
         """Resume a detached or interrupted job, and run it to its end."""
-        recorder = self.record
+        recorder = self.recorder
         recorder.resume(job_log)
-        job_log = recorder.told
-        plan = read_plan(recorder.journal, recorder.told.number)
+        job_log = recorder.job_log
+        plan = read_plan(recorder.journal, recorder.job_log.number)
         if plan is not None:
             self._plan = plan
             recorder.metrics = plan.request.metrics
@@ -104,7 +104,7 @@ class JobRun:
         order = encode_order(plan.request.order) if plan is not None else b""
         contract = await self.purchases.find(job_log.job, job_log.evidence.get("award", b""), order)
         if contract is None:
-            self.funds.books.unsold(job_log.job)
+            self.funds.bookkeeper.unsold(job_log.job)
             return await self._run_to_end(None)
         if not job_log.ended and (job_log.bound is None or job_log.phase in (JobPhase.QUEUED, JobPhase.AWARDED)):
             self._seller.bind(contract)
@@ -114,16 +114,16 @@ class JobRun:
         """Cancel the job. Work that is already done is still claimed and paid."""
         self._wait_scope.cancel()
         self._seller.cancel()
-        if not self._seller.is_selling and self.record.told.job is not None:
-            await self.purchases.cancel(self.record.told.job)
+        if not self._seller.is_selling and self.recorder.job_log.job is not None:
+            await self.purchases.cancel(self.recorder.job_log.job)
 
     async def place(self, quote: Quote, results: str = "") -> None:
         """Start the job's log, fund the escrow account, and store the job's data."""
-        self.record.place(quote, results)
+        self.recorder.place(quote, results)
         try:
             await self._seller.prepare(quote)
         except CyxError as error:
-            self.record.stage("cancelled", f"refused before it was announced: {error}")
+            self.recorder.stage("cancelled", f"refused before it was announced: {error}")
             raise
 
     async def sell(self, quote: Quote) -> Sold | Unsold:
@@ -131,18 +131,18 @@ class JobRun:
         outcome = await self._seller.sell(quote)
         if isinstance(outcome, Unsold):
             self._seller.void()
-            self.record.stage("cancelled" if self._seller.cancelled else "unsold", outcome.why)
+            self.recorder.stage("cancelled" if self._seller.cancelled else "unsold", outcome.why)
         return outcome
 
     def on_event(self, job: JobId, event: JobEvent | Progress) -> None:
         """Record an event if it belongs to this job's current contract, and apply early stopping."""
-        if job != self.record.told.job:
+        if job != self.recorder.job_log.job:
             return
         if not isinstance(event, Progress):
-            return self.record.tell(event)
-        measurements = self.record.progressed(event)
+            return self.recorder.emit(event)
+        measurements = self.recorder.progressed(event)
         for measurement in measurements if self._early_stopping.by_steps else ():
-            self.record.show_evaluation(measurement.step, measurement.validation)
+            self.recorder.show_evaluation(measurement.step, measurement.validation)
         stop_signals = [self._early_stopping.is_over(measurement) for measurement in measurements]
         if any(stop_signals) and not self._stopped_early:
             self._stopped_early = True
@@ -170,7 +170,7 @@ class JobRun:
                     )
                 current = None
         except ResultUnavailable as error:
-            if self.record.clock.unix_ms() < (self.record.told.deadline_ms or 0) + 1_000 * RESULTS_KEPT_S:
+            if self.recorder.clock.unix_ms() < (self.recorder.job_log.deadline_ms or 0) + 1_000 * RESULTS_KEPT_S:
                 raise
             retention = f"a result is kept for {RESULTS_KEPT_S // 86_400} days after its claim"
             return await self._ending.end_early(self._plan, "failed", f"{retention}: {error.message}")
@@ -186,7 +186,7 @@ class JobRun:
         """
         plan = self._plan
         work = outcome.work
-        self.funds.books.see(contract)
+        self.funds.bookkeeper.see(contract)
         if plan is None:
             return outcome.cause
         quote = plan.quote.with_terms(sellers=after_leaving(plan.request.terms.sellers, contract, outcome))
@@ -198,7 +198,7 @@ class JobRun:
                 raise _CannotResume("its last checkpoint is no longer in this machine's store (fix: submit it again)")
             quote = quote.remaining_after(work.units, work.state, state, work.claim.reference_entries)
         elif not self._seller.cancelled:  # Otherwise a cheap worker that never delivers would win our other jobs too.
-            self.sales.ignored.ignore(contract.worker, self.record.clock.monotonic_ms())
+            self.sales.ignored.ignore(contract.worker, self.recorder.clock.monotonic_ms())
         inconclusive = (*plan.inconclusive, outcome.cause) if outcome.is_unverifiable else plan.inconclusive
         self._save_plan(JobPlan(quote, contract.job, inconclusive, outcome.cause))
         await self._ending.release(contract)
@@ -206,7 +206,7 @@ class JobRun:
             return outcome.cause
         if len(inconclusive) >= limits.INCONCLUSIVE_MAX:
             return f"with {limits.INCONCLUSIVE_MAX} workers, {outcome.cause}"
-        self.record.stage("going on", f"{quote.request.order.before} units are done and paid")
+        self.recorder.stage("going on", f"{quote.request.order.before} units are done and paid")
         return ""
 
     def _reprice(self, unsold: Unsold) -> bool:
@@ -222,10 +222,10 @@ class JobRun:
         if (quote := self.repriced(plan.quote, unsold)) is None:
             return False
         self._is_repriced = True
-        self.record.reprice(quote)
+        self.recorder.reprice(quote)
         self._save_plan(replace(plan, quote=quote))
         cause = "the one node that announced a lower price did not do the job"
-        self.record.trouble(f"{cause}, so the default budget rises to {format_cyx(quote.job_budget)} CYX")
+        self.recorder.warn(f"{cause}, so the default budget rises to {format_cyx(quote.job_budget)} CYX")
         return True
 
     async def _buy_rest(self) -> Purchase | Unsold:
@@ -236,7 +236,7 @@ class JobRun:
         quote = self._plan.quote
         delay_s = 0.0
         paid_stages = self._ending.receipts.before(self._plan.request.order.before)
-        for _ in range(math.ceil(limits.REST_OFFERED_S / limits.REST_AGAIN_S) if paid_stages else 1):
+        for _ in range(math.ceil(limits.RESALE_TIMEOUT_S / limits.RESALE_INTERVAL_S) if paid_stages else 1):
             with trio.CancelScope() as self._wait_scope:
                 if not self._seller.cancelled:
                     await trio.sleep(delay_s)
@@ -248,7 +248,7 @@ class JobRun:
             if isinstance(outcome, Purchase):
                 return outcome
             quote = replace(quote, default_budget=False)  # Later attempts may use the whole remaining budget.
-            delay_s = max(0.0, limits.REST_AGAIN_S - (trio.current_time() - began_s))
+            delay_s = max(0.0, limits.RESALE_INTERVAL_S - (trio.current_time() - began_s))
         return outcome
 
     async def _prepare_rest(self, rest: Quote) -> Quote:
@@ -262,7 +262,7 @@ class JobRun:
                 blobs[cid] = blob
         rest = await self.with_jury(replace(rest, request=replace(rest.request, blobs=blobs)))
         try:
-            quote = await self.funds.afford(self.record, rest)
+            quote = await self.funds.afford(self.recorder, rest)
         except LocalError as error:
             raise _CannotResume(str(error)) from None
         await self._seller.prepare(quote)
@@ -274,7 +274,7 @@ class JobRun:
         If this machine was suspended during the auction, a worker may have started unnoticed or no node may have seen
         the announce. The chain is then checked, and the auction repeated if there is no contract.
         """
-        awake = AwakeClock(self.record.clock)
+        awake = AwakeClock(self.recorder.clock)
         async with plain_nursery() as nursery:
             nursery.start_soon(awake.run)
             while True:
@@ -283,7 +283,7 @@ class JobRun:
                 contract = outcome.contract if isinstance(outcome, Sold) else None
                 was_suspended = awake.awake_s < trio.current_time() - began_s
                 if contract is None and was_suspended:
-                    job_log = self.record.told
+                    job_log = self.recorder.job_log
                     assert job_log.job is not None
                     contract = await self.purchases.find(job_log.job, job_log.evidence.get("award", b""))
                     if contract is not None:
@@ -318,11 +318,11 @@ class JobRun:
         return self.purchases.records.data.store
 
     def _save_plan(self, plan: JobPlan) -> None:
-        write_plan(self.record.journal, self.record.told.number, plan)
+        write_plan(self.recorder.journal, self.recorder.job_log.number, plan)
         self._plan = plan
 
     async def _stop_early(self) -> None:
-        self.record.stage("stopped early", self._early_stopping.reason)
+        self.recorder.stage("stopped early", self._early_stopping.reason)
         await self.cancel()
 
     # the end --------------------------------------------------------------------------------------------------------
@@ -333,7 +333,7 @@ class JobRun:
             return self._early_stopping.reason if self._stopped_early else ""
 
         return JobEnding(
-            self.purchases, self.funds, self.record, self.save, lambda: self._seller.cancelled, early_stop_reason
+            self.purchases, self.funds, self.recorder, self.save, lambda: self._seller.cancelled, early_stop_reason
         )
 
     async def _end_unsold(self, reason: str) -> JobResult:
@@ -344,13 +344,13 @@ class JobRun:
         if plan is not None and not self._seller.cancelled and self._ending.receipts.before(plan.request.order.before):
             done_units = plan.request.order.before
             raise self._pause(f"{done_units} of {done_units + plan.request.units} units are done and paid: {reason}")
-        if self.record.told.phase is JobPhase.DRAFT and not self._seller.cancelled:
-            self.record.stage("announced", "to nobody")
+        if self.recorder.job_log.phase is JobPhase.DRAFT and not self._seller.cancelled:
+            self.recorder.stage("announced", "to nobody")
         return await self._ending.end_early(self._plan, "cancelled" if self._seller.cancelled else "unsold", reason)
 
     def _pause(self, reason: str) -> JobPaused:
-        name = self.record.told.name
-        self.record.stage("paused", reason)
+        name = self.recorder.job_log.name
+        self.recorder.stage("paused", reason)
         fix = f"cyxnode job result {name} resubmits the rest; cyxnode job cancel {name} keeps the partial result"
         return JobPaused(reason, field="job", fix=fix)
 

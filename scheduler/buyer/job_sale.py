@@ -27,7 +27,7 @@ class JobSeller:
     sales: Sales
     purchases: Purchases
     funds: Funds
-    record: JobRecorder
+    recorder: JobRecorder
     cancelled: bool = False
     _sale: Sale | None = None
 
@@ -44,7 +44,7 @@ class JobSeller:
     async def prepare(self, quote: Quote) -> None:
         """Fund the escrow account and put the job's data into the store."""
         store = self.purchases.records.data.store
-        until_ms = self.record.clock.unix_ms() + round(1_000 * limits.ORDER_KEPT_S)
+        until_ms = self.recorder.clock.unix_ms() + round(1_000 * limits.ORDER_KEPT_S)
         async with plain_nursery() as nursery:
             nursery.start_soon(self._fund, quote)
             for cid, blob in quote.request.blobs.items():
@@ -53,8 +53,8 @@ class JobSeller:
                 store.keep(cid, until_ms)
 
     async def _fund(self, quote: Quote) -> None:
-        if await self.funds.cover(self.record.told.number, quote):
-            self.record.stage("deposited", "the escrow balance now covers the price and fees")
+        if await self.funds.cover(self.recorder.job_log.number, quote):
+            self.recorder.stage("deposited", "the escrow balance now covers the price and fees")
 
     async def sell(self, quote: Quote) -> Sold | Unsold:
         """Run one auction under a new contract number, and return its outcome."""
@@ -63,22 +63,22 @@ class JobSeller:
         number = await self.sales.next_number()
         encoded = encode_order(quote.request.order)
         job = job_id(party.me, number)
-        self.record.tell(Named(genesis=party.wire.genesis, program=party.ledger.program, job=job))
+        self.recorder.emit(Named(genesis=party.wire.genesis, program=party.ledger.program, job=job))
         announce = quote.announce(number, job, self.purchases.chain.config.waits.judging)
         sellers = quote.request.terms.sellers
         if quote.jury is not None and not quote.jury.min_jury:
             sellers = quote.jury.restrict(sellers)
-            self.record.stage("not verified", quote.jury.warning)
+            self.recorder.stage("not verified", quote.jury.warning)
         elif quote.jury is not None and quote.jury.quorum:
-            self.record.stage("small jury", quote.jury.warning)
-        upload = UploadMeter(self.record, quote.request.data_bytes - quote.request.hub_bytes)
-        self._sale = Sale(self.sales, announce, encoded, self.record.tell, sellers, upload.add)
-        until_ms = self.record.clock.unix_ms() + round(1_000 * limits.ORDER_KEPT_S)
+            self.recorder.stage("small jury", quote.jury.warning)
+        upload = UploadMeter(self.recorder, quote.request.data_bytes - quote.request.hub_bytes)
+        self._sale = Sale(self.sales, announce, encoded, self.recorder.emit, sellers, upload.add)
+        until_ms = self.recorder.clock.unix_ms() + round(1_000 * limits.ORDER_KEPT_S)
         for cid in quote.request.blobs:
             data.grant(cid, self._sale.admitted, job=job, until_ms=until_ms)
         if quote.request.kind != "converse":  # An interrupted conversation is never resumed.
             self.purchases.offer(job, encoded)
-        self.funds.books.offered(job, announce)
+        self.funds.bookkeeper.offered(job, announce)
         if self.cancelled:
             self._sale.cancel()
         try:
@@ -86,23 +86,23 @@ class JobSeller:
         finally:
             self._sale = None
         if isinstance(outcome, Sold):
-            if self.record.told.evidence.get("award") != outcome.award:  # The winner of an earlier award started.
-                self.record.tell(Kept("award", outcome.award))
+            if self.recorder.job_log.evidence.get("award") != outcome.award:  # The winner of an earlier award started.
+                self.recorder.emit(Kept("award", outcome.award))
             self.bind(outcome.contract)
             if outcome.transaction:
-                self.record.tell(Sent("start", outcome.transaction))
+                self.recorder.emit(Sent("start", outcome.transaction))
         return outcome
 
     def void(self) -> None:
         """Record that the latest auction can no longer lead to a contract."""
-        if (job := self.record.told.job) is not None:
-            self.funds.books.unsold(job)
+        if (job := self.recorder.job_log.job) is not None:
+            self.funds.bookkeeper.unsold(job)
             self.purchases.offer(job, b"")
 
     def bind(self, contract: Contract) -> None:
         """Record that a worker has started the job's contract."""
         slots = LATE_TIMES * contract.terms.work_slots + self.purchases.chain.config.waits.notice
-        deadline_ms = self.record.clock.unix_ms() + slots * self.sales.party.ledger.slot_ms
-        self.funds.release(self.record.told.number)
-        self.funds.books.see(contract)
-        self.record.tell(Bound(worker=contract.worker, price=contract.terms.price, deadline_ms=deadline_ms))
+        deadline_ms = self.recorder.clock.unix_ms() + slots * self.sales.party.ledger.slot_ms
+        self.funds.release(self.recorder.job_log.number)
+        self.funds.bookkeeper.see(contract)
+        self.recorder.emit(Bound(worker=contract.worker, price=contract.terms.price, deadline_ms=deadline_ms))

@@ -12,10 +12,10 @@ from dataclasses import dataclass, field, replace
 
 import trio
 
-from ...protocol.contract.draw import JURORS_MIN, capable_jurors, majority, surely_drawn
+from ...protocol.contract.draw import JURORS_MIN, capable_jurors, majority, min_online_drawn
 from ...protocol.errors import LocalError
 from ...protocol.limits.job import JURORS_ASKED_MAX, JURORS_ASKED_S
-from ...protocol.limits.trade import LOOK_AGAIN_S
+from ...protocol.limits.trade import CHAIN_REREAD_S
 from ...protocol.messages.presence import Capability
 from ...protocol.order import ProgramOrder
 from ...protocol.units import NodeId
@@ -42,7 +42,7 @@ class JuryChoice:
         """The number of additional jurors that must be online, given that offline jurors are selected too."""
         min_jury = max(1, self.min_jury)
         for_majority = max(min_jury, majority(self.registered)) - self.online
-        for_quorum = min_jury - surely_drawn(self.online, self.registered)
+        for_quorum = min_jury - min_online_drawn(self.online, self.registered)
         return max(0, for_majority if self.needs_majority else min(for_majority, for_quorum))
 
     @property
@@ -50,7 +50,7 @@ class JuryChoice:
         """The reduced number of approvals to sign for, or 0 if the usual majority applies."""
         if self.missing or self.online >= majority(self.registered):
             return 0
-        return majority(surely_drawn(self.online, self.registered))
+        return majority(min_online_drawn(self.online, self.registered))
 
     @property
     def cause(self) -> str:
@@ -177,4 +177,4 @@ class JuryFinder:
             await self.party.wire.find(node)
         while not await exchange.ask(node, within_s=JURORS_ASKED_S / 2):
             await self.party.wire.find(node)  # The juror's address may have changed.
-            await trio.sleep(LOOK_AGAIN_S)
+            await trio.sleep(CHAIN_REREAD_S)

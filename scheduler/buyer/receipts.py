@@ -38,13 +38,13 @@ Receipt = dict[str, Any]
 class ReceiptLog:
     """The evidence of one job's contracts. Invalid evidence prevents the receipt, but never the result."""
 
-    record: JobRecorder
+    recorder: JobRecorder
     chain: ContractWatcher
     store: Store
 
     def before(self, unit: int) -> list[dict[str, Any]]:
         """Return the stored contracts that precede `unit`."""
-        return read_stages(self.record.journal, self.record.told.number, unit)
+        return read_stages(self.recorder.journal, self.recorder.job_log.number, unit)
 
     def paid_before(self, unit: int) -> list[PaidClaims]:
         """Return the claims of the contracts before `unit`, which must be training contracts in the current format."""
@@ -63,15 +63,15 @@ class ReceiptLog:
     def add(self, work: PaidWork) -> None:
         """Store the evidence of a contract that another contract will continue."""
         if (stage := self._prove_stage(work)) is not None:
-            job_log = self.record.told
+            job_log = self.recorder.job_log
             entry = _encode_stage(stage) | _buyer_fields(job_log, job_log.stages, job_log.last_ms)
-            write_stage(self.record.journal, job_log.number, decode_order(work.order).before, entry)
+            write_stage(self.recorder.journal, job_log.number, decode_order(work.order).before, entry)
 
     def receipt(self, work: PaidWork) -> Receipt | None:
         """Return the receipt for the job's last contract and all earlier ones, or None if the evidence is invalid."""
         if (stage := self._prove_stage(work)) is None:
             return None
-        job_log = self.record.told
+        job_log = self.recorder.job_log
         buyer_fields = _buyer_fields(job_log, job_log.stages, job_log.ended_at_ms)
         if earlier := self.before(decode_order(work.order).before):
             return self._chained_receipt(earlier, buyer_fields, stage) or _single_receipt(
@@ -89,7 +89,7 @@ class ReceiptLog:
 
     def _prove_stage(self, work: PaidWork) -> ProvenStage | None:
         network = _network(self.chain)
-        job_log = self.record.told
+        job_log = self.recorder.job_log
         award = job_log.evidence.get("award", b"")
         try:
             if format_for(Evidence(award)) is not NEWEST:
@@ -105,7 +105,7 @@ class ReceiptLog:
                 raise RemoteError("the claims are not those that the chain has paid")
             return ProvenStage(settled, work.order)
         except RemoteError as error:
-            self.record.trouble(f"no receipt: {error}")
+            self.recorder.warn(f"no receipt: {error}")
             return None
 
     def _chained_receipt(
@@ -114,7 +114,7 @@ class ReceiptLog:
         try:
             return _staged_receipt([*map(_decode_stage, stored), *last], buyer_fields, self.chain.party.wire.key)
         except RemoteError as error:
-            self.record.trouble(f"the receipt does not cover the earlier contracts: {error}")
+            self.recorder.warn(f"the receipt does not cover the earlier contracts: {error}")
             return None
 
 

@@ -22,7 +22,7 @@ from ..contract.training_metrics import TrainingMetrics
 from .log.job_log import JobLog, begin_job_log, read_job_log
 from .purchase.saved_states import SavedStates
 from .quote import Quote
-from .request import JobResult, Measured, News, Stage
+from .request import JobResult, JobUpdate, Measured, Stage
 
 log = structlog.get_logger()
 
@@ -70,29 +70,29 @@ class EarlyStopping:
 
 @dataclass(slots=True)
 class JobRecorder:
-    """Records one job's events and metrics. The number of `told` is 0 until the job is placed or resumed."""
+    """Records one job's events and metrics. The number of `job_log` is 0 until the job is placed or resumed."""
 
     clock: Clock
     journal: Journal
-    observe: Callable[[News], None]
+    observe: Callable[[JobUpdate], None]
     metrics: tuple[str, ...] = ("loss",)
     programs: Programs = field(default_factory=SingleProgram)
-    told: JobLog = field(init=False)
+    job_log: JobLog = field(init=False)
     _progress_written_ms: int = -PROGRESS_KEPT_MS
     _unwritten: Worked | None = None  # the newest progress, if it came too soon after the one before
     _collected_metrics: TrainingMetrics | None = None
     _evaluated: dict[int, str] = field(default_factory=dict)  # The evaluation lines already shown, by step.
 
     def __post_init__(self) -> None:
-        self.told = JobLog(self.journal, 0)
+        self.job_log = JobLog(self.journal, 0)
 
     def place(self, quote: Quote, results: str) -> None:
         """Start the log of a newly submitted job."""
         request = quote.request
         limits = quote.limits
-        self.told = begin_job_log(self.journal)
+        self.job_log = begin_job_log(self.journal)
         self.metrics = request.metrics
-        self.programs.follow(self.told.number)
+        self.programs.follow(self.job_log.number)
         description = clipped(request.what)
         process = os.getpid()
         event = Placed(
@@ -106,12 +106,12 @@ class JobRecorder:
             adapter=request.adapter,
             name=clipped(request.terms.name),
         )
-        self.tell(event)
+        self.emit(event)
 
     def reprice(self, quote: Quote) -> None:
         """Record a change of the default budget."""
-        assert self.told.placed is not None
-        self.tell(structs.replace(self.told.placed, price_limit=quote.price_limit, budget=quote.limits.budget))
+        assert self.job_log.placed is not None
+        self.emit(structs.replace(self.job_log.placed, price_limit=quote.price_limit, budget=quote.limits.budget))
 
     def resume(self, job_log: JobLog) -> None:
         """Continue the log of an existing job. Raise LocalError if another process is following that job."""
@@ -119,33 +119,33 @@ class JobRecorder:
             fix = f"that process saves the result; see cyxnode job explain {job_log.name}"
             raise LocalError("another process with this identity is following it", field="job", fix=fix)
         # Another process may have appended events since the caller read the log.
-        self.told = read_job_log(self.journal, job_log.number) or replace(job_log, journal=self.journal)
+        self.job_log = read_job_log(self.journal, job_log.number) or replace(job_log, journal=self.journal)
 
-    def tell(self, event: JobEvent) -> None:
+    def emit(self, event: JobEvent) -> None:
         """Log an event and notify the user. Raise LocalError if an event that must be durable cannot be written."""
         self._write_progress()
         now_ms = self.clock.unix_ms()
-        must_persist = self.told.needs(event)
+        must_persist = self.job_log.needs(event)
         stage, detail = stage_of(event)
         # Successive claims may have the same jury.
-        if stage not in ("", "seated") and not must_persist and self.told.details.get(stage) == detail:
+        if stage not in ("", "seated") and not must_persist and self.job_log.details.get(stage) == detail:
             return  # nothing new
         try:
-            self.told.write(now_ms, event)
+            self.job_log.write(now_ms, event)
         except LocalError as error:
             if must_persist:
                 raise
-            log.warning("could not write a job event to the journal", job=self.told.name, cause=str(error))
-        self.told.add(now_ms, event)
+            log.warning("could not write a job event to the journal", job=self.job_log.name, cause=str(error))
+        self.job_log.add(now_ms, event)
         if stage:
-            log.info("stage", job=self.told.name, stage=stage, detail=detail)
+            log.info("stage", job=self.job_log.name, stage=stage, detail=detail)
             self.observe(Stage(stage, now_ms, detail, unverified=isinstance(event, Reached) and event.unverified))
 
     def stage(self, name: str, detail: str = "") -> None:
-        self.tell(Reached(name, clipped(detail)))
+        self.emit(Reached(name, clipped(detail)))
 
-    def trouble(self, detail: str) -> None:
-        self.tell(Troubled(clipped(detail)))
+    def warn(self, detail: str) -> None:
+        self.emit(Troubled(clipped(detail)))
 
     def progressed(self, progress: Progress) -> list[Measured]:
         """Record a worker's progress report, and return its measurements."""
@@ -158,7 +158,7 @@ class JobRecorder:
             progress_ppm=last.progress_ppm, epoch=last.epoch, loss_micro=loss_micro, metrics=self._current_metrics
         )
         is_due = self.clock.unix_ms() >= self._progress_written_ms + PROGRESS_KEPT_MS
-        if is_due or self.told.ended or any(moment.epoch_micro for moment in progress.moments):
+        if is_due or self.job_log.ended or any(moment.epoch_micro for moment in progress.moments):
             self._write_progress()
         return measurements
 
@@ -194,10 +194,10 @@ class JobRecorder:
         if saved.missing:
             steps = ", ".join(map(str, saved.missing))
             cause = next(iter(saved.missing.values()))
-            self.trouble(f"{len(saved.missing)} checkpoints are missing ({cause}), of the steps {steps}")
+            self.warn(f"{len(saved.missing)} checkpoints are missing ({cause}), of the steps {steps}")
         unevaluated = len({*saved.checkpoints, saved.last_step} - saved.evaluations.keys())
         if saved.order.result and unevaluated:
-            self.trouble(
+            self.warn(
                 f"the worker reported no validation loss for {unevaluated} checkpoints, so they cannot be the best"
             )
         step = saved.best_step or saved.last_step
@@ -210,21 +210,21 @@ class JobRecorder:
     def _store(self, metrics: TrainingMetrics) -> None:
         self._collected_metrics = metrics
         loss_micro = metrics.curve[-1][1] if metrics.curve else 0
-        last = self.told.worked[1] if self.told.worked else Worked(progress_ppm=0, epoch=0, loss_micro=loss_micro)
-        self.tell(structs.replace(last, metrics=metrics))
+        last = self.job_log.worked[1] if self.job_log.worked else Worked(progress_ppm=0, epoch=0, loss_micro=loss_micro)
+        self.emit(structs.replace(last, metrics=metrics))
 
     def _write_progress(self) -> None:
         worked = self._unwritten
         self._unwritten = None
         if worked is not None:
             self._progress_written_ms = self.clock.unix_ms()
-            self.tell(worked)
+            self.emit(worked)
 
     @property
     def _current_metrics(self) -> TrainingMetrics:
         """The metrics collected so far. A resumed job starts from those in its log."""
         return self._collected_metrics or (
-            TrainingMetrics() if self.told.worked is None else self.told.worked[1].metrics
+            TrainingMetrics() if self.job_log.worked is None else self.job_log.worked[1].metrics
         )
 
     def _measure(self, progress: Progress, moment: Moment) -> Measured:
@@ -245,9 +245,9 @@ class JobRecorder:
         """Return the job's JobResult without its output and receipt. `last` is an optional final stage and detail."""
         if last:
             self.stage(*last)
-        kind = self.told.placed.kind if self.told.placed is not None else "train"
-        self.told.read_costs()
-        job_log = self.told
+        kind = self.job_log.placed.kind if self.job_log.placed is not None else "train"
+        self.job_log.read_costs()
+        job_log = self.job_log
         metrics = self._current_metrics.named(ended=True)
         return JobResult(
             job_log.name,

@@ -287,7 +287,7 @@ class Measured:
     """The latest batch, epoch and end metrics under their full names: see `TrainingMetrics.named`."""
 
 
-News = Stage | Measured
+JobUpdate = Stage | Measured
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,7 +22,7 @@ from ...protocol.contract.money import earned
 from ...protocol.contract.pools import is_large
 from ...protocol.contract.statements import FLOAT32
 from ...protocol.errors import LocalError
-from ...protocol.limits.job import CPU_PRICED_MAX_S, PRICE_LOOK_S, PRICE_LOOKS, PRICES_APART, PRICES_RISE
+from ...protocol.limits.job import CPU_PRICED_MAX_S, PRICE_MARGIN_DIVISOR, PRICE_POLL_S, PRICE_POLLS, PRICE_SPREAD
 from ...protocol.limits.trade import (
     IGNORED_S,
     REFERENCE_GPU_MFLOP_PER_S,
@@ -58,7 +58,7 @@ from .purchase.checkpoints import PaidWork, Save, fetch_paid_work
 from .purchase.purchases import Purchases
 from .quote import Quote
 from .recorder import JobRecorder
-from .request import JobRequest, JobResult, News
+from .request import JobRequest, JobResult, JobUpdate
 from .spending import check_max_cost, within_limits
 from .terms import JobTerms
 
@@ -88,7 +88,7 @@ class BuyerService:
     presence: PresenceService
     purchases: Purchases
     sales: Sales
-    observe: Callable[[News], None]
+    observe: Callable[[JobUpdate], None]
     funds: Funds
     juries: JuryFinder
     runs: list[JobRun] = field(default_factory=list)
@@ -121,19 +121,19 @@ class BuyerService:
                 raise LocalError(
                     f"no worker accepted the job: {cause or outcome.why}", field="model", fix=cause and fix
                 )
-            run.record.tell(Kept("order", encode_order(order)))  # for the receipts of its answers
+            run.recorder.emit(Kept("order", encode_order(order)))  # for the receipts of its answers
             conversation = open_conversation(chain, outcome.contract, order)
             try:
                 yield conversation
             finally:
                 await conversation.close()
-                self.funds.books.closed(outcome.contract.job, conversation.usage.units)
+                self.funds.bookkeeper.closed(outcome.contract.job, conversation.usage.units)
                 units = conversation.usage.units
-                run.record.tell(
+                run.recorder.emit(
                     ending(replace(outcome.contract, paid_units=units, spent=earned(outcome.contract.terms, units)))
                 )
                 count = conversation.usage.number
-                run.record.stage("completed", f"the buyer signed for {count} response{'s' * (count != 1)}")
+                run.recorder.stage("completed", f"the buyer signed for {count} response{'s' * (count != 1)}")
 
     async def set_decoy(self, request: JobRequest, worker: NodeId) -> DecoyReport | Unsold:
         """Order invalid work from `worker`, which asks all jurors, passes their opinions on, and closes unpaid."""
@@ -146,8 +146,8 @@ class BuyerService:
             purchase = self.purchases.follow(outcome.contract, run.save)
             await purchase.result_or_rest()
             await purchase.ended.wait()
-            run.record.stage("failed", "the decoy's result was invalid, as intended")
-            await self.funds.books.release(purchase.contract)
+            run.recorder.stage("failed", "the decoy's result was invalid, as intended")
+            await self.funds.bookkeeper.release(purchase.contract)
             verdicts = {juror: opinion.status for juror, opinion in purchase.opinions.items()}
             return DecoyReport(purchase.contract, verdicts | dict.fromkeys(purchase.contract.signers, "valid"))
 
@@ -177,7 +177,7 @@ class BuyerService:
         self.sales.ignored.ignore(worker, self.party.wire.clock.monotonic_ms(), for_s)
 
     @contextmanager
-    def running(self, save: Save, observe: Callable[[News], None] | None = None) -> Iterator[JobRun]:
+    def running(self, save: Save, observe: Callable[[JobUpdate], None] | None = None) -> Iterator[JobRun]:
         """Yield a JobRun that receives contract events while the context is open, and reports them to `observe`."""
         recorder = JobRecorder(
             self.party.wire.clock, self.party.journal, observe or self.observe, programs=self.party.programs
@@ -198,9 +198,9 @@ class BuyerService:
             yield run
         finally:
             self.runs.remove(run)
-            self.funds.release(recorder.told.number)
-            if not any(other.record.told.number == recorder.told.number for other in self.runs):
-                self.party.programs.unfollow(recorder.told.number)
+            self.funds.release(recorder.job_log.number)
+            if not any(other.recorder.job_log.number == recorder.job_log.number for other in self.runs):
+                self.party.programs.unfollow(recorder.job_log.number)
 
     def prices(self, request: JobRequest) -> list[int]:
         """Return the price of each suitable live node, in micro-CYX."""
@@ -245,7 +245,7 @@ class BuyerService:
     def quoted(self, job: JobRequest | Quote, but: Container[NodeId] = ()) -> Quote:
         """Return a quote based on the prices of the live nodes, excluding those in `but`.
 
-        Without a budget, the price limit is a margin above the highest live price. Prices above PRICES_APART times the
+        Without a budget, the price limit is a margin above the highest live price. Prices above PRICE_SPREAD times the
         median are ignored, since a single node could name any price. If a GPU fits, CPUs that would take hours are
         ignored too. Jurors' fees are based on the median price.
         """
@@ -262,8 +262,8 @@ class BuyerService:
                 if offer.device == "cuda" or request.times_ms(offer)[0] <= 1_000 * CPU_PRICED_MAX_S
             ]
         prices = [request.price_at(offer) for offer in priced_offers]
-        highest = max(price for price in prices if price <= PRICES_APART * median_low(prices))
-        limit = quote.price_limit or MicroCyx(highest + highest // PRICES_RISE)
+        highest = max(price for price in prices if price <= PRICE_SPREAD * median_low(prices))
+        limit = quote.price_limit or MicroCyx(highest + highest // PRICE_MARGIN_DIVISOR)
         # the escrow has to cover the fees of the slowest worker's instalments, but only of one that could win
         bidders = [offer for offer in offers if request.price_at(offer) <= limit] or priced_offers
         return replace(
@@ -295,9 +295,9 @@ class BuyerService:
             if is_unable and held_ms > 1_000 * CPU_PRICED_MAX_S:
                 held_ms = request.held_ms(REFERENCE_GPU_MFLOP_PER_S, "cuda")
                 rate = REFERENCE_GPU_MICRO_PER_S
-            price_cap = PRICES_APART * request.order.ranks * rate * held_ms // 1_000
+            price_cap = PRICE_SPREAD * request.order.ranks * rate * held_ms // 1_000
         else:
-            price_cap = PRICES_APART * REFERENCE_MICRO_PER_S * max(1, request.size.work_mflop // REFERENCE_MFLOP_PER_S)
+            price_cap = PRICE_SPREAD * REFERENCE_MICRO_PER_S * max(1, request.size.work_mflop // REFERENCE_MFLOP_PER_S)
         new_quote = replace(new_quote, price_limit=MicroCyx(min(new_quote.price_limit, price_cap)))
         return (
             within_limits(new_quote)
@@ -315,11 +315,11 @@ class BuyerService:
 
     async def gpu_precision(self, terms: JobTerms) -> Precision:
         """Ask who is online, and return the default precision of a GPU-sized job with these terms."""
-        for _ in range(PRICE_LOOKS):
+        for _ in range(PRICE_POLLS):
             await self.presence.exchange.survey(FLOAT32)
             if self.presence.alive(FLOAT32):
                 break
-            await trio.sleep(PRICE_LOOK_S)
+            await trio.sleep(PRICE_POLL_S)
         nodes = [
             structs.replace(offer, judge_only=True)
             if not terms.sellers.admit(node) or terms.region not in ("", offer.region)
@@ -356,7 +356,7 @@ class BuyerService:
             return quote
         exchange = self.presence.exchange
         execution_class = FLOAT32 if is_program else b""
-        for attempt in range(PRICE_LOOKS):
+        for attempt in range(PRICE_POLLS):
             # A buyer receives no heartbeats, so without a recent survey most nodes look dead.
             if not self.prices(request) or not exchange.is_fresh(execution_class):
                 await exchange.survey(execution_class)
@@ -367,7 +367,7 @@ class BuyerService:
                 return replace(quote, going_price=quote.price_limit if is_large(request.pool) else MicroCyx(0))
             if too_large is not None and attempt:  # Fail only on a later attempt, since a node may just have started.
                 raise too_large
-            await trio.sleep(PRICE_LOOK_S)
+            await trio.sleep(PRICE_POLL_S)
         if not self.presence.alive():
             fix = "start one with `cyxnode up`, or give a budget to announce the job anyway"
             raise LocalError("no provider is online, so the price cannot be estimated", field="budget", fix=fix)
@@ -393,7 +393,7 @@ class BuyerService:
 
 @asynccontextmanager
 async def open_requester(
-    ports: Ports, bootstrap: tuple[str, ...], observe: Callable[[News], None], min_jury: int = JURORS_MIN
+    ports: Ports, bootstrap: tuple[str, ...], observe: Callable[[JobUpdate], None], min_jury: int = JURORS_MIN
 ) -> AsyncIterator[BuyerService]:
     """Join the network as a buyer while the context is open. `min_jury` is the network's minimum jury."""
     runs = list[JobRun]()

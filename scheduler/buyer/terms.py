@@ -97,7 +97,11 @@ class JobTerms:
     """The buyer's conditions for a job. They are fixed at submission, whereas the prices in `Quote` change."""
 
     budget: MicroCyx = _term(  # noqa: RUF009 - a field
-        0, "budget", _parse_amount, "Maximum total price of the job's contracts, in CYX (default: from live prices)."
+        0,
+        "budget",
+        _parse_amount,
+        "Maximum total price of the job's contracts, in CYX. It excludes the jurors' fees, which --max-cost "
+        "includes (default: from live prices).",
     )
     max_cost: int = _term(
         0,
@@ -131,8 +135,8 @@ class JobTerms:
         0,
         "min_jurors",
         partial(_parse_int, 0, JURORS_MAX),
-        "Refuse the job unless this many jurors can verify it. Without it, a new private network sells it unverified "
-        "when no jury is online.",
+        "Buy the job only if at least this many jurors can verify it. Without this option the network's minimum "
+        "applies, which on a new private network allows unverified work when no jury is online.",
         int,
         metavar="N",
     )
@@ -140,7 +144,8 @@ class JobTerms:
         None,
         "patience",
         partial(_parse_int, 1, EPOCHS_MAX),
-        "Stop early after this many epochs without a better validation loss.",
+        "Stop early after this many evaluations without a better validation loss. There is one evaluation per epoch, "
+        "unless --eval-steps is given.",
         int,
     )
     name: str = _term("", "run_name", _parse_label, "The job's name in the dashboard and in `status`. No node sees it.")

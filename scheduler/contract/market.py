@@ -34,7 +34,7 @@ class MarketTopics:
     _pools: dict[bytes, _Subscription] = field(default_factory=dict)
 
     @asynccontextmanager
-    async def attend(self, pool: bytes, listener: MarketListener) -> AsyncIterator[None]:
+    async def subscribe(self, pool: bytes, listener: MarketListener) -> AsyncIterator[None]:
         """Call `listener` with each message of a pool's market topic while the context is open."""
         subscription = self._pools.get(pool)
         if subscription is None:
@@ -51,7 +51,7 @@ class MarketTopics:
     async def _join(self, pool: bytes, subscription: _Subscription) -> None:
         """Stay subscribed while there are listeners, and resubscribe if one arrives during the unsubscription."""
         while subscription.listeners:
-            async with self.party.wire.attend(trade_topic(pool), TRADE_KINDS, partial(_dispatch, subscription)):
+            async with self.party.wire.subscribe(trade_topic(pool), TRADE_KINDS, partial(_dispatch, subscription)):
                 subscription.joined.set()
                 while subscription.listeners:
                     subscription.listener_removed = trio.Event()

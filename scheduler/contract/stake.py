@@ -10,7 +10,7 @@ import structlog
 import trio
 
 from ...protocol.errors import CyxError
-from ...protocol.limits.deal import STAKE_AGAIN_S, STAKE_STEP
+from ...protocol.limits.deal import STAKE_RETRY_S, STAKE_STEP
 from ...protocol.ports.ledger import Faucet, Ledger
 from .funding import fill_purse
 
@@ -54,7 +54,7 @@ class StakeKeeper:
                 if await fill_purse(self.ledger, "stake", "the stake is short by", stake=total, faucet=self.faucet):
                     log.info("stake raised", stake=total)
             except CyxError as error:
-                self._last_failure = total, trio.current_time() + STAKE_AGAIN_S
+                self._last_failure = total, trio.current_time() + STAKE_RETRY_S
                 log.info("could not raise the stake", stake=total, cause=str(error))
                 return False
             return True

@@ -16,12 +16,12 @@ from ...protocol.contract.accounts import Terms
 from ...protocol.envelope.envelope import open_as
 from ...protocol.errors import RemoteError
 from ...protocol.limits import shared as limits
-from ...protocol.limits.compute import SIDES_MAX_BYTES
-from ...protocol.limits.deal import PROOF_MAX, SHOWS_AT_ONCE, SHOWS_PER_PEER_MAX
+from ...protocol.limits.compute import MASKS_MAX_BYTES
+from ...protocol.limits.deal import CONCURRENT_SHOWS_MAX, PROOF_MAX, SHOWS_PER_PEER_MAX
 from ...protocol.limits.verification import (
     IN_MEMORY_MAX_BYTES,
     KEEPALIVE_INTERVAL_S,
-    WAITING_MOST_S,
+    REBUILD_TIMEOUT_S,
 )
 from ...protocol.messages.deal import ClaimFile, Shown, ShowRequest
 from ...protocol.ports.machine import Store
@@ -54,7 +54,7 @@ async def check_saved_blob(blob: Buffer, claim: ClaimFile, leaf: int) -> tuple[i
 
 def serve_states(wire: Wire, protocol: str, authorize: StateAuthorizer) -> None:
     """Serve training states on `protocol` to the peers that `authorize` admits."""
-    limiter = PeerLimiter(SHOWS_PER_PEER_MAX, SHOWS_AT_ONCE)
+    limiter = PeerLimiter(SHOWS_PER_PEER_MAX, CONCURRENT_SHOWS_MAX)
     wire.transport.serve_stream(protocol, lambda stream: show(wire, stream, authorize, limiter))
 
 
@@ -76,7 +76,7 @@ async def show(wire: Wire, stream: Stream, authorize: StateAuthorizer, limiter: 
             async with plain_nursery() as nursery:
                 done = trio.Event()
                 nursery.start_soon(_keep_alive, stream, done)
-                with trio.move_on_after(WAITING_MOST_S):
+                with trio.move_on_after(REBUILD_TIMEOUT_S):
                     state = await find(message.leaf, part, message.slices)
                 done.set()
             if state is None or part not in state.parts:
@@ -125,7 +125,7 @@ async def fetch_state(
             header = await _receive_header(wire, stream)
             if header.size == ABSENT:
                 return None
-            max_bytes = max_total_bytes - sum(map(len, parts.values())) if part in HASHED else SIDES_MAX_BYTES
+            max_bytes = max_total_bytes - sum(map(len, parts.values())) if part in HASHED else MASKS_MAX_BYTES
             hashes = _proven_hashes(claim, request.leaf, header, max_bytes)
             parts[part], digest = await _receive(stream, header.size, store)
             if part in HASHED and request.slices:

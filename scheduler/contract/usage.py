@@ -13,7 +13,7 @@ from hashlib import sha256
 
 from ...protocol.errors import LocalError, RemoteError
 from ...protocol.evidence.replies import Reply
-from ...protocol.inference import InferTask, Odds, max_prompt_tokens
+from ...protocol.inference import InferTask, TokenLogprobs, max_prompt_tokens
 from ...protocol.limits.compute import PREDICT_MAX, TOKEN_TEXT_MAX_BYTES
 from ...protocol.limits.conversation import SILENT_TOKENS_MAX
 from ...protocol.messages.conversation import Answered, Outcome, Piece, Prompt
@@ -22,7 +22,7 @@ from ...protocol.order import ConversationOrder
 UNITS_SIGNED_MAX = 2**31 - 1  # The largest total that an AcceptAnswer can hold.
 FREE: tuple[Outcome, ...] = ("refused", "failed")
 TextCallback = Callable[[str], None]  # called with each piece of text
-LogprobsCallback = Callable[[Sequence[Odds]], None]  # called with the tokens' logprobs, before their text
+LogprobsCallback = Callable[[Sequence[TokenLogprobs]], None]  # called with the tokens' logprobs, before their text
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +42,7 @@ class UsageMeter:
         """Return the maximum cost in units of generating a response, or of verifying `reply` if one is given."""
         if reply:
             return self.order.units_of(max_prompt_tokens(task) + task.num_predict, 0)
-        return self.order.units_most(task)
+        return self.order.max_task_units(task)
 
     def covers(self, task: InferTask, reply: bytes = b"") -> bool:
         """Return whether the contract has enough units left for the longest possible response."""
@@ -134,7 +134,7 @@ class MeteredResponse:
             self._emitted_text = self.text
             self._on_text(new_text)
 
-    def _add_logprobs(self, logprobs: tuple[Odds, ...]) -> None:
+    def _add_logprobs(self, logprobs: tuple[TokenLogprobs, ...]) -> None:
         max_alternatives = 0 if self._task.logprobs is None else self._task.logprobs + 1
         max_positions = self.count or PREDICT_MAX  # A model server may return logprobs without token ids.
         if self._logprob_count + len(logprobs) > max_positions or any(

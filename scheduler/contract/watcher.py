@@ -48,13 +48,13 @@ def backoff(delay_range: tuple[float, float]) -> Iterator[float]:
 class ContractWatcher:
     """One key's access to contracts on the chain, with retries and a short-lived cache.
 
-    `tell` receives an event for each transaction and outage. `released` returns the final state of a contract whose
+    `emit` receives an event for each transaction and outage. `released` returns the final state of a contract whose
     account the buyer has already released, possibly from another process.
     """
 
     party: Party
     config: Config
-    tell: EventCallback
+    emit: EventCallback
     released: Callable[[JobId], Contract | None] = lambda job: None
     _jobs_in_outage: BoundedDict[JobId, None] = field(default_factory=lambda: BoundedDict(limits.CONTRACTS_KNOWN_MAX))
     _readings: BoundedDict[JobId, _Reading] = field(default_factory=lambda: BoundedDict(limits.CONTRACTS_KNOWN_MAX))
@@ -70,10 +70,10 @@ class ContractWatcher:
         return self.party.ledger.slot_ms / 1_000
 
     def reached(self, job: JobId, stage: str, detail: str = "") -> None:
-        self.tell(job, Reached(stage, clipped(detail)))
+        self.emit(job, Reached(stage, clipped(detail)))
 
-    def trouble(self, job: JobId, detail: str) -> None:
-        self.tell(job, Troubled(clipped(detail)))
+    def warn(self, job: JobId, detail: str) -> None:
+        self.emit(job, Troubled(clipped(detail)))
 
     async def read(self, job: JobId) -> Contract | None:
         """Read a contract's current state.
@@ -90,18 +90,18 @@ class ContractWatcher:
 
     async def recent(self, job: JobId) -> Contract | None:
         """Return a contract's state from a short-lived cache, so that requests from peers cannot flood the chain."""
-        read_at, contract = self._readings.get(job, (-limits.STRANGERS_READ_S, None))
-        return contract if trio.current_time() - read_at < limits.STRANGERS_READ_S else await self.read(job)
+        read_at, contract = self._readings.get(job, (-limits.CONTRACT_CACHE_S, None))
+        return contract if trio.current_time() - read_at < limits.CONTRACT_CACHE_S else await self.read(job)
 
     async def ask(self, method: Callable[..., Awaitable[T]], *arguments: Any, job: JobId = NO_JOB) -> T:
         """Call a ledger method and return its result, retrying transient errors indefinitely."""
-        for delay_s in backoff(limits.CHAIN_AGAIN_S):
+        for delay_s in backoff(limits.CHAIN_BACKOFF_S):
             try:
                 result = await method(*arguments)
             except TransientError as error:
                 if job not in self._jobs_in_outage:
                     self._jobs_in_outage[job] = None
-                    self.trouble(job, f"the chain is unreachable: {error}")
+                    self.warn(job, f"the chain is unreachable: {error}")
                 await trio.sleep(delay_s)
             else:
                 if job in self._jobs_in_outage:
@@ -133,9 +133,9 @@ class ContractWatcher:
             transaction = await self.party.ledger.submit(*instructions)
         except (ChainRejected, TransientError) as error:
             outcome = "not confirmed" if isinstance(error, TransactionUnknown) else "not sent"
-            self.trouble(job, f"{outcome}: {name}: {error}")
+            self.warn(job, f"{outcome}: {name}: {error}")
             return False
-        self.tell(job, Sent(name, transaction))
+        self.emit(job, Sent(name, transaction))
         return True
 
 
@@ -196,7 +196,7 @@ class FollowedContract:
 
     async def commit(self, *instructions: Instruction, done: Callable[[Contract], object]) -> Contract:
         """Resend a transaction until `done` is true of the contract, or the contract is closed."""
-        for delay_s in backoff(limits.CHAIN_AGAIN_S):
+        for delay_s in backoff(limits.CHAIN_BACKOFF_S):
             if self.contract.closed or done(self.contract):
                 break
             await self._chain.send(self.contract.job, *instructions)

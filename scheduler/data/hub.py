@@ -18,7 +18,7 @@ import trio
 from ...protocol.errors import LocalError
 from ...protocol.hub import HubFile, access_key
 from ...protocol.limits.data import FETCHED_KEPT_S, FROZEN_KEPT_S, HUB_TIMEOUT_S, HUB_WAIT_MAX_S, READS_MAX
-from ...protocol.limits.trade import DATA_LEAST_BYTES_PER_S
+from ...protocol.limits.trade import DATA_MIN_BYTES_PER_S
 from ...protocol.order import AnyOrder
 from ...protocol.ports.hub import HubBusy, HubFailed, WeightHub
 from ...protocol.ports.machine import Blob, Clock, Store
@@ -84,12 +84,12 @@ async def stored_access_key(order: AnyOrder, store: Store) -> bytes:
 
 
 async def _from_hub(hub: WeightHub, file: HubFile, store: Store, *, wait: bool) -> None:
-    with trio.move_on_after(HUB_TIMEOUT_S + HUB_WAIT_MAX_S + file.size / DATA_LEAST_BYTES_PER_S):
+    with trio.move_on_after(HUB_TIMEOUT_S + HUB_WAIT_MAX_S + file.size / DATA_MIN_BYTES_PER_S):
         async with aclosing(hub.download(file, wait=wait)) as pieces:
             if not await store.put_verified(pieces, file.size, file.sha256, file.cid):
                 raise HubFailed("the file from the hub does not match its hash")
         return
-    raise HubFailed(f"the download from the hub is slower than {DATA_LEAST_BYTES_PER_S} bytes/s")
+    raise HubFailed(f"the download from the hub is slower than {DATA_MIN_BYTES_PER_S} bytes/s")
 
 
 async def _from_peer(peer: Peer, file: HubFile, store: Store) -> None:

@@ -25,7 +25,7 @@ from ...protocol.errors import LocalError, PeerUnreachable, Refusal, RemoteError
 from ...protocol.hub import HubFile
 from ...protocol.limits import data as limits
 from ...protocol.limits.shared import FRAME_MAX_BYTES, REQUEST_TIMEOUT_S
-from ...protocol.limits.trade import DATA_LEAST_BYTES_PER_S
+from ...protocol.limits.trade import DATA_MIN_BYTES_PER_S
 from ...protocol.messages.deal import DataAnswer, DataRange, DataRequest, Given, OrderAnswer, OrderRequest
 from ...protocol.order import as_judged, decode_order, order_hash
 from ...protocol.ports.compute import Order
@@ -89,7 +89,7 @@ class DataService:
         """Handle one incoming download stream."""
         frame = await self._receive(stream, REQUEST_TIMEOUT_S)
         request = codec.decode(frame or b"", DataRequest, max_bytes=_REQUEST_BYTES)
-        deadline = trio.current_time() + limits.PLACE_WAIT_S
+        deadline = trio.current_time() + limits.SERVE_QUEUE_TIMEOUT_S
         entitled = None
         with trio.move_on_at(deadline):
             entitled = await self._is_authorized(request, stream.peer)
@@ -119,15 +119,15 @@ class DataService:
             return await self._decline(stream, Given.ABSENT)
         await stream.send(codec.encode(DataAnswer(given=Given.YES, size=size)))
         for start in range(0, len(size_and_leaves[1]), FRAME_MAX_BYTES):
-            await send_frame(stream, size_and_leaves[1][start : start + FRAME_MAX_BYTES], limits.CHUNK_TAKEN_S)
+            await send_frame(stream, size_and_leaves[1][start : start + FRAME_MAX_BYTES], limits.CHUNK_TIMEOUT_S)
         remaining_chunks = chunks_in(size)
-        while remaining_chunks > 0 and (frame := await self._receive(stream, limits.CHUNK_TAKEN_S)) is not None:
+        while remaining_chunks > 0 and (frame := await self._receive(stream, limits.CHUNK_TIMEOUT_S)) is not None:
             chunk_range = codec.decode(frame, DataRange, max_bytes=_REQUEST_BYTES)
             for index in range(chunk_range.first, chunk_range.first + chunk_range.count):
                 chunk = self.store.chunk(request.cid, index)
                 if chunk is None or not remaining_chunks:
                     return
-                await send_frame(stream, chunk, limits.CHUNK_TAKEN_S)
+                await send_frame(stream, chunk, limits.CHUNK_TIMEOUT_S)
                 self.on_sent(JobId(request.job), stream.peer, len(chunk))
                 remaining_chunks -= 1
         await self._receive(stream, REQUEST_TIMEOUT_S)
@@ -151,7 +151,7 @@ class DataService:
         The minimum transfer rate is lower than for other blobs.
         """
         read = self.store.read if max_bytes <= limits.WHOLE_MAX_BYTES else self.store.view
-        await self.bring(cid, sources, job=job, max_bytes=max_bytes, min_bytes_per_s=limits.RESULT_LEAST_BYTES_PER_S)
+        await self.bring(cid, sources, job=job, max_bytes=max_bytes, min_bytes_per_s=limits.RESULT_MIN_BYTES_PER_S)
         buffer: Buffer = await self._download_and_read(read, cid, sources, job, max_bytes)
         return buffer
 
@@ -177,7 +177,7 @@ class DataService:
             await download(partial(self.bring, cid, sources, job=job, chunks=chunks))
 
         if self.store.size(cid) is None:
-            size = await self.bring(cid, sources, job=job, chunks=range(limits.BEGINNING_CHUNKS))
+            size = await self.bring(cid, sources, job=job, chunks=range(limits.HEADER_CHUNKS))
             if size > limits.WHOLE_MAX_BYTES and (part := self.store.lend_part(cid)) is not None:
                 return replace(part, bring=bring)
         return await self.lend(cid, sources, job=job, max_bytes=limits.STORED_MAX_BYTES)
@@ -217,7 +217,7 @@ class DataService:
         job: JobId,
         max_bytes: int = limits.STORED_MAX_BYTES,
         chunks: Collection[int] | None = None,
-        min_bytes_per_s: int = DATA_LEAST_BYTES_PER_S,
+        min_bytes_per_s: int = DATA_MIN_BYTES_PER_S,
     ) -> int:
         """Download a blob, or only the given `chunks`, into the store and return the blob's size.
 
@@ -263,7 +263,7 @@ class DataService:
                     await self.wire.find(*(source.node for source in ready if source.is_unreachable))
             arrival.queue_missing()
             async with plain_nursery() as nursery:
-                for source in ready[: limits.SOURCES_AT_ONCE]:
+                for source in ready[: limits.CONCURRENT_SOURCES_MAX]:
                     nursery.start_soon(source.download, arrival)
 
     def _retention_deadline_ms(self) -> int:

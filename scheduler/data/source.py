@@ -25,8 +25,8 @@ from ...protocol.envelope import codec
 from ...protocol.envelope.cid import CHUNK_BYTES, LEAF_BYTES, chunks_in, cid_of_leaves, leaf_of
 from ...protocol.errors import PeerUnreachable, RemoteError, TransientError
 from ...protocol.limits.data import ANSWER_S, RANGE_CHUNKS, SLOW_AFTER_S, SLOW_TICK_S, TRIES_MAX
-from ...protocol.limits.trade import DATA_LEAST_BYTES_PER_S
-from ...protocol.limits.verification import UPLOAD_LEAST_BYTES_PER_S
+from ...protocol.limits.trade import DATA_MIN_BYTES_PER_S
+from ...protocol.limits.verification import UPLOAD_MIN_BYTES_PER_S
 from ...protocol.messages.deal import DataAnswer, DataRange, DataRequest, Given
 from ...protocol.ports.machine import Store
 from ...protocol.ports.transport import Stream
@@ -150,7 +150,7 @@ class BlobSource:
     node: NodeId
     job: JobId
     limiter: PeerLimiter  # Shared by all downloads of this node.
-    min_bytes_per_s: int = DATA_LEAST_BYTES_PER_S
+    min_bytes_per_s: int = DATA_MIN_BYTES_PER_S
     failure: tuple[FetchCause, str] | None = None
     _failures: int = 0
     _chunks_received: int = 0  # chunks since the last failure
@@ -160,7 +160,7 @@ class BlobSource:
 
     def __post_init__(self) -> None:
         if slow_source.get() == self.node:
-            self.min_bytes_per_s = UPLOAD_LEAST_BYTES_PER_S
+            self.min_bytes_per_s = UPLOAD_MIN_BYTES_PER_S
         elif (buyer := buyer_source.get()) is not None and buyer[0] == self.node:
             self.min_bytes_per_s = buyer[1]
             self.is_last_resort = True

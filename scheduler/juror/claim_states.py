@@ -13,7 +13,7 @@ import trio
 
 from ...protocol.contract.accounts import Contract
 from ...protocol.errors import ExecutionFailed, LocalError, PeerUnreachable, RemoteError, TransientError
-from ...protocol.limits.deal import CHAIN_AGAIN_S, SHOW_TRIES
+from ...protocol.limits.deal import CHAIN_BACKOFF_S, SHOW_TRIES
 from ...protocol.limits.verification import PASSED_ON_FROM_BYTES
 from ...protocol.messages.deal import ClaimFile, ShowRequest
 from ...protocol.ports.machine import Store
@@ -115,7 +115,7 @@ class ClaimStates:
                 return await fetch_state(self._wire, self._store, node, protocol, request, self._claim, max_bytes)
             except (PeerUnreachable, TransientError) as error:
                 log.info("checkpoint not provided", **log_fields, cause=str(error))
-                await trio.sleep(CHAIN_AGAIN_S[0])
+                await trio.sleep(CHAIN_BACKOFF_S[0])
             except RemoteError as error:
                 log.warning("the checkpoint provided is not the one requested", **log_fields, cause=str(error))
                 break

@@ -51,10 +51,12 @@ class Juror:
     )
     """The opinion on each claim, and how often it was verified."""
     _shared_verifications: BoundedDict[JobId, Verification] = field(
-        default_factory=lambda: BoundedDict(2 * limits.JUDGED_AT_ONCE)
+        default_factory=lambda: BoundedDict(2 * limits.CONCURRENT_VERIFICATIONS)
     )
     _worker_locks: WeakValueDictionary[NodeId, trio.Lock] = field(default_factory=WeakValueDictionary)  # by worker
-    _limiter: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(limits.JUDGED_AT_ONCE))
+    _limiter: trio.CapacityLimiter = field(
+        default_factory=lambda: trio.CapacityLimiter(limits.CONCURRENT_VERIFICATIONS)
+    )
 
     def start(self) -> None:
         wire = self.chain.party.wire
@@ -71,7 +73,7 @@ class Juror:
             verification = self._ensure_verification(contract, summons)
             while not verification.done.is_set():
                 await stream.send(wire.seal(Looking(job=contract.job)))
-                with trio.move_on_after(limits.LOOKING_INTERVAL_S):
+                with trio.move_on_after(limits.JUROR_KEEPALIVE_S):
                     await verification.done.wait()
             opinion = verification.opinion
         if opinion is not None:

@@ -77,7 +77,7 @@ class JurorRegistrar:
 
     def memory_mb(self, pool: bytes) -> int:
         """Return the memory of the largest job that this node can verify in a pool now, or 0 if there is none."""
-        has_disk = self.store.room() >= limits.JUROR_DISK_LEAST_BYTES
+        has_disk = self.store.room() >= limits.JUROR_DISK_MIN_BYTES
         return judging_mb(self.compute.slots, precision_of(pool)) if has_disk else 0
 
     async def _read(self, pool: bytes) -> tuple[JurorRegistry, int, Registration | None]:
@@ -118,7 +118,7 @@ class JurorRegistrar:
                     if not capacity_mb:
                         log.warning("leaving a juror pool: the disk is full, or no device has memory to verify")
                     has_landed = await self.chain.send(NO_JOB, CheckIn(pool, memory_mb))
-                    delay_s = renewal_slots * self.chain.slot_s if has_landed else limits.CHECK_IN_AGAIN_S
+                    delay_s = renewal_slots * self.chain.slot_s if has_landed else limits.CHECK_IN_RETRY_S
                 await self._wait_for_change(pool, capacity_mb, is_paused, max(1.0, delay_s))
 
     async def _wait_for_change(self, pool: bytes, capacity_mb: int, is_paused: bool, timeout_s: float) -> None:

@@ -9,7 +9,7 @@ from typing import TypeVar
 import trio
 
 from ...protocol.errors import CyxError
-from ...protocol.limits.deal import WAITING_WITH_PLACE_S
+from ...protocol.limits.deal import VERIFICATION_YIELD_S
 from ..wire.supervision import plain_nursery
 
 T = TypeVar("T")
@@ -70,10 +70,10 @@ class ComputingTurns:
         self._pending = arrived
         self._downloads.start_soon(in_background)
         while not arrived.is_set():
-            if self._waited_s >= WAITING_WITH_PLACE_S and self._limiter.statistics().tasks_waiting:
+            if self._waited_s >= VERIFICATION_YIELD_S and self._limiter.statistics().tasks_waiting:
                 turn.cancel()
             began_s = trio.current_time()
-            with trio.move_on_after(WAITING_WITH_PLACE_S):
+            with trio.move_on_after(VERIFICATION_YIELD_S):
                 await arrived.wait()
             self._waited_s += trio.current_time() - began_s
         turn.deadline = trio.current_time() + self._remaining_s

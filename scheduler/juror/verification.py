@@ -21,9 +21,9 @@ from ...protocol.contract.pricing import max_judging_s
 from ...protocol.contract.statements import approval_message
 from ...protocol.errors import CyxError, RemoteError
 from ...protocol.limits.data import HUB_BYTES_PER_MEMORY_BYTE
-from ...protocol.limits.deal import HISTORY_MAX_BYTES, VERIFICATION_MOST_S
+from ...protocol.limits.deal import HISTORY_MAX_BYTES, VERIFICATION_MAX_S
 from ...protocol.limits.shared import MICRO
-from ...protocol.limits.trade import BUYER_LEAST_BYTES_PER_S
+from ...protocol.limits.trade import BUYER_MIN_BYTES_PER_S
 from ...protocol.messages.deal import Approval, ClaimFile, Opinion, Summons
 from ...protocol.order import decode_order, encode_order
 from ...protocol.ports.compute import ClaimStatus, Compute, Finding, JudgingTask
@@ -77,11 +77,11 @@ class Verification:
         terms = self.contract.terms
         chain = self.records.chain
         judging_s = terms.judging_slots * chain.slot_s
-        timeout_s = min(VERIFICATION_MOST_S, 2 * judging_s)
+        timeout_s = min(VERIFICATION_MAX_S, 2 * judging_s)
         finding = Finding(ClaimStatus.UNAVAILABLE, f"timeout: the claim was not provided within {timeout_s:.0f} s")
         chain.party.counts["verifications_started"] += 1
         slow_source.set(self.contract.worker)
-        buyer_source.set((self.contract.requester, BUYER_LEAST_BYTES_PER_S))
+        buyer_source.set((self.contract.requester, BUYER_MIN_BYTES_PER_S))
         signature = b""
         try:
             with trio.move_on_after(timeout_s):
@@ -219,7 +219,7 @@ class Verification:
         worker = (self.contract.worker,)
         for leaf, cid in zip(leaves, claim.saved, strict=True):
             blob = await data.view(cid, worker, job=self.job, max_bytes=sum(sizes) + HEAD_MAX_BYTES)
-            data.store.keep(cid, data.wire.clock.unix_ms() + round(1_000 * VERIFICATION_MOST_S))
+            data.store.keep(cid, data.wire.clock.unix_ms() + round(1_000 * VERIFICATION_MAX_S))
             try:
                 if await check_saved_blob(blob, claim, leaf) != sizes:
                     raise RemoteError("it has the wrong size")

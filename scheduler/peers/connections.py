@@ -52,7 +52,7 @@ class Connections:
                 due
                 or self._needs_peers()
                 or self.is_waiting_for_nodes()
-                or (not self.presence.kept and self._unstored_peers())
+                or (not self.presence.known_peers and self._unstored_peers())
             ):
                 last_round_s = trio.current_time()
                 await self._run_round(due)
@@ -64,13 +64,13 @@ class Connections:
             self.wake = trio.Event()
 
     @property
-    def short(self) -> bool:
+    def has_few_peers(self) -> bool:
         """Whether fewer than half of the desired connections exist, however many nodes are known."""
         return len(self.presence.wire.transport.connected() & self.pool_peers()) < limits.PEERS_WANTED // 2
 
     def wants(self, node: NodeId) -> bool:
         """Return whether a connection to `node` is worth keeping after its original purpose is served."""
-        return node in self.exchange.bootstrap_nodes or (self.short and node in self.pool_peers())
+        return node in self.exchange.bootstrap_nodes or (self.has_few_peers and node in self.pool_peers())
 
     def pool_peers(self) -> set[NodeId]:
         """Return the known nodes of this node's pool, or of all pools if this node sells nothing."""
@@ -89,11 +89,11 @@ class Connections:
         )
 
     def _should_dial(self) -> bool:
-        return bool(self.presence.bootstrap or self.presence.offer or self.presence.kept)
+        return bool(self.presence.bootstrap or self.presence.offer or self.presence.known_peers)
 
     def _unstored_peers(self) -> list[NodeId]:
         """Return connected peers of our pool that dialled us and were never queried, so are not stored yet."""
-        stored_peers = self.presence.kept
+        stored_peers = self.presence.known_peers
         connected = self.presence.wire.transport.connected() & self.pool_peers()
         return sorted(connected - stored_peers.keys())[: limits.PEERS_WANTED] if stored_peers is not None else []
 
@@ -102,7 +102,7 @@ class Connections:
 
         This happens at startup and when all other peers have failed.
         """
-        for peer in self.presence.kept.latest() if self.presence.kept is not None else ():
+        for peer in self.presence.known_peers.latest() if self.presence.known_peers is not None else ():
             node = NodeId(peer.node)
             if node != self.presence.wire.me:
                 self.presence.wire.transport.learn(node, peer.addresses)
@@ -146,7 +146,7 @@ class Connections:
         presence = self.presence
         transport = self.presence.wire.transport
         split = presence.split
-        stored_peers = presence.kept.latest() if presence.kept is not None else []
+        stored_peers = presence.known_peers.latest() if presence.known_peers is not None else []
         for peer in stored_peers:
             transport.learn(NodeId(peer.node), peer.addresses)
         unseen_peers = [
@@ -156,7 +156,7 @@ class Connections:
         return [node for node in candidates if node not in transport.connected() and node != presence.wire.me]
 
     async def find(self, node: NodeId) -> None:
-        """Ask peers for the addresses of `node`, at most once per LOCATE_AGAIN_S.
+        """Ask peers for the addresses of `node`, at most once per LOCATE_RETRY_S.
 
         The parties of a job can be in any gossip shard of a pool. The query goes to the bootstrap nodes and to members
         of the node's own shard, which know its addresses even after they change.
@@ -164,7 +164,7 @@ class Connections:
         now_s = trio.current_time()
         exchange = self.exchange
         shards = self.presence.cell.shards
-        if now_s - self._last_lookup_s.get(node, -math.inf) < limits.LOCATE_AGAIN_S:
+        if now_s - self._last_lookup_s.get(node, -math.inf) < limits.LOCATE_RETRY_S:
             return
         self._last_lookup_s[node] = now_s
         was_known = exchange.knows(node)

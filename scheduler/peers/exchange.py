@@ -106,8 +106,8 @@ class PeerExchange:
         offer = self._capability_of(peer, records_by_node.get(peer, []))
         if offer is None:
             self.candidates.pop(peer, None)
-        elif self.presence.kept is not None:
-            self.presence.kept.met(peer, offer.addresses, offer.execution_class)
+        elif self.presence.known_peers is not None:
+            self.presence.known_peers.met(peer, offer.addresses, offer.execution_class)
         return True
 
     @property

@@ -72,7 +72,7 @@ class PresenceService(PeerView):
         neighbours = sorted(
             self.wire.transport.connected() & (self.connections.pool_peers() | self.exchange.bootstrap_nodes)
         )
-        await self.exchange.ask_all(self.exchange.rotated(neighbours)[: limits.NEAR_ASKED])
+        await self.exchange.ask_all(self.exchange.rotated(neighbours)[: limits.DUPLICATE_CHECK_PEERS])
 
     async def _expire_members(self) -> None:
         """Mark members as dead when they have been silent for too long, until cancelled."""
@@ -140,7 +140,7 @@ class PresenceService(PeerView):
                 self.apply_record(signed.sender, message, signed.raw)
 
         with trio.CancelScope() as scope:
-            async with self.wire.attend(cell.topic, PRESENCE_KINDS, on_record):
+            async with self.wire.subscribe(cell.topic, PRESENCE_KINDS, on_record):
                 self._subscriptions[cell] = scope
                 task_status.started()
                 await trio.sleep_forever()

@@ -9,7 +9,7 @@ import structlog
 import trio
 
 from ...protocol.errors import LocalError
-from ...protocol.limits.presence import ALL_HAVE_SPOKEN_S, CLOCK_TRUST_MS, OBSERVER_FORGETS_MS, SPLIT_MEMORY_MS
+from ...protocol.limits.presence import CLOCK_TRUST_MS, DUPLICATE_CHECK_S, OBSERVER_FORGETS_MS, SPLIT_MEMORY_MS
 from ...protocol.limits.shared import CAPABILITY_INTERVAL_MS
 from ...protocol.messages.presence import Capability, Heartbeat
 from ...protocol.ports.machine import Randomness
@@ -54,7 +54,7 @@ class DuplicateGuard:
         """Watch for a duplicate process until cancelled. Raise LocalError if the other process started first."""
         while True:
             self._detected = trio.Event()
-            with trio.move_on_after(ALL_HAVE_SPOKEN_S):
+            with trio.move_on_after(DUPLICATE_CHECK_S):
                 await self._detected.wait()
             if not self._detected.is_set():
                 await ask_peers()
@@ -88,7 +88,7 @@ class PeerView:
 
     If this is None, every pool has a single gossip shard.
     """
-    kept: KnownPeers | None = None
+    known_peers: KnownPeers | None = None
     """The peers stored on disk. None for a node that stores none, such as a bootstrap node, which never dials."""
     state: Presence = field(default_factory=Presence)
     changed: trio.Event = field(default_factory=trio.Event)

@@ -165,7 +165,7 @@ class Wire:
             raise RemoteError("the message is signed by a different peer", peer=stream.peer)
         return signed
 
-    def attend(
+    def subscribe(
         self, topic: str, kinds: tuple[type[Message], ...], on_message: Callable[[Signed[msgspec.Struct]], None]
     ) -> AbstractAsyncContextManager[object]:
         """Subscribe to a gossip topic while the context is open.

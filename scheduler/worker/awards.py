@@ -40,15 +40,15 @@ from ...protocol.evidence.ranking import (
     attempt_ms,
     audit,
     fetch_ms,
-    least_upload_bytes_per_s,
+    min_upload_bytes_per_s,
     slow_upload_ms,
 )
 from ...protocol.hub import access_proof
 from ...protocol.limits.data import HUB_BYTES_PER_MEMORY_BYTE
 from ...protocol.limits.trade import (
     BID_MAX_BYTES,
+    CHAIN_REREAD_S,
     JOBS_HEARD_MAX,
-    LOOK_AGAIN_S,
     SLOW_UPLOADS_MAX,
     UNSOLD_AFTER_S,
     VOID_SLOTS,
@@ -104,13 +104,13 @@ class AwardHandler:
 
     async def run(self, pool: bytes) -> None:
         """Handle a pool's announces and awards until cancelled."""
-        async with self.market.attend(pool, partial(self._on_message, pool)):
+        async with self.market.subscribe(pool, partial(self._on_message, pool)):
             await trio.sleep_forever()
 
     def abandon_trials(self, slots: Container[str]) -> None:
         """Cancel the downloads and trials on these slots. No contract exists yet, so neither side loses money."""
         for job, trial in self._trials.items():
-            lease = self.bidder.holders.get(job)  # A job has no lease during a slow upload.
+            lease = self.bidder.active_leases.get(job)  # A job has no lease during a slow upload.
             names = lease.slots if lease else [slot.name for slot in self.bidder.group_of(job)]
             if any(name in slots for name in names):
                 trial.cancel()
@@ -135,7 +135,7 @@ class AwardHandler:
         bid = open_as(own_bid, genesis, Bid, max_bytes=BID_MAX_BYTES)
         attempt = job, bid.message.starts_in_ms
         is_tried = attempt in self._handled_awards or (job, None) in self._handled_awards
-        if bid.sender != party.me or bid.message.job != job or is_tried or job in self.bidder.holders:
+        if bid.sender != party.me or bid.message.job != job or is_tried or job in self.bidder.active_leases:
             return
         audited = audit(signed.raw, genesis, party.ledger.program)
         if audited.announce.pool not in self.bidder.pools:
@@ -198,7 +198,7 @@ class AwardHandler:
             nursery.start_soon(self._release_slots, award)
             order = await fetch(bidder.party.wire, self.data, award)
             nursery.cancel_scope.cancel()
-        if award.job not in bidder.holders:
+        if award.job not in bidder.active_leases:
             if not bidder.take_award(award):
                 # Count this as a failure, or a buyer could block the slot for free with a series of slow jobs.
                 bidder.ignored[award.announce.kind].record_failure(award.requester, bidder.now_ms(), began_ms)
@@ -209,7 +209,7 @@ class AwardHandler:
     async def _release_slots(self, award: AwardAudit) -> None:
         lease_s = fetch_ms(award.announce, award.bid) / 1_000
         await trio.sleep(lease_s)
-        if sum(job not in self.bidder.holders for job in self._trials) >= SLOW_UPLOADS_MAX:
+        if sum(job not in self.bidder.active_leases for job in self._trials) >= SLOW_UPLOADS_MAX:
             cause = f"your upload takes over {lease_s:.0f} s, and it already waits for {SLOW_UPLOADS_MAX} slow uploads"
             raise Unfit(Reason.SLOW, f"{NO_DATA}: {cause}")
         self.bidder.leave(award.job)
@@ -218,7 +218,7 @@ class AwardHandler:
         """Raise Unfit if we would no longer make this bid, for example because the buyer has spent its balance."""
         response = await self.bidder.quote(award.job, award.announce, award.requester)
         is_bid_stale = isinstance(response, NoBid) or (response is not None and response.price > award.bid.price)
-        if is_bid_stale and len(self.bidder.holders) > 1 and not self._has_uniform_slots(award.job):
+        if is_bid_stale and len(self.bidder.active_leases) > 1 and not self._has_uniform_slots(award.job):
             raise Unfit(Reason.BUSY, "another job has taken the slot that the bid was for")
         if response is None:
             raise Unfit(Reason.PURSE, "the escrow account no longer exists on the chain")
@@ -238,7 +238,7 @@ class AwardHandler:
     async def _run_trial_and_contract(self, award: AwardAudit, order: Order, nursery: trio.Nursery) -> None:
         """Run the trial and, if it passes, start the contract and carry it out."""
         group = self.bidder.group_of(award.job)
-        order = replace(order, placement=Placement(self.bidder.holders[award.job].slots))
+        order = replace(order, placement=Placement(self.bidder.active_leases[award.job].slots))
         # After `attempt_ms` the buyer also awards the next bid, if there is one. Our award stays valid for longer.
         timeout_s = max(attempt_ms(award.announce, award.bid) / 1_000, UNSOLD_AFTER_S)
         with trio.CancelScope(deadline=trio.current_time() + timeout_s) as trial_scope:
@@ -254,7 +254,7 @@ class AwardHandler:
             if problem := overstated(award.announce, award.terms, attempt):
                 raise Unfit(Reason.FEE, problem)
             if len(group) == 1:
-                self.bidder.pace_of(group[0]).observe_job(award.announce, 1, attempt.unit_ms, attempt.work_mflop)
+                self.bidder.throughput_of(group[0]).observe_job(award.announce, 1, attempt.unit_ms, attempt.work_mflop)
             if problem := too_slow(award.announce, award.bid, attempt, serial_slowdown(group)):
                 raise Unfit(Reason.SLOW, problem)
             if pause_reason := self.bidder.offer(award.announce.pool, group).away:
@@ -299,7 +299,7 @@ class AwardHandler:
                 if is_void:  # The award had expired even before this read.
                     raise Unfit(Reason.CHAIN, "the start transaction was never confirmed")
                 is_void = await party.ledger.slot() > award.terms.last_slot + VOID_SLOTS
-            await trio.sleep(LOOK_AGAIN_S / 4)
+            await trio.sleep(CHAIN_REREAD_S / 4)
 
 
 async def fetch(wire: Wire, data: DataService, award: AwardAudit) -> Order:
@@ -311,7 +311,7 @@ async def fetch(wire: Wire, data: DataService, award: AwardAudit) -> Order:
     announce = award.announce
     sources = (award.requester,)
     timeout_s = (fetch_ms(announce, award.bid) + slow_upload_ms(announce)) / 1_000
-    context_token = buyer_source.set((award.requester, least_upload_bytes_per_s(announce, award.bid)))
+    context_token = buyer_source.set((award.requester, min_upload_bytes_per_s(announce, award.bid)))
     on_hub = trio.Event()
     with trio.move_on_after(timeout_s):
         try:

@@ -2,7 +2,7 @@
 
 A bid reserves nothing. Gossip may lose it, so it is repeated with exponential backoff while the buyer keeps announcing.
 
-The cost of untrusted announces is bounded: a node makes at most PURSES_READ_AT_ONCE concurrent chain reads, and
+The cost of untrusted announces is bounded: a node makes at most CONCURRENT_PURSE_READS concurrent chain reads, and
 remembers JOBS_HEARD_MAX job ids (200 KB). An announce that is dropped is repeated by its buyer a second later.
 """
 
@@ -107,16 +107,16 @@ class Bidder:
     def __post_init__(self) -> None:
         first_slot = main_slot(self.compute.slots)
         self._throughputs[first_slot.kind, first_slot.fingerprint] = self.throughput
-        self.pace_of(first_slot)
+        self.throughput_of(first_slot)
 
     @property
-    def holders(self) -> dict[JobId, Lease]:
+    def active_leases(self) -> dict[JobId, Lease]:
         """The leases of all jobs that are in their trial or running."""
         return self.leases.by_job
 
     @property
     def busy(self) -> bool:
-        return bool(self.holders)
+        return bool(self.active_leases)
 
     @property
     def free_at_ms(self) -> int:
@@ -132,7 +132,7 @@ class Bidder:
         qualified = {pool for slot in self.compute.slots if not slot.failure for pool in self._pools_of(slot)}
         return tuple(dict.fromkeys((*base_pools, *(pool for pool in PROGRAM_POOLS if pool in qualified))))
 
-    def pace_of(self, slot: DeviceSlot) -> Throughput:
+    def throughput_of(self, slot: DeviceSlot) -> Throughput:
         """Return a slot's throughput record, updated with its measurements. Slots with equal hardware share one."""
         if (slot.kind, slot.fingerprint) not in self._throughputs:
             model = "-" + slot.fingerprint.hex()[:16]
@@ -150,7 +150,7 @@ class Bidder:
         return throughput
 
     def _pools_of(self, slot: DeviceSlot) -> tuple[bytes, ...]:
-        throughput = self.pace_of(slot)
+        throughput = self.throughput_of(slot)
         return pools_for(
             {precision: throughput.baseline(precision) for precision in PRECISIONS if precision in slot.precisions}
         )
@@ -171,14 +171,14 @@ class Bidder:
         model_slot = main_slot(slots) if len(self.compute.pools) > 1 else None
 
         def rank(group: Group) -> tuple[bool, int, bool]:
-            return not self.leases.is_free(group), -self.pace_of(group[0]).current(precision), model_slot in group
+            return not self.leases.is_free(group), -self.throughput_of(group[0]).current(precision), model_slot in group
 
         return sorted(groups, key=rank)
 
     def group_of(self, job: JobId) -> Group:
         """Return a job's leased slots that still exist, or the main slot if there are none."""
         slots = self.compute.slots
-        lease = self.holders.get(job)
+        lease = self.active_leases.get(job)
         return tuple(slot for slot in slots if lease is not None and slot.name in lease.slots) or (main_slot(slots),)
 
     def take(self, job: JobId, kind: str, pool: bytes) -> bool:
@@ -188,7 +188,7 @@ class Bidder:
         """
         for group in self._groups(pool):
             self._lease(job, group, kind, pool)
-        return job in self.holders
+        return job in self.active_leases
 
     def take_award(self, award: AwardAudit) -> bool:
         """Lease the fastest free slots that fit an awarded job, and reserve its disk space and its stake."""
@@ -206,16 +206,16 @@ class Bidder:
                     announce.kind, announce.data_mb, announce.state_mb, announce.units, announce.saved_mb or 0
                 )
                 lease.stake = largest_deposit(terms, self.config)
-        return award.job in self.holders
+        return award.job in self.active_leases
 
     def _lease(self, job: JobId, group: Group, kind: str, pool: bytes) -> Lease | None:
-        if job in self.holders:
+        if job in self.active_leases:
             return None
         concurrency = self._max_concurrency(kind, pool, group)
         if not self.leases.is_free(group, concurrency):
             return None
-        self.holders[job] = Lease(tuple(slot.name for slot in group), concurrency)
-        return self.holders[job]
+        self.active_leases[job] = Lease(tuple(slot.name for slot in group), concurrency)
+        return self.active_leases[job]
 
     def _max_concurrency(self, kind: str, pool: bytes, group: Group) -> int:
         model = self.offer(pool, group).model if kind == "converse" else None
@@ -224,14 +224,14 @@ class Bidder:
     def leave(self, job: JobId, units: int = 0) -> None:
         """Release a job's slots, and update the throughput estimate from the `units` that it completed."""
         group = self.group_of(job)
-        lease = self.holders.pop(job, None)
+        lease = self.active_leases.pop(job, None)
         if lease is not None and lease.announce is not None and len(lease.slots) == 1:
-            self.pace_of(group[0]).observe_job(lease.announce, units, self.now_ms() - lease.began_ms)
+            self.throughput_of(group[0]).observe_job(lease.announce, units, self.now_ms() - lease.began_ms)
 
     def begin(self, job: JobId, announce: Announce, work_ms: int) -> None:
         """Record that a job's contract has started and is expected to take `work_ms`."""
         self._purses.pop(self.party.me, None)
-        lease = self.holders.get(job)
+        lease = self.active_leases.get(job)
         if lease is not None and announce.kind != "converse":  # A conversation lasts as long as its buyer wants.
             lease.announce = announce
             lease.began_ms = self.now_ms()
@@ -259,7 +259,7 @@ class Bidder:
         # Cap the repetition by the elapsed time, or a buyer could start high and make the whole pool respond.
         elapsed_s = (self.now_ms() - state.first_ms) / 1_000
         repetition = min(announce.message.repetition, round(elapsed_s / limits.ANNOUNCE_INTERVAL_S))
-        has_room = len(self._answering) < limits.PURSES_READ_AT_ONCE
+        has_room = len(self._answering) < limits.CONCURRENT_PURSE_READS
         if repetition >= state.next_repetition and job not in self._answering and has_room:
             self._answering.add(job)
             party.nursery.start_soon(supervised, job, self._answer, job, announce, state, repetition)
@@ -320,7 +320,9 @@ class Bidder:
 
     async def quote(self, job: JobId, announce: Announce, buyer: NodeId) -> Bid | NoBid | None:
         """Return our response to an announce, or None if the chain shows no escrow account for the buyer yet."""
-        groups = [self.group_of(job)] if job in self.holders else self._groups(announce.pool, slots_needed(announce))
+        groups = (
+            [self.group_of(job)] if job in self.active_leases else self._groups(announce.pool, slots_needed(announce))
+        )
         # Read the offers before any await: after an award, the job's own data is about to use disk space.
         offers = [(group, self.offer(announce.pool, group)) for group in groups]
         reserved_stake = sum(lease.stake for lease in self.leases.before(job))
@@ -331,7 +333,7 @@ class Bidder:
         ignored_s = self.ignored[announce.kind].remaining_s(buyer, self.now_ms())
         for max_age_s in (
             REGISTRY_FRESH_S,
-            limits.LOOK_AGAIN_S,
+            limits.CHAIN_REREAD_S,
         ):  # Retry with a fresh registry in case a juror has joined.
             jurors = partial(self._count_jurors, *await self._read_registry(announce.pool, max_age_s), buyer, announce)
             free_in_s = max(0, self.free_at_ms - self.party.wire.clock.unix_ms()) // 1_000
@@ -397,7 +399,7 @@ class Bidder:
     ) -> Bid | NoBid:
         """Quote a job for one group of slots, using the disk space and stake that earlier jobs have not reserved."""
         earlier_leases = self.leases.before(job)
-        is_free = job in self.holders or self.leases.is_free(
+        is_free = job in self.active_leases or self.leases.is_free(
             group, self._max_concurrency(announce.kind, announce.pool, group)
         )
         own_purse = situation.own and replace(
@@ -457,7 +459,7 @@ class Bidder:
         Absence is not cached.
         """
         cached = self._purses.get(owner)
-        if cached is None or trio.current_time() - cached[0] >= limits.LOOK_AGAIN_S:
+        if cached is None or trio.current_time() - cached[0] >= limits.CHAIN_REREAD_S:
             purse = await self.party.ledger.purse(owner)
             if purse is None:
                 return None

@@ -104,7 +104,7 @@ class ClaimSender:
         self.evidence = None
         if not self.contract.terms.min_jury:
             self._records.hold(self.job, replace(stored_claim, number=number))
-        for delay_s in backoff(limits.CHAIN_AGAIN_S):
+        for delay_s in backoff(limits.CHAIN_BACKOFF_S):
             if self.contract.claims >= number or self.contract.closed:
                 break
             stake_instructions, obstacle = await funding(chain, self.contract, units, self._free_stake)
@@ -118,7 +118,7 @@ class ClaimSender:
                 chain.reached(self.job, "waiting to claim", obstacle)
                 await self._progress.explain(f"the worker waits to claim: {obstacle}", ())
             if obstacle or self.suspended:
-                await trio.sleep(limits.CLAIM_AGAIN_S)
+                await trio.sleep(limits.CLAIM_RETRY_S)
                 continue
             if not self._runner.has_states_of(stored_claim.claim):  # The jury will ask for these states.
                 await self.recheck(instalment, stored_claim, ())
@@ -170,13 +170,13 @@ class ClaimSender:
         Closing the contract would forfeit the deposit, so the device gets that long to recover, and the operator to
         restart the node on the claim's hardware.
         """
-        for delay_s in backoff(limits.JUROR_AGAIN_S):
+        for delay_s in backoff(limits.JUROR_BACKOFF_S):
             try:
                 return await self.recheck(instalment, stored_claim, units)
             except (ExecutionFailed, LocalError) as error:
                 if not (remaining_s := await self._judging_left_s()):
                     raise
-                self._chain.trouble(self.job, f"the open claim cannot be shown: {error}")
+                self._chain.warn(self.job, f"the open claim cannot be shown: {error}")
                 await trio.sleep(remaining_s if isinstance(error, LocalError) else min(delay_s, remaining_s))
 
     async def _judging_left_s(self) -> float:
@@ -187,7 +187,7 @@ class ClaimSender:
 
     async def _seat(self) -> bool:
         """Have the chain select a jury for the open claim, and return whether it has one."""
-        for delay_s in backoff((limits.CHAIN_AGAIN_S[0], limits.CLAIM_AGAIN_S)):
+        for delay_s in backoff((limits.CHAIN_BACKOFF_S[0], limits.CLAIM_RETRY_S)):
             if (claim := self.contract.claim) is None or claim.jury:
                 break
             await self._chain.wait_for_slot(self.job, claim.slot + 1)
@@ -219,7 +219,7 @@ class ClaimSender:
                 self.job, replace(self.find_claim(claim.digest), number=claim.number, approvals=approvals)
             )
         except LocalError as error:  # the buyer gets them from the signers
-            self._chain.trouble(self.job, f"closing after this claim: {error}")
+            self._chain.warn(self.job, f"closing after this claim: {error}")
             is_last = True
         judge: list[Instruction] = [
             Judge(self.job, tuple((NodeId(approval.juror), approval.signature) for approval in approvals))

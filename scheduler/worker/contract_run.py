@@ -112,7 +112,7 @@ class ContractRun:
         self._drop_superseded()
         outcome = ending(self.contract)
         self._chain.party.counts[f"jobs_ended/{outcome.ending}"] += 1
-        self._chain.tell(self.job, outcome)
+        self._chain.emit(self.job, outcome)
 
     def _on_change(self, old: Contract, new: Contract) -> None:
         if new.notice_slot and not old.notice_slot:
@@ -163,7 +163,7 @@ class ContractRun:
                 failed_claims = self.contract.claims - (0 if paid_claim is None else paid_claim.number)
                 if failed_claims >= limits.FAILED_CLAIMS_MAX or not may_claim(self.contract) or self._audit:
                     raise GiveUp(failure)
-                self._chain.trouble(self.job, f"replacing a failed claim: {failure}")
+                self._chain.warn(self.job, f"replacing a failed claim: {failure}")
                 await self.claims.send(instalment, self.claims.find_claim(self.contract.claim.digest))
 
     # instalments ----------------------------------------------------------------------------------------------------
@@ -254,7 +254,7 @@ class ContractRun:
             cause = await wait_for_overrun(
                 unit_s, instalment.units, reached, self.progress.evaluated_units, has_long_steps=is_stream
             )
-            self._chain.trouble(self.job, f"stopping early: {cause}")
+            self._chain.warn(self.job, f"stopping early: {cause}")
             self.stop(cause, immediately=True)
 
         self._computing = instalment
@@ -331,9 +331,9 @@ class ContractRun:
 
         If the disk is full this waits until it is cancelled, and the session keeps serving the jury.
         """
-        for delay_s in backoff(limits.JUROR_AGAIN_S):
+        for delay_s in backoff(limits.JUROR_BACKOFF_S):
             try:
                 return await evidence.save()
             except (ExecutionFailed, LocalError) as error:
-                self._chain.trouble(self.job, f"the checkpoints selected for verification are not stored: {error}")
+                self._chain.warn(self.job, f"the checkpoints selected for verification are not stored: {error}")
                 await trio.sleep(math.inf if isinstance(error, LocalError) else delay_s)

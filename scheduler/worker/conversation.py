@@ -84,7 +84,7 @@ class ServedConversation:
         """
         if self.response is None:
             return limits.CONVERSATION_IDLE_S
-        return limits.SIGNED_WITHIN_S if self.response.answered is not None else math.inf
+        return limits.SIGNING_TIMEOUT_S if self.response.answered is not None else math.inf
 
     async def wait_until_ended(self) -> None:
         """Wait until the conversation ends or the buyer times out. The slot is released while the buyer is idle."""
@@ -93,8 +93,8 @@ class ServedConversation:
             now_s = trio.current_time()
             if now_s >= deadline or (self.leaving and self.response is None):
                 return
-            if now_s < self._last_activity_s + limits.PLACE_HELD_S:
-                deadline = min(deadline, self._last_activity_s + limits.PLACE_HELD_S)
+            if now_s < self._last_activity_s + limits.IDLE_RESERVATION_S:
+                deadline = min(deadline, self._last_activity_s + limits.IDLE_RESERVATION_S)
             elif self.bidder is not None and self._buyer_timeout_s < math.inf:
                 self.bidder.leave(self.contract.job)
             with trio.move_on_at(deadline):
@@ -318,7 +318,7 @@ class ConversationWorker:
 
     async def answer(self, stream: Stream) -> None:
         """Handle a stream from a buyer, whose first message is the buyer's latest signature."""
-        opening = await self.chain.party.wire.receive(stream, AcceptAnswer, within_s=limits.ATTACHED_WITHIN_S)
+        opening = await self.chain.party.wire.receive(stream, AcceptAnswer, within_s=limits.STREAM_ATTACH_TIMEOUT_S)
         conversation = self._conversations.get(JobId(opening.message.job))
         if conversation is None or opening.sender != conversation.contract.requester:
             raise Refusal("this node has no such conversation", peer=stream.peer)

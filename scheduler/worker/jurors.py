@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from ...protocol.contract.accounts import JurorRegistry, Terms
-from ...protocol.contract.draw import capable_jurors, majority, surely_drawn
+from ...protocol.contract.draw import capable_jurors, majority, min_online_drawn
 from ...protocol.units import NodeId
 
 IsLive = Callable[[NodeId, int], bool]
@@ -31,7 +31,7 @@ class JurorCount:
         jury.
         """
         for_majority = majority(self.registered) - self.live
-        return min(for_majority, quorum - surely_drawn(self.live, self.registered)) if quorum else for_majority
+        return min(for_majority, quorum - min_online_drawn(self.live, self.registered)) if quorum else for_majority
 
     def can_approve(self, terms: Terms) -> bool:
         """Return whether a jury can be selected and enough of the candidates are online."""

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import takewhile
 
-from ...protocol.limits.conversation import TALKS_MAX
+from ...protocol.limits.conversation import CONVERSATIONS_MAX
 from ...protocol.messages.trade import Announce
 from ...protocol.slots import DeviceSlot, Placement, main_slot
 from ...protocol.units import JobId
@@ -47,7 +47,7 @@ class Leases:
         Only conversations share a slot, up to the model's concurrency.
         """
         leases = [lease for slot in group for lease in self.on(slot).values()]
-        return len(leases) < min(concurrency, TALKS_MAX, *(lease.concurrency for lease in leases))
+        return len(leases) < min(concurrency, CONVERSATIONS_MAX, *(lease.concurrency for lease in leases))
 
     def before(self, job: JobId) -> list[Lease]:
         """Return the leases that were awarded before this job's, and so have priority for disk space and stake."""

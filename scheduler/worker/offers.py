@@ -11,7 +11,7 @@ from ...protocol.contract.statements import model_pool
 from ...protocol.limits.compute import MODELS_OFFERED_MAX
 from ...protocol.limits.presence import SLOT_GROUPS_MAX
 from ...protocol.limits.shared import MICRO
-from ...protocol.limits.trade import REFERENCE_MFLOP_PER_S, ROLL_LEAST, UPLINK_DEFAULT_BYTES_PER_S
+from ...protocol.limits.trade import POOL_MIN_JURORS, REFERENCE_MFLOP_PER_S, UPLINK_DEFAULT_BYTES_PER_S
 from ...protocol.messages.fields import COUNT_MAX
 from ...protocol.messages.presence import Capability, SlotGroup
 from ...protocol.slots import DeviceSlot, SlotKind, SlotStatus, device_text, judging_mb, main_slot
@@ -34,7 +34,7 @@ class NodeSettings:
     stake: int = 300 * MICRO  # registering as a juror locks 100 CYX; the rest covers the deposits of claims
     stake_grows: bool = False  # Whether test money and earnings may be added to the stake.
     provider: bool = True  # False for a node that only verifies.
-    judges_least: int = ROLL_LEAST
+    judges_least: int = POOL_MIN_JURORS
     uplink_bytes_per_s: int = 0  # 0 if not configured.
     checkpoints_bytes: int = 0  # The disk limit for all slots together, or 0 for no limit.
 
@@ -68,7 +68,7 @@ class OfferSource:
             memory_mb=min(member.memory_mb for member in group) if precision else slot.judging_mb,
             disk_mb=self._disk_for(group),
             away=self._pause_reason(group),
-            mflop_per_s=self.bidder.pace_of(slot).current(precision) if precision else REFERENCE_MFLOP_PER_S,
+            mflop_per_s=self.bidder.throughput_of(slot).current(precision) if precision else REFERENCE_MFLOP_PER_S,
             rate_micro_per_s=self.settings.rate_micro_per_s,
             region=self.settings.region,
             model=model,
@@ -84,8 +84,8 @@ class OfferSource:
         bidder = self.bidder
         compute = self.bidder.compute
         working = (slot for slot in compute.slots if not slot.failure)
-        slot = max(working, key=lambda slot: bidder.pace_of(slot).mflop_per_s, default=main_slot(compute.slots))
-        throughput = bidder.pace_of(slot)
+        slot = max(working, key=lambda slot: bidder.throughput_of(slot).mflop_per_s, default=main_slot(compute.slots))
+        throughput = bidder.throughput_of(slot)
         return Capability(
             sequence=sequence,
             sent_at_ms=now_ms,
@@ -127,7 +127,7 @@ class OfferSource:
 
     def activity(self) -> object:
         """Return a cheap value that changes whenever a slot becomes busy, free or paused."""
-        return frozenset(self.bidder.holders), bool(self.away), frozenset(self.paused)
+        return frozenset(self.bidder.active_leases), bool(self.away), frozenset(self.paused)
 
     def slot_status(self) -> tuple[SlotStatus, ...]:
         """Return the detailed status of each slot, for the node's owner."""
@@ -143,7 +143,7 @@ class OfferSource:
                 ram_reserved_mb=slot.reserved_ram_mb,
                 vram_free_mb=slot.vram_mb,
                 vram_reserved_mb=slot.reserved_vram_mb,
-                mflop_per_s=0 if slot.failure else self.bidder.pace_of(slot).mflop_per_s,
+                mflop_per_s=0 if slot.failure else self.bidder.throughput_of(slot).mflop_per_s,
                 jobs=tuple(map(base58, self.bidder.leases.on(slot))),
                 utilization=slot.utilization,
                 paused=slot.failure or self._pause_reason((slot,)),
@@ -166,7 +166,7 @@ class OfferSource:
         if not self.settings.checkpoints_bytes:
             return self._disk_mb
         share_mb = self.settings.checkpoints_bytes * len(group) // max(1, len(self.bidder.compute.slots)) // MICRO
-        other_leases = (lease for lease in self.bidder.holders.values() if group[0].name not in lease.slots)
+        other_leases = (lease for lease in self.bidder.active_leases.values() if group[0].name not in lease.slots)
         return min(self._disk_mb, share_mb + sum(lease.disk_mb for lease in other_leases))
 
 

@@ -12,7 +12,7 @@ from collections.abc import Callable
 import trio
 
 from ...protocol.limits.trade import LONG_STEP_MFLOP, LONG_STEP_UNITS, REFERENCE_MFLOP_PER_S
-from ...protocol.limits.verification import OVERRUN_CHECK_S, OVERRUN_LEAST_S, OVERRUN_TIMES
+from ...protocol.limits.verification import OVERRUN_CHECK_S, OVERRUN_MIN_S, OVERRUN_TIMES
 
 
 async def wait_for_overrun(
@@ -25,7 +25,7 @@ async def wait_for_overrun(
 ) -> str:
     """Wait until the work is far slower than its bid, and return a message that says so.
 
-    Each unit may take OVERRUN_TIMES its bid time `unit_s`, and the work may fall OVERRUN_LEAST_S behind that rate.
+    Each unit may take OVERRUN_TIMES its bid time `unit_s`, and the work may fall OVERRUN_MIN_S behind that rate.
     Loading is not counted, and fast steps earn no credit for later slow ones.
 
     During an evaluation, `evaluated_units` returns the number of steps whose price includes it, and it may take
@@ -36,7 +36,7 @@ async def wait_for_overrun(
     stalled_s = 0.0
     done = 0
     longest_s = LONG_STEP_UNITS * unit_s + LONG_STEP_MFLOP / REFERENCE_MFLOP_PER_S if has_long_steps else unit_s
-    while behind_s <= OVERRUN_LEAST_S + OVERRUN_TIMES * longest_s:
+    while behind_s <= OVERRUN_MIN_S + OVERRUN_TIMES * longest_s:
         await trio.sleep(OVERRUN_CHECK_S)
         previously_done = done
         done = reached()

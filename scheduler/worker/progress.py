@@ -17,7 +17,7 @@ from ...protocol.contract.accounts import Contract
 from ...protocol.envelope.gossip import job_topic
 from ...protocol.errors import CyxError, NotReady, Refusal, TransientError
 from ...protocol.limits.compute import LEARNING_RATE_NANO_MAX
-from ...protocol.limits.deal import ALIVE_INTERVAL_S, MOMENTS_MAX, PROGRESS_LEAST_S, REPORT_S
+from ...protocol.limits.deal import ALIVE_INTERVAL_S, MOMENTS_MAX, PROGRESS_MIN_INTERVAL_S, REPORT_S
 from ...protocol.limits.shared import MICRO, STATUS_DIGEST_INTERVAL_MS
 from ...protocol.messages.deal import Moment, Progress, Update
 from ...protocol.messages.fields import COUNT_MAX
@@ -118,8 +118,8 @@ class ProgressReporter:
     async def _report_to_buyer(self) -> None:
         while True:
             await self._send_progress()
-            await trio.sleep(PROGRESS_LEAST_S)
-            with trio.move_on_after(ALIVE_INTERVAL_S - PROGRESS_LEAST_S):
+            await trio.sleep(PROGRESS_MIN_INTERVAL_S)
+            with trio.move_on_after(ALIVE_INTERVAL_S - PROGRESS_MIN_INTERVAL_S):
                 await self._progressed.wait()
             self._progressed = trio.Event()
 
@@ -136,7 +136,7 @@ class ProgressReporter:
         moments = epoch_ends if epoch_ends and epoch_ends[-1].step == latest.step else (*epoch_ends, latest)
         progress = self._progress(*moments)
         raw = wire.seal(progress)
-        self.chain.tell(self.contract.job, progress)
+        self.chain.emit(self.contract.job, progress)
         try:
             await wire.transport.request(buyer, PROGRESS, raw, timeout_s=REPORT_S)
         except CyxError as error:

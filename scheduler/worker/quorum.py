@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 from ...protocol.contract.draw import approvals_needed
-from ...protocol.limits.deal import JUROR_AGAIN_S, JUROR_SILENT_S
+from ...protocol.limits.deal import JUROR_BACKOFF_S, JUROR_SILENT_S
 from ...protocol.units import NodeId
 
 SLOW_FACTOR = 3  # A juror is slow if it takes this many times as long as the fastest.
@@ -118,4 +118,4 @@ class QuorumTracker:
 def _retry_at_s(request: _JurorRequest) -> float:
     if not request.is_over or request.answer is not None:
         return math.inf
-    return request.seen_s + min(JUROR_AGAIN_S[1], JUROR_AGAIN_S[0] * 2.0 ** min(request.attempts - 1, 16))
+    return request.seen_s + min(JUROR_BACKOFF_S[1], JUROR_BACKOFF_S[0] * 2.0 ** min(request.attempts - 1, 16))

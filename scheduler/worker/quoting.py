@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from ...protocol.causes import shortened
 from ...protocol.contract import footprint
 from ...protocol.contract.accounts import Config, Purse, Terms
-from ...protocol.contract.money import largest_deposit, least_deposit
+from ...protocol.contract.money import largest_deposit, min_deposit
 from ...protocol.errors import CyxError
 from ...protocol.evidence.ranking import MB, longest_ms, size_of, terms_of, unit_ms
 from ...protocol.limits.trade import (
@@ -132,7 +132,7 @@ def _decline_reason(announce: Announce, offer: Offer, situation: Situation, bid:
     memory = "GPU memory" if offer.device == "cuda" else "memory"
     deposit = largest_deposit(terms, situation.config)
     if situation.starts_small:
-        deposit = least_deposit(announce.kind, terms, situation.config)
+        deposit = min_deposit(announce.kind, terms, situation.config)
     disk_mb = footprint.disk_mb(
         announce.kind, announce.data_mb, announce.state_mb, announce.units, announce.saved_mb or 0
     )

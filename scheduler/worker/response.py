@@ -18,8 +18,8 @@ from ...protocol.inference import TokensGenerated
 from ...protocol.limits.conversation import (
     FIRST_TOKEN_S,
     KEEPALIVE_S,
+    PIECE_INTERVAL_S,
     PIECE_MAX_CHARS,
-    PIECES_APART_S,
     PIECES_MAX,
 )
 from ...protocol.messages.conversation import Answered, Outcome, Piece, Prompt
@@ -126,7 +126,7 @@ class PendingResponse:
     async def deliver(self, stream: Stream, seal: Callable[[msgspec.Struct], bytes]) -> None:
         """Stream the pieces as they are generated, followed by the outcome.
 
-        New pieces are sent at most once per PIECES_APART_S. Raises PeerUnreachable if the stream fails.
+        New pieces are sent at most once per PIECE_INTERVAL_S. Raises PeerUnreachable if the stream fails.
         """
         sent = 0
         while self.answered is None or sent < len(self.pieces):
@@ -137,7 +137,7 @@ class PendingResponse:
             self._sent = max(self._sent, sent)
             await stream.send(seal(self.pieces[sent - 1]))
             if sent == len(self.pieces):
-                with trio.move_on_after(PIECES_APART_S):
+                with trio.move_on_after(PIECE_INTERVAL_S):
                     await self._ended.wait()
         await stream.send(seal(self.answered))
 

@@ -13,7 +13,7 @@ from typing import TypeVar
 import trio
 
 from ...protocol.errors import ExecutionFailed, LocalError, SlotLost
-from ...protocol.limits.deal import MOVES_MAX, PROGRESS_LEAST_S, SLOT_WAIT_S, WORK_TRIES
+from ...protocol.limits.deal import MOVES_MAX, PROGRESS_MIN_INTERVAL_S, SLOT_WAIT_S, WORK_TRIES
 from ...protocol.messages.deal import ClaimFile
 from ...protocol.ports.compute import BatchDone, Compute, Order, WorkDone, WorkSession
 from ...protocol.slots import DeviceSlot, Placement
@@ -215,7 +215,7 @@ class InstalmentRunner:
                 SLOT_WAIT_S, worked_s if working_slots else SLOT_WAIT_S
             ):
                 return False
-            await trio.sleep(PROGRESS_LEAST_S)
+            await trio.sleep(PROGRESS_MIN_INTERVAL_S)
 
     async def _close(self) -> None:
         handle = self.handle

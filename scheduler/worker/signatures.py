@@ -12,7 +12,7 @@ from ...protocol.contract.statements import approval_message
 from ...protocol.envelope.envelope import Signed
 from ...protocol.envelope.identity import verify
 from ...protocol.errors import CyxError, RemoteError
-from ...protocol.limits.deal import JUROR_AGAIN_S, JUROR_SILENT_S
+from ...protocol.limits.deal import JUROR_BACKOFF_S, JUROR_SILENT_S
 from ...protocol.limits.trade import REFERENCE_MICRO_PER_S
 from ...protocol.messages.deal import Approval, Looking, Opinion, Summons
 from ...protocol.messages.fields import Message
@@ -84,7 +84,7 @@ class SignatureCollector:
                         tracker.forget_absences()
                 for juror in tracker.summon(trio.current_time()) if can_show() else ():
                     nursery.start_soon(self._summon, juror)
-                with trio.move_on_after(BUSY_POLL_S if tracker.is_anybody_verifying() else JUROR_AGAIN_S[0]):
+                with trio.move_on_after(BUSY_POLL_S if tracker.is_anybody_verifying() else JUROR_BACKOFF_S[0]):
                     await self._changed.wait()
             nursery.cancel_scope.cancel()
         return tuple(Approval(juror, self.opinions[juror].message.signature) for juror in signers)

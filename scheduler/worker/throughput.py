@@ -23,7 +23,7 @@ from ...protocol.precision import PRECISIONS
 from ...protocol.slots import DeviceSlot, SlotKind
 from ...protocol.units import Precision
 
-PACE = b"sale/pace"
+THROUGHPUT_KEY = b"sale/pace"
 MIN_OBSERVATION_MS = 10  # Shorter timings are too coarse to use.
 
 
@@ -102,8 +102,10 @@ class Throughput:
             measured = self.baseline(precision)
             if launches_ms(announce.work_mflop, announce.units, self.device) * measured > 1_000 * announce.work_mflop:
                 return  # a GPU that waits for kernel launches shows nothing of its throughput
-            observed = max(measured // limits.PACE_WRONG_MOST, min(measured * limits.PACE_WRONG_MOST, observed))
-            until_ms = self.clock.unix_ms() + round(1_000 * limits.PACE_SHOWN_S)
+            observed = max(
+                measured // limits.SPEED_CORRECTION_MAX, min(measured * limits.SPEED_CORRECTION_MAX, observed)
+            )
+            until_ms = self.clock.unix_ms() + round(1_000 * limits.SPEED_CORRECTION_TTL_S)
             self._save(
                 precision, ThroughputRecord(measured, max(1, (self.current(precision) + observed) // 2), until_ms)
             )
@@ -114,4 +116,4 @@ class Throughput:
 
     def _key(self, precision: Precision) -> bytes:
         is_default = (self.device, self.model, precision) == ("cpu", "", "float32")
-        return PACE if is_default else PACE + f"/{self.device}{self.model}/{precision}".encode()
+        return THROUGHPUT_KEY if is_default else THROUGHPUT_KEY + f"/{self.device}{self.model}/{precision}".encode()

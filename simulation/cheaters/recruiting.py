@@ -14,7 +14,7 @@ from typing import cast
 import trio
 
 from ...executor.inprocess.hash_chain import HONEST, Misbehavior
-from ...executor.inprocess.simulated import Says, fixed_verdict
+from ...executor.inprocess.simulated import VerdictOverride, fixed_verdict
 from ...protocol.contract.instructions import Claim, Instruction
 from ...protocol.errors import LocalError
 from ...protocol.ports.compute import ClaimStatus, Finding, JudgingTask
@@ -52,7 +52,7 @@ class Cheat:
     """A cheating strategy, described by how it differs from an honest node or buyer."""
 
     lies: Misbehavior = HONEST
-    says: Says | None = None
+    says: VerdictOverride | None = None
     colludes: bool = False  # Approves the claims of peers with the same strategy without verifying them.
     pads: bool = False
     buys: bool = False

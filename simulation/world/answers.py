@@ -20,7 +20,7 @@ from ...executor.inprocess.simulated import SimulatedCompute
 from ...protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated, max_billable_tokens
 from ...protocol.limits.compute import PREDICT_MAX
 from ...protocol.limits.shared import MICRO
-from ...protocol.limits.trade import PREFILL_SAVES, REFERENCE_MFLOP_PER_S
+from ...protocol.limits.trade import PREFILL_SPEEDUP, REFERENCE_MFLOP_PER_S
 from ...protocol.messages.presence import ModelOffer
 from ...protocol.order import AnswerOrder, decode_order
 from ...protocol.ports.compute import Finding, JudgingTask, Order, RevealState, WorkSession
@@ -79,7 +79,7 @@ class SimulatedSession:
         return tuple(answers)
 
     async def check(self, generated: Generated) -> InferenceCheck:
-        seconds = len(generated.tokens) / TOKENS_PER_S / PREFILL_SAVES
+        seconds = len(generated.tokens) / TOKENS_PER_S / PREFILL_SPEEDUP
         prompt = self.task.prompts[generated.prompt_index]
         self.model.machine.judged_s += seconds
         await trio.sleep(seconds)

@@ -17,7 +17,7 @@ from ...protocol.units import JobId
 from ...scheduler.buyer.auction.sale import NUMBER_KEY
 from ...scheduler.buyer.log.account import Limits
 from ...scheduler.buyer.quote import Quote
-from ...scheduler.buyer.request import JobRequest, JobResult, News, OrderSize, Stage
+from ...scheduler.buyer.request import JobRequest, JobResult, JobUpdate, OrderSize, Stage
 from ..plan import A100, MFLOP_PER_STEP, Plan, job_steps
 from ..workloads import CPU_WORKLOADS, GPU_WORKLOADS, workload_request
 from .answers import prompt_request
@@ -62,7 +62,7 @@ class SimulatedBuyer:
         """Join the network."""
         await self.world.open_requester(self.peer, self._on_event)
 
-    def _on_event(self, event: News) -> None:
+    def _on_event(self, event: JobUpdate) -> None:
         if isinstance(event, Stage) and self.current is not None:
             self.current.stages.setdefault(event.name, trio.current_time())
             self.world.trace.event("job", f"{self.current.number} {event.name} {event.detail}")

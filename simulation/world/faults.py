@@ -94,7 +94,7 @@ async def switch_off(world: World, peer: Peer, is_clean: bool) -> None:
 
 async def _vanish(world: World, peer: Peer) -> None:
     """Switch a node off once it has no contract of its own, so that its absence affects only juries."""
-    while peer.node is None or peer.node.worker.runs or peer.node.bidder.holders:  # noqa: ASYNC110
+    while peer.node is None or peer.node.worker.runs or peer.node.bidder.active_leases:  # noqa: ASYNC110
         await trio.sleep(1)
     world.trace.event("absent", peer.name)
     await _crash(world, peer, max(night_s(world), 60 * world.plan.minutes))

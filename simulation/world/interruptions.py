@@ -13,7 +13,7 @@ from ...protocol.limits.shared import SLOT_MS
 from ...scheduler.buyer.job_run import JobPaused, JobRun
 from ...scheduler.buyer.log.job_log import read_job_log
 from ...scheduler.buyer.purchase.checkpoints import ResultUnavailable
-from ...scheduler.buyer.request import JobRequest, JobResult, News, Stage
+from ...scheduler.buyer.request import JobRequest, JobResult, JobUpdate, Stage
 from ...scheduler.buyer.service import BuyerService
 from ..plan import Plan
 from .suspension import suspended
@@ -66,7 +66,7 @@ class InterruptedJob:
 
     world: World
     buyer: Peer
-    observe: Callable[[News], None]
+    observe: Callable[[JobUpdate], None]
     interruption: PlannedInterruption
     _number: int = 0
     _reached: trio.Event = field(default_factory=trio.Event)
@@ -103,7 +103,7 @@ class InterruptedJob:
         job_log = read_job_log(self.buyer.journal, self._number)
         return job_log is not None and not job_log.ended
 
-    def _on_event(self, event: News) -> None:
+    def _on_event(self, event: JobUpdate) -> None:
         self.observe(event)
         if isinstance(event, Stage) and event.name == self.interruption.moment:
             self._reached.set()
@@ -132,7 +132,7 @@ class InterruptedJob:
                 done.set()
             elif interruption.kind == "buyer sleeps":
                 await self._suspend(self.buyer, service.party.nursery, interruption.lasts_s)
-            elif interruption.kind != "buyer detaches" and (bound := run.record.told.bound) is not None:
+            elif interruption.kind != "buyer detaches" and (bound := run.recorder.job_log.bound) is not None:
                 self.world.nursery.start_soon(self._interrupt_worker, bound.worker, interruption)
 
         with service.running(_discard_result, self._on_event) as run:
@@ -142,7 +142,7 @@ class InterruptedJob:
                     nursery.start_soon(interrupt, run, interruption)
                 await done.wait()
                 nursery.cancel_scope.cancel()
-            self._number = run.record.told.number
+            self._number = run.recorder.job_log.number
         return outcomes[0] if outcomes else None
 
     async def _interrupt_worker(self, key: bytes, interruption: PlannedInterruption) -> None:

@@ -35,7 +35,7 @@ from ...protocol.limits.shared import MICRO
 from ...protocol.ports.compute import Compute
 from ...protocol.ports.transport import Transport
 from ...protocol.units import NodeId
-from ...scheduler.buyer.request import JobRequest, News
+from ...scheduler.buyer.request import JobRequest, JobUpdate
 from ...scheduler.buyer.service import BuyerService, open_requester
 from ...scheduler.node import Node, NodeSettings, Ports, open_node, open_presence
 from ...scheduler.wire.wire import Wire
@@ -213,11 +213,11 @@ class World:
             self.network.kill(peer.node_id)
             peer.scope.cancel()
 
-    async def open_requester(self, peer: Peer, on_event: Callable[[News], None]) -> None:
+    async def open_requester(self, peer: Peer, on_event: Callable[[JobUpdate], None]) -> None:
         """Start a buyer that runs until it is killed or the simulation ends."""
         await self._start_process(self._run_requester, peer, on_event)
 
-    async def _run_requester(self, peer: Peer, on_event: Callable[[News], None], task_status: Any) -> None:
+    async def _run_requester(self, peer: Peer, on_event: Callable[[JobUpdate], None], task_status: Any) -> None:
         ports = self.ports(peer)
         assert isinstance(ports.transport, MemoryTransport)
         with trio.CancelScope() as peer.scope:

@@ -14,7 +14,7 @@ import pytest
 import torch
 
 from commands import environment, left_over, until
-from cyxnode.client.account import surrounding
+from cyxnode.client.account import local_network_accounts
 from cyxnode.protocol.evidence.receipt import verify_receipt
 
 pytestmark = pytest.mark.long
@@ -64,7 +64,7 @@ def test_jobs_run_side_by_side(program: dict[str, Any]) -> None:
 
 
 def test_nothing_is_left_of_the_network(program: dict[str, Any]) -> None:
-    assert surrounding == []
+    assert local_network_accounts == []
     until(lambda: not left_over(program["home"]), "all ended")
     assert not list(program["home"].glob("cyxnode*"))
 

@@ -82,7 +82,7 @@ def numbers_of(dtype: str, shape: list[int], seed: int) -> Tensor:
 
 def _invented(chance: random.Random, name: str) -> tuple[list[Any], dict[str, Any]]:
     row = operations()[name]
-    places = row.places[: chance.randint(row.needed, len(row.places))]
+    places = row.positional[: chance.randint(row.required_count, len(row.positional))]
     sides = [chance.choice(_SIDES) for _ in range(chance.randint(0, 4))]
     named = {key: _argument(chance, kind, sides) for key, kind in row.named.items() if chance.random() < 0.5}
     return [_argument(chance, kind, sides) for kind in places], named

@@ -276,4 +276,4 @@ def test_the_check_for_real_gpus_notices_a_graph_that_repeats_its_first_batch(de
     monkeypatch.setattr(hardware_graphs, "MODELS", ["cnn"])
     assert hardware_graphs.compare_graphs(device, "float32") == (True, "cnn: the same bits")
     monkeypatch.setattr(cuda_graphs, "copy_into", copy_once)
-    assert hardware_graphs.compare_graphs(device, "float32") == (False, f"cnn: {cuda_graphs.OTHER_BITS}")
+    assert hardware_graphs.compare_graphs(device, "float32") == (False, f"cnn: {cuda_graphs.REPLAY_MISMATCH}")

@@ -7,7 +7,7 @@ import torch
 from torch.nn import functional
 
 import mock_cuda
-from cyxnode.executor.device.failures import failures_named
+from cyxnode.executor.device.failures import translate_torch_errors
 from cyxnode.protocol.errors import DeviceFailed
 
 pytestmark = pytest.mark.gpu
@@ -29,7 +29,7 @@ def test_a_workspace_that_does_not_fit_is_a_failure_of_the_device(device, backwa
         return torch.autograd.grad(total, x, retain_graph=True) if backward else functional.conv2d(x, weight)
 
     leave_free(WORKSPACE_BYTES // 2)
-    with pytest.raises(DeviceFailed, match=r"out of memory: CUDA cannot allocate 25\d MB"), failures_named():
+    with pytest.raises(DeviceFailed, match=r"out of memory: CUDA cannot allocate 25\d MB"), translate_torch_errors():
         compute()
     leave_free(2 * WORKSPACE_BYTES)
     compute()

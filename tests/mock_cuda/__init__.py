@@ -107,13 +107,13 @@ def is_active() -> bool:
 
 def restart_on_mock() -> None:
     """For a script: unless it has the mock GPU, run it again under the Python that has, in a worker's environment."""
-    from cyxnode.executor.device.determinism import USUAL
+    from cyxnode.executor.device.determinism import DEFAULT_CPU_SETTINGS
 
     python = Path(sys.prefix, "cuda", "bin", "python")
     if not python.exists():
         sys.exit("error: this needs the mock GPU (fix: make mock-cuda)")
     if not is_active():
-        os.execve(python, [python, *sys.argv], os.environ | USUAL.environment)
+        os.execve(python, [python, *sys.argv], os.environ | DEFAULT_CPU_SETTINGS.environment)
 
 
 @cache

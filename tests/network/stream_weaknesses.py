@@ -36,8 +36,8 @@ async def peer_falls_silent(victim: Any, stranger: Any) -> None:
     async def say_nothing(_frame: bytes) -> None:
         await trio.lowlevel.checkpoint()
 
-    patient = transport.PULSE_INTERVAL_S, transport.CONNECTION_SILENCE_MAX_S
-    transport.PULSE_INTERVAL_S, transport.CONNECTION_SILENCE_MAX_S = 0.2, 1.0
+    patient = transport.PING_INTERVAL_S, transport.CONNECTION_SILENCE_MAX_S
+    transport.PING_INTERVAL_S, transport.CONNECTION_SILENCE_MAX_S = 0.2, 1.0
     try:
         await stranger.disconnect(victim.node_id)
         await until(lambda: not victim.connected())
@@ -47,7 +47,7 @@ async def peer_falls_silent(victim: Any, stranger: Any) -> None:
         await until(lambda: stranger.node_id not in victim.connected())
         await until(lambda: victim.node_id not in stranger.connected())
     finally:
-        transport.PULSE_INTERVAL_S, transport.CONNECTION_SILENCE_MAX_S = patient
+        transport.PING_INTERVAL_S, transport.CONNECTION_SILENCE_MAX_S = patient
     await still_serves(victim, stranger)
 
 

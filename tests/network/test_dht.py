@@ -13,7 +13,7 @@ from cyxnode.p2p.discovery import dht as dht_node
 from cyxnode.p2p.discovery.lookup import distance
 from cyxnode.p2p.discovery.names import class_key
 from cyxnode.p2p.host.host import libp2p_id
-from cyxnode.p2p.limits.discovery import DHT_QUESTIONS_MAX
+from cyxnode.p2p.limits.discovery import DHT_QUERIES_MAX
 from cyxnode.p2p.peer_id import peer_id_bytes
 from cyxnode.protocol.units import NodeId
 from dht_hosts import GENESIS, Host, join, network, opened
@@ -46,7 +46,7 @@ async def test_a_crowd_of_which_nobody_knows_all_finds_everything() -> None:
                 while not reached or reached[0] not in truth:  # on a busy machine some answer too late
                     found = await asker.dht.find_closest(key)
                     reached = [node for node in found.lookup.closest() if node != asker.node]
-            assert found.lookup.asked <= DHT_QUESTIONS_MAX
+            assert found.lookup.asked <= DHT_QUERIES_MAX
             hops.append(max(found.lookup.hops[node] for node in reached))
         assert max(hops) >= 1  # further than the peers that it knew
 

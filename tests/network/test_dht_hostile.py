@@ -14,7 +14,7 @@ import varint
 from cyxnode.p2p.discovery import gate as discovery_gate
 from cyxnode.p2p.limits.discovery import (
     DHT_KEYS_PER_PROVIDER_MAX,
-    DHT_QUESTIONS_MAX,
+    DHT_QUERIES_MAX,
     DHT_REQUEST_MAX_BYTES,
     DISCOVERY_REJECTS_MAX,
     DISCOVERY_REQUESTS_PER_PEER,
@@ -129,7 +129,7 @@ async def test_slow_peers_hold_only_their_own_few_places(monkeypatch: pytest.Mon
 async def test_answers_that_never_end_or_never_come_cost_a_look_up_seconds(monkeypatch: pytest.MonkeyPatch) -> None:
     from cyxnode.p2p.discovery import dht as dht_node
 
-    monkeypatch.setattr(dht_node, "DHT_QUESTION_TIMEOUT_S", 0.5)
+    monkeypatch.setattr(dht_node, "DHT_QUERY_TIMEOUT_S", 0.5)
 
     async def endless(_peer: NodeId, stream: object) -> None:
         await stream.write(varint.encode(2**30))  # type: ignore[attr-defined]
@@ -184,7 +184,7 @@ async def test_a_liar_can_lead_a_look_up_to_so_many_dials_only(monkeypatch: pyte
             await join(server, rogue)
             dialled.clear()
             found = await server.dht.find_providers(b"k" * 32, enough=1_000)
-            assert len(dialled) <= DHT_QUESTIONS_MAX and len(found.providers) <= 20
+            assert len(dialled) <= DHT_QUERIES_MAX and len(found.providers) <= 20
             assert server.dht.table.size() <= 1 and len(server.dht.providers) == 0
 
 

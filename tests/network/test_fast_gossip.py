@@ -101,7 +101,7 @@ async def test_who_publishes_is_answered_by_a_peer_that_had_forgotten_it() -> No
 
 
 async def test_a_topic_that_is_joined_during_the_greeting_is_not_missed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(router, "GOSSIP_JOINED_AGAIN_S", 1e9)
+    monkeypatch.setattr(router, "GOSSIP_RESUBSCRIBE_S", 1e9)
     async with village() as place:
         joins, other = await place.member(1), await place.member(2)
         greetings, hello = [rpc_pb2.RPC()], joins.pubsub.get_hello_packet

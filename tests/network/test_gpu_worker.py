@@ -144,7 +144,7 @@ import os, sys, threading
 from cyxnode.executor.worker import landlock, sandbox, seccomp
 device, secret = sys.argv[1:]
 sandbox.limit_self(memory_bytes=None, gpu=True)
-assert landlock.keep_to_libraries(gpu_files=[device])
+assert landlock.restrict_to_libraries(gpu_files=[device])
 sandbox.limit_memory(1 << 28, gpu=True)
 assert seccomp.confine(gpu=True)
 import mmap, socket

@@ -15,7 +15,7 @@ from cyxnode.p2p.store.backends import FolderStorage
 from cyxnode.p2p.store.store import BlobStore
 from cyxnode.protocol.errors import LocalError, RemoteError
 from cyxnode.protocol.hub import HubFile, HubTensor
-from cyxnode.protocol.limits.data import HUB_PAUSES_S
+from cyxnode.protocol.limits.data import HUB_RETRY_DELAYS_S
 from cyxnode.protocol.order import PredictOrder, decode_order, encode_order
 from cyxnode.protocol.ports.hub import HubFailed
 from cyxnode.scheduler.data.hub import HubFetcher
@@ -32,7 +32,7 @@ FILE = HubFile(
 
 @pytest.fixture
 def hub(tmp_path, monkeypatch):
-    monkeypatch.setattr("cyxnode.node.hub.HUB_PAUSES_S", (0.001,) * 5)
+    monkeypatch.setattr("cyxnode.node.hub.HUB_RETRY_DELAYS_S", (0.001,) * 5)
     (tmp_path / "me/model").mkdir(parents=True)
     (tmp_path / "me/model/model.safetensors").write_bytes(DATA)
     with serving(tmp_path) as server:
@@ -231,7 +231,7 @@ def pauses(monkeypatch):
         taken["ours"].append(seconds)
 
     monkeypatch.setattr("cyxnode.node.hub.trio", SimpleNamespace(sleep=sleep))
-    monkeypatch.setattr("cyxnode.node.hub.HUB_PAUSES_S", HUB_PAUSES_S)
+    monkeypatch.setattr("cyxnode.node.hub.HUB_RETRY_DELAYS_S", HUB_RETRY_DELAYS_S)
     for module in "huggingface_hub.utils._http", "huggingface_hub.file_download":
         monkeypatch.setattr(f"{module}.time", SimpleNamespace(sleep=taken["reference"].append))
     return taken
@@ -289,7 +289,7 @@ def test_a_buyer_reads_headers_and_tensors_through_the_same_faults(hub, pauses, 
     monkeypatch.setattr(
         hf.constants, "HUGGINGFACE_CO_URL_TEMPLATE", hub.url + "/{repo_id}/resolve/{revision}/{filename}"
     )
-    monkeypatch.setattr(hub_index, "HUB_PAUSES_S", (0,) * 5)
+    monkeypatch.setattr(hub_index, "HUB_RETRY_DELAYS_S", (0,) * 5)
     hub.faulty_methods, hub.faults = ("HEAD", "GET"), ["429", "503", "drop"]
     tensor = hub_index.read_index("me/model")["w"]
     for script in SCRIPTS:

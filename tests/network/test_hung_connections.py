@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 import trio
 
-from cyxnode.p2p.limits.transport import CONNECTION_SILENCE_MAX_S, PULSE_INTERVAL_S
+from cyxnode.p2p.limits.transport import CONNECTION_SILENCE_MAX_S, PING_INTERVAL_S
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import PeerUnreachable
 from patience import HANG_S, until
@@ -98,7 +98,7 @@ async def test_hanging_connections_are_given_up_in_time_and_made_anew() -> None:
                 await me.request(frozen, "/lines", b"", timeout_s=1)
             assert me.connected() == {frozen, swallowed, healthy}
             await until(lambda: me.connected() == {healthy})
-            assert trio.current_time() - began > CONNECTION_SILENCE_MAX_S - PULSE_INTERVAL_S, "patience was owed"
+            assert trio.current_time() - began > CONNECTION_SILENCE_MAX_S - PING_INTERVAL_S, "patience was owed"
             for stream in held:
                 with pytest.raises(PeerUnreachable), trio.fail_after(HANG_S):
                     await stream.receive()

@@ -18,7 +18,7 @@ def connections(transport: Libp2pTransport) -> int:
 
 
 async def test_who_shared_its_key_for_a_while_hears_gossip_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("cyxnode.p2p.gossip.router.GOSSIP_JOINED_AGAIN_S", 0.2)
+    monkeypatch.setattr("cyxnode.p2p.gossip.router.GOSSIP_RESUBSCRIBE_S", 0.2)
     heard: list[bytes] = []
 
     def hear(message: GossipMessage) -> GossipVerdict:

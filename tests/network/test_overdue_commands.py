@@ -49,7 +49,7 @@ async def test_a_later_command_shows_what_is_locked_and_takes_the_refund(nursery
         note_endpoint(journal, url)
         record = JobRecorder(SystemClock(), journal, lambda news: None)
         record.place(Quote.of(wish()), "")
-        record.tell(Named(genesis=genesis, program=LOCAL_PROGRAM_ID, job=job))
+        record.emit(Named(genesis=genesis, program=LOCAL_PROGRAM_ID, job=job))
         announce = SimpleNamespace(number=1, price_limit=3 * CYX, cost_limit=3 * CYX, fee=50_000, kind="train")
         Bookkeeper(buyer, journal, SystemClock()).offered(job, announce)
     await worker.submit(start(genesis, price=LOCKED, work_price=2 * CYX))

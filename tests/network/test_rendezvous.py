@@ -15,7 +15,7 @@ from cyxnode.p2p.discovery.names import class_namespace, rendezvous_protocol
 from cyxnode.p2p.limits.discovery import (
     DISCOVERY_REJECTS_MAX,
     RENDEZVOUS_PER_PEER_MAX,
-    RENDEZVOUS_TOLD_MAX,
+    RENDEZVOUS_SENT_MAX,
     RENDEZVOUS_TTL_S,
 )
 from cyxnode.protocol.errors import PeerUnreachable
@@ -119,7 +119,7 @@ async def test_a_full_point_takes_nobody_and_tells_of_so_many(monkeypatch: pytes
         }
         await node.transport.connect(lamp.address)
         first, second = await found(node, lamp), await found(node, lamp)
-        assert len(first) == len(second) == RENDEZVOUS_TOLD_MAX and first != second
+        assert len(first) == len(second) == RENDEZVOUS_SENT_MAX and first != second
         monkeypatch.setattr(rendezvous, "RENDEZVOUS_PER_NAMESPACE_MAX", 200)
         with pytest.raises(PeerUnreachable):
             await register(node.dht._raw, GENESIS, lamp.node, HERE)

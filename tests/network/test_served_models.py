@@ -82,7 +82,7 @@ async def test_weights_of_a_job_are_served_as_they_are(tmp_path: Path) -> None:
             assert registry.offers() == ()
             registered.weights_path.unlink()
             await registry.refresh()
-            assert "No such file" in registry.why_not(registry.served[0])
+            assert "No such file" in registry.unavailable_reason(registry.served[0])
 
 
 @pytest.mark.slow
@@ -141,7 +141,7 @@ async def test_a_gguf_file_stays_loaded_between_sessions(gguf: Path, tmp_path: P
     assert registry.served[0].loaded is None
     async with opened(tmp_path, {"gguf": source}, size - 1) as registry:
         assert registry.offers() == ()
-        assert "MiB" in registry.why_not(registry.served[0])
+        assert "MiB" in registry.unavailable_reason(registry.served[0])
 
 
 def test_a_gguf_file_says_what_it_is(gguf: Path, tmp_path: Path) -> None:
@@ -238,7 +238,7 @@ async def test_a_model_server_may_come_and_go(tmp_path: Path) -> None:
             assert (await answer(registry, task)).text == "Good day."
             server.models[0]["digest"] = bytes(32).hex()
             await registry.refresh()
-            assert "now a different model" in registry.why_not(registry.served[0])
+            assert "now a different model" in registry.unavailable_reason(registry.served[0])
             server.models[0]["digest"] = DIGEST.hex()
             await registry.refresh()
             server.tells = False
@@ -247,10 +247,10 @@ async def test_a_model_server_may_come_and_go(tmp_path: Path) -> None:
             model = registry.offers()[0].model
             server.models = []
             await registry.refresh()
-            assert "ollama pull tiny" in registry.why_not(registry.served[0])
+            assert "ollama pull tiny" in registry.unavailable_reason(registry.served[0])
     async with opened(tmp_path, {"ollama": OllamaSource()}) as registry:
         assert registry.offers() == ()
-        assert "ollama serve" in registry.why_not(registry.served[0])
+        assert "ollama serve" in registry.unavailable_reason(registry.served[0])
         with pytest.raises(ExecutionFailed, match="currently unavailable"):
             async with registry.session(model, task):
                 pass

@@ -118,7 +118,7 @@ async def test_a_hung_parent_is_replaced(monkeypatch: pytest.MonkeyPatch) -> Non
     async with runner_without_leaks() as runner:
         parent = warm_parent()
         parent.suspend()
-        monkeypatch.setattr("cyxnode.executor.worker.pool.WORKER_FORK_MAX_S", 5.0)
+        monkeypatch.setattr("cyxnode.executor.worker.pool.WORKER_FORK_TIMEOUT_S", 5.0)
         assert await worked(runner, posted())
         await gone([parent])
 

@@ -169,7 +169,7 @@ async def test_no_memory_is_had_that_counts_for_no_process() -> None:
 ROBBERY = """
 import ctypes, os, sys
 from cyxnode.executor.worker import landlock, seccomp
-assert landlock.keep_to_libraries() and seccomp.confine()
+assert landlock.restrict_to_libraries() and seccomp.confine()
 import wave  # comes from the libraries, which stay open
 libc, (home, node) = ctypes.CDLL(None), sys.argv[1:]
 done = []
@@ -221,7 +221,7 @@ READER = """
 import sys
 from cyxnode.executor.worker import landlock
 model, key, landlocked = sys.argv[1:]
-assert not landlocked or landlock.keep_to_libraries(model)
+assert not landlocked or landlock.restrict_to_libraries(model)
 assert open(model).read() == "weights"
 for path, mode in ((model, "r+"), (key, "r")):
     try:

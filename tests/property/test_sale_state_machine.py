@@ -15,11 +15,11 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from contract_model.chain import CONFIG, CYX
 from cyxnode.protocol.contract.accounts import Contract, Purse
-from cyxnode.protocol.contract.money import least_deposit
+from cyxnode.protocol.contract.money import min_deposit
 from cyxnode.protocol.contract.statements import job_id
 from cyxnode.protocol.envelope.envelope import Signed
 from cyxnode.protocol.evidence.ranking import ranked, terms_of
-from cyxnode.protocol.limits.trade import AWARDS_AT_ONCE_MAX, PURSES_READ_AT_ONCE, VOID_SLOTS
+from cyxnode.protocol.limits.trade import CONCURRENT_PURSE_READS, OPEN_AWARDS_MAX, VOID_SLOTS
 from cyxnode.protocol.messages.trade import Bid, NoBid, Reason
 from cyxnode.protocol.units import MicroCyx, NodeId
 from cyxnode.scheduler.buyer.auction.auction import Auction, Effect, PublishAward, ReadPurse, Unsold
@@ -72,12 +72,12 @@ class SaleMachine(RuleBasedStateMachine):
 
     def check_award(self, award: PublishAward) -> None:
         assert award.worker not in [earlier.worker for earlier in self.awards]
-        assert not self.state.cancelled and self.state.open_awards <= AWARDS_AT_ONCE_MAX
+        assert not self.state.cancelled and self.state.open_awards <= OPEN_AWARDS_MAX
         order = ranked(JOB, announce(), award.bids)
         assert tuple(order) == award.bids and order[award.turn].sender == award.worker
         bid, purse = order[award.turn].message, self.purses[award.worker]
         assert purse is not None and purse.done >= bid.done
-        assert purse.free_stake >= least_deposit("train", award.terms, CONFIG)
+        assert purse.free_stake >= min_deposit("train", award.terms, CONFIG)
         assert award.terms == terms_of(announce(), bid, self.state.slot)
 
     @rule(node=NODES, price=st.integers(1, 12), done=st.sampled_from([0, 5_000 * CYX]))
@@ -131,7 +131,7 @@ class SaleMachine(RuleBasedStateMachine):
 
     @invariant()
     def it_is_bounded(self) -> None:
-        assert len(self.reading) <= PURSES_READ_AT_ONCE
+        assert len(self.reading) <= CONCURRENT_PURSE_READS
         assert self.state.next_wake_ms(self.now_ms) > self.now_ms
 
     def teardown(self) -> None:

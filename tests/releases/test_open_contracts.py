@@ -41,7 +41,7 @@ async def resume(folder, is_refunded):
         converted = await world.ledger(buyer.key).contract(told.job)
         assert converted.closed == is_refunded and not converted.spent
         await world.open_requester(buyer, lambda news: None)
-        await buyer.service.funds.books.looked.wait()
+        await buyer.service.funds.bookkeeper.first_pass_done.wait()
         if is_refunded:
             assert await world.ledger(buyer.key).contract(told.job) is None, "its rent has come back by itself"
         with trio.fail_after(16 * 3_600), buyer.service.running(keep) as run:

@@ -143,7 +143,7 @@ def test_stalled_claims_cost_deposits_and_block_no_juror(monkeypatch):
     scene, blockers = Scene(nodes=6, seconds=40, instalment_s=40), {"n4": "jury-blocker", "n5": "jury-blocker"}
     fair, blocked = honest(scene), lawful(scene, **blockers)
     assert blocked.seconds < fair.seconds + 15 and all(node.lost_deposits_micro_cyx for node in blocked.run.nodes[4:])
-    monkeypatch.setattr(turns, "WAITING_WITH_PLACE_S", math.inf)
+    monkeypatch.setattr(turns, "VERIFICATION_YIELD_S", math.inf)
     assert scene.play(**blockers).seconds > fair.seconds + 30
 
 

@@ -24,7 +24,7 @@ def test_a_process_that_is_held_up_misses_no_deadline_and_one_that_waits_does():
 
 async def test_virtual_time_waits_for_a_thread_of_the_product(autojump_clock):
     with trio.fail_after(1):
-        await earnings.blocking(time.sleep, 0.05)
+        await earnings.run_in_thread(time.sleep, 0.05)
         await trio.lowlevel.checkpoint()
     await trio.sleep(3_600)
     assert trio.current_time() == 3_600

@@ -7,7 +7,7 @@ import re
 from ....protocol.errors import ExecutionFailed, LocalError
 from ....protocol.limits.compute import MODEL_SERVER_LOAD_S
 from ...backends.ollama import OllamaInference, num_ctx_of, open_ollama
-from ...limits import MODEL_LOOK_PATIENCE_S
+from ...limits import MODEL_POLL_TIMEOUT_S
 from ...text.model import ModelManifest
 from ..adding import ModelDraft, checked_record, context_length, known_quantisation
 from ..record import RegisteredModel
@@ -19,7 +19,7 @@ async def draft_ollama(name: str, server: str, model: str, price: int = 0, *, co
     """Build the draft of an Ollama server's model. Raises TransientError if the server does not answer."""
     if not re.fullmatch(r"https?://[^\s/]+/?", server):
         raise LocalError(f"{server[:80]!r} is not a URL", field="ollama", fix="write it like http://127.0.0.1:11434")
-    async with open_ollama(server, silence_max_s=MODEL_LOOK_PATIENCE_S) as backend:
+    async with open_ollama(server, silence_max_s=MODEL_POLL_TIMEOUT_S) as backend:
         digest = await backend.digest_of(model)
         quantisation, trained = await backend.model_details(model)
     if len(digest) != 32:
@@ -42,7 +42,7 @@ class OllamaSource:
     async def probe(self, registered: RegisteredModel) -> AvailableModel:
         """Check that the server answers and has the model with the manifest's digest."""
         record = registered.record
-        async with open_ollama(record.server, silence_max_s=MODEL_LOOK_PATIENCE_S) as backend:
+        async with open_ollama(record.server, silence_max_s=MODEL_POLL_TIMEOUT_S) as backend:
             await _check_digest(backend, registered)
             warm = await backend.in_memory(record.server_model)
             return AvailableModel(backend.execution_class, 0, backend.execution_class.hex(), warm)

@@ -9,8 +9,8 @@ from ...backends.ollama import is_ollama, open_ollama
 from ...backends.reading import template_suffix
 from ...backends.server import digest_of, models_at, open_server
 from ...limits import (
-    MODEL_LOOK_PATIENCE_S,
-    SERVER_AT_ONCE,
+    MODEL_POLL_TIMEOUT_S,
+    SERVER_CONCURRENCY_DEFAULT,
 )
 from ...text.model import ModelManifest
 from ..adding import ModelDraft, checked_record, context_length
@@ -48,7 +48,9 @@ async def draft_server(name: str, url: str, price: int = 0, *, context: int | No
         context_length=context_length(context, min(context_lengths[model], CONTEXT_MAX)),
     )
     return ModelDraft(
-        checked_record(manifest, price, server=url, server_model=model, dimensions=dimensions, at_once=SERVER_AT_ONCE)
+        checked_record(
+            manifest, price, server=url, server_model=model, dimensions=dimensions, at_once=SERVER_CONCURRENCY_DEFAULT
+        )
     )
 
 
@@ -60,7 +62,7 @@ class ServerSource:
         name = registered.record.server_model
         server = registered.record.server
         digest = registered.record.manifest.digest
-        async with open_server(server, silence_max_s=MODEL_LOOK_PATIENCE_S) as backend:
+        async with open_server(server, silence_max_s=MODEL_POLL_TIMEOUT_S) as backend:
             if name not in await backend.models():
                 raise ExecutionFailed(f"the model server at {server} no longer has {name}")
             if digest not in (digest_of(name), digest_of(name, await template_suffix(backend, name))):
@@ -68,7 +70,7 @@ class ServerSource:
                 raise ExecutionFailed(f"the chat template of the model server's {name} has changed (fix: {fix})")
         warm = True
         if await is_ollama(server):
-            async with open_ollama(server, silence_max_s=MODEL_LOOK_PATIENCE_S) as ollama:
+            async with open_ollama(server, silence_max_s=MODEL_POLL_TIMEOUT_S) as ollama:
                 warm = await ollama.in_memory(name) is not False
         return AvailableModel(backend.execution_class, 0, name, warm, registered.record.dimensions)
 

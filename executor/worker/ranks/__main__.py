@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from ....protocol.errors import CyxError, DeviceFailed, ExecutionFailed, LocalError, OrderAtFault
 from ....protocol.order import decode_order
 from ...device.determinism import CpuSettings
-from ...device.failures import failures_named
+from ...device.failures import translate_torch_errors
 from ...device.gpus import nvml_refuses_a_gpu
 from ...program.interruption import INTERRUPTION
 from ..__main__ import WorkerService, exit_on_stdin_close, limit_worker, read_arguments
@@ -42,7 +42,7 @@ def main(arguments: list[str]) -> None:
     arithmetic, memory_bytes, gpu, options = read_arguments(arguments[1:])
     limit_worker(options, arithmetic.threads, gpu=gpu)
     exit_on_stdin_close(True)
-    WorkerService.keep_output()
+    WorkerService.redirect_stdout()
     try:
         isolate_network(in_bubblewrap=PRIVATE_TMP in options)
     except ExecutionFailed as error:
@@ -115,10 +115,10 @@ class RankProcess(WorkerService):
 
         self._roles = roles
         try:
-            with failures_named():
+            with translate_torch_errors():
                 self._group = collectives.RankGroup(self._rank, self._ranks, self._device)
         except CyxError as error:
-            self._give_up(DeviceFailed(f"the ranks cannot connect: {error}"))
+            self._exit_with_error(DeviceFailed(f"the ranks cannot connect: {error}"))
 
 
 class LeaderProcess(RankProcess):
@@ -138,7 +138,7 @@ class LeaderProcess(RankProcess):
                 if link.receive(Ready).description != self._ready.description:
                     raise DeviceFailed(f"rank {link.rank} has other hardware than rank 0")
         except CyxError as error:
-            self._give_up(error)
+            self._exit_with_error(error)
 
     def _end_with_any_rank(self) -> NoReturn:
         """Exit when any other rank does, because the main thread may be blocked on it forever in native code."""
@@ -148,7 +148,7 @@ class LeaderProcess(RankProcess):
             _exit_with(f"rank {rank} was ended by {signal.Signals(-code).name}")
         os._exit(1)  # the rank has already written its error
 
-    def _answer(self, command: Any) -> object:
+    def _handle(self, command: Any) -> object:
         if isinstance(command, LoadOrder):
             if (order_ranks := decode_order(command.encoded).ranks) != self._ranks:
                 raise LocalError(
@@ -161,7 +161,7 @@ class LeaderProcess(RankProcess):
             for link in self._links:
                 link.give(self._files[: len(command.sizes)])
                 link.send(replace(command, scratch_bytes=0))
-        return super()._answer(command)
+        return super()._handle(command)
 
     def _work_session(self) -> ProgramWork:
         if self._work is None:
@@ -181,7 +181,7 @@ class FollowerProcess(RankProcess):
         with ExitStack() as self._contexts:
             self._do(self._next_command())
             try:
-                with failures_named():
+                with translate_torch_errors():
                     while True:
                         self._follow(self._next_command())
             except CyxError as error:
@@ -190,8 +190,8 @@ class FollowerProcess(RankProcess):
     def _next_command(self) -> Any:
         return decode_frame(self._commands.get(), COMMANDS)
 
-    def _answer(self, command: Any) -> object:
-        super()._answer(command)
+    def _handle(self, command: Any) -> object:
+        super()._handle(command)
         computation = self._training.load(self._order, self._device)
         self._contexts.enter_context(computation.batches.prefetching())
         self._contexts.enter_context(computation.graphed(computation.order.units))
@@ -202,7 +202,7 @@ class FollowerProcess(RankProcess):
         self._role.receive_model()
         if isinstance(command, RunStep):
             try:
-                with failures_named():
+                with translate_torch_errors():
                     total, reply = self._role.launch_step(command)
             except CyxError as error:  # rank 0 is not in a collective now, and may find that the order is to blame
                 return self._send(to_failure(error))
@@ -223,7 +223,7 @@ class FollowerProcess(RankProcess):
             return None
         return None
 
-    def _give_up(self, error: CyxError) -> NoReturn:
+    def _exit_with_error(self, error: CyxError) -> NoReturn:
         _exit_with(f"rank {self._rank} failed: {error}")
 
 

@@ -16,7 +16,7 @@ from torch import Tensor
 from torch import distributed as dist
 
 from ....protocol.tree import Part
-from ...limits import WORKER_START_MAX_S, WORKER_TIME_MAX_S
+from ...limits import WORKER_START_TIMEOUT_S, WORKER_TIME_MAX_S
 from ...steps.layout import Layout
 from ...steps.model import State
 from ...steps.packing import joined_bytes
@@ -33,7 +33,7 @@ class RankGroup:
         self.rank = rank
         self.size = size
         self._chunk = CHUNK_NUMBERS[device.type]
-        store = dist.TCPStore(ADDRESS, PORT, size, rank == 0, timedelta(seconds=WORKER_START_MAX_S))  # type: ignore[attr-defined]
+        store = dist.TCPStore(ADDRESS, PORT, size, rank == 0, timedelta(seconds=WORKER_START_TIMEOUT_S))  # type: ignore[attr-defined]
         # The node ends a session that is silent. A timeout here would also end one that the node has paused.
         long_timeout = timedelta(seconds=WORKER_TIME_MAX_S)
         backend = "gloo" if device.type == "cpu" else "nccl"

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 import structlog
 
 from ....protocol.errors import DeviceFailed, ExecutionFailed
-from ...limits import WORKER_START_MAX_S
+from ...limits import WORKER_START_TIMEOUT_S
 from ..launch import WorkerSettings
 from ..pipes import WorkerPipe
 from ..pool import first_frame
@@ -66,5 +66,5 @@ async def _start(slots: Sequence[WorkerSettings], *, all_gpus: bool) -> WorkerPi
     environment = cpu.environment | gpu_environment
     command = worker_command(settings.sandbox, arguments, environment, gpu=on_gpu, module=MODULE, all_gpus=all_gpus)
     pipe = RanksPipe.start(*command)
-    await first_frame(pipe, within_s=WORKER_START_MAX_S)
+    await first_frame(pipe, within_s=WORKER_START_TIMEOUT_S)
     return pipe

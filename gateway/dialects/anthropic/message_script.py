@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from ....protocol.errors import CyxError
-from ....protocol.inference import Odds
+from ....protocol.inference import TokenLogprobs
 from ...routing.response_stream import CompletedResponse, ResponseToolCall
 from ..reply import encode_event
 from .errors import error_body
@@ -36,7 +36,7 @@ class MessageFormatter:
         empty_usage = {"input_tokens": 0, "output_tokens": 0}
         return _event("message_start", message=self._message([], empty_usage, stop_reason=None, stop_sequence=None))
 
-    def format_delta(self, text: str, logprobs: Sequence[Odds] = ()) -> bytes:
+    def format_delta(self, text: str, logprobs: Sequence[TokenLogprobs] = ()) -> bytes:
         """Encode a text delta, opening the text block first if necessary."""
         block_start = (
             b"" if self._text_started else _event("content_block_start", index=0, content_block=_text_block(""))

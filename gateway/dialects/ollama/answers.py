@@ -14,7 +14,7 @@ from starlette.requests import Request
 from starlette.types import ASGIApp
 
 from ....protocol.errors import CyxError
-from ....protocol.inference import InferTask, Odds
+from ....protocol.inference import InferTask, TokenLogprobs
 from ...routing.market import Market
 from ...routing.response_stream import CompletedResponse, InferenceRequest
 from ..fields import Body
@@ -181,7 +181,7 @@ def _output_schema(output_format: str | dict[str, Any]) -> str:
     )
 
 
-def _logprob_fields(logprobs: Sequence[Odds]) -> dict[str, object]:
+def _logprob_fields(logprobs: Sequence[TokenLogprobs]) -> dict[str, object]:
     return {"logprobs": logprob_entries(logprobs)} if logprobs else {}
 
 
@@ -211,7 +211,7 @@ class LineFormatter:
         """Return nothing, because Ollama's stream has no opening event."""
         return b""
 
-    def format_delta(self, text: str, logprobs: Sequence[Odds] = ()) -> bytes:
+    def format_delta(self, text: str, logprobs: Sequence[TokenLogprobs] = ()) -> bytes:
         """Encode a line with the next piece of text."""
         return msgspec.json.encode(self._line(text) | _logprob_fields(logprobs)) + b"\n"
 

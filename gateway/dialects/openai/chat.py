@@ -13,7 +13,7 @@ import msgspec
 from starlette.requests import Request
 
 from ....protocol.errors import CyxError, LocalError
-from ....protocol.inference import Odds
+from ....protocol.inference import TokenLogprobs
 from ...routing.response_stream import CompletedResponse, InferenceRequest, ResponseToolCall
 from ..fields import Body
 from ..logprobs import logprob_entries, parse_logprobs, response_logprobs
@@ -188,7 +188,7 @@ class ChatFormatter:
         """Encode the first chunk, which names the role."""
         return self._chunk({"role": "assistant", "content": ""})
 
-    def format_delta(self, text: str, logprobs: Sequence[Odds] = ()) -> bytes:
+    def format_delta(self, text: str, logprobs: Sequence[TokenLogprobs] = ()) -> bytes:
         """Encode a chunk with the next piece of text."""
         return self._chunk({"content": text}, logprobs=logprobs)
 
@@ -204,7 +204,11 @@ class ChatFormatter:
         return encode_event(error_body(error))
 
     def _chunk(
-        self, delta: dict[str, Any], reason: str | None = None, logprobs: Sequence[Odds] = (), **extra_fields: object
+        self,
+        delta: dict[str, Any],
+        reason: str | None = None,
+        logprobs: Sequence[TokenLogprobs] = (),
+        **extra_fields: object,
     ) -> bytes:
         choice = {"index": self.index, "delta": delta, "logprobs": _format_logprobs(logprobs), "finish_reason": reason}
         return encode_event(self._frame("chat.completion.chunk", [choice], **extra_fields))
@@ -220,7 +224,7 @@ class ChatFormatter:
         }
 
 
-def _format_logprobs(logprobs: Sequence[Odds]) -> object:
+def _format_logprobs(logprobs: Sequence[TokenLogprobs]) -> object:
     return {"content": logprob_entries(logprobs), "refusal": None} if logprobs else None
 
 

@@ -11,7 +11,7 @@ from typing import Any
 from starlette.requests import Request
 
 from ....protocol.errors import CyxError, LocalError
-from ....protocol.inference import InferTask, Odds
+from ....protocol.inference import InferTask, TokenLogprobs
 from ...limits import CHOICES_MAX
 from ...routing.response_stream import CompletedResponse, InferenceRequest
 from ..fields import Body
@@ -98,7 +98,7 @@ class CompletionFormatter:
         """Encode the prompt, if the client asked to have it echoed."""
         return self.format_delta(self.echo) if self.echo else b""
 
-    def format_delta(self, text: str, logprobs: Sequence[Odds] = ()) -> bytes:
+    def format_delta(self, text: str, logprobs: Sequence[TokenLogprobs] = ()) -> bytes:
         """Encode a chunk with the next piece of text."""
         return encode_event(self._frame([self._choice(text, logprobs=logprobs)]))
 
@@ -116,7 +116,7 @@ class CompletionFormatter:
         head = {"id": self.name, "object": "text_completion", "created": self.created, "model": self.model}
         return {**head, "choices": choices, **extra_fields}
 
-    def _choice(self, text: str, reason: str | None = None, logprobs: Sequence[Odds] = ()) -> object:
+    def _choice(self, text: str, reason: str | None = None, logprobs: Sequence[TokenLogprobs] = ()) -> object:
         columns = self._format_logprobs(logprob_entries(logprobs)) if logprobs else None
         return {"index": self.index, "text": text, "logprobs": columns, "finish_reason": reason}
 

@@ -10,7 +10,7 @@ from itertools import count
 from typing import Any
 
 from ....protocol.errors import CyxError
-from ....protocol.inference import Odds
+from ....protocol.inference import TokenLogprobs
 from ...routing.response_stream import CompletedResponse, ResponseToolCall
 from ..logprobs import logprob_entries, response_logprobs
 from ..reply import encode_event
@@ -64,7 +64,7 @@ class ResponsesApiFormatter:
             for kind in ("created", "in_progress")
         )
 
-    def format_delta(self, text: str, logprobs: Sequence[Odds] = ()) -> bytes:
+    def format_delta(self, text: str, logprobs: Sequence[TokenLogprobs] = ()) -> bytes:
         """Encode a text delta, opening the message first if necessary."""
         opening = b""
         if not self._text_started:

@@ -10,7 +10,7 @@ The caller feeds in bids, time and chain state, and carries out the effects that
 - The next bid is awarded if a winner declines, does not request the order within SILENT_WINNER_S, or does not start
   within its trial time, counted from our last upload to it. All awards share one contract number, so only the first
   start succeeds. A winner that was busy may bid again.
-- The number of concurrent awards grows with the number of winners that timed out, up to AWARDS_AT_ONCE_MAX.
+- The number of concurrent awards grows with the number of winners that timed out, up to OPEN_AWARDS_MAX.
 - The auction ends with a contract, or when no award can lead to one, so a job is never bought twice. Awards that are
   still valid are cancelled on the chain. If that fails, the auction waits until they expire.
 """
@@ -292,7 +292,7 @@ class Auction:
                 return
             self.gather_until_ms = None
             self._effects.append(Reached("bids", f"{len(self.bidders.bids)} received"))
-        while self.open_awards < min(limits.AWARDS_AT_ONCE_MAX, max(1, self.timeout_count)):
+        while self.open_awards < min(limits.OPEN_AWARDS_MAX, max(1, self.timeout_count)):
             rank = self.bidders.best(now_ms)
             if rank is None:
                 break

@@ -1,7 +1,7 @@
 """Pure bookkeeping of an auction's bids: their ranking, their validation and the state of their awards.
 
 A bid states a track record and requires stake, and both are checked on the chain before an award. A failed check is
-repeated after LOOK_AGAIN_S, because the RPC endpoint may lag. Other bids go first in the meantime.
+repeated after CHAIN_REREAD_S, because the RPC endpoint may lag. Other bids go first in the meantime.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from ....protocol.contract.accounts import Config, Purse
-from ....protocol.contract.money import least_deposit
+from ....protocol.contract.money import min_deposit
 from ....protocol.envelope.envelope import Signed
 from ....protocol.evidence.ranking import cost, counts, rank, terms_of
 from ....protocol.limits import trade as limits
@@ -22,7 +22,7 @@ from ....protocol.units import JobId, NodeId
 from .sellers import ANYBODY, Sellers
 
 READ_TIMEOUT_MS = int(1_000 * limits.SILENT_WINNER_S)
-RECHECK_INTERVAL_MS = int(1_000 * limits.LOOK_AGAIN_S)
+RECHECK_INTERVAL_MS = int(1_000 * limits.CHAIN_REREAD_S)
 
 
 @dataclass(slots=True, eq=False)
@@ -114,7 +114,7 @@ class BidBook:
         if not batch and not self.has_candidates:
             due = (entry for entry in candidates if entry.checked_ms + RECHECK_INTERVAL_MS <= now_ms)
             batch = sorted(due, key=lambda entry: entry.checked_ms)
-        batch = batch[: limits.PURSES_READ_AT_ONCE - len(self.reading)]
+        batch = batch[: limits.CONCURRENT_PURSE_READS - len(self.reading)]
         for entry in batch:
             entry.checked_ms = now_ms
             self.reading.add(entry.bid.sender)
@@ -135,6 +135,6 @@ def _rejection_reason(announce: Announce, bid: Bid, purse: Purse | None, config:
     true_cost = cost(announce, replace(bid, done=purse.done, failed=purse.failed))
     if true_cost > cost(announce, bid) or (bid.done and not purse.done):
         return "its on-chain job history is worse than its bid states"
-    if max(0, purse.free_stake) < least_deposit(announce.kind, terms_of(announce, bid, 0), config):
+    if max(0, purse.free_stake) < min_deposit(announce.kind, terms_of(announce, bid, 0), config):
         return "its free stake does not cover a claim's deposit"
     return ""

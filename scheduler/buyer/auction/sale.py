@@ -25,7 +25,7 @@ from ....protocol.envelope.envelope import Signed, open_as
 from ....protocol.envelope.gossip import trade_topic
 from ....protocol.errors import CyxError, LocalError, Refusal, RemoteError
 from ....protocol.limits.shared import GOSSIP_MESSAGE_MAX_BYTES, SLOT_MS
-from ....protocol.limits.trade import LOOK_AGAIN_S
+from ....protocol.limits.trade import CHAIN_REREAD_S
 from ....protocol.messages.deal import OrderAnswer, OrderRequest, Started
 from ....protocol.messages.trade import Announce, Award, Bid, NoBid, Reason
 from ....protocol.units import JobId, NodeId, base58
@@ -156,7 +156,7 @@ class Sale:
         auction = self._auction = Auction(bid_book, slot, self._now_ms(), invited=invited_nodes - {self.party.me})
         self.sales.sales[self.job] = self
         try:
-            async with self.sales.market.attend(pool, self._on_message), plain_nursery() as nursery:
+            async with self.sales.market.subscribe(pool, self._on_message), plain_nursery() as nursery:
                 nursery.start_soon(self._watch_chain)
                 outcome = await self._drive(auction, nursery)
                 if isinstance(outcome, Contract) and self.announce.kind != "converse":
@@ -175,7 +175,7 @@ class Sale:
 
     async def _wait_for_start_report(self, worker: NodeId) -> None:
         """Wait briefly for the worker to report its start transaction, which the receipt includes."""
-        with trio.move_on_after(LOOK_AGAIN_S):
+        with trio.move_on_after(CHAIN_REREAD_S):
             while worker not in self.started:
                 self.start_reported = trio.Event()
                 await self.start_reported.wait()
@@ -226,7 +226,7 @@ class Sale:
             else:
                 self._auction.on_chain_state(slot, contract, newest)
                 self._changed.set()
-            with trio.move_on_after(max(LOOK_AGAIN_S, ledger.poll_s)):
+            with trio.move_on_after(max(CHAIN_REREAD_S, ledger.poll_s)):
                 await self.poll_requested.wait()
             self.poll_requested = trio.Event()
 

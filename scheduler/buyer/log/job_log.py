@@ -82,7 +82,7 @@ class JobLog:
     evidence: dict[str, bytes] = field(default_factory=dict)
     opinions: dict[bytes, bytes] = field(default_factory=dict)
     transactions: dict[str, str] = field(default_factory=dict)
-    trouble: tuple[int, str] | None = None
+    last_problem: tuple[int, str] | None = None
     worked: tuple[int, Worked] | None = None
     notes: int = 0
     costs: CostRecords = field(default_factory=CostRecords)  # as of the last `read_costs`
@@ -199,7 +199,7 @@ class JobLog:
             case Bound():
                 self.bound = event
             case Troubled():
-                self.trouble = (at_ms, event.detail)
+                self.last_problem = (at_ms, event.detail)
                 return
             case Declined():
                 self.declines[event.node] = event

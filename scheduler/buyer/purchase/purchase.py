@@ -23,7 +23,7 @@ from ....protocol.envelope.envelope import open_as
 from ....protocol.errors import CyxError, LocalError, RemoteError, TransientError
 from ....protocol.evidence.ranking import units_text
 from ....protocol.limits import deal as limits
-from ....protocol.limits.job import ENDED_WITHIN_S, REST_AGAIN_S
+from ....protocol.limits.job import CLOSING_TIMEOUT_S, RESALE_INTERVAL_S
 from ....protocol.messages.deal import Opinion, Update
 from ....protocol.order import decode_order
 from ....protocol.units import JobId, NodeId, base58
@@ -140,7 +140,7 @@ class Purchase:
         if update.reason and update.reason != self._worker_reason:
             self._worker_reason = update.reason
             if update.opinions or not self._notice_cause:  # Otherwise the worker is only acknowledging our notice.
-                self._chain.trouble(self.job, f"worker {base58(self.contract.worker)[:8]}: {update.reason}")
+                self._chain.warn(self.job, f"worker {base58(self.contract.worker)[:8]}: {update.reason}")
         self.monitor.record_message()
         self.followed.hint()
 
@@ -160,7 +160,7 @@ class Purchase:
                     await self.followed.refresh()
                     nursery.start_soon(self._supervise)
                     await self._conclude(await self._fetch_checkpoints())
-                    with trio.move_on_after(ENDED_WITHIN_S):
+                    with trio.move_on_after(CLOSING_TIMEOUT_S):
                         await self.ended.wait()
                     if not self.ended.is_set():  # Close the contract to recover its rent and any unused units.
                         await self.give_notice("the work is done")
@@ -181,7 +181,7 @@ class Purchase:
             jurors = "1 juror" if len(new.signers) == 1 else f"{len(new.signers)} jurors"
             summary = f"{jurors} approved the claim" if new.signers else "the claim was paid unverified"
             detail = f"{summary}: {units_text(self._kind, new.paid_units, new.terms)}"
-            chain.tell(job, Reached("carried", detail, unverified=not new.signers))
+            chain.emit(job, Reached("carried", detail, unverified=not new.signers))
             self._worker_reason = ""
             self.opinions = {}
         if claim is not None and new.claims != old.claims:
@@ -202,7 +202,7 @@ class Purchase:
             nursery.start_soon(self._close_when_allowed)
             await self.followed.until(lambda contract: False)
             nursery.cancel_scope.cancel()
-        self._chain.tell(self.job, ending(self.contract))
+        self._chain.emit(self.job, ending(self.contract))
         self.ended.set()
 
     def _on_timeout(self, cause: str, is_online: bool) -> None:
@@ -220,7 +220,7 @@ class Purchase:
                 else:
                     explanation = "no other worker could take the job, so it waits for this one"
                     self._chain.reached(self.job, "waiting for worker", f"{timeout_cause}; {explanation}")
-                    await trio.sleep(REST_AGAIN_S)
+                    await trio.sleep(RESALE_INTERVAL_S)
         await self.give_notice(cause)
 
     async def _close_when_allowed(self) -> None:
@@ -263,7 +263,7 @@ class Purchase:
         """
         last_error = ""
         started_s = trio.current_time()
-        for delay_s in backoff(limits.FETCH_AGAIN_S):
+        for delay_s in backoff(limits.FETCH_BACKOFF_S):
             if (contract := self.contract).result != digest:
                 break
             try:
@@ -271,9 +271,9 @@ class Purchase:
             except (RemoteError, TransientError) as error:
                 if str(error) != last_error:
                     last_error = str(error)
-                    self._chain.trouble(self.job, last_error)
+                    self._chain.warn(self.job, last_error)
             elapsed_s = min(self.monitor.awake.awake_s, trio.current_time() - started_s)
-            if contract.closed and elapsed_s >= limits.RESULT_SOUGHT_S and await self.monitor.is_online():
+            if contract.closed and elapsed_s >= limits.RESULT_SEARCH_S and await self.monitor.is_online():
                 raise await self._missing_result_error(last_error)
             await trio.sleep(min(delay_s, limits.REDIAL_S))
             with trio.move_on_after(max(0.0, delay_s - limits.REDIAL_S)):

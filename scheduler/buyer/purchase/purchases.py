@@ -117,7 +117,7 @@ class Purchases:
     async def _on_progress(self, signed: Signed[Progress]) -> None:
         purchase = self._purchase_for(signed, signed.message.job)
         purchase.monitor.record_message()
-        self.chain.tell(purchase.job, signed.message)
+        self.chain.emit(purchase.job, signed.message)
 
     async def _on_update(self, signed: Signed[Update]) -> None:
         await self._purchase_for(signed, signed.message.job).on_update(signed.message)

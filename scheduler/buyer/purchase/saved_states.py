@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from ....protocol.errors import CyxError, TransientError
-from ....protocol.limits.data import FROZEN_KEPT_S, RESULT_LEAST_BYTES_PER_S, STORED_MAX_BYTES
+from ....protocol.limits.data import FROZEN_KEPT_S, RESULT_MIN_BYTES_PER_S, STORED_MAX_BYTES
 from ....protocol.messages.deal import ApprovedClaim, ClaimFile
 from ....protocol.order import TrainOrder
 from ....protocol.ports.machine import Blob
@@ -116,7 +116,7 @@ async def gather_saved(data: DataService, contracts: Sequence[PaidClaims]) -> Sa
 async def _download(data: DataService, job: JobId, cid: str, holders: Sequence[NodeId], claim: ClaimFile) -> None:
     """Download a checkpoint, which the store then caches for as long as it has space."""
     max_bytes = claim.result_bytes + HEAD_MAX_BYTES
-    await data.bring(cid, holders, job=job, max_bytes=max_bytes, min_bytes_per_s=RESULT_LEAST_BYTES_PER_S)
+    await data.bring(cid, holders, job=job, max_bytes=max_bytes, min_bytes_per_s=RESULT_MIN_BYTES_PER_S)
     data.store.spare(cid, data.wire.clock.unix_ms() + round(1_000 * FROZEN_KEPT_S))
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from command_line import SETTINGS
-from cyxnode.client.account import Account, find_account, surrounding
+from cyxnode.client.account import Account, find_account, local_network_accounts
 from cyxnode.client.profile import DEFAULT_RPC, Profile
 from cyxnode.client.seeds import SeedSources
 
@@ -39,7 +39,7 @@ def test_words_win_over_the_environment_and_that_over_the_file(home: Path, monke
 
 def test_inside_a_local_network_it_is_that_unless_another_is_named(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     own = Account(Profile(home / "local", "requester", None, "http://local", None), SeedSources(("/a",)), faucet=True)
-    monkeypatch.setattr("cyxnode.client.account.surrounding", [*surrounding, own])
+    monkeypatch.setattr("cyxnode.client.account.local_network_accounts", [*local_network_accounts, own])
     assert find_account() == own
     second = find_account(name="second")
     assert (second.profile.rpc, second.folder) == ("http://local", home / "local" / "second")

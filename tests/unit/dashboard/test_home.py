@@ -13,7 +13,7 @@ from cyxnode.client.requester.summary import summarise
 from cyxnode.dashboard.bought import BoughtJobs, bought_row
 from cyxnode.dashboard.home import HomeReader
 from cyxnode.dashboard.record import Booking, EarningsRecord
-from cyxnode.dashboard.running import node_url, published
+from cyxnode.dashboard.running import node_url, publish_url
 from cyxnode.dashboard.slots import gpus_by_id, slot_rows
 from cyxnode.dashboard.status import Balances, JobRow
 from cyxnode.dashboard.web import FILES, STATIC, dashboard_routes, loopback_app
@@ -90,7 +90,7 @@ def test_the_terminal_shows_the_same_without_a_chain_and_prints_no_escape(home, 
 
 
 def test_a_url_counts_only_while_its_node_lives(tmp_path):
-    with published(tmp_path, "http://127.0.0.1:5"):
+    with publish_url(tmp_path, "http://127.0.0.1:5"):
         assert node_url(tmp_path) == "http://127.0.0.1:5"
     (tmp_path / "run" / "dashboard.url").write_text("http://127.0.0.1:5")  # as after a kill
     assert node_url(tmp_path) == ""

@@ -52,7 +52,7 @@ def test_every_generated_part_stands_in_a_document(writer: ModuleType) -> None:
 
 @pytest.mark.slow
 def test_the_python_reference_has_every_default_and_describes_every_parameter(writer: ModuleType) -> None:
-    from cyxnode.client.training.train import More
+    from cyxnode.client.training.train import TrainOptions
     from cyxnode.frontend.jobs.aliases import TrainerNames
     from cyxnode.scheduler.buyer.terms import TERMS
 
@@ -60,7 +60,11 @@ def test_the_python_reference_has_every_default_and_describes_every_parameter(wr
     signatures = re.findall(r"^(?:- )?`\w+\((.*?)\)`", reference.partition("### Returned types")[0], re.MULTILINE)
     assert not [one for one in signatures if "..." in one or "<" in one]
     names = {name for one in signatures for name in re.findall(r"(?:^|, )([a-z_]+)(?=[,=]|$)", one)}
-    names |= More.__annotations__.keys() - TrainerNames.__annotations__.keys() - {one.former for one in TERMS.values()}
+    names |= (
+        TrainOptions.__annotations__.keys()
+        - TrainerNames.__annotations__.keys()
+        - {one.former for one in TERMS.values()}
+    )
     pages = "".join((ROOT / "docs" / f"{page}.md").read_text() for page in ("python", "training", "data"))
     described = re.findall(r"`(\w+)`", "".join(re.findall(r"^\| (`[^|]*) \|", pages, re.MULTILINE)))
     assert {"rank", "after", "gpus"} <= names

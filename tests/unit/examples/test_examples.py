@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from PIL import Image
 
-from cyxnode.client.training.measuring import measured_whole
+from cyxnode.client.training.measuring import dataset_metrics
 from cyxnode.executor.data.tensors import write_tensors
 from cyxnode.executor.steps.layout import array_of
 from cyxnode.executor.steps.order import check_order
@@ -52,7 +52,7 @@ def trained(name: str) -> tuple[dict[str, float], bytes]:
     _, _, outcome = finished(checked)
     figures = (micro / 1e6 for micro in outcome.metrics_micro)
     named = dict(zip(checked.program.training.metrics, figures, strict=True))
-    return named | measured_whole(prepared, outcome.weights), outcome.weights
+    return named | dataset_metrics(prepared, outcome.weights), outcome.weights
 
 
 def test_every_example_is_known_here() -> None:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 import pytest
 import trio
 
-from cyxnode.executor.device.determinism import USUAL
+from cyxnode.executor.device.determinism import DEFAULT_CPU_SETTINGS
 from cyxnode.executor.device.memory import GpuMemory
 from cyxnode.executor.worker.budget import HostBudget
 from cyxnode.executor.worker.capacity import SlotCapacity
@@ -40,7 +40,7 @@ async def test_an_idle_machine_is_measured_in_each_precision(monkeypatch):
     monkeypatch.setattr(hardware.os, "getloadavg", lambda: (0.0, 0.0, 0.0))
     shop = Shop()
     with trio.fail_after(HANG_S):
-        await hardware.measure_cpu(shop, CPU, USUAL)
+        await hardware.measure_cpu(shop, CPU, DEFAULT_CPU_SETTINGS)
     assert shop.heard.keys() == {"float32", "bf16"} and min(shop.heard.values()) > 1
 
 
@@ -49,7 +49,7 @@ async def test_a_busy_machine_is_left_alone(busy, load, autojump_clock, monkeypa
     monkeypatch.setattr(hardware.os, "getloadavg", lambda: (load, load, load))
     monkeypatch.setattr(hardware, "measure_slot", lambda *_: pytest.fail("it was measured"))
     with trio.move_on_after(3_600):
-        await hardware.measure_cpu(Shop(busy=busy), CPU, USUAL)
+        await hardware.measure_cpu(Shop(busy=busy), CPU, DEFAULT_CPU_SETTINGS)
 
 
 class Gpu:
@@ -66,7 +66,7 @@ class Gpu:
     async def start_node(self, driver="580"):
         ready = Ready({"driver": driver}, "cuda:0", "yes", "yes", forks=False, gpu=GpuMemory(10**10, 10**10, ""))
         capacity = SlotCapacity(ready, HostBudget(10**9))
-        await hardware.qualify_gpu(capacity, USUAL, self._folder, self.said.append)
+        await hardware.qualify_gpu(capacity, DEFAULT_CPU_SETTINGS, self._folder, self.said.append)
         return capacity.slot()
 
 

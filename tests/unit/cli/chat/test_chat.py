@@ -15,11 +15,11 @@ from command_line import Command
 from cyxnode.cli.chat.chat import ChatOptions, _Chat
 from cyxnode.cli.chat.history import ChatHistory
 from cyxnode.cli.chat.terminal import InputLines
-from cyxnode.client.asking import CONVERSATION_S, ModelProviders, conversation_with, find_model
+from cyxnode.client.asking import CONVERSATION_S, ModelProviders, conversation_request, find_model
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import Turn
 from cyxnode.protocol.limits.compute import FRAMING_TOKENS_MAX, PROMPT_MAX_BYTES
-from cyxnode.protocol.limits.conversation import PLACE_HELD_S
+from cyxnode.protocol.limits.conversation import IDLE_RESERVATION_S
 from cyxnode.protocol.limits.shared import MICRO
 from cyxnode.protocol.messages.presence import Capability, ModelOffer
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId
@@ -73,14 +73,14 @@ def served(*prices: int) -> ModelProviders:
 
 def test_a_budget_limits_the_whole_conversation() -> None:
     honest = served(MICRO)
-    whole = conversation_with(honest, MicroCyx(0))
+    whole = conversation_request(honest, MicroCyx(0))
     assert whole.size.work_mflop == CONVERSATION_S * 5_000 and whole.size.weighed_tokens == CONVERSATION_S * 20 * 4
-    part = conversation_with(honest, MicroCyx(MICRO))
+    part = conversation_request(honest, MicroCyx(MICRO))
     assert part.price_at(msgspec.structs.replace(CAPABILITY, models=(honest.offer,))) <= MICRO == part.terms.budget
     assert part.size.weighed_tokens == 1_000 * 4
     for liar in (0, 2**40):
         assert (
-            conversation_with(served(MICRO, MICRO, liar), MicroCyx(MICRO)).size.weighed_tokens
+            conversation_request(served(MICRO, MICRO, liar), MicroCyx(MICRO)).size.weighed_tokens
             == part.size.weighed_tokens
         )
 
@@ -98,7 +98,7 @@ class Hesitant:
     """Somebody who asks, thinks for `pause_s`, and asks again; `then` happens meanwhile."""
 
     then: Callable[[], object]
-    pause_s: float = 2 * PLACE_HELD_S
+    pause_s: float = 2 * IDLE_RESERVATION_S
     prompts: list[str] = field(default_factory=lambda: ["And then?", "Hello"])
     is_interactive: bool = True
 
@@ -139,7 +139,7 @@ async def test_a_chat_is_with_the_node_that_was_named(autojump_clock: MockClock)
     async with talkers() as here:
         only = frozenset({here.peers["node3"].node_id})
         served = await find_model(here.service, "sim", only=only)
-        async with here.service.converse(conversation_with(served, MicroCyx(0))) as talk:
+        async with here.service.converse(conversation_request(served, MicroCyx(0))) as talk:
             assert {talk.contract.worker} == only == served.nodes.keys()
         with pytest.raises(LocalError, match="no node serves sim"):
             await find_model(here.service, "sim", only=frozenset({here.buyer.node_id}))

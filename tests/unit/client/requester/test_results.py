@@ -13,7 +13,7 @@ import trio
 
 from chronicles import CLAIMED, told
 from cyxnode.client.requester.result import read_result
-from cyxnode.client.requester.results import check_free_space, result_saver, save_result, writable
+from cyxnode.client.requester.results import check_free_space, ensure_writable, result_saver, save_result
 from cyxnode.protocol.envelope.codec import encode
 from cyxnode.protocol.errors import LocalError, Refusal
 from cyxnode.protocol.evidence.replies import Replies, Reply
@@ -33,7 +33,7 @@ def ended(job: bytes, result: bytes = WEIGHTS) -> JobResult:
 def test_a_folder_that_cannot_be_written_is_refused_at_once(tmp_path: Path, place: str) -> None:
     (tmp_path / "a file").write_text("")
     with pytest.raises(LocalError, match=r"output: .*choose another"):
-        writable(tmp_path / place)
+        ensure_writable(tmp_path / place)
 
 
 def test_a_result_that_would_not_fit_is_refused_at_once(tmp_path: Path) -> None:

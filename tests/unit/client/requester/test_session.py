@@ -64,7 +64,7 @@ async def test_checkpoints_and_their_adapters_are_written_when_their_instalment_
         name = await session.submit(job.with_size(checkpoint_bytes=2_500).with_terms(instalment_s=30), tmp_path)
         await trio.sleep(50)
         assert not (await session.summary(name)).completed_at_ms
-        assert "step 250 is not written yet" in session.book.find(name).trouble[1]
+        assert "step 250 is not written yet" in session.job_index.find(name).last_problem[1]
         written = sorted((tmp_path / f"{name}.checkpoints").iterdir())
         assert [path.stem for path in written] == ["checkpoint-250", "checkpoint-500"]
         in_peft = read_tensors((output / "checkpoint-500" / WEIGHTS).read_bytes())["q.lora_A.weight"]

@@ -10,7 +10,7 @@ import pytest
 from commands import in_process
 from cyxnode.cli.submit.capturing import dry_run_job
 from cyxnode.client.requester.packed import read_packed, write_packed
-from cyxnode.client.training.train import More, train
+from cyxnode.client.training.train import TrainOptions, train
 from cyxnode.frontend.request import prepare_request
 from cyxnode.protocol.errors import LocalError
 from cyxnode.scheduler.buyer.terms import TERMS, JobTerms, TermKeywords
@@ -68,7 +68,7 @@ def test_an_instalment_has_a_unit_and_lasts_30_minutes_at_most(given):
 
 
 def test_every_term_is_a_keyword_of_train():
-    keywords = {*inspect.signature(train).parameters, *More.__annotations__}
+    keywords = {*inspect.signature(train).parameters, *TrainOptions.__annotations__}
     assert TERMS.keys() <= keywords and TermKeywords.__annotations__.keys() <= TERMS.keys()
 
 

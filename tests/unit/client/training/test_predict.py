@@ -15,7 +15,7 @@ from torch import Tensor, nn
 from cyxnode import predict
 from cyxnode.client.requester.client import Client
 from cyxnode.client.requester.result import Result
-from cyxnode.client.training.measuring import measured_whole
+from cyxnode.client.training.measuring import dataset_metrics
 from cyxnode.client.training.run import Run
 from cyxnode.executor.data.tensors import write_tensors
 from cyxnode.executor.predicting.work import PredictionWork
@@ -25,7 +25,7 @@ from cyxnode.frontend.request import prepare_request
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order
-from cyxnode.scheduler.buyer.request import JobRequest, News
+from cyxnode.scheduler.buyer.request import JobRequest, JobUpdate
 from training_orders import CPU, result_of
 
 TOWNS = "town,area,price\nUlm,2.5,1\nBonn,3.5,2\nUlm,1.5,3\n"
@@ -94,7 +94,7 @@ class Worker:
         self.outputs: bytes = done.result
         return "job"
 
-    def watch(self, job: str, *, after: int = 0) -> Iterator[News]:
+    def watch(self, job: str, *, after: int = 0) -> Iterator[JobUpdate]:
         return iter([])
 
     def result(self, job: str) -> Result:
@@ -124,8 +124,8 @@ def test_metrics_of_all_held_out_examples_use_the_trained_weights() -> None:
     x = torch.randn(100, 1, generator=torch.Generator().manual_seed(0))
     prepared = prepare(Job(model=Mean(), data=(x, 2 * x), metrics=["r2"], batch_size=8))
     assert set(prepared.captured.tensors) == {"weight"}
-    assert measured_whole(prepared, write_tensors({"weight": np.array([2], np.float32)})) == {"r2": 1.0}
-    assert measured_whole(prepared, write_tensors({"weight": np.array([1], np.float32)}))["r2"] < 0.9
+    assert dataset_metrics(prepared, write_tensors({"weight": np.array([2], np.float32)})) == {"r2": 1.0}
+    assert dataset_metrics(prepared, write_tensors({"weight": np.array([1], np.float32)}))["r2"] < 0.9
 
 
 @pytest.mark.slow
@@ -135,7 +135,7 @@ def test_perplexity_follows_from_a_loss_of_ones_own() -> None:
 
     prepared = prepare(Job(model=Mean(), data=torch.ones(20, 1), loss=loss, metrics=["perplexity"], batch_size=4))
     weights = write_tensors({"weight": np.ones(1, np.float32)})
-    assert measured_whole(prepared, weights)["perplexity"] == pytest.approx(np.exp(2))
+    assert dataset_metrics(prepared, weights)["perplexity"] == pytest.approx(np.exp(2))
 
 
 @pytest.mark.slow
@@ -144,4 +144,4 @@ def test_a_module_that_fails_costs_its_metrics_alone() -> None:
     prepared = prepare(Job(model=Mean(), data=(x, x), metrics=["r2"], batch_size=4))
     prepared.model.forward = lambda x: 1 / 0  # type: ignore[method-assign]
     with pytest.warns(UserWarning, match="r2 could not be computed"):
-        assert measured_whole(prepared, write_tensors({"weight": np.ones(1, np.float32)})) == {}
+        assert dataset_metrics(prepared, write_tensors({"weight": np.ones(1, np.float32)})) == {}

@@ -68,7 +68,7 @@ def play(record):
     """Step 2 comes in two parts, as the end of an epoch does."""
     diary = ProgressTracker(lambda share, text: None, record)
     for step, loss, held_out in [(1, 0.5, {}), (2, 0.25, {}), (2, 0.25, {"loss": 0.75})]:
-        diary.hear(Measured(step / 2, step, 0, {"loss": loss}, held_out, 0.1, 0.125))
+        diary.on_event(Measured(step / 2, step, 0, {"loss": loss}, held_out, 0.1, 0.125))
     diary.add({"r2": 1.0}, 2)
 
 

@@ -34,7 +34,7 @@ from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.order import TrainOrder, encode_order
 from cyxnode.protocol.ports.compute import Order, WorkDone
 from cyxnode.scheduler.buyer.quote import Quote
-from cyxnode.scheduler.buyer.request import JobRequest, Measured, News, Stage
+from cyxnode.scheduler.buyer.request import JobRequest, JobUpdate, Measured, Stage
 from cyxnode.scheduler.buyer.terms import terms_of
 from cyxnode.simulation.world.world import BALANCE, open_world
 from node_world import PLAN, add_nodes
@@ -54,7 +54,7 @@ class Market:
         self.wishes.append(wish)
         return str(len(self.wishes) - 1)
 
-    def watch(self, job: str, *, after: int = 0) -> Iterator[News]:
+    def watch(self, job: str, *, after: int = 0) -> Iterator[JobUpdate]:
         if int(job) == self.interrupted:
             raise KeyboardInterrupt
         steps = self.wishes[int(job)].units

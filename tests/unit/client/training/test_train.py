@@ -10,10 +10,10 @@ import pytest
 from cyxnode.client.requester.client import Client
 from cyxnode.client.requester.result import Result
 from cyxnode.client.training.following import ProgressTracker, follow, tracking
-from cyxnode.scheduler.buyer.request import Measured, News, Stage
+from cyxnode.scheduler.buyer.request import JobUpdate, Measured, Stage
 from node_world import wish
 
-NEWS: list[News] = [
+NEWS: list[JobUpdate] = [
     Stage("submitted", 0, ""),
     Stage("started", 1, "node"),
     Measured(0.5, 5, 1, {"loss": 0.5}, {"loss": 0.7}, 0.1, 0.01),
@@ -28,7 +28,7 @@ class Market:
     def __init__(self, weights: bytes | None = b"") -> None:
         self.weights, self.cancelled = weights, False
 
-    def watch(self, job: str, *, after: int = 0) -> Iterator[News]:
+    def watch(self, job: str, *, after: int = 0) -> Iterator[JobUpdate]:
         return iter(NEWS[after:])
 
     def cancel(self, job: str) -> None:
@@ -41,7 +41,7 @@ class Market:
 def followed(market: Market, error: BaseException | None = None) -> tuple[Result, ProgressTracker, list[Any]]:
     shown: list[Any] = []
 
-    def watch(news: News) -> None:
+    def watch(news: JobUpdate) -> None:
         if isinstance(news, Measured) and error is not None:
             raise error
 
@@ -78,7 +78,7 @@ def test_rows_tell_each_step_once_and_forget_what_was_done_again() -> None:
         (6, {}),
         (8, {"loss": 0.5}),
     ]:
-        diary.hear(Measured(0.5, step, 0, {"loss": 1.0}, held_out, 0.1, 0.01))
+        diary.on_event(Measured(0.5, step, 0, {"loss": 1.0}, held_out, 0.1, 0.01))
     assert [(row["step"], row.get("validation_loss")) for row in diary.rows] == [(4, 0.7), (6, None), (8, 0.5)]
     assert len(recorded) == 4
 

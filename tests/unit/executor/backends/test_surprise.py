@@ -9,22 +9,22 @@ from numpy.typing import NDArray
 from cyxnode.executor.backends.likelihood import excess
 
 VOCABULARY, TOLD = 400, 20
-Odds = NDArray[np.float64]
+TokenLogprobs = NDArray[np.float64]
 
 
-def model(rng: np.random.Generator, places: int) -> Odds:
+def model(rng: np.random.Generator, places: int) -> TokenLogprobs:
     """Logarithms of probabilities: at some places one word is nearly sure, at others many are possible."""
     sharp = rng.uniform(1, 8, (places, 1))
     logits = sharp * rng.gumbel(size=(places, VOCABULARY)) / 2
     return np.asarray(logits - np.log(np.exp(logits).sum(1, keepdims=True)))
 
 
-def drawn(rng: np.random.Generator, odds: Odds, temperature: float) -> NDArray[np.int64]:
+def drawn(rng: np.random.Generator, odds: TokenLogprobs, temperature: float) -> NDArray[np.int64]:
     noise = rng.gumbel(size=odds.shape)
     return np.asarray((odds + temperature * noise).argmax(1))
 
 
-def judged(odds: Odds, tokens: NDArray[np.int64], temperature: float) -> float:
+def judged(odds: TokenLogprobs, tokens: NDArray[np.int64], temperature: float) -> float:
     told = -np.sort(-odds, 1)[:, :TOLD]
     return excess(told, np.take_along_axis(odds, tokens[:, None], 1)[:, 0], temperature, VOCABULARY)
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from cyxnode.executor.data.mapped import bytes_of, map_file
-from cyxnode.executor.worker.files import opened
+from cyxnode.executor.worker.files import open_blobs
 from cyxnode.protocol.errors import ExecutionFailed
 from cyxnode.protocol.ports.machine import BlobFile
 
@@ -26,7 +26,7 @@ def test_a_file_is_seen_up_to_its_end_as_a_blob_and_closed(tmp_path: Path) -> No
 def test_blobs_are_handed_over_wherever_they_lie(tmp_path: Path) -> None:
     (tmp_path / "blob").write_bytes(b"on disk")
     blobs = b"in memory", BlobFile(tmp_path / "blob", 7), b""
-    with opened(blobs) as files:
+    with open_blobs(blobs) as files:
         seen = [map_file(os.dup(file), len(blob)) for file, blob in zip(files, blobs, strict=True)]
     assert [bytes(one) for one in seen] == [b"in memory", b"on disk", b""]
 

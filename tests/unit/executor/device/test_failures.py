@@ -7,7 +7,7 @@ import torch
 from torch import nn
 
 import mock_cuda
-from cyxnode.executor.device.failures import classify_error, failures_named
+from cyxnode.executor.device.failures import classify_error, translate_torch_errors
 from cyxnode.executor.judging.rule import attempt_gradient
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.training.work import TrainingWork
@@ -34,7 +34,7 @@ OF_THE_NODE = [
 @pytest.mark.parametrize("error", OF_THE_NODE, ids=repr)
 def test_errors_of_drivers_libraries_and_memory_are_the_nodes_wherever_they_surface(error):
     assert type(classify_error(error, "step 1", CPU)) is DeviceFailed
-    with pytest.raises(DeviceFailed), failures_named():
+    with pytest.raises(DeviceFailed), translate_torch_errors():
         raise error
 
 
@@ -49,7 +49,7 @@ def test_an_unknown_error_is_the_orders_on_a_cpu_only():
 def test_a_juror_whose_gpu_fails_does_not_conclude_that_nobody_can_do_the_step(device, launches):
     compute = Computation(small_order(), device)
     mock_cuda.configure(failure=mock_cuda.LAUNCH_FAILURE, failure_after=launches)
-    with pytest.raises(DeviceFailed, match="launch failure"), failures_named():
+    with pytest.raises(DeviceFailed, match="launch failure"), translate_torch_errors():
         attempt_gradient(compute, compute.first, 0)
 
 

@@ -92,13 +92,13 @@ def test_the_optimizers_formula_is_exact(compute):
         }
 
     finding = judged(compute, compute.gradient(compute.first, 0), change=slower)
-    assert (finding.false, finding.reason) == (True, "the weights do not follow from the optimizer state")
+    assert (finding.invalid, finding.reason) == (True, "the weights do not follow from the optimizer state")
 
 
 @pytest.mark.parametrize("name", ["b.1.running_var", "b.1.num_batches_tracked"])
 def test_a_buffer_that_is_not_updated_is_false(compute, name):
     finding = judged(compute, compute.gradient(compute.first, 0) | {name: compute.first[name]})
-    assert finding.false
+    assert finding.invalid
     assert finding.reason.startswith(f"the buffer {name[2:]} ")
 
 
@@ -132,7 +132,7 @@ def test_a_state_with_a_huge_rounding_error_proves_nothing():
     jumped = {**compute.first, "w.offset": torch.full((8,), 1_000.0)}
     assert result_of(can_be_judged(compute, 0, compute.first, 1))
     assert not result_of(can_be_judged(compute, 0, jumped, 1))
-    assert judged(compute, compute.variant("half batch").gradient(jumped, 0), jumped).unclear
+    assert judged(compute, compute.variant("half batch").gradient(jumped, 0), jumped).unverifiable
 
 
 def test_a_gradient_that_hangs_on_float32_rounding_slashes_nobody():
@@ -143,7 +143,7 @@ def test_a_gradient_that_hangs_on_float32_rounding_slashes_nobody():
     compute = Computation(check_order(*order_for(nn.Sequential(nn.Flatten(), nn.Linear(16, 3)), chaotic)), CPU)
     with Dithered(77):
         elsewhere = compute.gradient(compute.first, 0)
-    assert judged(compute, elsewhere).unclear
+    assert judged(compute, elsewhere).unverifiable
 
 
 def test_a_failure_that_bf16_rounding_decides_is_seen_as_such():
@@ -199,8 +199,8 @@ def test_outputs_are_judged_as_a_whole_and_one_by_one():
         elsewhere = compute.outputs(0)
     assert not torch.equal(elsewhere, own)
     assert jobs.outcome_of(finding(elsewhere)) == "passed"
-    assert finding(own.roll(1, 0)).false
-    assert finding(own.index_fill(0, torch.tensor(3), math.nan)).false
+    assert finding(own.roll(1, 0)).invalid
+    assert finding(own.index_fill(0, torch.tensor(3), math.nan)).invalid
     spoilt = own.clone()
     spoilt[5, :7] *= 1.035
     assert jobs.outcome_of(finding(spoilt)) == "grey"
@@ -223,4 +223,4 @@ def test_a_juror_on_a_device_judges_a_cpu(device):
     assert outcomes == ["passed", "slashed"]
     compute = predictions_of(Scores(), device)
     own = compute.outputs(0)
-    assert [result_of(judge_batch(compute, 0, shown, own, 1)).false for shown in (own, -own)] == [False, True]
+    assert [result_of(judge_batch(compute, 0, shown, own, 1)).invalid for shown in (own, -own)] == [False, True]

@@ -179,10 +179,10 @@ def cuda_update(group, weights, moments, squares, gradient):
 def test_a_rate_that_is_a_thousandth_off_is_false(update, step):
     group, gradient = AdamW(step, 1e-3, 0.01, 0.9, 0.999, 1e-8), torch.linspace(-1, 1, 100)
     before = dict.fromkeys(("w.a", "m.a", "v.a"), torch.zeros(100))
-    for rate, false in (1e-3, False), (1.001e-3, True):
+    for rate, invalid in (1e-3, False), (1.001e-3, True):
         after = {name: value.clone() for name, value in before.items()}
         update(dataclasses.replace(group, rate=rate), *([value] for value in after.values()), [gradient])
-        assert check_update(OneGroup(group), before, after | {"g.a": gradient}).false is false
+        assert check_update(OneGroup(group), before, after | {"g.a": gradient}).invalid is invalid
 
 
 @settings(max_examples=400, derandomize=True)

@@ -43,7 +43,7 @@ def test_rounding_passes_and_cheaper_arithmetic_does_not(kind: str) -> None:
     assert not torch.equal(other, one()) and one.judge(other).excess < 0.05
     with Arithmetic(10):  # TF32, which graphics cards like to use
         cheaper = one()
-    assert one.judge(cheaper).false
+    assert one.judge(cheaper).invalid
 
 
 def test_one_example_cannot_hide_behind_larger_ones() -> None:
@@ -57,7 +57,7 @@ def test_what_is_no_number_must_be_so_for_both() -> None:
     for place, number in (((0, 0), 0.0), ((1, 0), torch.inf), ((1, 0), -3e38), ((0, 1), torch.nan), ((0, 1), 1.1)):
         shown = one().clone()
         shown[place] = number
-        assert one.judge(shown).false, (place, number)
+        assert one.judge(shown).invalid, (place, number)
 
 
 class Edge(nn.Module):
@@ -71,9 +71,9 @@ def test_what_rounding_decides_is_not_judged() -> None:
     torch.manual_seed(1)
     hangs = Batch(trapped(), torch.rand(32, 1, 12, 12))
     assert not result_of(outputs_can_be_judged(hangs, hangs(), 1))
-    assert hangs.judge(hangs() + 1).unclear
+    assert hangs.judge(hangs() + 1).unverifiable
     edge = Batch(Edge(), torch.rand(32, 50))
-    assert edge.judge(1 - edge()).unclear
+    assert edge.judge(1 - edge()).unverifiable
     clear = Batch(MODULES["mlp"](), torch.rand(32, 1, 12, 12))
     assert result_of(outputs_can_be_judged(clear, clear(), 1))
 
@@ -95,4 +95,4 @@ def test_what_is_read_from_data_is_the_same_everywhere() -> None:
         Looked(), torch.arange(64.0).reshape(32, 2).remainder(50).where(torch.arange(64).view(32, 2) % 3 > 0, 1)
     )
     assert result_of(outputs_can_be_judged(table, table(), 1))
-    assert table.judge(table().roll(1, 0)).false
+    assert table.judge(table().roll(1, 0)).invalid

@@ -16,7 +16,7 @@ from torch import nn
 
 import judged_orders
 from cyxnode.executor.judging.arithmetic import ulp
-from cyxnode.executor.judging.perturbation import Noise, PerturbedOperands, rounding
+from cyxnode.executor.judging.perturbation import Noise, PerturbedOperands, measure_rounding
 from cyxnode.executor.judging.port import State
 from cyxnode.executor.judging.rule import StepFinding, attempt_gradient, can_be_judged, judge_step
 from cyxnode.executor.steps.computation import Computation
@@ -39,7 +39,7 @@ def judge(compute: Computation, step: int, before: State, after: State, sides: b
     def elsewhere() -> Generator[None, None, Computation]:
         """Without `sides` they fell there as they do here."""
         yield
-        return compute.taking(compute.sides(before, step) if sides is None else sides)
+        return compute.with_masks(compute.sides(before, step) if sides is None else sides)
 
     gradient = attempt_gradient(compute, before, step)
     finding: StepFinding = result_of(judge_step(compute, step, before, after, gradient, 5, elsewhere))
@@ -61,8 +61,8 @@ def test_an_honest_step_passes_on_another_machine(tmp_path: Path) -> None:
     compute, differ = Computation(judged_order("gpt", "adamw", 16), CPU), 0
     for step, before, after, sides in states_of(tmp_path, "gpt", "adamw"):
         finding = judge(compute, step, before, after, sides)
-        assert not finding.false, (step, finding)
-        assert not finding.unclear
+        assert not finding.invalid, (step, finding)
+        assert not finding.unverifiable
         differ += finding.excess > 0
     assert differ, "both machines computed the same bits, and nothing was shown"
 
@@ -81,7 +81,7 @@ def test_honest_steps_pass_on_all_machines(machine: str, tmp_path: Path) -> None
                 finding = judge(compute, step, before, after, sides)
                 findings.append((finding.excess, kind, optimizer, step, finding))
     assert len(findings) >= 28 * len(MODULES) * len(RATES)
-    assert not [found for found in findings if found[-1].false or found[-1].unclear], max(findings)
+    assert not [found for found in findings if found[-1].invalid or found[-1].unverifiable], max(findings)
 
 
 def cheats(compute: Computation, step: int, earlier: State, before: State) -> dict[str, State]:
@@ -126,7 +126,7 @@ def check_cheats(kind: str, optimizer: str, steps: int) -> None:
     assert judge(compute, step, state, stepped(compute, state, compute.gradient(state, step), step)).excess <= 1
     for name, after in cheats(compute, step, earlier, state).items():
         finding = judge(compute, step, state, after)
-        assert finding.false, (kind, optimizer, name, finding)
+        assert finding.invalid, (kind, optimizer, name, finding)
         assert finding.excess > 10 or name == "tf32", (kind, optimizer, name, finding)
 
 
@@ -148,10 +148,10 @@ def test_a_push_within_the_tolerance_passes_and_moves_weights_that_have_no_gradi
     compute = Computation(judged_order(), CPU)
     gradient = dict(compute.gradient(compute.first, 0))
     unused = (weights := gradient["g.1.weight"]) == 0
-    for share, false in (5e-5, False), (5e-4, True):
+    for share, invalid in (5e-5, False), (5e-4, True):
         pushed = torch.where(unused, share * weights.norm() / math.sqrt(int(unused.sum())), weights)
         after = stepped(compute, compute.first, gradient | {"g.1.weight": pushed}, 0)
-        assert judge(compute, 0, compute.first, after).false is false
+        assert judge(compute, 0, compute.first, after).invalid is invalid
         assert (after["w.1.weight"] - compute.first["w.1.weight"])[unused].abs().min() > 0.5 * RATES["adamw"]
 
 
@@ -160,7 +160,7 @@ def test_a_muted_last_layer_does_not_hide_a_skipped_backward_pass() -> None:
     muted = {**compute.first, "w.6.weight": 1e-6 * compute.first["w.6.weight"]}
     shown = {name: one * name.startswith("g.6.") for name, one in compute.gradient(muted, 0).items()}
     finding = judge(compute, 0, muted, stepped(compute, muted, shown, 0))
-    assert (finding.false, finding.reason) == (True, "the gradient of 1.weight differs")
+    assert (finding.invalid, finding.reason) == (True, "the gradient of 1.weight differs")
 
 
 def test_the_right_gradient_does_not_cover_an_update_with_another() -> None:
@@ -170,7 +170,7 @@ def test_the_right_gradient_does_not_cover_an_update_with_another() -> None:
         **compute.gradient(compute.first, 0),
     }
     finding = judge(compute, 0, compute.first, after)
-    assert (finding.false, finding.reason) == (True, "the optimizer state does not follow from the gradient")
+    assert (finding.invalid, finding.reason) == (True, "the optimizer state does not follow from the gradient")
 
 
 def test_a_winograd_kernel_passes_although_it_leaves_noise_where_the_gradient_is_zero() -> None:
@@ -186,7 +186,7 @@ def test_a_winograd_kernel_passes_although_it_leaves_noise_where_the_gradient_is
         noisy += sum(int(shown[name][own == 0].count_nonzero()) for name, own in compute.gradient(state, step).items())
         after = stepped(compute, state, shown, step)
         finding, state = judge(compute, step, state, after), after
-        assert finding.excess < 0.5 and not finding.unclear, finding
+        assert finding.excess < 0.5 and not finding.unverifiable, finding
     assert noisy > 100
 
 
@@ -199,7 +199,7 @@ def test_shaking_covers_the_rounding_of_a_fitted_classifier() -> None:
         return {"g": torch.autograd.grad(nn.functional.cross_entropy(leaf, torch.zeros(64).long()), leaf)[0]}
 
     own = attempt()
-    error, noise = (attempt(torch.float64)["g"] - own["g"]).abs(), result_of(rounding(attempt, own, 1))["g"]
+    error, noise = (attempt(torch.float64)["g"] - own["g"]).abs(), result_of(measure_rounding(attempt, own, 1))["g"]
     assert error.norm() > 1e-4 * own["g"].norm()
     assert (error - 2 * noise).clamp(min=0).norm() < 1e-5 * own["g"].norm()
 
@@ -208,7 +208,7 @@ def test_an_order_on_which_machines_disagree_cannot_be_judged() -> None:
     compute = Computation(judged_order("trapped"), CPU)
     with PerturbedOperands(Noise(77)):  # an honest worker whose rounding is another
         gradient = compute.gradient(compute.first, 0)
-    assert judge(compute, 0, compute.first, stepped(compute, compute.first, gradient, 0)).unclear
+    assert judge(compute, 0, compute.first, stepped(compute, compute.first, gradient, 0)).unverifiable
     assert not result_of(can_be_judged(compute, 0, compute.first, 3))
     for kind in ("mlp", "spectrum"):
         honest = Computation(judged_order(kind), CPU)
@@ -223,7 +223,7 @@ def test_numbers_that_no_honest_worker_has(part: str, value: float) -> None:
     name = next(name for name, one in after.items() if name.startswith(f"{part}.") and one.is_floating_point())
     after[name] = after[name].clone()
     after[name].view(-1)[0] = value
-    assert judge(compute, 0, compute.first, after).false
+    assert judge(compute, 0, compute.first, after).invalid
 
 
 def test_a_mean_that_should_be_zero_may_be_any_rounding() -> None:
@@ -231,15 +231,15 @@ def test_a_mean_that_should_be_zero_may_be_any_rounding() -> None:
     after = stepped(compute, compute.first, compute.gradient(compute.first, 0), 0)
     mean, spread = "b.3.running_mean", after["b.3.running_var"].sqrt()
     assert float((after[mean] / spread).abs().max()) < 1e-6
-    for far, false in ((5e-7, False), (1e-4, True)):
+    for far, invalid in ((5e-7, False), (1e-4, True)):
         finding = judge(compute, 0, compute.first, {**after, mean: after[mean] + far * spread})
-        assert finding.false is false, finding
+        assert finding.invalid is invalid, finding
 
 
 def test_a_counter_must_be_right() -> None:
     compute = Computation(judged_order("cnn"), CPU)
     after = dict(stepped(compute, compute.first, compute.gradient(compute.first, 0), 0))
-    assert not judge(compute, 0, compute.first, after).false
+    assert not judge(compute, 0, compute.first, after).invalid
     after["b.1.num_batches_tracked"] = after["b.1.num_batches_tracked"] + 1
     assert "num_batches_tracked" in judge(compute, 0, compute.first, after).reason
 

@@ -7,7 +7,7 @@ import torch
 from torch import Tensor
 from torch.nn.functional import gelu
 
-from cyxnode.executor.judging.perturbation import rounding
+from cyxnode.executor.judging.perturbation import measure_rounding
 from training_orders import result_of
 
 
@@ -21,7 +21,7 @@ def test_what_cancels_within_an_operation_counts(approximate: str) -> None:
         return {"x": found.detach(), "g": torch.autograd.grad(found.sum(), x)[0]}
 
     here, exact = computed(x), computed(x.double())
-    noise = result_of(rounding(lambda: computed(x), here, 1))
+    noise = result_of(measure_rounding(lambda: computed(x), here, 1))
     for name, allowed in noise.items():
         beyond = (here[name] - exact[name]).abs() > 2 * allowed + here[name].abs() / 2**22
         assert beyond.sum() < 3, x[beyond]

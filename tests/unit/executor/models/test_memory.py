@@ -8,7 +8,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from cyxnode.executor.limits import MODEL_IDLE_MAX_S, MODEL_LOOK_S, MODEL_RETRY_S, MODEL_ROOM_MAX_S
+from cyxnode.executor.limits import MODEL_IDLE_MAX_S, MODEL_MEMORY_WAIT_TIMEOUT_S, MODEL_POLL_INTERVAL_S, MODEL_RETRY_S
 from cyxnode.executor.models.memory import LoadedModel, check_fits_budget, choose_evictions, idle
 from cyxnode.executor.models.registry import open_registry
 from cyxnode.protocol.errors import ExecutionFailed
@@ -59,7 +59,7 @@ async def test_a_model_in_use_is_waited_for_but_not_for_ever(tmp_path: Path, aut
             nursery.start_soon(used, registry, ids["a"], 50.0)
             await trio.sleep(1)
             await used(registry, ids["b"])
-            assert 50 <= trio.current_time() < MODEL_ROOM_MAX_S
+            assert 50 <= trio.current_time() < MODEL_MEMORY_WAIT_TIMEOUT_S
         async with trio.open_nursery() as nursery:
             nursery.start_soon(used, registry, ids["a"], 500.0)
             await trio.sleep(10)
@@ -73,7 +73,9 @@ async def test_a_model_that_can_never_fit_is_refused_with_numbers(tmp_path: Path
     source, ids = CountingSource(a=30 * MIB), register_models(tmp_path, "a")
     async with open_registry([tmp_path], {"gguf": source}, budget=10 * MIB) as registry:
         assert names(registry) == []
-        assert "needs 30 MiB, but the memory limit for all models is 10 MiB" in registry.why_not(registry.served[0])
+        assert "needs 30 MiB, but the memory limit for all models is 10 MiB" in registry.unavailable_reason(
+            registry.served[0]
+        )
         with pytest.raises(ExecutionFailed, match="30 MiB"):
             await used(registry, ids["a"])
         assert source.loads == []
@@ -86,7 +88,7 @@ async def test_idle_models_are_unloaded(tmp_path: Path, autojump_clock: MockCloc
         await used(registry, ids["b"])
         await trio.sleep(MODEL_IDLE_MAX_S - 5)
         assert sorted(source.loaded) == ["a", "b"]
-        await trio.sleep(MODEL_LOOK_S + 20)
+        await trio.sleep(MODEL_POLL_INTERVAL_S + 20)
         assert (source.loaded, warm(registry)) == (["a"], ["a"])
 
 
@@ -112,13 +114,13 @@ async def test_what_does_not_load_is_left_alone_for_a_while(tmp_path: Path, auto
         registry.prepare(ids["a"])
         await trio.sleep(MODEL_RETRY_S / 2)
         assert (names(registry), source.loads) == ([], ["a"])
-        assert registry.why_not(registry.served[0]) == "llama.cpp cannot load it"
+        assert registry.unavailable_reason(registry.served[0]) == "llama.cpp cannot load it"
         source.stamps["a"] = "another file"
-        await trio.sleep(MODEL_LOOK_S)
+        await trio.sleep(MODEL_POLL_INTERVAL_S)
         assert names(registry) == ["a"]
         with pytest.raises(ExecutionFailed, match="cannot load"):
             await used(registry, ids["a"])
-        await trio.sleep(MODEL_RETRY_S + MODEL_LOOK_S)
+        await trio.sleep(MODEL_RETRY_S + MODEL_POLL_INTERVAL_S)
         assert names(registry) == ["a"]
         del source.broken["a"]
         await used(registry, ids["a"])
@@ -130,7 +132,7 @@ async def test_a_changed_file_and_a_dead_model_are_loaded_anew(tmp_path: Path, a
     async with open_registry([tmp_path], {"gguf": source}, budget=10) as registry:
         await used(registry, ids["a"])
         source.stamps["a"] = "another file"
-        await trio.sleep(MODEL_LOOK_S + 2)
+        await trio.sleep(MODEL_POLL_INTERVAL_S + 2)
         assert source.loaded == []
         async with registry.session(ids["a"], ask("Hello")) as session:
 

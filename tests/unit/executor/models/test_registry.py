@@ -8,7 +8,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from cyxnode.executor.limits import MODEL_FAILURES_MAX, MODEL_LOOK_S, MODEL_RETRY_S
+from cyxnode.executor.limits import MODEL_FAILURES_MAX, MODEL_POLL_INTERVAL_S, MODEL_RETRY_S
 from cyxnode.executor.models.record import remove_record, write_record
 from cyxnode.executor.models.registry import open_registry
 from cyxnode.protocol.errors import ExecutionFailed, LocalError, TransientError
@@ -31,10 +31,10 @@ async def test_a_registry_that_works_ahead_loads_what_fits_beside_the_rest(
 ) -> None:
     source, ids = CountingSource(a=4, b=4, c=4), register_models(tmp_path, "abc")
     async with open_registry([tmp_path], {"gguf": source}, budget=10, ahead=True) as registry:
-        await trio.sleep(2 * MODEL_LOOK_S - 1)
+        await trio.sleep(2 * MODEL_POLL_INTERVAL_S - 1)
         assert source.loaded == ["a", "b"], "nothing goes for what nobody has asked for"
         await used(registry, ids["c"])
-        await trio.sleep(2 * MODEL_LOOK_S)
+        await trio.sleep(2 * MODEL_POLL_INTERVAL_S)
         assert source.loads == ["a", "b", "c"], "each is loaded ahead once"
 
 
@@ -53,13 +53,13 @@ async def test_what_is_gone_has_no_offer_until_it_is_back(tmp_path: Path, autoju
     source, ids = CountingSource(a=5, b=5), register_models(tmp_path, "ab")
     async with open_registry([tmp_path], {"gguf": source}, budget=10) as registry:
         source.down["a"] = TransientError("no model server answers at http://x (fix: ollama serve)")
-        await trio.sleep(MODEL_LOOK_S + 1)
+        await trio.sleep(MODEL_POLL_INTERVAL_S + 1)
         assert names(registry) == ["b"]
-        assert "ollama serve" in registry.why_not(registry.served[0])
+        assert "ollama serve" in registry.unavailable_reason(registry.served[0])
         with pytest.raises(ExecutionFailed, match="currently unavailable: no model server"):
             await used(registry, ids["a"])
         del source.down["a"]
-        await trio.sleep(MODEL_LOOK_S)
+        await trio.sleep(MODEL_POLL_INTERVAL_S)
         assert names(registry) == ["a", "b"]
         await used(registry, ids["a"])
 
@@ -75,7 +75,7 @@ async def test_a_server_that_fails_in_a_session_has_no_offer(tmp_path: Path, aut
             async with registry.session(ids["a"], ask("Hello")) as session:
                 await session.generate(emit)
         assert names(registry) == []
-        await trio.sleep(MODEL_LOOK_S + 1)
+        await trio.sleep(MODEL_POLL_INTERVAL_S + 1)
         assert names(registry) == ["a"]
 
 
@@ -114,13 +114,13 @@ async def test_a_model_that_fails_again_and_again_has_no_offer_for_a_while(
         await used(registry, ids["a"])
         await fail(MODEL_FAILURES_MAX)
         source.crashes["a"] = died
-        await trio.sleep(MODEL_LOOK_S)
-        assert "SIGABRT" in registry.why_not(registry.served[0])
+        await trio.sleep(MODEL_POLL_INTERVAL_S)
+        assert "SIGABRT" in registry.unavailable_reason(registry.served[0])
         loads = len(source.loads)
-        await trio.sleep(MODEL_RETRY_S - MODEL_LOOK_S)
+        await trio.sleep(MODEL_RETRY_S - MODEL_POLL_INTERVAL_S)
         assert (names(registry), len(source.loads)) == ([], loads)
         source.crashes.clear()
-        await trio.sleep(2 * MODEL_LOOK_S)
+        await trio.sleep(2 * MODEL_POLL_INTERVAL_S)
         await used(registry, ids["a"])
 
 
@@ -135,7 +135,7 @@ async def test_prompts_that_break_a_model_take_it_from_nobody(tmp_path: Path, au
             with pytest.raises(ExecutionFailed, match="SIGABRT"):
                 async with registry.session(ids["a"], ask("Hello")) as session:
                     await session.generate(emit)
-            await trio.sleep(MODEL_LOOK_S)
+            await trio.sleep(MODEL_POLL_INTERVAL_S)
             assert names(registry) == ["a"]
 
 
@@ -144,11 +144,11 @@ async def test_the_folder_may_change_while_the_node_runs(tmp_path: Path, autojum
     async with open_registry([tmp_path], {"gguf": source}, budget=10) as registry:
         register_models(tmp_path, "b")
         write_record(tmp_path, gguf_record("a", price=7))
-        await trio.sleep(MODEL_LOOK_S + 1)
+        await trio.sleep(MODEL_POLL_INTERVAL_S + 1)
         assert [(offer.name, offer.price) for offer in registry.offers()] == [("a", 7), ("b", 2_000)]
         async with registry.session(ids["a"], ask("Hello")) as session:
             remove_record(registry.served[0].registered)
-            await trio.sleep(MODEL_LOOK_S + 1)
+            await trio.sleep(MODEL_POLL_INTERVAL_S + 1)
             assert names(registry) == ["b"]
             assert source.loaded == ["a"]
             assert len(await session.generate(Heard())) == 1
@@ -162,8 +162,8 @@ async def test_no_more_than_can_be_announced(tmp_path: Path, autojump_clock: Moc
     register_models(tmp_path, many)
     async with open_registry([tmp_path], {"gguf": CountingSource(**dict.fromkeys(many, 1))}, budget=10) as registry:
         assert names(registry) == list(many[:MODELS_OFFERED_MAX])
-        assert "8 models at most" in registry.why_not(registry.served[-1])
-        assert registry.why_not(registry.served[0]) == ""
+        assert "8 models at most" in registry.unavailable_reason(registry.served[-1])
+        assert registry.unavailable_reason(registry.served[0]) == ""
 
 
 async def test_an_earlier_folder_decides_about_the_price(tmp_path: Path, autojump_clock: MockClock) -> None:
@@ -185,4 +185,4 @@ async def test_a_session_names_what_is_not_here(tmp_path: Path, autojump_clock: 
         assert source.loads == []
     async with open_registry([tmp_path], {}, budget=10) as registry:
         assert names(registry) == []
-        assert "no backend" in registry.why_not(registry.served[0])
+        assert "no backend" in registry.unavailable_reason(registry.served[0])

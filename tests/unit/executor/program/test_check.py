@@ -179,7 +179,7 @@ def test_lists_of_any_depth_are_no_argument() -> None:
     deep: Any = 1
     for _ in range(500):
         deep = [deep]
-    assert not any(fits(kind, deep, 9) for row in operations().values() for kind in row.places)
+    assert not any(fits(kind, deep, 9) for row in operations().values() for kind in row.positional)
 
 
 EVERY_KEY = st.recursive(

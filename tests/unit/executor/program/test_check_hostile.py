@@ -58,7 +58,7 @@ def test_numbers_and_empty_lists_in_the_place_of_tensors_raise_nothing_else():
     refused = 0
     for operation in operations().values():
         for tensor, number, filled in product((1, value(1), value(2)), (0, 1), (0, 1)):
-            places = operation.places if filled else operation.places[: operation.needed]
+            places = operation.positional if filled else operation.positional[: operation.required_count]
             args = [argument(kind, tensor, number, filled) for kind in places]
             nodes = [node("mean.default", value(1), result=["float32", []]), node(operation.name, *args)]
             nodes[1][4] = ["float32", []]

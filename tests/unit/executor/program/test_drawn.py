@@ -12,7 +12,7 @@ import torch
 from torch import Tensor, nn
 from torch.nn import functional
 
-from cyxnode.executor.program.drawn import DRAWN
+from cyxnode.executor.program.drawn import RANDOM_OPERATORS
 from cyxnode.executor.program.draws import RandomStream
 from cyxnode.executor.program.operations import operations
 
@@ -27,13 +27,17 @@ def both(name: str, *args: Any, seed: int = 1, **named: Any) -> tuple[Any, Any]:
     packet, overload = name.split(".")
     own, torchs = ([one.clone() if isinstance(one, Tensor) else one for one in args] for _ in range(2))
     torch.manual_seed(seed)
-    return DRAWN[name](RandomStream("step", seed, 0), *own, **named), getattr(getattr(ATEN, packet), overload)(
-        *torchs, **named
-    )
+    return RANDOM_OPERATORS[name](RandomStream("step", seed, 0), *own, **named), getattr(
+        getattr(ATEN, packet), overload
+    )(*torchs, **named)
 
 
 def test_each_random_operation_is_drawn_here() -> None:
-    assert {name for name, row in operations().items() if row.family == "random"} <= set(DRAWN) <= set(operations())
+    assert (
+        {name for name, row in operations().items() if row.family == "random"}
+        <= set(RANDOM_OPERATORS)
+        <= set(operations())
+    )
 
 
 @pytest.mark.parametrize(
@@ -91,7 +95,7 @@ def test_with_chance_the_distribution_is_torchs(name: str, args: tuple[Any, ...]
 @pytest.mark.parametrize("name", ["dropout.default", "feature_dropout.default", "alpha_dropout.default"])
 def test_gradients_pass_where_numbers_do(name: str) -> None:
     x = torch.ones(4, 5, 3, requires_grad=True)
-    out = DRAWN[name](RandomStream("step", 1, 1), x, 0.5, True)
+    out = RANDOM_OPERATORS[name](RandomStream("step", 1, 1), x, 0.5, True)
     (gradient,) = torch.autograd.grad(out.sum(), x)
     kept = out == out.max()
     assert 0 < int(kept.sum()) < out.numel()
@@ -119,7 +123,7 @@ def test_a_stack_taken_apart_gives_what_torchs_stack_gives(
 ) -> None:
     """A share of 10^-9 drops nothing, and still takes the layers apart."""
     x, hidden, weights, last = layers(kind, **options)
-    apart = DRAWN[f"{name}.input"](RandomStream("step", 1, 1), x, hidden, weights, *last)
+    apart = RANDOM_OPERATORS[f"{name}.input"](RandomStream("step", 1, 1), x, hidden, weights, *last)
     last[2] = 0.0
     whole = getattr(ATEN, name).input(x, hidden, weights, *last)
     assert len(apart) == len(whole)
@@ -130,7 +134,7 @@ def test_a_stack_taken_apart_gives_what_torchs_stack_gives(
 def test_dropout_lies_between_layers_and_not_after_the_last() -> None:
     x, hidden, weights, last = layers(nn.LSTM)
     last[2] = 1.0
-    dropped = DRAWN["lstm.input"](RandomStream("step", 1, 1), x, hidden, weights, *last)
+    dropped = RANDOM_OPERATORS["lstm.input"](RandomStream("step", 1, 1), x, hidden, weights, *last)
     torchs = ATEN.lstm.input(x, hidden, weights, *last)
     assert all(torch.equal(one, other) for one, other in zip(dropped, torchs, strict=True))
     assert bool((dropped[0] != 0).all())
@@ -153,7 +157,7 @@ def test_attention_written_out_is_torchs(mask: Callable[[], dict[str, Any]]) -> 
     options = mask()
     heads = 2 if options.get("enable_gqa") else 4
     query, key, value = torch.randn(2, 4, 5, 8), torch.randn(2, heads, 7, 8), torch.randn(2, heads, 7, 6)
-    own = DRAWN["scaled_dot_product_attention.default"](
+    own = RANDOM_OPERATORS["scaled_dot_product_attention.default"](
         RandomStream("step", 1, 1), query, key, value, dropout_p=1e-9, **options
     )
     torchs = functional.scaled_dot_product_attention(query, key, value, **options)
@@ -164,7 +168,7 @@ def test_attention_drops_shares_and_keeps_the_mean() -> None:
     torch.manual_seed(5)
     query, key = torch.randn(64, 8, 4), torch.randn(64, 8, 4)
     whole = functional.scaled_dot_product_attention(query, key, torch.ones(64, 8, 1))
-    dropped = DRAWN["scaled_dot_product_attention.default"](
+    dropped = RANDOM_OPERATORS["scaled_dot_product_attention.default"](
         RandomStream("step", 1, 1), query, key, torch.ones(64, 8, 1), None, 0.25
     )
     assert not torch.allclose(dropped, whole, atol=0.1)
@@ -172,7 +176,7 @@ def test_attention_drops_shares_and_keeps_the_mean() -> None:
 
 
 def test_each_takes_the_arguments_of_its_overload() -> None:
-    for name, function in DRAWN.items():
+    for name, function in RANDOM_OPERATORS.items():
         library, _, own = name.rpartition("::")
         packet, overload = own.split(".")
         row = operations()[name]
@@ -181,4 +185,4 @@ def test_each_takes_the_arguments_of_its_overload() -> None:
         taken = list(inspect.signature(function).parameters.values())
         positional = [one for one in taken if one.kind is one.POSITIONAL_OR_KEYWORD]
         if all(one.kind is not one.VAR_POSITIONAL for one in taken):
-            assert len(positional) - 1 == len(row.places) <= len(places), name
+            assert len(positional) - 1 == len(row.positional) <= len(places), name

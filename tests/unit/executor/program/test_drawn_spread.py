@@ -8,7 +8,7 @@ import pytest
 import torch
 from torch import Tensor
 
-from cyxnode.executor.program.drawn import DRAWN
+from cyxnode.executor.program.drawn import RANDOM_OPERATORS
 from cyxnode.executor.program.draws import RandomStream
 
 ZEROS = torch.zeros(20_000)
@@ -18,7 +18,7 @@ WEIGHTS = torch.tensor([1.0, 2.0, 5.0])
 def _drawn(name: str, *args: Any, **named: Any) -> Tensor:
     torch.manual_seed(0)
     before = torch.get_rng_state()
-    result = DRAWN[name](RandomStream("step", 1), *args, **named)
+    result = RANDOM_OPERATORS[name](RandomStream("step", 1), *args, **named)
     assert torch.equal(torch.get_rng_state(), before)
     assert isinstance(result, Tensor)
     return result

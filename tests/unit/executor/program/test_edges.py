@@ -72,7 +72,7 @@ def test_a_window_gives_nothing_from_elsewhere() -> None:
 
 
 def test_what_is_told_of_edges_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(edges, "SIDES_MAX_BYTES", 500)
+    monkeypatch.setattr(edges, "MASKS_MAX_BYTES", 500)
     watched = SideRecorder()
     for count in (10, 100, 10):  # nothing after what has no room, for the places of all later ones would shift
         watched.visit(1e-5 * torch.randn(count) + torch.eye(1, count)[0], 0, write=False)

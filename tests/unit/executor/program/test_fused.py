@@ -14,7 +14,7 @@ from cyxnode.executor.judging.bf16_tolerance import unfused_attention
 from cyxnode.executor.judging.perturbation import Dithered
 from cyxnode.executor.program import blockwise_attention, fused, linear_cross_entropy
 from cyxnode.executor.program.check import read_model
-from cyxnode.executor.program.drawn import DRAWN
+from cyxnode.executor.program.drawn import RANDOM_OPERATORS
 from cyxnode.executor.program.draws import RandomStream
 from cyxnode.executor.program.fused import IGNORED, LINEAR_CROSS_ENTROPY, PACKED_ATTENTION
 from cyxnode.executor.program.operators import fused_linear_cross_entropy, fused_packed_attention
@@ -137,7 +137,7 @@ def test_unfused_attention_holds_one_block_of_scores(small_pieces, mask):
     operands += [torch.randn(mask)] if isinstance(mask, tuple) else []
     options = {"is_causal": mask == "causal", "enable_gqa": True}
     wanted = with_gradients(lambda *given: functional.scaled_dot_product_attention(*given, **options), operands)
-    own = DRAWN["scaled_dot_product_attention.default"]
+    own = RANDOM_OPERATORS["scaled_dot_product_attention.default"]
     with unfused_attention(), Largest() as largest:
         found = with_gradients(lambda *given: own(None, *given, **options), operands)
     torch.testing.assert_close(found, wanted, rtol=1e-4, atol=1e-5)
@@ -148,8 +148,12 @@ def with_dropout(kind, draws, device="cpu"):
     """Attention over LENGTHS as a node calls it."""
     if kind == "packed":
         positions = positions_of(LENGTHS).to(device)
-        return lambda *qkv: DRAWN[PACKED_ATTENTION](draws, *qkv, positions, sequences=4, dropout=0.25).transpose(1, 2)
-    return lambda *qkv: DRAWN["scaled_dot_product_attention.default"](draws, *qkv, None, 0.25, True, enable_gqa=True)
+        return lambda *qkv: RANDOM_OPERATORS[PACKED_ATTENTION](
+            draws, *qkv, positions, sequences=4, dropout=0.25
+        ).transpose(1, 2)
+    return lambda *qkv: RANDOM_OPERATORS["scaled_dot_product_attention.default"](
+        draws, *qkv, None, 0.25, True, enable_gqa=True
+    )
 
 
 @pytest.mark.parametrize("kind", ["packed", "sdpa"])
@@ -180,7 +184,7 @@ def test_attention_with_dropout_holds_one_block_and_both_passes_have_one_mask(sm
 @pytest.mark.parametrize("tokens", [4, 32])
 def test_with_dropout_a_query_that_sees_no_key_gets_zeros_as_in_pytorch(small_pieces, tokens):
     operands, mask = [torch.randn(2, 2, tokens, 4) for _ in range(3)], torch.ones(tokens, tokens).tril(-1).bool()
-    own = DRAWN["scaled_dot_product_attention.default"]
+    own = RANDOM_OPERATORS["scaled_dot_product_attention.default"]
     found = with_gradients(lambda *qkv: own(RandomStream("step", 1), *qkv, mask, 1e-9), operands)
     wanted = with_gradients(lambda *qkv: functional.scaled_dot_product_attention(*qkv, mask), operands)
     torch.testing.assert_close(found, wanted, rtol=1e-4, atol=1e-5)
@@ -248,7 +252,7 @@ def test_a_gpu_draws_the_cpus_masks_for_attention(device, small_pieces, kind):
 @pytest.mark.gpu
 def test_float32_attention_with_shared_keys_takes_the_memory_efficient_kernel(device, small_pieces):
     operands, options = attention_operands(LENGTHS), {"is_causal": True, "enable_gqa": True}
-    own = DRAWN["scaled_dot_product_attention.default"]
+    own = RANDOM_OPERATORS["scaled_dot_product_attention.default"]
     found, counts = on_gpu(lambda *qkv: own(None, *qkv, **options), operands, device)
     wanted = with_gradients(lambda *qkv: functional.scaled_dot_product_attention(*qkv, **options), operands)
     torch.testing.assert_close(found, wanted, rtol=1e-4, atol=1e-4)

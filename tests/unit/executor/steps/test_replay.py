@@ -37,7 +37,7 @@ def test_the_last_gradient_and_empty_activation_masks_need_no_step(monkeypatch):
     monkeypatch.setattr(compute, "attempt", None)
     monkeypatch.setattr(compute._model, "has_edges", False)
     result_of(trainer.show(256, HASHED)).check(trainer.replay.root, 257, 256)
-    compute.taking(result_of(trainer.show(256, (Part.SIDES,))).parts[Part.SIDES])
+    compute.with_masks(result_of(trainer.show(256, (Part.SIDES,))).parts[Part.SIDES])
     assert trainer.replay.replayed == 0
 
 

@@ -8,7 +8,7 @@ import trio
 from msgspec.structs import replace
 
 from cyxnode.client.requester.packed import read_packed, write_packed
-from cyxnode.client.training.measuring import measured_means
+from cyxnode.client.training.measuring import validation_means
 from cyxnode.client.training.team import Team
 from cyxnode.executor.steps import unequal_steps
 from cyxnode.executor.steps.computation import Computation
@@ -109,4 +109,4 @@ def test_several_nodes_share_it_and_the_buyer_evaluates_all_validation_batches(p
     compute = Computation(check_order(prepared.order, prepared.blobs), CPU)
     assert compute.checked.validation_batches > 1
     loss_micro = result_of(evaluate(compute, compute.first))[0]
-    assert measured_means(prepared, {})["loss"] == pytest.approx(loss_micro / 1e6, rel=1e-5)
+    assert validation_means(prepared, {})["loss"] == pytest.approx(loss_micro / 1e6, rel=1e-5)

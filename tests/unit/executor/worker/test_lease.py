@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from cyxnode.executor.device.determinism import USUAL
+from cyxnode.executor.device.determinism import DEFAULT_CPU_SETTINGS
 from cyxnode.executor.worker.__main__ import WorkerService
 from cyxnode.executor.worker.service import Service
 from cyxnode.executor.worker.wire import MemoryLease
@@ -13,7 +13,7 @@ def test_the_lease_follows_the_peak_of_vram_and_keeps_its_first_ram(monkeypatch)
     sent, peaks, ram_kib = [], iter([100, 100, 104]), iter([1, 2, 3])
     monkeypatch.setattr(Service, "_send", lambda _, message: sent.append(message))
     monkeypatch.setattr("resource.getrusage", lambda _: SimpleNamespace(ru_maxrss=next(ram_kib)))
-    worker, progress = WorkerService(USUAL, 0, gpu=True), BatchDone(1, 0, (), 0, 0)
+    worker, progress = WorkerService(DEFAULT_CPU_SETTINGS, 0, gpu=True), BatchDone(1, 0, (), 0, 0)
     worker._device, worker._startup = None, SimpleNamespace(peak_vram_bytes=lambda _: next(peaks))
     for _ in range(3):
         worker._send(progress)

@@ -33,7 +33,7 @@ from cyxnode.executor.worker import landlock
 folder = os.open(".", os.O_PATH)
 landlock._9P = landlock._file_system(folder) + {other}
 os.close(folder)
-assert landlock.keep_to_libraries(os.getcwd())
+assert landlock.restrict_to_libraries(os.getcwd())
 def is_here(number):
     try:
         return os.path.samestat(os.fstat(number), os.stat("."))

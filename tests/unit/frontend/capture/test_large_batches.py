@@ -7,7 +7,7 @@ from torch import nn
 from cyxnode.executor.program.document import decode_document
 from cyxnode.frontend.capture import large_batches
 from cyxnode.frontend.capture.capture import capture
-from cyxnode.frontend.capture.placeholders import has_numbers
+from cyxnode.frontend.capture.placeholders import has_values
 from cyxnode.frontend.jobs import verifiability
 from cyxnode.frontend.jobs.job import Job, prepare
 from cyxnode.frontend.jobs.recipe import Recipe
@@ -27,7 +27,7 @@ def model(monkeypatch):
 @pytest.mark.parametrize(("needs_comparison", "computed_rows"), [(True, {"8"}), (False, set())])
 def test_few_rows_are_computed(model, capsys, needs_comparison, computed_rows):
     def loss(module, batch):
-        if has_numbers(batch["x"]):
+        if has_values(batch["x"]):
             print(len(batch["x"]))  # capture would undo an entry in a list
         return module(batch["x"]).sin().mean()
 

@@ -8,7 +8,7 @@ import torch
 from torch import nn
 
 from cyxnode.frontend.capture.capture import capture
-from cyxnode.frontend.capture.untouched import untouched
+from cyxnode.frontend.capture.untouched import preserve_state
 
 
 def refuse(*_, **__):
@@ -28,7 +28,7 @@ def test_what_lies_deeper_is_restored() -> None:
     module.cache, module.recent = {"seen": [1], "sums": (torch.zeros(2),)}, deque([1], maxlen=2)
     module.state, module.ordered = SimpleNamespace(calls=0), OrderedDict(a=1, b=2)
     module.dice, module.range = torch.Generator().manual_seed(1), nn.Buffer(torch.zeros(0))
-    with untouched(module):
+    with preserve_state(module):
         module.cache["seen"].append(2)
         module.cache["sums"][0].add_(1)
         module.recent.extend([2, 3])

@@ -15,7 +15,7 @@ from cyxnode.executor.data.columns import Columns
 from cyxnode.executor.data.token_blob import write_token_blob
 from cyxnode.frontend.datasets.notes import DataWarning
 from cyxnode.frontend.datasets.token_examples import without_padding
-from cyxnode.frontend.finetuning.batches import batched
+from cyxnode.frontend.finetuning.batches import plan_batches
 from cyxnode.frontend.jobs.job import Job
 from cyxnode.frontend.jobs.recipe import Recipe
 from cyxnode.protocol.errors import LocalError
@@ -41,7 +41,7 @@ def job_of(data, config=SMOLLM2, device="", batch_size=None, validation=0, **rec
     data = data if isinstance(data, Columns) else conversations(data)
     given = {} if batch_size is None else {"batch_size": batch_size}
     job = Job(model=None, data=data, validation=validation, recipe=Recipe(**recipe), **given)
-    return batched(job, config, device)
+    return plan_batches(job, config, device)
 
 
 def batches_of(job, epoch=0, part="train"):
@@ -206,4 +206,4 @@ def test_a_job_for_cpus_or_a_small_pool_stays_float32(config, device):
 def test_a_loss_of_the_user_gets_padded_columns():
     columns = conversations([9, 5])
     job = Job(model=None, data=without_padding(columns), validation=0, loss=lambda model, batch: model(**batch).loss)
-    np.testing.assert_equal(dict(batched(job, SMOLLM2, "").data), dict(columns))
+    np.testing.assert_equal(dict(plan_batches(job, SMOLLM2, "").data), dict(columns))

@@ -85,13 +85,13 @@ def judged(compute: Computation):
 
     def elsewhere():
         yield
-        return compute.taking(compute.sides(state, 2))
+        return compute.with_masks(compute.sides(state, 2))
 
     return after, result_of(judge_step(compute, 2, state, after | shown, compute.gradient(state, 2), 1, elsewhere))
 
 
 def is_right(finding) -> bool:
-    return not (finding.false or finding.unclear or finding.inconclusive)
+    return not (finding.invalid or finding.unverifiable or finding.inconclusive)
 
 
 def case(family, precision):

@@ -15,7 +15,7 @@ from cyxnode.executor.program.check import read_program
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.validation import evaluate
-from cyxnode.frontend.finetuning.batches import batched
+from cyxnode.frontend.finetuning.batches import plan_batches
 from cyxnode.frontend.finetuning.families import PACKED
 from cyxnode.frontend.finetuning.loss import with_chunked_loss
 from cyxnode.frontend.jobs.fitting import tensors_of
@@ -40,7 +40,7 @@ def conversations(lengths=LENGTHS):
 
 def job_of(model, lengths=LENGTHS, **settings):
     job = Job(model=model, data=conversations(lengths), **{"validation": 0, "batch_size": len(lengths)} | settings)
-    return with_chunked_loss(batched(job, model.config, ""))
+    return with_chunked_loss(plan_batches(job, model.config, ""))
 
 
 def gradient_of(model, loss):
@@ -88,7 +88,7 @@ def test_a_model_that_is_not_listed_gets_the_chunked_loss_too(kind):
 def test_no_value_of_a_step_is_as_large_as_its_logits(kind, columns):
     model = tiny_adapted(tiny_config(kind, vocab_size=4_000, num_hidden_layers=1))
     data = Columns({**conversations(), **{name: one.astype(np.int64) for name, one in columns.items()}})
-    job = with_chunked_loss(batched(Job(model=model, data=data, validation=0, batch_size=4), model.config, ""))
+    job = with_chunked_loss(plan_batches(Job(model=model, data=data, validation=0, batch_size=4), model.config, ""))
     assert largest_tensor(job) < sum(LENGTHS) * 4_000 / 10
     batch = tensors_of(data, slice(None))
     torch.testing.assert_close(job.loss(model, batch)["loss"], model(**batch).loss)

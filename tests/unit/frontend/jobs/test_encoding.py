@@ -16,7 +16,7 @@ from PIL import Image
 from torch import nn
 from torch.nn import functional
 
-from cyxnode.client.training.measuring import measured_whole
+from cyxnode.client.training.measuring import dataset_metrics
 from cyxnode.executor.data.tensors import write_tensors
 from cyxnode.frontend.datasets.encoding import are_pixels
 from cyxnode.frontend.datasets.store import keep
@@ -25,7 +25,7 @@ from cyxnode.frontend.jobs.job import prepare
 from cyxnode.frontend.jobs.job_file import read_job
 from cyxnode.frontend.jobs.metrics import accuracy, auc, f1, ignoring
 from cyxnode.frontend.jobs.predictions import model_inputs
-from cyxnode.frontend.readers.load import Reading, pieces
+from cyxnode.frontend.readers.load import ReadOptions, pieces
 from cyxnode.frontend.request import training_request
 from cyxnode.protocol.errors import LocalError
 from cyxnode.scheduler.buyer.terms import JobTerms
@@ -93,7 +93,7 @@ def draw(folder: Path, mode: str, **sizes: tuple[int, int]) -> Path:
 @pytest.mark.parametrize(("trained", "other"), [("RGB", "L"), ("L", "RGB")])
 def test_pictures_get_the_size_and_colours_of_the_stored_training_data(tmp_path, monkeypatch, trained, other) -> None:
     monkeypatch.setenv("CYXNODE_HOME", str(tmp_path))
-    keep(tmp_path, "pets", pieces(draw(tmp_path / "a", trained, cat=(9, 5), dog=(6, 6)), Reading(size=4)))
+    keep(tmp_path, "pets", pieces(draw(tmp_path / "a", trained, cat=(9, 5), dog=(6, 6)), ReadOptions(size=4)))
     found = data_of("pets", validation=draw(tmp_path / "b", other, dog=(7, 3)))
     expected = np.asarray(Image.open(tmp_path / "b/dog/200.png").convert(trained))[0, 0]
     assert found.held_out["x"].shape[1:] == found.train["x"].shape[1:]
@@ -194,7 +194,7 @@ def test_perplexity_is_over_labelled_targets_whatever_batch_they_are_in() -> Non
     y[:256, 1:], y[256:] = -100, 2
     ready = prepared(Tagger(), (x, y), validation=(x, y), metrics="perplexity")
     expected = functional.cross_entropy(Tagger()(x), y).exp().item()
-    assert measured_whole(ready, write_tensors({})) == {"perplexity": pytest.approx(expected, rel=1e-4)}
+    assert dataset_metrics(ready, write_tensors({})) == {"perplexity": pytest.approx(expected, rel=1e-4)}
 
 
 @pytest.mark.parametrize("measure", [accuracy, f1, auc])

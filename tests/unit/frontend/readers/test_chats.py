@@ -10,7 +10,7 @@ import pytest
 from cyxnode.frontend.datasets.notes import DataWarning
 from cyxnode.frontend.readers import chats
 from cyxnode.frontend.readers.chats import Message
-from cyxnode.frontend.readers.load import Reading, load, pieces
+from cyxnode.frontend.readers.load import ReadOptions, load, pieces
 from cyxnode.protocol.errors import LocalError
 
 
@@ -67,7 +67,7 @@ def test_conversations_that_lose_an_answer_to_the_length_are_named(tmp_path: Pat
 def test_many_come_in_pieces(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = write(tmp_path / "chats.jsonl", *[["Hi", "Yo"]] * 5)
     monkeypatch.setattr(chats, "PIECE_MAX_BYTES", 2 * 16 * 8)
-    assert [part.rows for part in pieces(path, Reading(tokenizer=Letters()))] == [2, 2, 1]
+    assert [part.rows for part in pieces(path, ReadOptions(tokenizer=Letters()))] == [2, 2, 1]
 
 
 USER = '{"role": "user", "content": "Hi"}'

@@ -66,7 +66,7 @@ async def test_the_gateway_has_a_budget_for_all_keys_together(tmp_path: Path) ->
     for key in laptop, phone, ANONYMOUS_KEY:
         refused = await why_not(budgets, key)
         assert "this gateway has nothing left of its 3.000000 CYX a day" in refused and "--daily-budget" in refused
-    assert (budgets.spent(laptop).in_all, budgets.spent(budgets.whole).in_all) == (CYX, 3 * CYX)
+    assert (budgets.spent(laptop).total, budgets.spent(budgets.gateway_account).total) == (CYX, 3 * CYX)
 
 
 async def test_answers_at_the_same_time_spend_no_more_than_one_after_the_other(
@@ -86,7 +86,7 @@ async def test_answers_at_the_same_time_spend_no_more_than_one_after_the_other(
     async with trio.open_nursery() as nursery:
         for _ in range(8):
             nursery.start_soon(answer)
-    assert budgets.spent(key).in_all == 120, "what begins within the budget is finished, and nothing else"
+    assert budgets.spent(key).total == 120, "what begins within the budget is finished, and nothing else"
     assert [error.status for error in refused] == [402] * 4
 
 
@@ -98,7 +98,7 @@ async def test_what_a_job_may_cost_is_owed_until_it_has_ended(tmp_path: Path) ->
     assert budgets.remaining(ANONYMOUS_KEY) == 100
     for _ in range(2):
         budgets.settle(key, "job", MicroCyx(40))
-    assert (budgets.spent(key).in_all, budgets.remaining(key), budgets.remaining(ANONYMOUS_KEY)) == (40, 60, 160)
+    assert (budgets.spent(key).total, budgets.remaining(key), budgets.remaining(ANONYMOUS_KEY)) == (40, 60, 160)
 
 
 async def test_a_key_that_is_removed_spends_nothing_more(tmp_path: Path) -> None:
@@ -109,4 +109,4 @@ async def test_a_key_that_is_removed_spends_nothing_more(tmp_path: Path) -> None
     keys.remove("laptop")
     budgets.spend(key, MicroCyx(1))
     assert "401" in await why_not(budgets, key)
-    assert sorted(os.listdir(tmp_path)) == ["FORMAT", "all.spent"] and budgets.spent(budgets.whole).in_all == 5
+    assert sorted(os.listdir(tmp_path)) == ["FORMAT", "all.spent"] and budgets.spent(budgets.gateway_account).total == 5

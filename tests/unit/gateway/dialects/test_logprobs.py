@@ -9,14 +9,14 @@ import pytest
 from trio.testing import MockClock
 
 from cyxnode.gateway.dialects.logprobs import LogprobAligner
-from cyxnode.protocol.inference import Odds
+from cyxnode.protocol.inference import TokenLogprobs
 from gateway_world import opened
 
 SAID: Any = [{"role": "user", "content": "Well"}]
 ASKED: dict[str, Any] = {"model": "sim", "seed": 1, "temperature": 0, "max_tokens": 20}
 
 
-def odds(text: bytes) -> Odds:
+def odds(text: bytes) -> TokenLogprobs:
     return ((text, -1),)
 
 

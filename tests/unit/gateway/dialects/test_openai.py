@@ -48,7 +48,7 @@ async def test_a_chat_is_answered_whole_and_streamed(tmp_path: Path, autojump_cl
         assert chunks[-1].usage == whole.usage
         assert chunks[-2].choices[0].finish_reason == choice.finish_reason
         (key,) = here.office.keys.all()
-        assert here.office.budgets.spent(key).in_all > 0
+        assert here.office.budgets.spent(key).total > 0
 
 
 @pytest.mark.filterwarnings("ignore:deprecated:DeprecationWarning")
@@ -101,11 +101,11 @@ async def test_who_leaves_ends_the_answer(tmp_path: Path, autojump_clock: MockCl
         asked = ASKED | {"messages": [{"role": "user", "content": LONG}], "max_tokens": 40}
         whole = await client.chat.completions.create(**asked)
         (key,) = here.office.keys.all()
-        before = here.office.budgets.spent(key).in_all
+        before = here.office.budgets.spent(key).total
         async with await client.chat.completions.create(**asked, stream=True) as stream:
             async for chunk in stream:
                 if chunk.choices[0].delta.content:
                     break
         await trio.sleep(10)
         assert whole.usage is not None and whole.usage.completion_tokens > 20
-        assert 0 < here.office.budgets.spent(key).in_all - before < before / 2
+        assert 0 < here.office.budgets.spent(key).total - before < before / 2

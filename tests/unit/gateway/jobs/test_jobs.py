@@ -37,7 +37,7 @@ async def test_a_job_is_followed_to_its_receipt(tmp_path: Path, autojump_clock: 
             assert listed["job_id"] == placed["job_id"]
             await trio.sleep(1)
             (key,) = here.office.keys.all()
-            assert here.office.budgets.spent(key).in_all == done["cost_micro_cyx"] > 0
+            assert here.office.budgets.spent(key).total == done["cost_micro_cyx"] > 0
 
 
 async def test_what_is_wrong_is_said_at_once(tmp_path: Path, autojump_clock: MockClock) -> None:
@@ -86,11 +86,11 @@ async def test_a_budget_covers_all_that_a_job_may_cost(tmp_path: Path, autojump_
         assert (await client.post("/v1/jobs", json=order)).status_code == 402
         await client.get(f"/v1/jobs/{placed.json()['job_id']}/events")
         await trio.sleep(1)
-        assert 0 < here.office.budgets.spent(key).in_all < 1_000_000 and not here.office.budgets.owed(key)
+        assert 0 < here.office.budgets.spent(key).total < 1_000_000 and not here.office.budgets.owed(key)
         tight = await client.post("/v1/jobs", json=order | {"max_cost": 0.1})
         assert tight.status_code == 400 and tight.json()["error"]["param"] == "max_cost"
         listed = (await client.get(f"/v1/jobs/{placed.json()['job_id']}")).json()
-        assert listed["cost_micro_cyx"] == listed["money"]["cost_micro_cyx"] == here.office.budgets.spent(key).in_all
+        assert listed["cost_micro_cyx"] == listed["money"]["cost_micro_cyx"] == here.office.budgets.spent(key).total
         assert listed["max_cost_micro_cyx"] == 3_000_000, "no later contract can exceed the key's budget"
         assert (await client.post("/v1/jobs", json=order)).status_code == 202
 
@@ -127,9 +127,9 @@ async def test_a_job_keeps_its_id_when_another_worker_goes_on(tmp_path: Path, au
         order = ASKED | {"prompt": 60 * ["Hello there"], "max_tokens": 40}
         first = (await client.post("/v1/jobs", json=order)).json()["job_id"]
         (run,), heard = here.world.service.runs, 0
-        while run.record.told.bound is None:
+        while run.recorder.job_log.bound is None:
             heard, _ = await here.office.session.events(first, heard)
-        here.world.kill(NodeId(run.record.told.bound.worker))
+        here.world.kill(NodeId(run.recorder.job_log.bound.worker))
         await here.office.session.result(first)
         done = (await client.get(f"/v1/jobs/{first}")).json()
         assert done.get("status") == "completed" and done["earlier_ids"] == [first]

@@ -11,7 +11,7 @@ from trio.testing import MockClock
 from conversation_world import CHEAPER as OTHER
 from conversation_world import MODEL, serving
 from cyxnode.executor.text.model import model_id
-from cyxnode.gateway.limits import LATENCY_ENTRIES_MAX, LATENCY_TTL_S, SOUGHT_AGAIN_S
+from cyxnode.gateway.limits import LATENCY_ENTRIES_MAX, LATENCY_TTL_S, MODEL_SEARCH_INTERVAL_S
 from cyxnode.gateway.refusals import Refused
 from cyxnode.gateway.routing.latency import Latency, LatencyHistory, measure_latency
 from cyxnode.gateway.routing.market import PINNED_MODEL
@@ -114,7 +114,7 @@ async def test_unknown_names_do_not_have_nodes_asked_again_and_again(
                 for name in "abcdef":
                     nursery.start_soon(refused, name)
             assert len(surveys) == expected
-            await trio.sleep(SOUGHT_AGAIN_S)
+            await trio.sleep(MODEL_SEARCH_INTERVAL_S)
 
 
 async def test_a_gateway_buys_from_none_but_those_that_it_is_told(autojump_clock: MockClock) -> None:

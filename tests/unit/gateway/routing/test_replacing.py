@@ -13,7 +13,7 @@ from cyxnode.gateway.routing import router as router_module
 from cyxnode.gateway.routing.response_stream import InferenceRequest, ResponseStream
 from cyxnode.protocol.errors import CyxError, ExecutionFailed, LocalError
 from cyxnode.protocol.inference import InferTask
-from cyxnode.protocol.limits.conversation import PLACE_HELD_S
+from cyxnode.protocol.limits.conversation import IDLE_RESERVATION_S
 from cyxnode.protocol.units import JobId, NodeId
 from cyxnode.scheduler.buyer.conversation import Conversation
 from cyxnode.scheduler.contract.usage import LogprobsCallback, MeteredResponse, TextCallback
@@ -38,7 +38,7 @@ async def test_another_worker_stands_by(autojump_clock: MockClock) -> None:
 async def test_a_worker_whose_place_went_to_others_is_not_blamed(autojump_clock: MockClock) -> None:
     async with board() as (here, world):
         await say(here, "a")
-        await trio.sleep(2 * PLACE_HELD_S)
+        await trio.sleep(2 * IDLE_RESERVATION_S)
         _, second = workers(here)
         node = next(node for node in world.nodes.values() if node.party.me == second)
         assert node.bidder.take(JobId(b"of somebody else"), "train", b"")
@@ -100,7 +100,7 @@ async def test_old_contracts_that_have_ended_do_not_count_as_failures(autojump_c
     async with board() as (here, world), trio.open_nursery() as nursery:
         for _ in range(5):
             nursery.start_soon(say, here, LONG)
-        await trio.sleep(2 * PLACE_HELD_S)
+        await trio.sleep(2 * IDLE_RESERVATION_S)
         *others, last = workers(here)
         assert len(others) == 4
         for node in world.nodes.values():
@@ -132,7 +132,7 @@ async def test_a_worker_that_dies_in_mid_answer_is_replaced(autojump_clock: Mock
 async def test_an_answer_that_goes_on_elsewhere_is_no_longer_than_was_asked(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(growing, "PIECES_APART_S", 0.5)  # ten words travel together
+    monkeypatch.setattr(growing, "PIECE_INTERVAL_S", 0.5)  # ten words travel together
     async with board() as (here, world):
         first, heard = await say(here, "a"), list[str]()
 

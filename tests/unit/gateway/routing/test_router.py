@@ -98,7 +98,7 @@ async def test_nobody_waits_for_nodes_that_are_busy_for_long(autojump_clock: Moc
     async with board() as (here, world):
         for node in world.nodes.values():
             assert node.bidder.take(JobId(b"of somebody else"), "train", b"")
-            node.bidder.holders[b"of somebody else"].free_at_ms = world.buyer.clock.unix_ms() + 1_800_000
+            node.bidder.active_leases[b"of somebody else"].free_at_ms = world.buyer.clock.unix_ms() + 1_800_000
         await trio.sleep(60)
         begun = trio.current_time()
         with pytest.raises(TransientError, match="all nodes that serve sim are busy for about 29 minutes"):
@@ -163,7 +163,7 @@ async def test_a_model_server_answers_several_prompts_side_by_side(autojump_cloc
             said.append(await here.answer(InferenceRequest("big", task), ResponseStream((), lambda text: count())))
 
         def count() -> None:
-            jobs.update(len(node.bidder.holders) for node in world.nodes.values())
+            jobs.update(len(node.bidder.active_leases) for node in world.nodes.values())
 
         async with trio.open_nursery() as nursery:
             for _ in range(40):

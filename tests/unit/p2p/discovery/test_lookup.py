@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cyxnode.p2p.discovery.lookup import Lookup, distance
-from cyxnode.p2p.limits.discovery import DHT_PARALLEL, DHT_QUESTIONS_MAX
+from cyxnode.p2p.limits.discovery import DHT_PARALLEL, DHT_QUERIES_MAX
 from cyxnode.protocol.units import NodeId
 
 KEY, ME = b"key of a class", NodeId(bytes(32))
@@ -68,7 +68,7 @@ def test_names_without_end_do_not_lead_it_on() -> None:
     lookup = Lookup(KEY, ME, width=4)
     lookup.begin(nodes[:1])
     play(lookup, {node: nodes[number + 1 : number + 1_000] for number, node in enumerate(nodes)})
-    assert lookup.asked == DHT_QUESTIONS_MAX and len(lookup.hops) <= 1 + 4 * DHT_QUESTIONS_MAX
+    assert lookup.asked == DHT_QUERIES_MAX and len(lookup.hops) <= 1 + 4 * DHT_QUERIES_MAX
 
 
 def test_we_are_not_asked_ourselves() -> None:
@@ -93,7 +93,7 @@ def test_any_network_ends_within_its_bounds(seed: int, known: int, width: int, l
     lookup.begin(rng.sample(nodes, known))
     play(lookup, answers)
     found = lookup.closest()
-    assert lookup.asked <= DHT_QUESTIONS_MAX and found == sorted(found, key=lambda node: distance(node, TARGET))
+    assert lookup.asked <= DHT_QUERIES_MAX and found == sorted(found, key=lambda node: distance(node, TARGET))
     assert all(answers[node] is not None for node in found) and len(found) <= width
 
 

@@ -15,7 +15,7 @@ from cyxnode.p2p.limits.discovery import (
     DHT_PROVIDER_EXPIRES_S,
     DHT_PROVIDERS_PER_KEY_MAX,
     DHT_PROVIDERS_PER_SUBNET_MAX,
-    DHT_PROVIDERS_TOLD_MAX,
+    DHT_PROVIDERS_SENT_MAX,
 )
 from cyxnode.protocol.units import NodeId
 
@@ -63,7 +63,7 @@ def test_a_key_holds_so_many_and_tells_some_of_them_each_time() -> None:
     taken = sum(kept.add(KEY, node(number), AT, "127.0.0.1", 0) for number in range(1_000))
     assert taken == DHT_PROVIDERS_PER_KEY_MAX
     first, second = kept.of(KEY, 1), kept.of(KEY, 1)
-    assert len(first) == len(second) == DHT_PROVIDERS_TOLD_MAX and first != second
+    assert len(first) == len(second) == DHT_PROVIDERS_SENT_MAX and first != second
 
 
 def test_when_there_are_too_many_keys_the_nearest_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:

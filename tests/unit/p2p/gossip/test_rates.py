@@ -7,7 +7,7 @@ import pytest
 from cyxnode.p2p.admission.buckets import Buckets
 from cyxnode.p2p.gossip import rates as gossip_rates
 from cyxnode.p2p.gossip.rates import GossipRates
-from cyxnode.p2p.limits.transport import GOSSIP_GROSS, GOSSIP_PER_AUTHOR, GOSSIP_PER_FORWARDER, GOSSIP_RECORD_BYTES
+from cyxnode.p2p.limits.transport import GOSSIP_ABUSE, GOSSIP_PER_AUTHOR, GOSSIP_PER_FORWARDER, GOSSIP_RECORD_BYTES
 from cyxnode.protocol.envelope.gossip import pack
 from cyxnode.protocol.limits.shared import PEERS_KNOWN_MAX
 from cyxnode.protocol.ports.transport import GossipMessage, GossipVerdict
@@ -63,7 +63,7 @@ def test_an_author_is_heard_at_its_rate_whoever_forwards_it() -> None:
 
 def test_only_a_gross_flood_of_its_own_is_an_authors_fault() -> None:
     rates = GossipRates()
-    verdicts = hear(rates, GOSSIP_GROSS * BURST + 7, 0.0, forwarder=AUTHOR)
+    verdicts = hear(rates, GOSSIP_ABUSE * BURST + 7, 0.0, forwarder=AUTHOR)
     assert verdicts.count(GossipVerdict.ACCEPT) == BURST
     assert verdicts[-7:] == [GossipVerdict.REJECT] * 7
     assert verdicts.count(GossipVerdict.REJECT) == 7
@@ -97,5 +97,5 @@ def test_topics_of_other_kinds_share_one_rate(topic: str) -> None:
 )
 def test_what_counts_are_records_and_bytes(data: bytes, records: int) -> None:
     assert hear(GossipRates(), BURST, 0.0, data=data).count(GossipVerdict.ACCEPT) == BURST // records
-    own = hear(GossipRates(), GOSSIP_GROSS * BURST, 0.0, data=data, forwarder=AUTHOR)
-    assert own.count(GossipVerdict.REJECT) == GOSSIP_GROSS * BURST * (records - 1) // records
+    own = hear(GossipRates(), GOSSIP_ABUSE * BURST, 0.0, data=data, forwarder=AUTHOR)
+    assert own.count(GossipVerdict.REJECT) == GOSSIP_ABUSE * BURST * (records - 1) // records

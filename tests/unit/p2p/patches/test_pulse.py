@@ -7,7 +7,7 @@ import warnings
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cyxnode.p2p.limits.transport import CONNECTION_SILENCE_MAX_S, PULSE_INTERVAL_S
+from cyxnode.p2p.limits.transport import CONNECTION_SILENCE_MAX_S, PING_INTERVAL_S
 
 with warnings.catch_warnings():
     warnings.simplefilter("ignore")
@@ -56,7 +56,7 @@ def test_who_stood_still_itself_asks_before_it_hangs_up() -> None:
 def test_silence_is_noticed_before_presence_suspects_anybody(heard_s: float, late_s: float) -> None:
     silence, now_s = SilenceTimer(0.0, -1.0), 0.0
     for _ in range(100):
-        now_s += PULSE_INTERVAL_S
+        now_s += PING_INTERVAL_S
         if silence.look(now_s, heard_s) is KeepaliveAction.HANG_UP:
             break
-    assert CONNECTION_SILENCE_MAX_S - PULSE_INTERVAL_S <= now_s - heard_s <= CONNECTION_SILENCE_MAX_S + PULSE_INTERVAL_S
+    assert CONNECTION_SILENCE_MAX_S - PING_INTERVAL_S <= now_s - heard_s <= CONNECTION_SILENCE_MAX_S + PING_INTERVAL_S

@@ -77,8 +77,8 @@ def test_the_pay_of_short_claims_covers_each_next_deposit(divisor, fee_cyx):
     """A day on a GPU, begun with the least stake that a bid needs, and with full juries."""
     terms = replace(TERMS, price=36_000 * 10**6, fee=fee_cyx * 10**6, units=86_400, instalment=1_800)
     config = replace(CONFIG, deposit_divisor=divisor)
-    owned = money.least_deposit("train", terms, config)
-    assert owned < money.least_deposit("infer", terms, config) == money.largest_deposit(terms, config)
+    owned = money.min_deposit("train", terms, config)
+    assert owned < money.min_deposit("infer", terms, config) == money.largest_deposit(terms, config)
     done, units = 0, money.first_claim_units(terms, owned, config)
     for _ in range(25):
         price = money.claim_price(terms, done, units)

@@ -16,8 +16,8 @@ from cyxnode.client.requester.summary import summarise
 from cyxnode.executor.text.model import model_id
 from cyxnode.protocol.errors import LocalError, TransientError
 from cyxnode.protocol.inference import InferTask
-from cyxnode.protocol.limits.conversation import PLACE_HELD_S, SIGNED_WITHIN_S
-from cyxnode.protocol.limits.job import ACCOUNTS_LOOK_S
+from cyxnode.protocol.limits.conversation import IDLE_RESERVATION_S, SIGNING_TIMEOUT_S
+from cyxnode.protocol.limits.job import ACCOUNTS_POLL_S
 from cyxnode.protocol.ports.transport import Stream
 from cyxnode.protocol.units import JobId
 from cyxnode.scheduler.buyer.conversation import Conversation
@@ -63,7 +63,7 @@ async def test_who_does_not_pay_for_answers_gets_two_of_a_node(
         for _ in range(2):
             async with here.service.converse(WISH) as conversation:
                 assert (await conversation.ask(InferTask(prompts=("a",), num_predict=20))).text
-            await trio.sleep(2 * SIGNED_WITHIN_S)
+            await trio.sleep(2 * SIGNING_TIMEOUT_S)
         with pytest.raises(LocalError, match="no worker accepted the job"):
             async with here.service.converse(WISH):
                 raise AssertionError("a third answer for nothing")
@@ -98,7 +98,7 @@ async def test_what_a_worker_that_died_has_bound_comes_back(autojump_clock: Mock
                 here.kill(peer.node_id)
             with pytest.raises(TransientError, match="connection to the worker was lost"):
                 await conversation.ask(InferTask(prompts=("a",)))
-        await trio.sleep(ACCOUNTS_LOOK_S + 120)
+        await trio.sleep(ACCOUNTS_POLL_S + 120)
         ledger = here.service.party.ledger
         assert await ledger.contract(conversation.contract.job) is None
         (told,) = read_job_logs(here.buyer.journal, 9)
@@ -117,13 +117,13 @@ async def test_who_asks_nothing_keeps_no_paying_buyer_out(autojump_clock: MockCl
     async with talkers() as here, here.service.converse(WISH) as idle:
         await idle.ask(InferTask(prompts=("a",), num_predict=20))
         worker = next(node for node in here.nodes.values() if node.party.me == idle.contract.worker)
-        await trio.sleep(PLACE_HELD_S / 2)
+        await trio.sleep(IDLE_RESERVATION_S / 2)
         assert worker.bidder.busy
-        await trio.sleep(PLACE_HELD_S)
+        await trio.sleep(IDLE_RESERVATION_S)
         assert not worker.bidder.busy
         await idle.ask(InferTask(prompts=("b",), num_predict=20))
         assert worker.bidder.busy, "who comes back has its place again"
-        await trio.sleep(2 * PLACE_HELD_S)
+        await trio.sleep(2 * IDLE_RESERVATION_S)
         assert worker.bidder.take(JobId(b"of somebody who pays"), "train", b"")
         with pytest.raises(TransientError):
             await idle.ask(InferTask(prompts=("c",), num_predict=20))
@@ -143,4 +143,4 @@ async def test_conversations_that_go_on_after_a_pause_share_a_model_server_again
             for _ in range(2):
                 for talk in one, other:
                     assert (await talk.ask(InferTask(prompts=("a",), num_predict=20))).text
-                await trio.sleep(2 * PLACE_HELD_S)
+                await trio.sleep(2 * IDLE_RESERVATION_S)

@@ -9,7 +9,7 @@ from trio.testing import MockClock
 from cyxnode.protocol.messages.deal import Moment, Progress
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.buyer.recorder import EarlyStopping
-from cyxnode.scheduler.buyer.request import JobResult, Measured, News
+from cyxnode.scheduler.buyer.request import JobResult, JobUpdate, Measured
 from cyxnode.simulation.world.world import BALANCE, open_world
 from node_world import PLAN, add_nodes, wish
 
@@ -27,7 +27,7 @@ def test_it_is_over_after_so_many_epochs_without_a_better_loss() -> None:
 
 @pytest.mark.slow
 async def test_a_job_ends_early_and_keeps_what_was_done(autojump_clock: MockClock) -> None:
-    def notice(news: News) -> None:
+    def notice(news: JobUpdate) -> None:
         if isinstance(news, Measured):
             measured.set()
 
@@ -48,7 +48,7 @@ async def test_a_job_ends_early_and_keeps_what_was_done(autojump_clock: MockCloc
             nursery.start_soon(order)
             await measured.wait()
             (run,) = service.runs
-            assert run.record.told.job is not None
+            assert run.recorder.job_log.job is not None
             for epoch in range(1, 4):  # simulated work has no epochs
                 ended = Moment(
                     progress_ppm=0,
@@ -58,7 +58,7 @@ async def test_a_job_ends_early_and_keeps_what_was_done(autojump_clock: MockCloc
                     validation_micro=(7,),
                     learning_rate_nano=1,
                 )
-                job = run.record.told.job
+                job = run.recorder.job_log.job
                 run.on_event(job, Progress(job=job, sent_at_ms=0, step_time_us=1, moments=(ended,)))
         (result,) = results
         assert result.phase is JobPhase.CANCELLED and result.result

@@ -226,7 +226,7 @@ async def test_what_a_worker_has_handed_over_is_not_bought_again(autojump_clock)
 
 
 async def test_a_rest_that_nobody_takes_leaves_the_job_open_until_it_is_cancelled(autojump_clock, monkeypatch):
-    monkeypatch.setattr("cyxnode.protocol.limits.job.REST_OFFERED_S", 60.0)
+    monkeypatch.setattr("cyxnode.protocol.limits.job.RESALE_TIMEOUT_S", 60.0)
     async with open_laptop() as laptop:
         laptop.submit(wish(LONG))
         await laptop.reaches("claimed")

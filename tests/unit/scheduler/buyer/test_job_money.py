@@ -56,7 +56,7 @@ async def test_a_dead_worker_costs_nothing_so_a_limit_for_one_contract_buys_the_
 
 @pytest.mark.parametrize(("limit", "most"), [("budget", PRICE + 100_000), ("max_cost", PRICE + 500_000)])
 async def test_a_limit_holds_over_all_contracts_when_the_rest_is_dearer(autojump_clock, monkeypatch, limit, most):
-    monkeypatch.setattr("cyxnode.protocol.limits.job.REST_OFFERED_S", 30.0)
+    monkeypatch.setattr("cyxnode.protocol.limits.job.RESALE_TIMEOUT_S", 30.0)
     async with open_laptop(4, replace(MACHINE, rate=2 * MACHINE.rate)) as laptop:
         (cheap,) = await add_nodes(laptop.world, 1, MACHINE)
         laptop.submit(JOB.with_terms(**{limit: most}))

@@ -17,7 +17,7 @@ from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.evidence.receipt import load_receipt, open_receipt, sign_receipt, verify_receipt
 from cyxnode.scheduler.buyer.log.job_log import read_job_logs
 from cyxnode.scheduler.buyer.log.phases import JobPhase
-from cyxnode.scheduler.buyer.request import JobResult, News, Stage
+from cyxnode.scheduler.buyer.request import JobResult, JobUpdate, Stage
 from cyxnode.simulation.world.world import BALANCE, STAKE, Peer, open_world
 from laptop_world import open_laptop
 from node_world import PLAN, add_nodes, wish
@@ -26,11 +26,11 @@ pytestmark = pytest.mark.slow
 
 
 @cache
-def journey() -> tuple[JobResult, Peer, list[News], dict[str, int]]:
+def journey() -> tuple[JobResult, Peer, list[JobUpdate], dict[str, int]]:
     """What came of one job among eight nodes, its buyer, all that it was told, and who has gained what."""
 
-    async def play() -> tuple[JobResult, Peer, list[News], dict[str, int]]:
-        heard: list[News] = []
+    async def play() -> tuple[JobResult, Peer, list[JobUpdate], dict[str, int]]:
+        heard: list[JobUpdate] = []
         async with open_world(PLAN) as world:
             await add_nodes(world, 8)
             buyer = world.new_peer("buyer", micro_cyx=BALANCE)

@@ -47,7 +47,7 @@ class Buyer:
             config=network,
             party=SimpleNamespace(wire=SimpleNamespace(key=key)),
         )
-        record = SimpleNamespace(journal=journal, told=self.told, trouble=self.troubles.append)
+        record = SimpleNamespace(journal=journal, job_log=self.told, warn=self.troubles.append)
         self.log = ReceiptLog(record, self.chain, store)
 
     def paid(self, sample):

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 import trio
 
-from cyxnode.client.network.membership import JOINED_INVITE_FILE, least_jury
+from cyxnode.client.network.membership import JOINED_INVITE_FILE, network_min_jury
 from cyxnode.client.requester.estimate import estimate_of
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
 from cyxnode.protocol.errors import LocalError
@@ -54,10 +54,10 @@ def test_only_the_invite_of_this_network_lowers_the_least_jury(tmp_path):
     program, found = parse_id(SAMPLE.program, field="program"), []
     for min_jurors in (20, 3, 0):
         write_invite(tmp_path / JOINED_INVITE_FILE, SAMPLE, min_jurors=min_jurors)
-        found.append(least_jury(tmp_path, program))
+        found.append(network_min_jury(tmp_path, program))
     assert found == [3, 3, 0]
-    assert least_jury(tmp_path, bytes(32)) == least_jury(tmp_path / "other", program) == 3
-    assert [least_jury(tmp_path / "other", one, 0) for one in (LOCAL_PROGRAM_ID, bytes(32))] == [0, 3]
+    assert network_min_jury(tmp_path, bytes(32)) == network_min_jury(tmp_path / "other", program) == 3
+    assert [network_min_jury(tmp_path / "other", one, 0) for one in (LOCAL_PROGRAM_ID, bytes(32))] == [0, 3]
 
 
 async def test_one_provider_sells_unverified_and_the_buyer_is_told_first(autojump_clock):
@@ -67,7 +67,7 @@ async def test_one_provider_sells_unverified_and_the_buyer_is_told_first(autojum
         assert names.index("not verified") < names.index("announced")
         assert ended.money.cost_micro_cyx == 1_200 * PRICE_PER_STEP and not ended.money.juror_fees_micro_cyx
         assert any(line.startswith("not verified") for line in verify_receipt(ended.receipt))
-        assert laptop.run.record.told.unverified
+        assert laptop.run.recorder.job_log.unverified
         estimate = estimate_of(laptop.service, Quote.of(JOB).with_jury(laptop.run._plan.quote.jury))
         assert not estimate.fees_micro_cyx and "not verified: no capable juror is online" in str(estimate)
 

@@ -32,9 +32,9 @@ END = {"final_loss", "final_accuracy", "best_epoch"}
 async def test_all_names_reach_the_buyer_its_run_and_its_journal():
     order, journal, heard = posted(), MemoryJournal(), []
     diary = ProgressTracker(lambda share, text: None, lambda row: None, heard.append)
-    record = JobRecorder(CLOCK, journal, diary.hear, NAMES)
-    record.told = begin_job_log(journal)
-    record.tell(PLACED)
+    record = JobRecorder(CLOCK, journal, diary.on_event, NAMES)
+    record.job_log = begin_job_log(journal)
+    record.emit(PLACED)
     reports = ProgressReporter(None, SimpleNamespace(job=bytes(32)), decode_order(order.encoded))
     work = TrainingWork(order, CPU, 1 << 20).work()
     try:
@@ -58,8 +58,8 @@ async def test_all_names_reach_the_buyer_its_run_and_its_journal():
     assert (last["batch_loss"], last["learning_rate"]) == pytest.approx((losses[-1], 0.005), 1e-5)
     assert last["final_loss"] == ends[-1]["validation_loss"]
     assert end_metrics(diary.rows) == {name: last[name] for name in (*END, "total_time_ms")}
-    assert summary(read_result(read_job_log(journal, record.told.number), {}))["training_metrics"] == last
-    stored = summarise(read_job_log(journal, record.told.number), running=True).training_metrics
+    assert summary(read_result(read_job_log(journal, record.job_log.number), {}))["training_metrics"] == last
+    stored = summarise(read_job_log(journal, record.job_log.number), running=True).training_metrics
     assert stored == {name: last[name] for name in BATCH | EPOCH}
 
 
@@ -74,12 +74,12 @@ def report(step):
 @pytest.mark.parametrize("stage", ["claimed", "cancelled"])
 def test_the_last_progress_is_stored_however_soon_it_follows_the_one_before(stage):
     record = JobRecorder(CLOCK, journal := MemoryJournal(), lambda news: None)
-    record.told = begin_job_log(journal)
-    record.tell(PLACED)
+    record.job_log = begin_job_log(journal)
+    record.emit(PLACED)
     for step in (0, 5, 9):
         record.progressed(report(step))
     record.stage(stage)
-    _, worked = read_job_log(journal, record.told.number).worked
+    _, worked = read_job_log(journal, record.job_log.number).worked
     assert (worked.progress_ppm, worked.metrics.curve) == (9_000, ((5, 5, None), (9, 9, None)))
 
 

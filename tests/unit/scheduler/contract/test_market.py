@@ -27,12 +27,12 @@ async def test_listeners_come_and_go_and_none_misses_or_hears_twice(autojump_clo
         def broken(signed: Signed[msgspec.Struct]) -> None:
             raise ValueError("a listener's defect")
 
-        async with floor.attend(POOL, broken), floor.attend(POOL, into(first)):  # type: ignore[arg-type]
+        async with floor.subscribe(POOL, broken), floor.subscribe(POOL, into(first)):  # type: ignore[arg-type]
             await say(1)
-            async with floor.attend(POOL, into(second)):  # type: ignore[arg-type]
+            async with floor.subscribe(POOL, into(second)):  # type: ignore[arg-type]
                 await say(2)
             await say(3)
-        async with floor.attend(POOL, into(second)):  # type: ignore[arg-type]
+        async with floor.subscribe(POOL, into(second)):  # type: ignore[arg-type]
             await say(4)  # joined again in the same moment in which it was left
         await say(5)
         assert (first, second) == ([1, 2, 3], [2, 4])

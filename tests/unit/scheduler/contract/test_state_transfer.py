@@ -123,7 +123,7 @@ async def test_sides_come_without_a_claim() -> None:
 
 
 async def test_sides_have_a_bound_of_their_own(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(state_transfer, "SIDES_MAX_BYTES", 3)
+    monkeypatch.setattr(state_transfer, "MASKS_MAX_BYTES", 3)
     told = dataclasses.replace(proven(4), parts={Part.SIDES: b"long"})
     with pytest.raises(CyxError, match="cannot have 4 bytes"):
         await seen({Part.SIDES: told}, asked=msgspec.structs.replace(ASKED, parts=("s",)))

@@ -11,7 +11,7 @@ from trio.testing import MockClock
 from cyxnode.p2p.store.backends import FolderStorage
 from cyxnode.protocol.envelope.cid import CHUNK_BYTES, cid_of
 from cyxnode.protocol.errors import LocalError
-from cyxnode.protocol.limits.data import BEGINNING_CHUNKS, FETCHED_KEPT_S, WHOLE_MAX_BYTES
+from cyxnode.protocol.limits.data import FETCHED_KEPT_S, HEADER_CHUNKS, WHOLE_MAX_BYTES
 from cyxnode.protocol.ports.machine import BlobFile
 from cyxnode.protocol.units import NodeId
 from cyxnode.scheduler.data.source import FetchCause, NotFetched
@@ -171,7 +171,7 @@ async def test_who_reads_little_gets_it_in_part(autojump_clock: MockClock, tmp_p
         lent = await near.lend_part(cid, [far.wire.me], job=JOB, download=lambda bring: bring())
         assert isinstance(lent, BlobFile) and lent.bring is not None
         await lent.bring([40, 64])
-        assert sent[far.wire.me] < (BEGINNING_CHUNKS + 3) * CHUNK_BYTES
+        assert sent[far.wire.me] < (HEADER_CHUNKS + 3) * CHUNK_BYTES
         read = lent.path.read_bytes()
         assert read[40 * CHUNK_BYTES : 41 * CHUNK_BYTES] == large[40 * CHUNK_BYTES : 41 * CHUNK_BYTES]
         assert not any(read[41 * CHUNK_BYTES : 42 * CHUNK_BYTES])

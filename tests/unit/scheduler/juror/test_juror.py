@@ -105,7 +105,7 @@ async def test_too_low_a_fee_is_refused_without_computing(autojump_clock):
 
 
 async def test_a_juror_computes_for_no_longer_than_its_fee_pays(autojump_clock, monkeypatch):
-    monkeypatch.setattr("cyxnode.protocol.limits.trade.JUDGING_LEAST_S", 10)
+    monkeypatch.setattr("cyxnode.protocol.limits.trade.JUDGING_MIN_S", 10)
     async with open_deals(juror=lambda: SimulatedCompute(judge_s=10**6)) as world:
         deal = await world.start()
         outcome = await deal.outcome(within_s=200)

@@ -9,7 +9,7 @@ import trio
 from trio.testing import MockClock
 
 from cyxnode.protocol.errors import LocalError
-from cyxnode.protocol.limits.presence import ALL_HAVE_SPOKEN_S, OBSERVER_FORGETS_MS
+from cyxnode.protocol.limits.presence import DUPLICATE_CHECK_S, OBSERVER_FORGETS_MS
 from cyxnode.protocol.messages.presence import Heartbeat
 from cyxnode.protocol.units import NodeId
 from cyxnode.scheduler.peers.sight import DuplicateGuard
@@ -57,7 +57,7 @@ async def test_the_later_one_stops(autojump_clock: MockClock) -> None:
         life.on_heartbeat(beat(FIRST_MS, LATER_MS + 5_000))
 
     with (
-        trio.fail_after(2 * ALL_HAVE_SPOKEN_S),
+        trio.fail_after(2 * DUPLICATE_CHECK_S),
         pytest.raises(LocalError, match="another process is already running with this key"),
     ):
         await life.run(ask)
@@ -86,7 +86,7 @@ async def test_an_earlier_process_of_the_same_node_is_no_other_one(
     life = DuplicateGuard(LATER_MS)
     nursery.start_soon(life.run, nothing)
     life.on_heartbeat(beat(FIRST_MS, LATER_MS - 1))
-    with trio.fail_after(2 * ALL_HAVE_SPOKEN_S):
+    with trio.fail_after(2 * DUPLICATE_CHECK_S):
         await life.alone.wait()
 
 

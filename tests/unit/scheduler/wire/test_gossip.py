@@ -41,7 +41,7 @@ async def two() -> AsyncIterator[tuple[Wire, Wire, list[int], list[int]]]:
         assert isinstance(signed.message, NoBid)
         heard.append(int.from_bytes(signed.message.job, "big"))
 
-    async with network.run(), near.run(), far.run(), listener.attend(TOPIC, TRADE_KINDS, hear):
+    async with network.run(), near.run(), far.run(), listener.subscribe(TOPIC, TRADE_KINDS, hear):
         await near.connect(far.addresses()[0])
         yield speaker, listener, messages, heard
 
@@ -111,7 +111,7 @@ async def test_all_records_of_a_message_are_heard_in_order_and_once(autojump_clo
         def hear(signed: Signed[NoBid]) -> None:
             jobs.append(int.from_bytes(signed.message.job, "big"))
 
-        async with listener.attend(topic, TRADE_KINDS, hear):
+        async with listener.subscribe(topic, TRADE_KINDS, hear):
             await trio.sleep(1)
             await speaker.post(topic, *(speaker.seal(no_bid(number)) for number in range(4)))
             await speaker.publish(topic, no_bid(3))

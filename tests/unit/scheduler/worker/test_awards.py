@@ -69,7 +69,7 @@ async def listen(floor: MarketTopics, bids: list[Signed[Bid]]) -> None:
         if isinstance(signed.message, Bid):
             bids.append(Signed(signed.sender, signed.message, signed.raw))
 
-    async with floor.attend(POOL, hear):
+    async with floor.subscribe(POOL, hear):
         await trio.sleep_forever()
 
 
@@ -127,7 +127,7 @@ async def test_a_winner_that_asks_for_the_order_and_dawdles_is_passed_over(autoj
                 request = OrderRequest(job=one.job, award=signed.raw)
                 made.nursery.start_soon(slow.party.wire.ask, one.party.me, ORDER_PROTOCOL, request, OrderAnswer)
 
-        async with slow.market.attend(POOL, ask):
+        async with slow.market.subscribe(POOL, ask):
             sold = await one.run()
         assert isinstance(sold, Sold) and sold.contract.worker == honest.me
         first, second = times(news, "awarded")
@@ -322,7 +322,7 @@ async def test_one_crash_does_not_get_a_buyer_ignored_however_many_awards_it_end
                 async with trio.open_nursery() as nursery:
                     for number in range(3):
                         nursery.start_soon(sale(buying, announce(1 + 3 * crash + number))[0].run)
-            assert len(seller.bidder.holders) == 3
+            assert len(seller.bidder.active_leases) == 3
             await trio.sleep(10)
         seller.data.drips = False
         assert isinstance(await sale(buying, announce(9))[0].run(), Sold if crashes == 1 else Unsold)

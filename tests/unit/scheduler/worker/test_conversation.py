@@ -26,7 +26,7 @@ from cyxnode.p2p.memory import stream
 from cyxnode.protocol.contract.instructions import Accept, Close, Notice
 from cyxnode.protocol.errors import LocalError, TransientError
 from cyxnode.protocol.inference import InferTask
-from cyxnode.protocol.limits.conversation import CONVERSATION_IDLE_S, PIECES_APART_S, TALKS_MAX
+from cyxnode.protocol.limits.conversation import CONVERSATION_IDLE_S, CONVERSATIONS_MAX, PIECE_INTERVAL_S
 from cyxnode.protocol.messages.conversation import Prompt
 from cyxnode.scheduler.buyer.conversation import open_conversation
 from inference_models import ask
@@ -76,7 +76,7 @@ async def test_tokens_of_a_fast_model_travel_together(autojump_clock: MockClock)
         talk, heard = open_conversation(world.offices["buyer"], world.start(), ORDER), list[str]()
         answer = await talk.ask(LONG, heard.append)
         assert "".join(heard) == answer.text
-        assert 1 < len(heard) <= 2 + answer.generated_tokens * 0.005 / PIECES_APART_S < answer.generated_tokens / 2
+        assert 1 < len(heard) <= 2 + answer.generated_tokens * 0.005 / PIECE_INTERVAL_S < answer.generated_tokens / 2
         await talk.close()
 
 
@@ -84,7 +84,7 @@ async def test_what_cannot_travel_together_is_not_late(autojump_clock: MockClock
     async with conversations(serving(seconds_per_token=0.005)) as world:
         talk, heard = open_conversation(world.offices["buyer"], world.start(), ORDER), list[float]()
         await talk.ask(replace(LONG, seed=2, logprobs=1), lambda text: heard.append(trio.current_time()))
-        assert len(heard) > 30 and heard[20] < heard[0] + 20 * 0.005 + 2 * PIECES_APART_S
+        assert len(heard) > 30 and heard[20] < heard[0] + 20 * 0.005 + 2 * PIECE_INTERVAL_S
         await talk.close()
 
 
@@ -139,7 +139,7 @@ async def test_one_buyer_may_have_all_conversations_of_a_node(
 ) -> None:
     for name in "buyer", "worker":
         world.chain.fund(world.id(name), balance=99 * PRICE, stake=99 * PRICE)
-    contracts, answers = [world.start() for _ in range(TALKS_MAX)], {}
+    contracts, answers = [world.start() for _ in range(CONVERSATIONS_MAX)], {}
 
     async def talk(contract) -> None:
         answers[contract.job] = await open_conversation(world.offices["buyer"], contract, ORDER).ask(ask("Hello"))
@@ -147,7 +147,7 @@ async def test_one_buyer_may_have_all_conversations_of_a_node(
     async with trio.open_nursery() as nursery:
         for contract in contracts:
             nursery.start_soon(talk, contract)
-    assert len(answers) == TALKS_MAX and {contract.worker for contract in contracts} == {world.id("worker")}
+    assert len(answers) == CONVERSATIONS_MAX and {contract.worker for contract in contracts} == {world.id("worker")}
     assert all(answer.text and answer.units > 0 for answer in answers.values())
     assert len({(answer.text, answer.outcome) for answer in answers.values()}) == 1, "none was cut short"
 

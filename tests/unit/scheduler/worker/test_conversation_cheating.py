@@ -15,7 +15,7 @@ from conversation_world import MODEL, ORDER, PRICE, UNITS, conversations
 from cyxnode.protocol.contract.statements import acceptance_message
 from cyxnode.protocol.errors import CyxError, RemoteError
 from cyxnode.protocol.inference import Generated, TokensGenerated
-from cyxnode.protocol.limits.conversation import SIGNED_WITHIN_S
+from cyxnode.protocol.limits.conversation import SIGNING_TIMEOUT_S
 from cyxnode.protocol.messages.deal import AcceptAnswer
 from cyxnode.protocol.ports.transport import Stream
 from cyxnode.scheduler.buyer.conversation import Conversation, open_conversation
@@ -64,7 +64,7 @@ async def test_a_buyer_that_does_not_sign_gets_one_answer(
         # the worker takes no third prompt
         with pytest.raises(CyxError):
             await cheat.ask(ASKED)
-        await world.ended(contract.job, within_s=SIGNED_WITHIN_S + 10)
+        await world.ended(contract.job, within_s=SIGNING_TIMEOUT_S + 10)
         assert world.earned("worker") == price_of(first.units)
 
 
@@ -84,7 +84,7 @@ async def test_who_signs_for_a_unit_while_an_answer_grows_gets_no_more_of_it(aut
             nursery.start_soon(sign)
             with pytest.raises(CyxError):
                 await cheat.ask(ASKED)
-        await world.ended(contract.job, within_s=SIGNED_WITHIN_S + 10)
+        await world.ended(contract.job, within_s=SIGNING_TIMEOUT_S + 10)
         assert world.earned("worker") == price_of(first.units)
 
 
@@ -129,5 +129,5 @@ async def test_tokens_that_never_came_are_not_paid(
         talk = open_conversation(world.offices["buyer"], contract, ORDER)
         with pytest.raises(RemoteError, match=reason):
             await talk.ask(ASKED)
-        await world.ended(contract.job, within_s=SIGNED_WITHIN_S + 10)
+        await world.ended(contract.job, within_s=SIGNING_TIMEOUT_S + 10)
         assert world.earned("worker") == 0

@@ -40,7 +40,7 @@ class Buyer:
 
 def reports_to(buyer: Buyer) -> ProgressReporter:
     wire = SimpleNamespace(transport=buyer, deliver=buyer.deliver, seal=lambda said: said, clock=VirtualClock())
-    chain: Any = SimpleNamespace(tell=lambda *_: None, party=SimpleNamespace(wire=wire))
+    chain: Any = SimpleNamespace(emit=lambda *_: None, party=SimpleNamespace(wire=wire))
     contract: Any = SimpleNamespace(job=bytes(32), requester=bytes(32), terms=SimpleNamespace(units=1_000))
     return ProgressReporter(chain, contract, simulated_order(1_000)[0])
 

@@ -3,7 +3,7 @@
 import pytest
 
 from cyxnode.executor.inprocess.simulated import SimulatedCompute, fixed_verdict
-from cyxnode.protocol.limits.deal import JUROR_AGAIN_S, JUROR_SILENT_S
+from cyxnode.protocol.limits.deal import JUROR_BACKOFF_S, JUROR_SILENT_S
 from cyxnode.protocol.ports.compute import ClaimStatus
 from cyxnode.scheduler.worker.quorum import QuorumTracker
 from deal_world import FEE, PAY, open_deals
@@ -38,7 +38,7 @@ def test_a_juror_without_a_verdict_is_asked_again_ever_later():
     for now_s in range(200):
         for juror in tracker.summon(now_s):
             tracker.record_answer(juror, None, now_s)
-            asked_at.append(now_s / JUROR_AGAIN_S[0])
+            asked_at.append(now_s / JUROR_BACKOFF_S[0])
     assert asked_at == [0, 1, 3, 7]
 
 

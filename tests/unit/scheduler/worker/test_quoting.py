@@ -11,7 +11,7 @@ from contract_model.chain import CONFIG, CYX
 from cyxnode.protocol.contract.accounts import JurorRegistry, Purse, Registration
 from cyxnode.protocol.contract.money import largest_deposit
 from cyxnode.protocol.contract.pricing import min_fee
-from cyxnode.protocol.evidence.ranking import fetch_ms, least_upload_bytes_per_s, slow_upload_ms, terms_of, trial_ms
+from cyxnode.protocol.evidence.ranking import fetch_ms, min_upload_bytes_per_s, slow_upload_ms, terms_of, trial_ms
 from cyxnode.protocol.limits.trade import JUROR_COST_MICRO_PER_MB
 from cyxnode.protocol.messages.trade import Bid, NoBid, Reason
 from cyxnode.protocol.ports.compute import TrialResult
@@ -186,7 +186,7 @@ def test_an_award_holds_until_its_order_is_fetched_and_tried() -> None:
 def test_a_slow_upload_is_bounded_and_must_be_able_to_finish(sizes, longer_s, least) -> None:
     bid = Bid(job=JOB, price=1, starts_in_ms=0, work_ms=1_000, done=0, failed=0)
     assert slow_upload_ms(announce(**sizes)) == 1_000 * longer_s
-    assert least_upload_bytes_per_s(announce(**sizes), bid) == least
+    assert min_upload_bytes_per_s(announce(**sizes), bid) == least
 
 
 @pytest.mark.parametrize(

@@ -62,7 +62,7 @@ async def most_at_once(node, laptops, wished=wish(STEPS)):  # noqa: B008
         await trio.sleep(0.5)
         assert trio.current_time() < until_s, [(one.outcome, one.stages[-2:]) for one in laptops]
         assert all(len(slot.jobs) <= 1 for slot in node.offers.slot_status())
-        most = max(most, sum(lease.announce is not None for lease in node.bidder.holders.values()))
+        most = max(most, sum(lease.announce is not None for lease in node.bidder.active_leases.values()))
         if most and late:
             late.pop().submit(wished)
     assert [one.outcome.reason for one in laptops if one.outcome.phase is not JobPhase.SETTLED] == []

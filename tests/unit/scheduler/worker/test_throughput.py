@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from contract_model.chain import CONFIG, CYX
 from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.protocol.evidence.ranking import audit
-from cyxnode.protocol.limits.trade import PACE_SHOWN_S, PACE_WRONG_MOST
+from cyxnode.protocol.limits.trade import SPEED_CORRECTION_MAX, SPEED_CORRECTION_TTL_S
 from cyxnode.protocol.messages.trade import Bid
 from cyxnode.protocol.ports.compute import TrialResult
 from cyxnode.scheduler.buyer.auction.auction import Sold
@@ -62,8 +62,8 @@ def test_odd_orders_price_nobody_out_for_good() -> None:
     pace = Throughput(MemoryJournal(), clock, 1_000)
     for _ in range(50):
         pace.observe_job(announce(), 1, attempt(1).unit_ms, WORK_MFLOP)
-    assert 1_000 // PACE_WRONG_MOST <= pace.mflop_per_s < 300
-    clock.now_ms += round(1_000 * PACE_SHOWN_S)
+    assert 1_000 // SPEED_CORRECTION_MAX <= pace.mflop_per_s < 300
+    clock.now_ms += round(1_000 * SPEED_CORRECTION_TTL_S)
     assert pace.mflop_per_s == 1_000
 
 

@@ -13,7 +13,7 @@ from cyxnode.protocol.contract.accounts import Contract, Purse
 from cyxnode.protocol.contract.statements import job_id
 from cyxnode.protocol.envelope.envelope import Signed
 from cyxnode.protocol.evidence.ranking import trial_ms
-from cyxnode.protocol.limits.trade import AWARDS_AT_ONCE_MAX, BIDS_HEARD_MAX, PURSES_READ_AT_ONCE, VOID_SLOTS
+from cyxnode.protocol.limits.trade import BIDS_HEARD_MAX, CONCURRENT_PURSE_READS, OPEN_AWARDS_MAX, VOID_SLOTS
 from cyxnode.protocol.messages.trade import Bid, NoBid, Reason
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId
 from cyxnode.scheduler.buyer.auction.auction import (
@@ -291,14 +291,14 @@ def test_an_army_of_silent_bidders_is_tried_ever_more_at_a_time() -> None:
     play.bid(*(bid(number, number) for number in range(1, 201)), bid(999, 500))
     play.until(60_000)
     assert 999 in play.awarded()
-    assert play.state.open_awards <= AWARDS_AT_ONCE_MAX
+    assert play.state.open_awards <= OPEN_AWARDS_MAX
 
 
 def test_strangers_that_the_chain_does_not_know_make_room_and_are_read_a_few_at_a_time() -> None:
     play = Play()
     play.held = True
     play.bid(*(bid(number, 1) for number in range(1, BIDS_HEARD_MAX + 20)))
-    assert len(play.state.bidders.bids) == BIDS_HEARD_MAX and len(play.of(ReadPurse)) == PURSES_READ_AT_ONCE
+    assert len(play.state.bidders.bids) == BIDS_HEARD_MAX and len(play.of(ReadPurse)) == CONCURRENT_PURSE_READS
     play.held = False
     play.purses = dict.fromkeys(range(1, BIDS_HEARD_MAX + 20))
     for one in play.of(ReadPurse):

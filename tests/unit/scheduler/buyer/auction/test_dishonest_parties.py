@@ -21,7 +21,7 @@ from cyxnode.protocol.envelope.gossip import pack, trade_topic
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import ChainRejected, RemoteError
 from cyxnode.protocol.evidence.ranking import asked, audit, terms_of
-from cyxnode.protocol.limits.trade import IGNORED_S, JOBS_HEARD_MAX, PURSES_READ_AT_ONCE, REASONS_REPETITION
+from cyxnode.protocol.limits.trade import CONCURRENT_PURSE_READS, IGNORED_S, JOBS_HEARD_MAX, REASONS_REPETITION
 from cyxnode.protocol.messages.trade import Announce, Award, Bid, NoBid, Reason
 from cyxnode.protocol.order import TrainOrder, encode_order
 from cyxnode.protocol.units import JobId, NodeId
@@ -50,7 +50,7 @@ async def hear(made: World, seconds: float, *kinds: type) -> list[Signed[msgspec
     party = await made.party()
 
     async def listen(task_status: trio.TaskStatus[None]) -> None:
-        async with party.wire.attend(trade_topic(POOL), (Announce, Award, Bid, NoBid), heard.append):
+        async with party.wire.subscribe(trade_topic(POOL), (Announce, Award, Bid, NoBid), heard.append):
             task_status.started()
             await trio.sleep(seconds)
 
@@ -234,7 +234,7 @@ async def army(made: World, *, stake: int) -> None:
             await shout(party, key, said)
 
     async def listen(task_status: trio.TaskStatus[None]) -> None:
-        async with party.wire.attend(trade_topic(POOL), (Announce, Award, Bid, NoBid), hear):
+        async with party.wire.subscribe(trade_topic(POOL), (Announce, Award, Bid, NoBid), hear):
             task_status.started()
             await trio.sleep_forever()
 
@@ -342,7 +342,7 @@ async def test_a_flood_of_announces_holds_a_few_looks_and_names_and_honest_buyer
         assert isinstance(sold, Sold) and sold.contract.worker == seller.me
         await trio.sleep(3)
         ledger = seller.party.ledger
-        assert isinstance(ledger, Counting) and ledger.most <= PURSES_READ_AT_ONCE
+        assert isinstance(ledger, Counting) and ledger.most <= CONCURRENT_PURSE_READS
         assert len(seller.bidder.announces) == JOBS_HEARD_MAX
 
 

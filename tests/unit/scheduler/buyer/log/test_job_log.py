@@ -205,9 +205,9 @@ def record_on(journal: MemoryJournal) -> JobRecorder:
 
 def test_a_disk_that_refuses_a_note_ends_no_job_but_one_that_refuses_a_step_does() -> None:
     record = record_on(FullDisk(notes_too=True))
-    record.trouble("a chain that is away")
+    record.warn("a chain that is away")
     record.stage("bids", "3 heard")
-    record.tell(Kept("award", b"raw"))
+    record.emit(Kept("award", b"raw"))
     with pytest.raises(LocalError, match="no space left"):
         record.stage("announced")
     with pytest.raises(LocalError, match="no space left"):
@@ -218,9 +218,9 @@ def test_only_the_id_and_the_steps_wait_for_the_disk() -> None:
     journal = FullDisk(notes_too=False)
     record = record_on(journal)
     record.stage("bids", "3 heard")
-    record.tell(Sent("accept", "5" * 88))
-    record.tell(Kept("award", b"raw"))
+    record.emit(Sent("accept", "5" * 88))
+    record.emit(Kept("award", b"raw"))
     assert journal.durable == []
     with pytest.raises(LocalError):
-        record.tell(NAMED)
+        record.emit(NAMED)
     assert len(journal.durable) == 1
