@@ -39,7 +39,7 @@ def is_watched() -> bool:
     return in_notebook() or (sys.stderr is not None and sys.stderr.isatty())
 
 
-def tell(notes: Iterable[str]) -> None:
+def print_notes(notes: Iterable[str]) -> None:
     """Write notes to standard error, whether or not it is a terminal."""
     for note in notes if sys.stderr is not None else ():
         sys.stderr.write(f"note: {note}\n")

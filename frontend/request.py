@@ -11,7 +11,7 @@ from os import PathLike
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from ..common.screen import tell
+from ..common.screen import print_notes
 from ..common.text import plain
 from ..protocol.errors import LocalError
 from ..protocol.units import Precision
@@ -82,5 +82,5 @@ def training_request(prepared: PreparedJob, terms: JobTerms, *, quiet: bool = Fa
     terms = replace(terms, name=terms.name or type(prepared.model).__name__)
     request = request_of(prepared.order, prepared.blobs, terms)
     if not quiet:
-        tell(map(plain, prepared.notes))
+        print_notes(map(plain, prepared.notes))
     return request

@@ -69,7 +69,7 @@ class AddressPublisher:
         self.exchange = RecordExchange(terms.genesis, key.node_id, record)
 
     def set_router_address(self, host: str | None, *, rpc_port: int = 0, peer_port: int = 0) -> None:
-        """Advertise the router's public address too, within CHECK_S; None withdraws it. The ports are the external
+        """Advertise the router's public address too, at the next poll; None withdraws it. The ports are the external
         ones, by default the same as on this machine."""
         ports = rpc_port or self._state.rpc_port, peer_port or self._state.peer_port
         self._router = None if host is None else Address(host, "internet", *ports)
@@ -101,7 +101,7 @@ class AddressPublisher:
 
         async def answer(peer: NodeId, payload: bytes) -> bytes:
             if (offer := presence.alive().get(peer)) is not None:
-                members.met(peer, offer.addresses, offer.execution_class)
+                members.record_response(peer, offer.addresses, offer.execution_class)
             return await self.exchange.answer(peer, payload)
 
         async def notify_members() -> None:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
-from ...common.screen import Show, elapsed_s, is_watched, log_line, progress_bar, tell
+from ...common.screen import Show, elapsed_s, is_watched, log_line, print_notes, progress_bar
 from ...protocol.errors import ExecutionFailed
 from ...scheduler.buyer.request import JobRequest, JobUpdate, Measured, Stage
 from ...scheduler.contract.training_metrics import STANDARD
@@ -33,7 +33,7 @@ def follow(client: Client, job: str, tracker: ProgressTracker) -> Result:
             tracker.on_event(event)
     except BaseException as error:
         client.cancel(job)
-        tell(["cancelling: completed work is paid; press Ctrl-C again to detach from the job"])
+        print_notes(["cancelling: completed work is paid; press Ctrl-C again to detach from the job"])
         for event in client.watch(job, after=event_count):
             if isinstance(error, KeyboardInterrupt):
                 tracker.on_event(event)

@@ -20,7 +20,7 @@ from typing import Any
 
 from ...common.hints import pip_command
 from ...common.phases import begin_phase
-from ...common.screen import tell
+from ...common.screen import print_notes
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import REPORTERS
@@ -65,7 +65,7 @@ def open_reporters(
             default = Path(output or "", "runs", f"{time.strftime('%b%d_%H-%M-%S')}_{socket.gethostname()}")
             folder = tensorboard or os.environ.get("TENSORBOARD_LOGGING_DIR") or default
             reporters["TensorBoard"] = _with_trainer_names(_open_tensorboard(stack, folder))
-            tell([f"metrics go to TensorBoard: tensorboard --logdir {os.fspath(folder)}"])
+            print_notes([f"metrics go to TensorBoard: tensorboard --logdir {os.fspath(folder)}"])
         elif tensorboard is not None:
             reporters["TensorBoard"] = _open_tensorboard(stack, tensorboard)
         if "wandb" in selection:
@@ -88,7 +88,7 @@ def _attempt(label: str, action: Callable[..., object], *arguments: Any) -> bool
         try:
             warnings.warn_explicit(message, UserWarning, "cyxnode", 0)
         except UserWarning:  # warnings are errors here, and an error would cancel the job
-            tell([message])
+            print_notes([message])
         return False
     return True
 

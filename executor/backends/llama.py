@@ -172,7 +172,7 @@ class LlamaInference:
         command = worker_command(self._sandbox, arguments, ENVIRONMENT, gpu=False, module=module, file=path)
         pipe = WorkerPipe.start(*command)
         await first_frame(pipe, within_s=MODEL_SILENCE_MAX_S)
-        pipe.give(())
+        pipe.send_files(())
         return pipe
 
 

@@ -4,7 +4,7 @@ A form is made of parts. What came until now may be read in several ways: each i
 come, the next one on top, and all of them are the state. A byte that fits no top leaves none.
 
 Worker and jurors must read alike, whatever a stranger's form is like, and none may hold them up. So of more than
-FORM_WAYS_MAX ways the first ones count, always in the same order: what is written so has the form all the same.
+FORM_PARSES_MAX ways the first ones count, always in the same order: what is written so has the form all the same.
 
 Why not the grammars of llama.cpp: native code in the node's own process would read what a stranger has written, and the
 other engines would have none.

@@ -86,13 +86,13 @@ class WorkerPipe:
         node_socket.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
         with supervisor_socket:
             try:
-                self.give([*files, supervisor_socket.fileno()])
+                self.send_files([*files, supervisor_socket.fileno()])
             except ExecutionFailed:
                 node_socket.close()
                 raise
         return ForkedProcess(node_socket)
 
-    def give(self, files: Sequence[int]) -> None:
+    def send_files(self, files: Sequence[int]) -> None:
         """Pass file descriptors to the process.
 
         A worker expects this call once before its first command, even with no files. A fork server expects the

@@ -211,7 +211,7 @@ class ProcessRunner:
         check_manifest(model.manifest)
         check_task(task)
         async with self._worker() as pipe:
-            pipe.give(())
+            pipe.send_files(())
             load = LoadModel(model.manifest, model.program, model.weights, task)
             yield ProcessInferenceSession(self._open_exchange(pipe, load), task)
 
@@ -230,7 +230,7 @@ class ProcessRunner:
 def _pass_files(order: Order, pipe: WorkerPipe, *extra_files: int) -> LoadOrder:
     """Pass an order's files to a worker, and return the command that describes them."""
     with open_blobs(order.blobs.values()) as files:
-        pipe.give([*files, *extra_files])
+        pipe.send_files([*files, *extra_files])
     return LoadOrder(
         order.encoded, {cid: len(blob) for cid, blob in order.blobs.items()}, _chunk_fetcher(order) is not None
     )

@@ -11,7 +11,7 @@ import torch
 from msgspec import UNSET
 from msgspec.structs import replace as replace_struct
 
-from ...common.screen import tell
+from ...common.screen import print_notes
 from ...common.text import size_text
 from ...executor.data.scratch import join_arrays, spooled_tensors
 from ...executor.data.tensors import Array
@@ -52,7 +52,9 @@ def with_weights_uploaded(request: JobRequest) -> JobRequest:
     )
     size = size_text(order.hub_bytes)
     repository = order.gated_files[0].repository
-    tell([f"no node with access to {repository} took the job: downloading its {size} of weights, to upload them"])
+    print_notes(
+        [f"no node with access to {repository} took the job: downloading its {size} of weights, to upload them"]
+    )
     files = {file.cid: verified_file(file).data for file in order.hub_files}
     tensors = check_order(order, {**request.blobs, **files}).frozen.tensors
     weights = spooled_tensors({tensor.held.name: _as_uploaded(tensor) for tensor in tensors})

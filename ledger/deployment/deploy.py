@@ -241,9 +241,8 @@ async def close_program(rpc: Rpc, authority: Keypair, program: Pubkey, elf: byte
         except TransactionFault:  # an installation that was under way may have consumed the buffer
             if await rpc.get_account(bytes(buffer)) is not None:
                 raise
-    if (
-        deployment := loader.read_program_data(await rpc.get_account(bytes(program_data_address(program))))
-    ) is not None:
+    deployment = loader.read_program_data(await rpc.get_account(bytes(program_data_address(program))))
+    if deployment is not None:
         await wait_for_slot_after(rpc, deployment.slot)  # the loader allows one change per slot
         await send_and_confirm(rpc, [loader.close(program_data_address(program), owner, program)], [authority])
 

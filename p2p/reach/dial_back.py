@@ -62,7 +62,7 @@ class DialBackResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw
 
 
 class DialBack:
-    """Serves dial-back requests while `willing` returns True. An unreachable node's results could be misleading."""
+    """Serves dial-back requests while `is_enabled()` is true. An unreachable node's results could be misleading."""
 
     def __init__(self, network: Swarm, is_enabled: Callable[[], bool]) -> None:
         self._network = network

@@ -50,9 +50,9 @@ JUROR_BACKOFF_S = (15.0, 300.0)  # initial and maximum backoff for a juror that 
 # the buyer
 WORKER_SILENT_S = 180.0  # a buyer that was online gives notice after this much silence; a restart takes less
 assert 3 * (ALIVE_INTERVAL_S + REPORT_S) < WORKER_SILENT_S, "two lost signs of life would end a contract"
-SILENT_SHARE = 5  # a long job allows silence for its duration divided by this
-SILENT_MOST_S = 1_800.0  # upper limit of that allowance
-LATE_TIMES = 2  # a worker is late after this multiple of the time that it bid for an instalment
+SILENCE_DIVISOR = 5  # a long job allows silence for its duration divided by this
+WORKER_SILENT_MAX_S = 1_800.0  # upper limit of that allowance
+LATENESS_FACTOR = 2  # a worker is late after this multiple of the time that it bid for an instalment
 REDIAL_S = 15.0  # silence after which a buyer looks up its worker and dials it
 SUSPENDED_S = 5.0  # a timer delay or clock jump of this size means that the process or machine was suspended
 FETCH_BACKOFF_S = (1.0, 300.0)  # initial and maximum backoff for fetching a paid result

@@ -19,7 +19,7 @@ from ...protocol.contract.instructions import Close, Notice, Release
 from ...protocol.contract.money import closable_from, instalment_slots
 from ...protocol.errors import ChainRejected, CyxError
 from ...protocol.limits import job as limits
-from ...protocol.limits.deal import LATE_TIMES, RESULTS_KEPT_S
+from ...protocol.limits.deal import LATENESS_FACTOR, RESULTS_KEPT_S
 from ...protocol.messages.deal import Progress
 from ...protocol.messages.trade import Announce
 from ...protocol.ports.ledger import Ledger
@@ -40,7 +40,7 @@ def abandoned_from(contract: Contract, waits: Waits) -> int:
 
     A job's worker gets a day longer than an attached buyer would allow, since its machine may be off overnight.
     """
-    late_slot = _last_change(contract) + LATE_TIMES * instalment_slots(contract.terms) + waits.notice
+    late_slot = _last_change(contract) + LATENESS_FACTOR * instalment_slots(contract.terms) + waits.notice
     return late_slot + (limits.ABANDONED_TIMES * waits.judging if contract.terms.instalment else 0)
 
 

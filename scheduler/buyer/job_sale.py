@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from ...protocol.contract.accounts import Contract
 from ...protocol.contract.statements import job_id
 from ...protocol.limits import job as limits
-from ...protocol.limits.deal import LATE_TIMES
+from ...protocol.limits.deal import LATENESS_FACTOR
 from ...protocol.order import encode_order
 from ..contract.events import Bound, Kept, Named, Sent
 from ..wire.supervision import plain_nursery
@@ -101,7 +101,7 @@ class JobSeller:
 
     def bind(self, contract: Contract) -> None:
         """Record that a worker has started the job's contract."""
-        slots = LATE_TIMES * contract.terms.work_slots + self.purchases.chain.config.waits.notice
+        slots = LATENESS_FACTOR * contract.terms.work_slots + self.purchases.chain.config.waits.notice
         deadline_ms = self.recorder.clock.unix_ms() + slots * self.sales.party.ledger.slot_ms
         self.funds.release(self.recorder.job_log.number)
         self.funds.bookkeeper.see(contract)

@@ -107,7 +107,7 @@ class PeerExchange:
         if offer is None:
             self.candidates.pop(peer, None)
         elif self.presence.known_peers is not None:
-            self.presence.known_peers.met(peer, offer.addresses, offer.execution_class)
+            self.presence.known_peers.record_response(peer, offer.addresses, offer.execution_class)
         return True
 
     @property

@@ -61,7 +61,7 @@ class KnownPeers(dict[NodeId, KnownPeer]):
         fresh = [peer for peer in self.values() if not self._is_expired(peer)]
         return sorted(fresh, key=lambda peer: (-peer.seen_at_ms, peer.node))
 
-    def met(self, node: NodeId, addresses: tuple[str, ...], execution_class: bytes) -> None:
+    def record_response(self, node: NodeId, addresses: tuple[str, ...], execution_class: bytes) -> None:
         """Record that `node` has just responded. An unchanged record is rewritten at most once per PEERS_WRITE_MS."""
         now_ms = self.clock.unix_ms()
         previous = self.get(node)

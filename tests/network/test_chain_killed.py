@@ -69,7 +69,7 @@ async def under_load(url: str, kill: int) -> Load:
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """The chain comes back on another port, so no read need wait for it."""
-    monkeypatch.setattr("cyxnode.ledger.client.caller.RESTART_PATIENCE_S", 0)
+    monkeypatch.setattr("cyxnode.ledger.client.caller.RESTART_TIMEOUT_S", 0)
 
 
 async def balance(rpc: JsonRpc) -> int:

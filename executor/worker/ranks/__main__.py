@@ -159,7 +159,7 @@ class LeaderProcess(RankProcess):
             if command.memory_bytes is not None:  # the total for all slots
                 command = replace(command, memory_bytes=command.memory_bytes // self._ranks)
             for link in self._links:
-                link.give(self._files[: len(command.sizes)])
+                link.send_files(self._files[: len(command.sizes)])
                 link.send(replace(command, scratch_bytes=0))
         return super()._handle(command)
 

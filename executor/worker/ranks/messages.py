@@ -62,7 +62,7 @@ class RankLink:
         self._control = control
         self._replies = control.makefile("rb")
 
-    def give(self, files: Sequence[int]) -> None:
+    def send_files(self, files: Sequence[int]) -> None:
         """Hand over the order's files, before the first command."""
         socket.send_fds(self._control, [b"f"], files)
 

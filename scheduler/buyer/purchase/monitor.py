@@ -57,9 +57,9 @@ class WorkerMonitor:
         terms = get_contract().terms
         slot_s = self.chain.slot_s
         began_s = trio.current_time()
-        share_s = min(terms.work_slots * slot_s / limits.SILENT_SHARE, limits.SILENT_MOST_S)
+        share_s = min(terms.work_slots * slot_s / limits.SILENCE_DIVISOR, limits.WORKER_SILENT_MAX_S)
         silent_s = silent_s or max(limits.WORKER_SILENT_S, share_s)
-        working_slots = limits.LATE_TIMES * instalment_slots(terms) + self.chain.config.waits.notice
+        working_slots = limits.LATENESS_FACTOR * instalment_slots(terms) + self.chain.config.waits.notice
         last_progress = get_contract()
         last_progress_s = began_s
         while True:

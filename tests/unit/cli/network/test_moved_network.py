@@ -78,7 +78,7 @@ def outdated(network, home, tmp_path, monkeypatch):
 
 def meet_member(network, home):
     with closing(open_buyer_journal(home / "someone" / "journal")) as journal:
-        KnownPeers(journal, SystemClock()).met(MEMBER.node_id, network.member, bytes(32))
+        KnownPeers(journal, SystemClock()).record_response(MEMBER.node_id, network.member, bytes(32))
 
 
 def has_followed(network, home):

@@ -198,7 +198,7 @@ async def test_a_move_reaches_a_member_whom_the_founder_knew_and_spreads(founder
         for number, transport in enumerate(transports):
             wire = Wire(transport, key(number), bytes(32), SystemClock())
             presences.append(PresenceService(wire, SystemRandomness(), publisher.invite.bootstrap, None))
-        KnownPeers(journal, SystemClock()).met(key(1).node_id, transports[1].addresses(), bytes(32))
+        KnownPeers(journal, SystemClock()).record_response(key(1).node_id, transports[1].addresses(), bytes(32))
         await transports[2].connect(transports[1].addresses()[0])
         rpcs = {number: founder.invite(tmp_path / str(number)) for number in (1, 2)}
         followers = {number: AddressFollower.of(tmp_path / str(number), rpcs[number], PROGRAM) for number in rpcs}

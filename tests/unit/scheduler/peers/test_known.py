@@ -54,7 +54,7 @@ def test_who_answered_is_known_in_the_next_life_the_latest_first(clock: SetClock
     peers = KnownPeers(journal, clock)
     for number in (3, 1, 2):
         clock.now_ms += 1
-        peers.met(node(number), address(number), CLASS)
+        peers.record_response(node(number), address(number), CLASS)
     again = KnownPeers(journal, clock).latest()
     assert [peer.node for peer in again] == [node(2), node(1), node(3)]
     assert again[0].addresses == address(2) and again[0].execution_class == CLASS
@@ -64,9 +64,11 @@ def test_who_answered_is_known_in_the_next_life_the_latest_first(clock: SetClock
 def test_peers_of_another_network_are_not_dialled_and_are_known_again_on_their_own(clock: SetClock) -> None:
     journal = MemoryJournal()
     for number, genesis in (1, b"friends"), (2, b"lab"), (3, b""):
-        KnownPeers(journal, clock, genesis).met(node(number), address(number), CLASS)
+        KnownPeers(journal, clock, genesis).record_response(node(number), address(number), CLASS)
     assert KnownPeers(journal, clock, b"lab").keys() == {node(2), node(3)}
-    KnownPeers(journal, clock, b"lab").met(node(3), address(3), CLASS)  # a record without a network gets one
+    KnownPeers(journal, clock, b"lab").record_response(
+        node(3), address(3), CLASS
+    )  # a record without a network gets one
     assert KnownPeers(journal, clock, b"friends").keys() == {node(1)}
 
 
@@ -74,12 +76,12 @@ def test_the_disk_is_written_when_something_changed_else_seldom(clock: SetClock)
     journal = CountingJournal()
     peers = KnownPeers(journal, clock)
     for _ in range(5):
-        peers.met(node(1), address(1), CLASS)
+        peers.record_response(node(1), address(1), CLASS)
     assert journal.puts == 1
-    peers.met(node(1), address(2), CLASS)
+    peers.record_response(node(1), address(2), CLASS)
     assert journal.puts == 2
     clock.now_ms += PEERS_WRITE_MS
-    peers.met(node(1), address(2), CLASS)
+    peers.record_response(node(1), address(2), CLASS)
     assert journal.puts == 3
     assert len(list(journal.items(PREFIX))) == 1
 
@@ -88,9 +90,9 @@ def test_a_crowd_of_fresh_keys_does_not_crowd_out_old_friends(clock: SetClock) -
     journal = MemoryJournal()
     peers = KnownPeers(journal, clock)
     for number in range(PEERS_KEPT_MAX):
-        peers.met(node(number), address(number), CLASS)
+        peers.record_response(node(number), address(number), CLASS)
     for number in range(1_000, 2_000):
-        peers.met(node(number), address(number), CLASS)
+        peers.record_response(node(number), address(number), CLASS)
     friends = {node(number) for number in range(PEERS_KEPT_MAX)}
     assert {peer.node for peer in peers.latest()} == friends
     assert {peer.node for peer in KnownPeers(journal, clock).latest()} == friends
@@ -100,12 +102,12 @@ def test_a_newcomer_takes_the_place_of_the_longest_silent(clock: SetClock) -> No
     journal = MemoryJournal()
     peers = KnownPeers(journal, clock)
     for number in range(PEERS_KEPT_MAX):
-        peers.met(node(number), address(number), CLASS)
+        peers.record_response(node(number), address(number), CLASS)
     clock.now_ms += PEER_STALE_MS
     for number in range(1, PEERS_KEPT_MAX):
-        peers.met(node(number), address(number), CLASS)
-    peers.met(node(999), address(999), CLASS)
-    peers.met(node(1_000), address(1_000), CLASS)
+        peers.record_response(node(number), address(number), CLASS)
+    peers.record_response(node(999), address(999), CLASS)
+    peers.record_response(node(1_000), address(1_000), CLASS)
     known = {peer.node for peer in KnownPeers(journal, clock).latest()}
     assert known == {node(number) for number in range(1, PEERS_KEPT_MAX)} | {node(999)}
     assert len(list(journal.items(PREFIX))) == PEERS_KEPT_MAX
@@ -114,7 +116,7 @@ def test_a_newcomer_takes_the_place_of_the_longest_silent(clock: SetClock) -> No
 def test_who_is_silent_for_a_month_is_not_dialled(clock: SetClock) -> None:
     journal = MemoryJournal()
     peers = KnownPeers(journal, clock)
-    peers.met(node(1), address(1), CLASS)
+    peers.record_response(node(1), address(1), CLASS)
     clock.now_ms += PEER_EXPIRES_MS - 1
     assert len(KnownPeers(journal, clock).latest()) == 1
     clock.now_ms += 1
@@ -146,7 +148,7 @@ def test_a_journal_that_lies_is_not_believed(clock: SetClock) -> None:
     peers = KnownPeers(journal, clock)
     assert peers.latest() == []
     assert not list(journal.items(PREFIX))
-    peers.met(node(8), address(8), CLASS)
+    peers.record_response(node(8), address(8), CLASS)
     assert [peer.node for peer in KnownPeers(journal, clock).latest()] == [node(8)]
 
 
@@ -156,11 +158,11 @@ def test_a_full_disk_costs_the_memory_of_a_peer_and_no_more(clock: SetClock) -> 
             raise LocalError("no space", field="data dir", fix="free some disk space")
 
     peers = KnownPeers(FullDisk(), clock)
-    peers.met(node(1), address(1), CLASS)
+    peers.record_response(node(1), address(1), CLASS)
     assert [peer.node for peer in peers.latest()] == [node(1)]
 
 
 def test_who_has_no_address_is_not_kept(clock: SetClock) -> None:
     peers = KnownPeers(MemoryJournal(), clock)
-    peers.met(node(1), (), CLASS)
+    peers.record_response(node(1), (), CLASS)
     assert peers.latest() == []
