@@ -16,7 +16,7 @@ def test_a_stacked_lstm_with_projections_equals_pytorchs(monkeypatch, bias, bidi
     count = 4 if bidirectional else 2
     state = torch.randn(count, 6, 2), torch.randn(count, 6, 4)
     output, final_state = lstm(x, state)
-    result = drawn.DRAWN["lstm.input"](
+    result = drawn.RANDOM_OPERATORS["lstm.input"](
         None, x, state, list(lstm.parameters()), bias, 2, 0.5, True, bidirectional, False
     )
     torch.testing.assert_close(result, (output, *final_state))
