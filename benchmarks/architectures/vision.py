@@ -171,7 +171,7 @@ def detr() -> Example:
         "out_features": ["stage4"],
     }
     settings = {"d_model": 32, "encoder_layers": 1, "decoder_layers": 1, "encoder_attention_heads": 4, "num_queries": 5}
-    settings |= {"decoder_attention_heads": 4, "encoder_ffn_dim": 64, "decoder_ffn_dim": 64}
+    settings |= {"decoder_attention_heads": 4, "encoder_ffn_dim": 64, "decoder_ffn_dim": 64, "num_labels": 4}
 
     def loss(module: nn.Module, batch: Batch) -> Tensor:
         outputs = module(pixel_values=batch["pixel_values"])
