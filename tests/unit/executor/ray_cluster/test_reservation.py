@@ -68,6 +68,6 @@ def test_a_bad_address_is_refused(text):
 def test_a_good_address_needs_ray(monkeypatch, text):
     monkeypatch.setattr("importlib.util.find_spec", lambda name: object())
     assert checked_ray_address(text) == text
-    monkeypatch.setattr("importlib.util.find_spec", lambda name: None)
+    monkeypatch.setattr("importlib.util.find_spec", lambda name: None if name == "ray" else object())
     with pytest.raises(LocalError, match=r"Ray is not installed .*(pip install .?ray|--extras ray)"):
         checked_ray_address(text)
