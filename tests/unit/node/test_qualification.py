@@ -27,7 +27,7 @@ class Shop:
     busy: bool = False
     heard: dict = field(default_factory=dict)
 
-    def pace_of(self, slot):
+    def throughput_of(self, slot):
         return self
 
     def measured(self, mflop_per_s, precision):
