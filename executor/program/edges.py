@@ -1,11 +1,11 @@
 """Activation masks, which let a juror take the worker's branch where a ReLU's input is almost zero.
 
 An *edge* is a non-differentiable point, such as zero for ReLU or a tie in max pooling. Near an edge, rounding decides
-whether the gradient passes. In a ResNet-50 this affects three activations in a million, but changes the gradient by 5
-%.
+whether the gradient passes. In a ResNet-50 this affects three activations in a million, but changes the gradient by
+several per cent.
 
 So the worker records the *side* on which each value near an edge fell. The juror follows that record, but only for
-values that are also near the edge on its own machine. See docs/adr/0026-activation-masks.md for measurements.
+values that are also near the edge on its own machine. See docs/adr/0026-activation-masks.md for the design.
 """
 
 from __future__ import annotations
@@ -106,9 +106,8 @@ def top_k(edges: Edges, operand: Tensor, k: int, dim: int = -1, *order: bool) ->
         distances = distances.clamp(-bound, bound)
         adjusted_distances = edges.visit(distances, 0, write=False)
         selection = (scores if adjusted_distances is distances else adjusted_distances).topk(k, dim, *order).indices
-        return operand.gather(
-            dim, selection
-        ), selection  # Always gather, so that a recomputation saves the same tensors.
+        # Always gather, so that a recomputation saves the same tensors.
+        return operand.gather(dim, selection), selection
     values, selection = operand.topk(k, dim, *order)
     return values, selection
 
