@@ -131,9 +131,6 @@ TABLES = {
         Figure("ResNet-18", "training", "resnet18 float32/ratio", TIMES, at_most=1.05),
         Figure("GPT", "training", "gpt float32/ratio", TIMES, at_most=1.05),
         Figure("CNN with batches of 4", "training", "cnn_batch4 float32/ratio", TIMES),
-        Figure("CNN on two threads", "training", "cnn float32 2 threads/ratio", TIMES),
-        Figure("ResNet-18 on two threads", "training", "resnet18 float32 2 threads/ratio", TIMES),
-        Figure("GPT on two threads", "training", "gpt float32 2 threads/ratio", TIMES),
     ],
     "accelerator": [
         Figure(
@@ -186,16 +183,12 @@ TABLES = {
             at_most=1,
         ),
         Figure(
-            "Throughput of two ranks against DDP: a long ResNet-18 job", "ranks", "resnet18/ratio", TIMES, at_least=0.9
-        ),
-        Figure(
             "Throughput of two ranks against DDP: a short ResNet-18 job",
             "ranks_short",
             "resnet18/ratio",
             TIMES,
             at_least=0.9,
         ),
-        Figure("Throughput through Ray, against a local slot", "ray_slots", "ratio", TIMES, at_least=0.95),
     ],
     "verification cost": [
         JURORS_SHARE,
