@@ -79,13 +79,25 @@ async def test_publishers_that_are_cancelled_at_any_time_leave_whole_messages() 
     async with village() as place:
         near, far = await place.member(1), await place.member(2)
         await place.meet(near, far)
-        for _ in range(30):
-            with trio.move_on_after(chance.random() / 100):
-                while True:
-                    await near.node.publish(TOPIC, bytes(chance.randrange(30_000)))
+        messages = set()
+
+        async def publish_until_cancelled():
+            while True:
+                message = chance.randbytes(chance.randrange(30_000))
+                messages.add(message)
+                await near.node.publish(TOPIC, message)
+
+        # Turns of the event loop bound the messages. In a fixed time, a fast machine would exceed the rate limit.
+        for turns in range(20):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(publish_until_cancelled)
+                for _ in range(turns):
+                    await trio.lowlevel.checkpoint()
+                nursery.cancel_scope.cancel()
         assert near.heard == []
         await still_serves(near, far)
-        assert {len(data.strip(b"\0")) for data in far.data[:-1]} <= {0}
+        assert far.data[:-1]
+        assert set(far.data[:-1]) <= messages
 
 
 async def test_who_publishes_is_answered_by_a_peer_that_had_forgotten_it() -> None:
