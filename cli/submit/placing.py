@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -19,6 +20,7 @@ from .prices import estimate_json, show_estimate
 if TYPE_CHECKING:
     from ...client.requester.estimate import Estimate
     from ...client.requester.result import Result
+    from ...client.runs.plan import RunPlan
     from ...protocol.errors import LocalError
     from ...scheduler.buyer.capacity import NoNodeFits
     from ...scheduler.buyer.request import JobRequest, JobUpdate
@@ -38,7 +40,7 @@ def submit_job(options: SubmitOptions, job: JobRequest | MakeRequest, file: Path
     if options.estimate:
         return estimate_job(options, job)
     view = JobView()
-    result = show_job(options, job, view)
+    result = show_run(options, job, view)
     return conclude(result, view, as_json=options.as_json, file=file)
 
 
@@ -72,36 +74,47 @@ def estimate_job(options: SubmitOptions, job: JobRequest | MakeRequest, advise: 
     return 0
 
 
-def show_job(
+def show_run(
     options: SubmitOptions,
-    job: JobRequest | MakeRequest,
+    job: RunPlan | JobRequest | MakeRequest,
     view: JobView,
-    on_event: Callable[[JobUpdate], None] | None = None,
+    on_update: Callable[[JobUpdate], None] | None = None,
 ) -> Result:
-    """Submit a job, show its estimate and events, and return its result. Each event also goes to `on_event`."""
+    """Start a run, show its events and return its result. Its stages and metrics also go to `on_update`."""
     from ...client.requester.session import open_session
+    from ...client.runs.driver import Driver
+    from ...client.runs.hosts import SessionHost
+    from ...client.runs.plan import RunPlan
     from .cancelling import cancelling
 
     results = options.results_folder()
     begin_phase("asking the network for prices")
 
-    def observe(event: JobUpdate) -> None:
-        view.observe(event)
-        if on_event is not None:
-            on_event(event)
+    def observe(update: JobUpdate) -> None:
+        view.observe(update)
+        if on_update is not None:
+            on_update(update)
 
-    async def submit_and_wait() -> Result:
+    async def run() -> Result:
+        # The session reports the deposit as it happens, while the driver still waits for the job's id.
         async with view.live_display(), open_session(options.account, observe) as session:
-            request = await job(session.service) if callable(job) else job
-            request = request.with_terms(replace_after_s=options.replace_after or 0)
-            view.progress.expect(request)
-            show_estimate(view.console, await session.estimate(request), request.terms, limits=False)
-            async with cancelling(session.service.cancel, view.console):
-                name = await session.submit(request, results, detach=options.detach)
-                await session.ended(name)
-            return await session.result(name, pin=options.pin)
+            source = await job(session.service) if callable(job) else job
+            plan = source if isinstance(source, RunPlan) else RunPlan(source)
+            if options.replace_after:
+                plan = replace(plan, request=plan.request.with_terms(replace_after_s=options.replace_after))
+            place = partial(session.submit, results=results, detach=options.detach)
+            driver = Driver(SessionHost(session, place), view.observe_run)
 
-    return trio.run(submit_and_wait)
+            async def cancel() -> None:
+                if not driver.running_jobs:  # a job without an id is stopped before it is announced
+                    await session.service.cancel()
+                await driver.cancel()
+
+            async with cancelling(cancel, view.console):
+                outcome = await driver.start(plan, pin=options.pin, estimate=True)
+            return outcome.result
+
+    return trio.run(run)
 
 
 def conclude(result: Result, view: JobView, *, as_json: bool, file: Path | None = None, **extra_fields: Any) -> int:

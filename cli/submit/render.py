@@ -12,12 +12,14 @@ from rich.table import Table
 from ...client.requester.progress import TICK_S, JobProgress, Line, loss_lines, metrics_text
 from ...client.requester.result import Result
 from ...client.requester.saved_checkpoints import checkpoints_json
-from ...common.screen import Show, elapsed_s, terminal_bar
+from ...client.runs.events import Estimated, Note, RunEvent
+from ...common.screen import Show, elapsed_s, print_notes, terminal_bar
 from ...common.text import elapsed_text, plain, unmarked
 from ...install import shell_line
 from ...protocol.evidence.frozen.receipt5 import NOT_VERIFIED
 from ...scheduler.buyer.log.phases import FINAL, JobPhase
 from ...scheduler.buyer.request import JobUpdate, Stage
+from .prices import show_estimate
 
 WATERFALL = (
     ("deposit", "submitted", "deposited"),
@@ -82,6 +84,16 @@ class JobView:
         if isinstance(event, Stage) and event.name != "evaluated":
             self._print([self.progress.stage_line(event)], COLOURS.get(event.name, ""))
         self._print(lines)
+
+    def observe_run(self, event: RunEvent) -> None:
+        """Show what the driver does between jobs."""
+        match event:
+            case Estimated():
+                self.progress = JobProgress()
+                self.progress.expect(event.request)
+                show_estimate(self.console, event.estimate, event.request.terms, limits=False)
+            case Note():
+                print_notes([event.text])
 
     def enter(self, stage: str, line: Line) -> None:
         """Show a stage that was read from the chain, in the caller's own words."""

@@ -9,7 +9,7 @@ import click
 from ...client.json_keys import with_standard_keys
 from ...client.requester.results import check_free_space, money_json, save_combined
 from ...client.training.chart import VALIDATION_PREFIX
-from ...client.training.following import end_metrics, tracking
+from ...client.training.following import end_metrics, follow, tracking
 from ...client.training.reporters import Record
 from ...client.training.training import Training
 from ...common.text import plain
@@ -48,7 +48,9 @@ def train_team(options: SubmitOptions, training: Training, record: Record) -> in
     folder = options.results_folder()
     check_free_space(folder, training.request.size.state_bytes)
     with options.client() as client, tracking(training.request, record) as tracker:
-        result, jobs = training.run(client, tracker)
+        run = follow(client, training.plan, tracker)
+    result = run.result
+    jobs = run.jobs
     assert result.weights is not None
     by_job = {job.job: job.receipt for job in jobs if job.receipt is not None}
     weights, receipts = save_combined(result.job, result.weights, by_job, folder)

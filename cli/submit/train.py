@@ -19,7 +19,7 @@ from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import Command, bundled, faucet_option, profile_options
 from .infer import submit_infer
 from .options import PROGRAM_TERMS, SubmitOptions, job_control_options, term_options
-from .placing import conclude, estimate_job, show_job
+from .placing import conclude, estimate_job, show_run
 from .predict import submit_predict
 from .startup import importing, show_phases
 
@@ -198,11 +198,9 @@ def submit_training(
     advise: Advise | None = None,
 ) -> int:
     """Show, dry-run, estimate or submit a captured training job, and return the exit code."""
-    from ...client.requester.finishing import finish
     from ...client.training.following import ProgressTracker
     from ...client.training.reporters import open_reporters
     from ...client.training.training import Training
-    from ...frontend.jobs.hub_upload import upload_instead
     from .render import JobView
     from .showing import show
     from .team import check_team, estimate_team, train_team
@@ -231,11 +229,7 @@ def submit_training(
             return train_team(options, training, record)
         tracker = ProgressTracker(lambda share, text: None, record, warns=False)
         view = JobView()
-        result = show_job(options, request, view, tracker.on_event)
-        if not result.is_there and (upload_request := upload_instead(request, result.unsold_reasons)):
-            view = JobView()
-            result = show_job(options, upload_request, view, tracker.on_event)
-        result = finish(result, measure=training.measure)
+        result = show_run(options, training.plan, view, tracker.on_event)
         tracker.conclude(result, prepared.order.steps)
         return conclude(result, view, as_json=options.as_json)
 

@@ -1,4 +1,4 @@
-"""Waits for a job, displays its progress, collects its metrics, and cancels it if the wait is interrupted."""
+"""Shows a run to a Python program's user, and passes its metrics to callbacks and reporters."""
 
 from __future__ import annotations
 
@@ -10,43 +10,35 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from ...common.screen import Show, elapsed_s, is_watched, log_line, print_notes, progress_bar
-from ...protocol.errors import ExecutionFailed
 from ...scheduler.buyer.request import JobRequest, JobUpdate, Measured, Stage
 from ...scheduler.contract.training_metrics import STANDARD
 from ..requester.client import Client
 from ..requester.progress import TICK_S, JobProgress, Line
 from ..requester.result import Result
+from ..runs.driver import Driver, RunOutcome
+from ..runs.events import Cancelling, Note, RunEvent
+from ..runs.hosts import ClientHost, run_blocking
+from ..runs.plan import RunPlan
 from .chart import VALIDATION_PREFIX
 from .reporters import Record
 
 
-def follow(client: Client, job: str, tracker: ProgressTracker) -> Result:
-    """Pass a job's events to `tracker` until the job ends, and return its result.
+def follow(client: Client, plan: RunPlan, tracker: ProgressTracker, *, pin: bool = False) -> RunOutcome:
+    """Run a plan in this thread and show it on `tracker`. Raises ExecutionFailed if it failed or has no result."""
 
-    Any exception cancels the job and is re-raised once the job has ended, except that Ctrl-C returns the partial result
-    if there is one. Raises ExecutionFailed if the job failed or produced no result.
-    """
-    event_count = 0
-    try:
-        for event in client.watch(job):
-            event_count += 1
-            tracker.on_event(event)
-    except BaseException as error:
-        client.cancel(job)
-        print_notes(["cancelling: completed work is paid; press Ctrl-C again to detach from the job"])
-        for event in client.watch(job, after=event_count):
-            if isinstance(error, KeyboardInterrupt):
+    def show(event: RunEvent) -> None:
+        match event:
+            case Stage() | Measured():
                 tracker.on_event(event)
-        result = client.result(job)
-        if not isinstance(error, KeyboardInterrupt) or not result.is_there:
-            raise
-        return result
-    result = client.result(job)
-    if not result.is_there:
-        raise ExecutionFailed(f"job {job} produced no result: {result.reason or result.status}")
-    if result.status == "failed":
-        raise ExecutionFailed(f"job {job} failed: {result.reason}; Client.result has the partial result")
-    return result
+            case Note():
+                print_notes([event.text])
+            case Cancelling():
+                print_notes(["cancelling: completed work is paid; press Ctrl-C again to detach from the job"])
+
+    outcome = run_blocking(Driver(ClientHost(client), show).start(plan, pin=pin))
+    outcome.check()
+    tracker.conclude(outcome.result, plan.request.units)
+    return outcome
 
 
 def end_metrics(rows: Sequence[Mapping[str, float]], best_step: int | None = None) -> dict[str, float]:

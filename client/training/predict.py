@@ -24,9 +24,10 @@ from ...scheduler.buyer.request import JobRequest, JobUpdate
 from ...scheduler.buyer.terms import TermKeywords, terms_of
 from ..limits import EVALUATION_BATCH
 from ..requester.client import Client, check_reachable
-from ..requester.finishing import finish, warn_of_errors
+from ..requester.finishing import warn_of_errors
 from ..requester.pinning import check_pin
 from ..requester.result import Result
+from ..runs.plan import RunPlan
 from .following import follow, tracking
 from .preflight import check_data, check_settings
 
@@ -140,8 +141,8 @@ def predict_on_network(request: JobRequest, rows: int, options: PredictOptions) 
     with ExitStack() as stack:
         network = options.get("client") or stack.enter_context(Client())
         tracker = stack.enter_context(tracking(request, lambda row: None, options.get("watch")))
-        result = follow(network, network.submit(request, wait=False), tracker)
-    predictions = Predictions(warn_of_errors(finish(result, pin=options.get("pin", False))))
+        outcome = follow(network, RunPlan(request), tracker, pin=options.get("pin", False))
+    predictions = Predictions(warn_of_errors(outcome.result))
     if len(predictions.outputs) < rows:
         message = f"there are outputs for the first {len(predictions.outputs)} of {rows} examples: {predictions.reason}"
         warnings.warn(message, stacklevel=3)

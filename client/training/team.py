@@ -8,7 +8,7 @@ have made. The optimizer state travels in the job's result, where jurors check i
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
@@ -30,17 +30,12 @@ from ...frontend.capture.placeholders import stays_shapes_only
 from ...frontend.jobs.job import PreparedJob
 from ...frontend.jobs.order import request_of
 from ...protocol.envelope.cid import cid_of
-from ...protocol.errors import ExecutionFailed, LocalError
+from ...protocol.errors import LocalError
 from ...protocol.order import TrainOrder
 from ...protocol.units import MicroCyx
-from ...scheduler.buyer.log.account import Money
-from ...scheduler.buyer.recorder import EarlyStopping
-from ...scheduler.buyer.request import JobRequest, JobUpdate, Measured
+from ...scheduler.buyer.request import JobRequest
 from ...scheduler.buyer.terms import JobTerms
-from ..requester.client import Client
 from ..requester.result import Result
-from .chart import VALIDATION_PREFIX
-from .following import ProgressTracker, end_metrics
 from .measuring import validation_means
 from .outer_step import OuterOptimizer
 from .sample_loss import sample_loss
@@ -66,7 +61,6 @@ class Team:
             message = "needs the validation loss of the averaged weights, and the model cannot run on this machine"
             raise LocalError(message, field="patience", fix="leave it out, or train on one node")
         self._prepared = prepared
-        self._terms = terms
         self._nodes = nodes
         self.jobs = nodes * self.rounds
         budget, max_cost = (max(1, limit // self.jobs) if limit else 0 for limit in (terms.budget, terms.max_cost))
@@ -88,68 +82,34 @@ class Team:
         self._table = _schedule_of(prepared, len(self._program.document.names("trained")))
         self.first_round = self._round_requests(0, [prepared.blobs[prepared.order.first_state]] * nodes)
 
-    def run(self, client: Client, tracker: ProgressTracker) -> tuple[Result, list[Result]]:
-        """Run all rounds, and return the combined result and the result of each job.
-
-        Ctrl-C cancels the current round's jobs, and their partial results are included. Raises ExecutionFailed if a
-        round produces no result.
-        """
-        early_stopping = None if self._terms.patience is None else EarlyStopping(self._terms.patience)
-        jobs = list[Result]()
-        reason = ""
-        steps_done = 0
-        requests = self.first_round
+    def combine(self, round_index: int, results: Sequence[Result], is_last: bool) -> Mapping[str, float]:
+        """Take the outer step with a round's results, and return the validation metrics of the new weights."""
         document = self._program.document
-        initial_weights = first_weights(document, self._prepared.blobs[self._prepared.order.first_state])
-        outer = OuterOptimizer(initial_weights, sample_loss(self._prepared, self._program.training))
-        for number in range(self.rounds):
-            round_events = _RoundEvents(tracker, number, self.rounds, steps_done, requests[0].units)
-            steps_done += requests[0].units
-            try:
-                round_results, is_interrupted = _run_concurrently(client, requests, round_events.on_event)
-            except LocalError as error:
-                if error.field != "max_cost":
-                    raise
-                message = f"for each of {self.jobs} jobs, {error.message}"
-                fix = f"allow {self.jobs} times as much as one job needs"
-                raise LocalError(message, field="max_cost", fix=fix) from None
-            jobs += [replace(job, weights=None) for job in round_results]
-            node_states = {
-                node_index: split_result(document, job.weights)
-                for node_index, job in enumerate(round_results)
-                if job.weights
-            }
-            if not node_states:
-                raise ExecutionFailed(
-                    f"round {number + 1} produced no result: {round_results[0].reason or round_results[0].status}"
-                )
-            results = [weights for weights, _ in node_states.values()]
-            weights = (
-                results[0]
-                if self._nodes == 1
-                else outer.step(results, last=is_interrupted or number + 1 == self.rounds)
-            )
-            event = round_events.end(validation_means(self._prepared, weights))
-            if is_interrupted or (early_stopping is not None and early_stopping.is_over(event)):
-                reason = "cancelled" if is_interrupted or early_stopping is None else early_stopping.reason
-                break
-            if number + 1 < self.rounds:
-                fallback = next(iter(node_states.values()))  # replaces the optimizer state of a node whose job failed
-                optimizer_states = [node_states.get(node_index, fallback)[1] for node_index in range(self._nodes)]
-                parameters = [weights[name] for name in document.names("trained")]
-                buffers = [weights[name] for name in document.names("written")]
-                requests = self._round_requests(
-                    number + 1, [join_arrays([*parameters, *state, *buffers]) for state in optimizer_states]
-                )
-        # Read jobs with locked funds again, because refunds may have arrived since.
-        jobs = [client.result(job.job) if job.money.locked_micro_cyx else job for job in jobs]
-        money = sum((job.money for job in jobs), Money())
-        last = jobs[-1]
-        status = "cancelled" if reason else "settled"
-        combined_result = Result(
-            last.job, status, reason, money.cost_micro_cyx, write_tensors(weights), (), last.receipt
-        )
-        return replace(combined_result, money=money), jobs
+        if not round_index:
+            initial_weights = first_weights(document, self._prepared.blobs[self._prepared.order.first_state])
+            self._outer = OuterOptimizer(initial_weights, sample_loss(self._prepared, self._program.training))
+        self._node_states = {
+            node_index: split_result(document, result.weights)
+            for node_index, result in enumerate(results)
+            if result.weights
+        }
+        node_weights = [weights for weights, _ in self._node_states.values()]
+        self._weights = node_weights[0] if self._nodes == 1 else self._outer.step(node_weights, last=is_last)
+        return validation_means(self._prepared, self._weights)
+
+    def next_round(self, round_index: int) -> list[JobRequest]:
+        """Return requests that continue from the combined weights, each with its node's own optimizer state."""
+        document = self._program.document
+        fallback = next(iter(self._node_states.values()))  # replaces the optimizer state of a node whose job failed
+        optimizer_states = [self._node_states.get(node_index, fallback)[1] for node_index in range(self._nodes)]
+        parameters = [self._weights[name] for name in document.names("trained")]
+        buffers = [self._weights[name] for name in document.names("written")]
+        states = [join_arrays([*parameters, *state, *buffers]) for state in optimizer_states]
+        return self._round_requests(round_index, states)
+
+    def weights(self) -> bytes:
+        """Return the latest combined weights as a safetensors file."""
+        return write_tensors(self._weights)
 
     def _encode_shard(self, node_index: int, epochs: range) -> bytes | memoryview:
         """Encode one node's data shard: every n-th example, or the batches of every n-th step of the batch plan."""
@@ -227,62 +187,3 @@ def _steps_of_round(
     """Map each step of a node to the step at which a single-node run would have seen the same amount of data."""
     steps = np.arange(first_epoch * per_epoch, (first_epoch + epochs) * per_epoch) * whole_per_epoch // per_epoch
     return steps[steps < full_order.steps]
-
-
-class _RoundEvents:
-    """Translates the events of a round's first node into events of the whole run."""
-
-    def __init__(self, tracker: ProgressTracker, number: int, rounds: int, steps_before: int, steps: int) -> None:
-        self._tracker = tracker
-        self._round_index = number
-        self._rounds = rounds
-        self._steps_before = steps_before
-        self._ms_before = end_metrics(tracker.rows).get("total_time_ms", 0)
-        self._last = Measured((number + 1) / rounds, steps_before + steps, number, {}, {}, 0.0, 0.0)
-
-    def on_event(self, event: JobUpdate) -> None:
-        """Forward an event to the tracker. The end of this job is withheld, because the run continues."""
-        if isinstance(event, Measured):
-            metrics = {name: value for name, value in event.metrics.items() if not name.startswith(("final_", "best_"))}
-            if "total_time_ms" in metrics:
-                metrics["total_time_ms"] += self._ms_before
-            self._last = replace(
-                event,
-                share=(self._round_index + event.share) / self._rounds,
-                step=self._steps_before + event.step,
-                epoch=self._round_index,
-                metrics=metrics,
-            )
-            self._tracker.on_event(self._last)
-        elif event.name not in ("completed", "cancelled"):
-            self._tracker.on_event(event)
-
-    def end(self, validation: Mapping[str, float]) -> Measured:
-        """Report the validation metrics of the round's combined weights, and return that event."""
-        metrics = {VALIDATION_PREFIX + name: value for name, value in validation.items()}
-        event = replace(self._last, validation=validation, metrics={**self._last.metrics, **metrics})
-        self._tracker.on_event(event)
-        return event
-
-
-def _run_concurrently(
-    client: Client, requests: Sequence[JobRequest], on_event: Callable[[JobUpdate], None]
-) -> tuple[list[Result], bool]:
-    """Run jobs concurrently, and return their results and whether Ctrl-C ended them early.
-
-    Any other exception, or Ctrl-C without a partial result, cancels all jobs and is re-raised once they have ended.
-    """
-    jobs = list[str]()
-    try:
-        for request in requests:
-            jobs.append(client.submit(request, wait=False))
-        for event in client.watch(jobs[0]):
-            on_event(event)
-        return [client.result(job) for job in jobs], False
-    except BaseException as error:
-        for job in jobs:
-            client.cancel(job)
-        results = [client.result(job) for job in jobs]
-        if not isinstance(error, KeyboardInterrupt) or not any(result.is_there for result in results):
-            raise
-        return results, True

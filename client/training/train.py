@@ -29,7 +29,7 @@ from ...scheduler.buyer.request import JobUpdate
 from ...scheduler.buyer.terms import JobTerms, TermKeywords
 from ..requester.client import Client, check_reachable
 from ..requester.finishing import warn_of_errors
-from .following import tracking
+from .following import follow, tracking
 from .preflight import check_data, check_settings
 from .reporters import open_reporters
 from .run import Run
@@ -159,7 +159,10 @@ def run_training(
         record = stack.enter_context(open_reporters(terms.report_to, tensorboard, name=terms.name, output=output))
         network = client or stack.enter_context(Client())
         tracker = stack.enter_context(tracking(training.request, record, watch))
-        result, jobs = training.run(network, tracker, pin=pin)
+        outcome = follow(network, training.plan, tracker, pin=pin)
+    result = outcome.result
     if training.request.adapter and "adapter" not in result.files:
         raise result.errors[0]
-    return Run(prepared.model, warn_of_errors(result), tracker.rows, prepared.train, jobs, prepared.captured.parameters)
+    return Run(
+        prepared.model, warn_of_errors(result), tracker.rows, prepared.train, outcome.jobs, prepared.captured.parameters
+    )

@@ -1,4 +1,4 @@
-"""Estimates and runs a captured training job on one node or several, for both Python and the command line."""
+"""Turns a captured training job into the plan that the driver runs, on one node or several."""
 
 from __future__ import annotations
 
@@ -12,20 +12,19 @@ from ...executor.steps.order import check_order
 from ...frontend.capture.placeholders import weights_follow
 from ...frontend.capture.tracing import quietly_exporting
 from ...frontend.finetuning.loss import with_chunked_loss
-from ...frontend.jobs.hub_upload import upload_instead
+from ...frontend.jobs.hub_upload import with_weights_uploaded
 from ...frontend.jobs.hub_weights import check_upload_size
 from ...frontend.jobs.job import Job, PreparedJob, prepare
 from ...frontend.jobs.recipe import flag, warn
 from ...frontend.request import training_request
-from ...protocol.errors import ExecutionFailed, LocalError
+from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import JobTerms, terms_of
 from ..requester.client import Client
-from ..requester.estimate import Estimate, scale_estimate
-from ..requester.finishing import finish
-from ..requester.locations import RESULTS_FOLDER
+from ..requester.estimate import Estimate
 from ..requester.pinning import check_pin
-from ..requester.result import Result
-from .following import ProgressTracker, follow
+from ..runs.driver import Driver
+from ..runs.hosts import ClientHost, run_blocking
+from ..runs.plan import RunPlan
 from .measuring import dataset_metrics
 from .reporters import check_reporters
 from .team import Team
@@ -44,36 +43,17 @@ class Training:
         if terms.rounds and not terms.nodes and not quiet:
             warn("rounds has no effect without nodes")
         self.prepared = prepared
-        self.measure = partial(dataset_metrics, prepared)
         self.request = replace(training_request(prepared, terms, quiet=quiet), adapter=adapter)
         self.team = Team(prepared, terms) if terms.nodes else None
 
+    @property
+    def plan(self) -> RunPlan:
+        """The run in the form that the driver starts."""
+        measure = partial(dataset_metrics, self.prepared)
+        return RunPlan(self.request, measure=measure, rounds=self.team, with_upload=with_weights_uploaded)
+
     def estimate(self, client: Client) -> Estimate:
-        if self.team is None:
-            return client.estimate(self.request)
-        return scale_estimate(client.estimate(self.team.first_round[0]), self.team.jobs, self.team.rounds)
-
-    def run(self, client: Client, tracker: ProgressTracker, *, pin: bool = False) -> tuple[Result, list[Result]]:
-        """Train, and return the overall result and the result of each job. See `follow` for interruptions."""
-        if self.team is None:
-            result = self._run_one(client, tracker)
-            jobs = [result]
-        else:
-            result, jobs = self.team.run(client, tracker)
-        adapter = self.request.adapter
-        folder = client.account.folder / RESULTS_FOLDER if adapter else None
-        result = finish(result, adapter=adapter, folder=folder, measure=self.measure, pin=pin)
-        tracker.conclude(result, self.prepared.order.steps)
-        return result, jobs
-
-    def _run_one(self, client: Client, tracker: ProgressTracker) -> Result:
-        job = client.submit(self.request, wait=False)
-        try:
-            return follow(client, job, tracker)
-        except ExecutionFailed:
-            if (upload_request := upload_instead(self.request, client.result(job).unsold_reasons)) is None:
-                raise
-        return follow(client, client.submit(upload_request, wait=False), tracker)
+        return run_blocking(Driver(ClientHost(client)).estimate(self.plan))
 
 
 def checked_terms(settings: Mapping[str, Any]) -> JobTerms:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Collection
 from dataclasses import replace
 
 import numpy as np
@@ -11,8 +10,6 @@ import torch
 from msgspec import UNSET
 from msgspec.structs import replace as replace_struct
 
-from ...common.screen import print_notes
-from ...common.text import size_text
 from ...executor.data.scratch import join_arrays, spooled_tensors
 from ...executor.data.tensors import Array
 from ...executor.program.operations import SIZES
@@ -20,20 +17,9 @@ from ...executor.steps.frozen import FrozenTensor, shared_tensor
 from ...executor.steps.layout import array_of
 from ...executor.steps.order import check_order, judged_bytes
 from ...protocol.envelope.cid import cid_of
-from ...protocol.messages.trade import Reason
 from ...protocol.order import TrainOrder
 from ...scheduler.buyer.request import JobRequest
 from .hub_weights import check_upload_size, verified_file
-
-
-def needs_upload(request: JobRequest, unsold_reasons: Collection[str]) -> bool:
-    """Return whether the job found no worker, and some node declined it for lack of access to its gated model."""
-    return bool(request.order.gated_files) and Reason.GATED.name in unsold_reasons
-
-
-def upload_instead(request: JobRequest, unsold_reasons: Collection[str]) -> JobRequest | None:
-    """Return the request to submit after a job without a result, or None if uploading would not help."""
-    return with_weights_uploaded(request) if needs_upload(request, unsold_reasons) else None
 
 
 def with_weights_uploaded(request: JobRequest) -> JobRequest:
@@ -49,11 +35,6 @@ def with_weights_uploaded(request: JobRequest) -> JobRequest:
             math.prod(tensor.held.shape) * min(SIZES[tensor.stored_dtype], SIZES[tensor.held.dtype])
             for tensor in frozen_tensors
         )
-    )
-    size = size_text(order.hub_bytes)
-    repository = order.gated_files[0].repository
-    print_notes(
-        [f"no node with access to {repository} took the job: downloading its {size} of weights, to upload them"]
     )
     files = {file.cid: verified_file(file).data for file in order.hub_files}
     tensors = check_order(order, {**request.blobs, **files}).frozen.tensors

@@ -21,9 +21,9 @@ import cyxnode
 from cyxnode.client.requester.client import Client
 from cyxnode.client.requester.estimate import estimate_of
 from cyxnode.client.requester.result import Result
-from cyxnode.client.training.following import ProgressTracker
+from cyxnode.client.training.following import ProgressTracker, follow
 from cyxnode.client.training.outer_step import OuterOptimizer, mean_of
-from cyxnode.client.training.team import Team
+from cyxnode.client.training.training import Training
 from cyxnode.executor.data.tensors import read_tensors
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
@@ -55,7 +55,7 @@ class Market:
         return str(len(self.wishes) - 1)
 
     def watch(self, job: str, *, after: int = 0) -> Iterator[JobUpdate]:
-        if int(job) == self.interrupted:
+        if int(job) == self.interrupted and not self.cancelled:
             raise KeyboardInterrupt
         steps = self.wishes[int(job)].units
         yield Measured(0.5, steps // 2, 0, {"loss": 1.0}, {}, 0.1, 0.01)
@@ -86,14 +86,15 @@ def job_of() -> Job:
     )
 
 
-def team_of(nodes: int = NODES, rounds: int | None = None, **terms: Any) -> Team:
-    return Team(prepare(job_of()), terms_of({**terms, "nodes": nodes, "rounds": rounds}))
+def team_of(nodes: int = NODES, rounds: int | None = None, **terms: Any) -> Training:
+    return Training(prepare(job_of()), terms_of({**terms, "nodes": nodes, "rounds": rounds}))
 
 
-def run(team: Team, market: Market) -> tuple[Result, list[Result], ProgressTracker, list[float]]:
+def run(training: Training, market: Market) -> tuple[Result, list[Result], ProgressTracker, list[float]]:
     bar = list[float]()
     diary = ProgressTracker(lambda share, text: bar.append(share), lambda row: None)
-    return *team.run(cast(Client, market), diary), diary, bar
+    outcome = follow(cast(Client, market), training.plan, diary)
+    return outcome.result, list(outcome.jobs), diary, bar
 
 
 def rates_of(wish: JobRequest) -> list[float]:
@@ -106,7 +107,7 @@ def test_a_scheduler_by_epochs_and_max_steps_hold_for_every_node() -> None:
     scheduler = torch.optim.lr_scheduler.StepLR(torch.optim.SGD(model.parameters(), 0.5), 1, 0.5)
     recipe = Recipe(scheduler=scheduler, scheduler_interval="epoch", max_steps=30)
     prepared = prepare(Job(model=model, data=(x, x[:, :1]), validation=0, batch_size=10, recipe=recipe))
-    run(Team(prepared, terms_of({"nodes": NODES})), market)
+    run(Training(prepared, terms_of({"nodes": NODES})), market)
     assert list(map(rates_of, market.wishes[::NODES])) == [[0.5] * 4, [0.25] * 4, [0.125] * 2]
 
 
@@ -197,7 +198,7 @@ def test_nodes_share_the_batches_of_a_loader() -> None:
     loader = torch.utils.data.DataLoader(list(zip(x, x / 20, strict=True)), batch_size=4)
     job = Job(model=nn.Linear(1, 1), data=loader, validation=0, recipe=Recipe(epochs=2))
     market = Market()
-    run(Team(prepare(job), terms_of({"nodes": 2})), market)
+    run(Training(prepare(job), terms_of({"nodes": 2})), market)
     seen = []
     for wish in market.wishes:
         batches = Computation(check_order(wish.order, wish.blobs), torch.device("cpu")).batches
@@ -209,7 +210,7 @@ def test_each_node_splits_its_batches_among_its_gpus() -> None:
     x = torch.arange(16.0)[:, None]
     loader = torch.utils.data.DataLoader(list(zip(x, x / 20, strict=True)), batch_size=4)
     job = Job(model=nn.Linear(1, 1), data=loader, validation=0, recipe=Recipe(gpus=2))
-    run(Team(prepare(job), terms_of({"nodes": 2})), market := Market())
+    run(Training(prepare(job), terms_of({"nodes": 2})), market := Market())
     assert [(wish.order.ranks, wish.units) for wish in market.wishes] == [(2, 2)] * 2
     batches = Computation(check_order(market.wishes[1].order, market.wishes[1].blobs), torch.device("cpu")).batches
     assert [batches.get(number)["x"].flatten().tolist() for number in range(4)] == [[4, 5], [6, 7], [12, 13], [14, 15]]
@@ -225,14 +226,16 @@ def test_rounds_of_one_node_reach_the_weights_of_an_unbroken_training(settings):
     loader = torch.utils.data.DataLoader(list(zip(x, x[:, :1], strict=True)), batch_size=8)
     recipe = Recipe(epochs=3, learning_rate=0.05, **settings)
     prepared = prepare(Job(model=nn.Linear(4, 1), data=loader, validation=0, recipe=recipe))
-    results = [run(Team(prepared, terms_of({"nodes": 1, "rounds": rounds})), Market())[0].weights for rounds in (1, 3)]
+    results = [
+        run(Training(prepared, terms_of({"nodes": 1, "rounds": rounds})), Market())[0].weights for rounds in (1, 3)
+    ]
     assert bytes(results[0]) == bytes(results[1])
 
 
 def test_validation_metrics_are_only_those_that_the_user_knows():
     x = torch.randn(100, 4)
     prepared = prepare(Job(model=nn.Linear(4, 2), data=(x, (x[:, 0] > 0).long()), batch_size=8))
-    row = run(Team(prepared, terms_of({"nodes": 2})), Market())[2].rows[-1]
+    row = run(Training(prepared, terms_of({"nodes": 2})), Market())[2].rows[-1]
     assert {name for name in row if name.startswith("validation_")} == {"validation_loss", "validation_accuracy"}
 
 
@@ -264,19 +267,19 @@ def test_a_sample_that_the_model_cannot_evaluate_is_reported_and_the_mean_is_kep
     prepared = prepare(Job(model=nn.Linear(4, 1), data=(x, x[:, :1]), loss=loss, validation=0, batch_size=8))
     market = Market()
     with pytest.warns(UserWarning, match="only averaged"):
-        result = run(Team(prepared, terms_of({"nodes": 2})), market)[0]
+        result = run(Training(prepared, terms_of({"nodes": 2})), market)[0]
     mean = mean_of([read_tensors(_trained(wish)) for wish in market.wishes])
     assert np.array_equal(read_tensors(result.weights)["weight"], mean["weight"])
 
 
 def test_batch_norm_statistics_are_those_of_the_combined_weights():
     team = team_of()
-    before = {name: value.clone() for name, value in team._prepared.model.state_dict().items()}
+    before = {name: value.clone() for name, value in team.prepared.model.state_dict().items()}
     weights = read_tensors(run(team, Market())[0].weights)
-    inputs = team._prepared.train.arrays["x"] @ weights["0.weight"].T + weights["0.bias"]
+    inputs = team.prepared.train.arrays["x"] @ weights["0.weight"].T + weights["0.bias"]
     assert weights["1.running_mean"] == pytest.approx(inputs.mean(0), abs=1e-5)
-    assert all(torch.equal(value, before[name]) for name, value in team._prepared.model.state_dict().items())
-    assert team._prepared.model[1].momentum == 0.1
+    assert all(torch.equal(value, before[name]) for name, value in team.prepared.model.state_dict().items())
+    assert team.prepared.model[1].momentum == 0.1
 
 
 def test_a_result_that_could_not_hold_the_optimizer_state_is_refused_before_it_is_sold():
@@ -284,7 +287,7 @@ def test_a_result_that_could_not_hold_the_optimizer_state_is_refused_before_it_i
     model.add_module("n" * 240, nn.Linear(4, 1))
     prepared = prepare(Job(model=model, data=(x, x[:, :1]), validation=0, batch_size=10, recipe=Recipe(epochs=2)))
     with pytest.raises(LocalError, match="optimizer state"):
-        Team(prepared, terms_of({"nodes": 2}))
+        Training(prepared, terms_of({"nodes": 2}))
 
 
 def test_the_command_prints_the_combined_result_as_json(tmp_path, monkeypatch):

@@ -9,6 +9,7 @@ import pytest
 
 from cyxnode.client.requester.client import Client
 from cyxnode.client.requester.result import Result
+from cyxnode.client.runs.plan import RunPlan
 from cyxnode.client.training.following import ProgressTracker, follow, tracking
 from cyxnode.scheduler.buyer.request import JobUpdate, Measured, Stage
 from node_world import wish
@@ -28,6 +29,9 @@ class Market:
     def __init__(self, weights: bytes | None = b"") -> None:
         self.weights, self.cancelled = weights, False
 
+    def submit(self, request, wait=True) -> str:
+        return "job"
+
     def watch(self, job: str, *, after: int = 0) -> Iterator[JobUpdate]:
         return iter(NEWS[after:])
 
@@ -46,7 +50,7 @@ def followed(market: Market, error: BaseException | None = None) -> tuple[Result
             raise error
 
     diary = ProgressTracker(lambda share, text: shown.append((share, text)), lambda row: None, watch)
-    return follow(cast(Client, market), "job", diary), diary, shown
+    return follow(cast(Client, market), RunPlan(wish(10)), diary).result, diary, shown
 
 
 def test_news_become_rows_and_a_bar() -> None:
@@ -59,7 +63,7 @@ def test_news_become_rows_and_a_bar() -> None:
 
 def test_a_program_without_a_terminal_logs_stages_steps_and_evaluations(capsys) -> None:
     with tracking(wish(10), lambda row: None) as tracker:
-        follow(cast(Client, Market()), "job", tracker)
+        follow(cast(Client, Market()), RunPlan(wish(10)), tracker)
     output = capsys.readouterr()
     assert output.out == ""
     for text in ("started", "step 5/10  loss 0.5  2 s left", "step 5: validation loss 0.7", "completed"):

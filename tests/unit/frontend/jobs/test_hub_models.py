@@ -16,11 +16,12 @@ import cyxnode
 from commands import in_process
 from cyxnode.client.requester.packed import read_packed, write_packed
 from cyxnode.client.requester.result import Result
+from cyxnode.client.runs.driver import needs_upload
 from cyxnode.client.training.run import Run
 from cyxnode.executor.data.tensors import read_tensors
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.predictions import BatchPredictor, check_predictions
-from cyxnode.frontend.jobs.hub_upload import needs_upload, with_weights_uploaded
+from cyxnode.frontend.jobs.hub_upload import with_weights_uploaded
 from cyxnode.frontend.jobs.job import Job, prepare
 from cyxnode.frontend.jobs.order import Recipe
 from cyxnode.frontend.request import prepare_request
@@ -263,14 +264,13 @@ def test_a_gated_model_needs_the_buyers_own_access(hub, tmp_path, monkeypatch) -
     assert read_packed(tmp_path / "order").access_key == wish.access_key
 
 
-def test_a_gated_model_is_uploaded_in_its_stored_type_and_trains_alike(hub, monkeypatch, capsys) -> None:
+def test_a_gated_model_is_uploaded_in_its_stored_type_and_trains_alike(hub, monkeypatch) -> None:
     hub.gated["me/plain"] = "granted"
     monkeypatch.setenv("HF_TOKEN", "granted")
     wish = prepare_request(job_of(shapes()))
     assert needs_upload(wish, ("GATED", "MEMORY"))
     assert not needs_upload(wish, ("PRICE",))
     uploaded = with_weights_uploaded(wish)
-    assert "no node with access to me/plain took the job: downloading its 1" in capsys.readouterr().err
     assert not uploaded.order.hub_files and not uploaded.access_key
     weights = finished(check_order(uploaded.order, uploaded.blobs))[2].weights
     assert weights == finished(check_order(wish.order, with_files(hub, wish.order, wish.blobs)))[2].weights

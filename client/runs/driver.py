@@ -1,0 +1,240 @@
+"""`Driver` leads a run through capture, estimate, submission, upload fallback, rounds and export.
+
+Python, the command line and the gateway all use it. It prints nothing, and reports to its observer by events.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from inspect import isawaitable
+from typing import Any
+
+import trio
+
+from ...common.text import size_text
+from ...protocol.errors import ExecutionFailed, LocalError
+from ...protocol.messages.trade import Reason
+from ...scheduler.buyer.recorder import EarlyStopping
+from ...scheduler.buyer.request import JobRequest, JobUpdate
+from ..requester.estimate import Estimate, scale_estimate
+from ..requester.finishing import finish
+from ..requester.locations import RESULTS_FOLDER
+from ..requester.result import Result
+from .events import Cancelling, Estimated, Note, RunEvent, Submitted
+from .hosts import Host, RunCancelled
+from .plan import Rounds, RunPlan
+from .rounds import RoundEvents, combined_result
+
+
+@dataclass(frozen=True, slots=True)
+class RunOutcome:
+    """The result of a whole run, and those of the jobs that contributed to it."""
+
+    result: Result
+    jobs: Sequence[Result]
+
+    def check(self) -> None:
+        """Raise ExecutionFailed if the run failed or produced no result."""
+        result = self.result
+        if not result.is_there:
+            raise ExecutionFailed(f"job {result.job} produced no result: {result.reason or result.status}")
+        if result.status == "failed":
+            raise ExecutionFailed(f"job {result.job} failed: {result.reason}; Client.result has the partial result")
+
+
+def needs_upload(request: JobRequest, unsold_reasons: Collection[str]) -> bool:
+    """Return whether the job found no worker, and some node declined it for lack of access to its gated model."""
+    return Reason.GATED.name in unsold_reasons and bool(request.order.gated_files)
+
+
+class Driver:
+    """Drives one run. `observe` gets its events in order, and may be a coroutine function.
+
+    An exception during a job, such as one from `observe`, cancels the run and is raised once its jobs have ended.
+    Ctrl-C does the same, but returns the partial result if there is one. Cancelling the trio task only detaches from
+    the run, which `resume` continues.
+    """
+
+    def __init__(self, host: Host, observe: Callable[[RunEvent], Awaitable[None] | None] = lambda event: None) -> None:
+        self.running_jobs = list[str]()
+        self._host = host
+        self._observe = observe
+        self._is_cancelled = False
+
+    async def estimate(self, plan: RunPlan) -> Estimate:
+        """Estimate all jobs of a run together. Nothing is ordered or recorded."""
+        if plan.rounds is None:
+            return await self._host.estimate(plan.request)
+        first_job = await self._host.estimate(plan.rounds.first_round[0])
+        return scale_estimate(first_job, plan.rounds.jobs, plan.rounds.rounds)
+
+    async def start(self, source: RunPlan | Any, *, pin: bool = False, estimate: bool = False) -> RunOutcome:
+        """Run a specification or a captured plan to its end. With `estimate`, an `Estimated` event precedes the job."""
+        plan = await self._plan_of(source)
+        if estimate:
+            await self._emit(Estimated(await self.estimate(plan), plan.request))
+        if self._is_cancelled:
+            raise RunCancelled
+        if plan.rounds is not None:
+            result, jobs = await self._run_rounds(plan.rounds, plan.request.terms.patience)
+            return await self._export(plan, result, jobs)
+        jobs = await self._run_jobs([plan.request], pin=pin)
+        if needs_upload(plan.request, jobs[0].unsold_reasons) and (upload := await self._with_upload(source, plan)):
+            return await self.start(upload, pin=pin, estimate=estimate)
+        return await self._export(plan, jobs[0], jobs)
+
+    async def resume(self, job: str, spec: Any = None) -> RunOutcome:
+        """Follow a job that another process submitted to its end. The upload fallback needs the run's `spec`."""
+        self.running_jobs.append(job)
+        jobs = await self._run_jobs([])
+        if Reason.GATED.name in jobs[0].unsold_reasons and (upload := await self._with_upload(spec, None)):
+            return await self.start(upload)
+        return RunOutcome(jobs[0], jobs)
+
+    async def cancel(self) -> None:
+        """Cancel the run at any stage. Completed work is paid and returned, and no further job is submitted."""
+        self._is_cancelled = True
+        self._host.stop_preparing()
+        for job in tuple(self.running_jobs):
+            await self._host.cancel(job)
+
+    async def _plan_of(self, source: RunPlan | Any) -> RunPlan:
+        if self._is_cancelled:
+            raise RunCancelled
+        plan = source if isinstance(source, RunPlan) else await self._host.capture(source)
+        if plan.request.terms.nodes and plan.rounds is None:
+            message = "needs the model in the process that combines the weights"
+            raise LocalError(message, field="nodes", fix="leave it out, or use Python or the command line")
+        for note in plan.notes:
+            await self._emit(Note(note))
+        return plan
+
+    async def _with_upload(self, source: RunPlan | Any, plan: RunPlan | None) -> RunPlan | Any:
+        """Return the same run with its gated weights sent from this machine, or None if that is not possible."""
+        if self._is_cancelled:
+            return None
+        if plan is not None and plan.with_upload is not None:
+            await self._emit(_upload_note(plan))
+            request = await self._host.prepare(partial(plan.with_upload, plan.request))
+            return replace(plan, request=request, notes=())
+        if not getattr(source, "upload_base", True):
+            await self._emit(_upload_note(plan))
+            return source.updated({"upload_base": True})
+        return None
+
+    async def _run_jobs(
+        self, requests: Sequence[JobRequest], round_events: RoundEvents | None = None, *, pin: bool = False
+    ) -> list[Result]:
+        """Submit the requests, emit the events of the first running job, and return the results of all."""
+        jobs = self.running_jobs
+        event_count = 0
+
+        async def forward(update: JobUpdate) -> None:
+            nonlocal event_count
+            event_count += 1
+            if (event := update if round_events is None else round_events.translate(update)) is not None:
+                await self._emit(event)
+
+        try:
+            for request in requests:
+                jobs.append(await self._host.submit(request))
+                await self._emit(Submitted(jobs[-1], request))
+                if self._is_cancelled:
+                    break
+            if self._is_cancelled:  # the request to cancel came before the job had an id
+                await self.cancel()
+            await self._host.watch(jobs[0], 0, forward)
+            for job in jobs[1:]:
+                await self._host.watch(job, 0, _ignore)
+        except (trio.Cancelled, GeneratorExit):
+            raise
+        except BaseException as error:
+            if not jobs:
+                raise
+            is_ctrl_c = isinstance(error, KeyboardInterrupt)
+            await self.cancel()
+            await self._emit(Cancelling())
+            await self._host.watch(jobs[0], event_count, forward if is_ctrl_c else _ignore)
+            results = await self._results(pin=pin and is_ctrl_c)
+            if not is_ctrl_c or not any(result.is_there for result in results):
+                raise
+            return results
+        # An error from here on cancels nothing, so a job that is paused for lack of a worker can be resumed.
+        return await self._results(pin=pin)
+
+    async def _results(self, *, pin: bool) -> list[Result]:
+        results = [await self._host.result(job, pin=pin) for job in self.running_jobs]
+        self.running_jobs = []
+        return results
+
+    async def _run_rounds(self, rounds: Rounds, patience: int | None) -> tuple[Result, list[Result]]:
+        """Run all rounds, and return the combined result and the result of each job."""
+        early_stopping = None if patience is None else EarlyStopping(patience)
+        round_events = RoundEvents(rounds.rounds)
+        requests = rounds.first_round
+        jobs = list[Result]()
+        reason = ""
+        for index in range(rounds.rounds):
+            if index:
+                requests = await self._host.compute(partial(rounds.next_round, index))
+            round_events.begin(index, requests[0].units)
+            results = await self._run_round(requests, round_events, rounds.jobs)
+            jobs += [replace(result, weights=None) for result in results]
+            if not any(result.weights for result in results):
+                if self._is_cancelled and index:
+                    reason = "cancelled"
+                    break
+                raise ExecutionFailed(f"round {index + 1} produced no result: {results[0].reason or results[0].status}")
+            is_last = self._is_cancelled or index + 1 == rounds.rounds
+            event = round_events.end(await self._host.compute(partial(rounds.combine, index, results, is_last)))
+            await self._emit(event)
+            if self._is_cancelled:
+                reason = "cancelled"
+                break
+            if early_stopping is not None and early_stopping.is_over(event):
+                reason = early_stopping.reason
+                break
+        # Read jobs with locked funds again, because refunds may have arrived since.
+        jobs = [await self._host.result(job.job) if job.money.locked_micro_cyx else job for job in jobs]
+        return combined_result(jobs, await self._host.compute(rounds.weights), reason), jobs
+
+    async def _run_round(self, requests: Sequence[JobRequest], events: RoundEvents, job_count: int) -> list[Result]:
+        try:
+            return await self._run_jobs(requests, events)
+        except LocalError as error:
+            await self.cancel()  # nobody could use the rest of a paused job
+            if error.field != "max_cost":
+                raise
+            message = f"for each of {job_count} jobs, {error.message}"
+            fix = f"allow {job_count} times as much as one job needs"
+            raise LocalError(message, field="max_cost", fix=fix) from None
+
+    async def _export(self, plan: RunPlan, result: Result, jobs: Sequence[Result]) -> RunOutcome:
+        """Compute the final metrics, and write the adapter unless the job's session has done so."""
+        folder = self._host.folder
+        export = partial(
+            finish,
+            result,
+            adapter=plan.request.adapter,
+            folder=None if folder is None else folder / RESULTS_FOLDER,
+            measure=plan.measure,
+        )
+        return RunOutcome(await self._host.compute(export), jobs)
+
+    async def _emit(self, event: RunEvent) -> None:
+        if isawaitable(handling := self._observe(event)):
+            await handling
+
+
+async def _ignore(update: JobUpdate) -> None:
+    pass
+
+
+def _upload_note(plan: RunPlan | None) -> Note:
+    if plan is None:
+        return Note("no node with access to the model took the job: downloading its weights, to upload them")
+    repository = plan.request.order.gated_files[0].repository
+    size = size_text(plan.request.hub_bytes)
+    return Note(f"no node with access to {repository} took the job: downloading its {size} of weights, to upload them")
