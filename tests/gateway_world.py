@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import httpx
 
@@ -36,8 +37,10 @@ class Gateway:
 
 
 @asynccontextmanager
-async def opened(folder: Path, *models: ModelManifest, usd_per_cyx: float = 0.0) -> AsyncIterator[Gateway]:
-    async with talkers(*models) as world, plain_nursery() as nursery:
+async def opened(
+    folder: Path, *models: ModelManifest, usd_per_cyx: float = 0.0, **network: Any
+) -> AsyncIterator[Gateway]:
+    async with talkers(*models, **network) as world, plain_nursery() as nursery:
         market, keys = Market(world.service, usd_per_cyx=usd_per_cyx), Keys(folder / "keys")
         office = GatewayContext(
             market,

@@ -19,6 +19,7 @@ from ...client.requester.job_index import RESULTS
 from ...client.requester.session import JobSession
 from ...client.requester.summary import JobSummary
 from ...client.requester.worker_figures import saved_worker_figures
+from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.buyer.log.phases import FINAL, JobPhase
 from ...scheduler.buyer.request import JobUpdate, Stage
 from ...scheduler.wire.supervision import plain_nursery
@@ -120,9 +121,16 @@ async def watch_job(visible_jobs: VisibleJobs, request: Request) -> _EventStream
     name = (await visible_jobs.find(request)).job_id
     cursor, events = await visible_jobs.session.events(name, 0)
     if not events:  # this process is not running the job, so replay its recorded stages
-        job_log = visible_jobs.session.job_index.find(name)
-        events = [Stage(stage, at_ms, job_log.details.get(stage, "")) for stage, at_ms in job_log.stages.items()]
+        events = _recorded_stages(visible_jobs.session.job_index.find(name))
     return _EventStream(visible_jobs.session, name, cursor, events)
+
+
+def _recorded_stages(job_log: JobLog) -> list[JobUpdate]:
+    """Return each stage of a job once. The payment stage is unverified if any instalment was paid without a jury."""
+    return [
+        Stage(name, at_ms, job_log.details.get(name, ""), unverified=name == "carried" and job_log.unverified)
+        for name, at_ms in job_log.stages.items()
+    ]
 
 
 @dataclass(frozen=True, slots=True)

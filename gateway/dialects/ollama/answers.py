@@ -117,13 +117,16 @@ class Options(SamplingFields, kw_only=True):
     """The supported Ollama model options."""
 
     repeat_last_n: int = 64
-    num_predict: int = -1
+    num_predict: int = 0
     stop: str | list[str] | None = None
 
     @property
     def tokens(self) -> int | None:
-        """The maximum number of output tokens, or None for the gateway's default if `num_predict` is below 1."""
-        return self.num_predict if self.num_predict > 0 else None
+        """The maximum number of output tokens, or None for the gateway's default.
+
+        Ollama's -1 (no limit) and -2 (fill the context) both become -1, which asks for the network's maximum.
+        """
+        return max(self.num_predict, -1) or None
 
 
 CHAT = Body(OllamaChatFields, NEUTRAL_VALUES, IGNORED_FIELDS)

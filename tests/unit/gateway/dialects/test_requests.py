@@ -197,3 +197,12 @@ async def test_what_coding_tools_send_with_each_request_is_no_hindrance() -> Non
     assert system[1].startswith("Be kind.") and '"run"' in system[1] and "web_search" not in system[1]
     with pytest.raises(LocalError, match="tools"):
         await ask(openai.respond, worker, body | {"tools": [{"type": "function"}]})
+
+
+@pytest.mark.parametrize(("num_predict", "limit"), [(-1, 4_096), (-2, 4_096), (7, 7), (0, 1_024), (None, 1_024)])
+async def test_a_negative_num_predict_asks_for_the_longest_response(num_predict: int | None, limit: int) -> None:
+    for endpoint, body in ((ollama.chat, CHAT), (ollama.generate, {"model": "sim", "prompt": "a"})):
+        worker = Worker("Well.")
+        await ask(endpoint, worker, body | {"options": {"num_predict": num_predict}})
+        assert worker.asked is not None
+        assert worker.asked.task.num_predict == limit

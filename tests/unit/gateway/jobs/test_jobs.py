@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import httpx
@@ -173,3 +174,17 @@ async def test_all_that_is_served_is_described(tmp_path: Path, autojump_clock: M
 
 
 POLICY = "content-security-policy"
+
+
+@pytest.mark.parametrize(("nodes", "unverified_stages"), [(1, ["carried"]), (2, [])])
+async def test_replayed_stages_say_whether_the_claim_was_verified(
+    tmp_path: Path, autojump_clock: MockClock, nodes: int, unverified_stages: list[str]
+) -> None:
+    async with opened(tmp_path, nodes=nodes, min_jurors=0) as gateway, gateway.client() as client:
+        job = (await client.post("/v1/jobs", json=ASKED)).json()["job_id"]
+        live = await client.get(f"/v1/jobs/{job}/events")
+        gateway.office.session.jobs.clear()  # as after a restart
+        replayed = await client.get(f"/v1/jobs/{job}/events")
+    for stream in (live, replayed):
+        events = [json.loads(line[6:]) for line in stream.text.splitlines() if line.startswith("data: ")]
+        assert [event["name"] for event in events if event.get("unverified")] == unverified_stages
