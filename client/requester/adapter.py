@@ -1,19 +1,21 @@
 """Writes the result of a fine-tuning as a folder that PEFT loads, without importing torch or peft.
 
 The adapter's configuration is part of the request (`JobRequest.adapter`) and is stored in the journal, so any later
-process can write the adapter.
+process can write the adapter. It refers to the tokenizer, which is kept in the home folder.
 """
 
 from __future__ import annotations
 
 import json
 import re
+import warnings
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
 from ...common.files import read_or_map, write_atomically
+from ...frontend.finetuning.adapter_files import DOCUMENTS_KEY, SOURCE_KEY, read_source, write_files
 from ...frontend.finetuning.settings import QUANTIZATION_FILE, QUANTIZATION_KEY, TEMPLATE_KEY
 from ...protocol.errors import LocalError
 from .results import ensure_writable
@@ -37,6 +39,12 @@ class AdapterPlan(msgspec.Struct, frozen=True):
     def encode(self) -> str:
         """Return the JSON form that `JobRequest.adapter` holds."""
         return msgspec.json.encode(self).decode()
+
+
+def plan_of_folder(folder: Path) -> AdapterPlan:
+    """Return the plan of the adapter whose configuration `write_adapter_config` wrote to `folder`. Raises OSError."""
+    config = json.loads((folder / CONFIG).read_bytes())
+    return AdapterPlan(config | {SOURCE_KEY: str(folder.absolute())}, str(folder))
 
 
 def prepare_adapter_folder(folder: Path) -> Path:
@@ -91,13 +99,26 @@ def _write_adapter(config: dict[str, Any], weights: bytes | memoryview, folder: 
 
 
 def write_adapter_config(config: dict[str, Any], folder: Path) -> None:
-    """Write an adapter's configuration, with its chat template and quantization settings if any. Raises OSError."""
-    if TEMPLATE_KEY in config:
-        write_atomically(folder / TEMPLATE, config[TEMPLATE_KEY].encode())
-    if QUANTIZATION_KEY in config:
-        write_atomically(folder / QUANTIZATION_FILE, json.dumps(config[QUANTIZATION_KEY]).encode())
-    peft_config = {key: value for key, value in config.items() if key not in (TEMPLATE_KEY, QUANTIZATION_KEY)}
-    write_atomically(folder / CONFIG, json.dumps(peft_config, indent=2, sort_keys=True).encode())
+    """Write all files of an adapter except for its weights. Raises OSError."""
+    write_files(config_files(config), folder)
+
+
+def config_files(config: dict[str, Any]) -> dict[str, bytes]:
+    """Return all files of an adapter except for its weights, by their relative paths. Raises OSError."""
+    peft_config = dict(config)
+    files = {}
+    if source := peft_config.pop(SOURCE_KEY, None):
+        files = read_source(Path(source))
+        if not files:
+            text = f"the adapter has no tokenizer, because {source} was deleted: copy the one that the job began with"
+            warnings.warn_explicit(text, UserWarning, "cyxnode", 0)
+    if TEMPLATE_KEY in peft_config:
+        files[TEMPLATE] = peft_config.pop(TEMPLATE_KEY).encode()
+    documents = dict(peft_config.pop(DOCUMENTS_KEY, {}))
+    if QUANTIZATION_KEY in peft_config:
+        documents[QUANTIZATION_FILE] = peft_config.pop(QUANTIZATION_KEY)
+    documents[CONFIG] = dict(sorted(peft_config.items()))
+    return files | {name: json.dumps(document, indent=2).encode() for name, document in documents.items()}
 
 
 def write_adapter_weights(weights: bytes | memoryview, folder: Path) -> None:

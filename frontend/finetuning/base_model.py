@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import warnings
 from collections.abc import Iterator
@@ -27,6 +28,7 @@ try:
         AutoModelForCausalLM,
         AutoModelForImageTextToText,
         AutoTokenizer,
+        GenerationConfig,
     )
     from transformers.utils import cached_file, extract_commit_hash, logging
 except ImportError as _error:
@@ -89,6 +91,16 @@ class BaseModel:
         """Load the model's tokenizer."""
         with _errors_explained(self.name):
             return AutoTokenizer.from_pretrained(**self._source, trust_remote_code=False)
+
+    def generation_settings(self) -> dict[str, Any]:
+        """Return the settings that `generate` uses by default, in the form of `generation_config.json`."""
+        path = self.file("generation_config.json")
+        with _errors_explained(self.name):
+            if path is None:
+                settings = GenerationConfig.from_model_config(self._config).to_diff_dict()
+            else:
+                settings = json.loads(Path(path).read_bytes())
+            return {name: value for name, value in settings.items() if not name.startswith("_")}
 
     def loaded(self, precision: Precision = "float32") -> Any:
         """Load the model with all its weights, and fuse its layers for training."""
@@ -165,6 +177,25 @@ class BaseModel:
         if missing_names := [name for name, parameter in model.named_parameters() if parameter.requires_grad]:
             raise _missing_weight_error(missing_names[0])
         return model
+
+
+def token_ids(setting: object) -> tuple[int, ...]:
+    """Return the ids in a setting such as `eos_token_id`, which is one id, a list of them, or None."""
+    return tuple(token for token in (setting if isinstance(setting, list) else [setting]) if isinstance(token, int))
+
+
+def bitsandbytes_type(model: str) -> str | None:
+    """Return "nf4", "fp4" or "int8" for a model that was saved quantized by bitsandbytes, and otherwise None."""
+    route_hugging_face()
+    try:
+        settings = json.loads(Path(str(cached_file(model, "config.json"))).read_bytes()).get("quantization_config")
+    except (OSError, ValueError, AttributeError):  # The model is not available, so only its name can tell.
+        return "nf4" if model.lower().endswith("-bnb-4bit") else None
+    if not isinstance(settings, dict):
+        return None
+    if settings.get("load_in_4bit"):
+        return str(settings.get("bnb_4bit_quant_type", "fp4"))
+    return "int8" if settings.get("load_in_8bit") else None
 
 
 def _classes(config: Any) -> tuple[Any, Any]:

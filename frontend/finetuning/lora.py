@@ -29,6 +29,7 @@ from ..jobs.settings import JOB_NAMES, job_and_rest
 from ..readers.load import load_tokens
 from .base_model import BaseModel
 from .batches import plan_batches
+from .inference_files import inference_files
 from .loss import with_chunked_loss
 from .objectives import SFT, Objective, ObjectiveChoice
 from .precision import GpuPrecision
@@ -40,7 +41,6 @@ from .settings import (
     LEARNING_RATE,
     QUANTIZATION_KEY,
     RANK,
-    TEMPLATE_KEY,
     FinetuneSettings,
 )
 from .starting_adapter import StartingAdapter, starting_point
@@ -89,7 +89,8 @@ def lora_job(
     terms = {**terms, "run_name": terms.get("run_name") or Path(base.name).name}
     if starting_adapter is not None:
         starting_adapter.check_revision(base)
-    tokenizer = base.tokenizer()
+    start = None if starting_adapter is None else starting_adapter.saved
+    tokenizer = base.tokenizer() if start is None else start.load_tokenizer(base)
     length = _max_length(settings.max_length, base.context)
     if settings.chat_template is not None:
         tokenizer.chat_template = settings.chat_template
@@ -99,6 +100,7 @@ def lora_job(
     objective = choice.settle()
     job = _for_objective(job, objective, options)
     _check_form(train, objective)
+    file_entries = inference_files(base, tokenizer, choice.prompting, start)
     if validation is None:
         validation = train.held_out / train.rows
     elif not isinstance(validation, int | float):
@@ -120,8 +122,7 @@ def lora_job(
     peft_model = _with_adapter(base_module, settings, seed, objective, starting_adapter)
     config = peft_model.peft_config["default"].to_dict()
     config |= {"base_model_name_or_path": base.name, "revision": base.revision, "inference_mode": True}
-    if settings.chat_template is not None:
-        config[TEMPLATE_KEY] = tokenizer.chat_template
+    config |= file_entries
     if settings.quantize:
         config[QUANTIZATION_KEY] = {"quantize": settings.quantize, "precision": precision}
     return with_chunked_loss(replace(job, model=peft_model)), terms, json.loads(json.dumps(config, default=sorted))

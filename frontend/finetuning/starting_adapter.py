@@ -2,24 +2,21 @@
 
 from __future__ import annotations
 
-import json
 import re
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import torch
 from peft.tuners.lora import LoraLayer
-from safetensors.torch import load_file
 
-from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
-from .base_model import BaseModel
-from .settings import CONFIG, QUANTIZATION_FILE, TEMPLATE, WEIGHTS, BaseQuantization, FinetuneSettings
+from ..datasets.notes import summarize_names, warn
+from .base_model import BaseModel, bitsandbytes_type
+from .saved_adapter import SavedAdapter
+from .settings import CONFIG, FinetuneSettings
 from .targets import targeted_layers, text_modules
 
-_PICKLED_WEIGHTS = "adapter_model.bin"
 _INHERITED_SETTINGS: dict[str, Any] = {
     "r": int, "lora_alpha": int | float, "target_modules": str | list, "exclude_modules": str | list,
     "use_rslora": bool, "layers_to_transform": int | list, "layers_pattern": str | list, "rank_pattern": dict,
@@ -47,18 +44,14 @@ _COMMIT = re.compile(r"[0-9a-f]{40}")
 class StartingAdapter:
     """A plain LoRA adapter in a folder. All its methods raise LocalError."""
 
-    folder: Path
+    saved: SavedAdapter
     config: dict[str, Any]  # without the settings that are null
-    weights: dict[str, torch.Tensor]
 
     @classmethod
     def read(cls, folder: Path) -> StartingAdapter:
         """Load an adapter, rejecting any PEFT feature that training would not preserve."""
-        if not (folder / CONFIG).is_file():
-            raise _adapter_error(f"{folder} has no {CONFIG}", "give the folder of a PEFT adapter")
-        config = _PEFT_DEFAULTS | {
-            key: setting for key, setting in _read_json(folder / CONFIG).items() if setting is not None
-        }
+        saved = SavedAdapter(folder)
+        config = _PEFT_DEFAULTS | {key: setting for key, setting in saved.peft_settings.items() if setting is not None}
         for key, value in sorted(config.items(), key=lambda item: item[0] != "peft_type"):
             if kind := _INHERITED_SETTINGS.get(key) or _METADATA_SETTINGS.get(key):
                 if not isinstance(value, kind):
@@ -69,7 +62,18 @@ class StartingAdapter:
             FinetuneSettings(rank=config["r"], alpha=config["lora_alpha"], dropout=config.get("lora_dropout"))
         except LocalError as error:
             raise _adapter_error(f"{folder / CONFIG}: its {error.field} {error.message}", error.fix) from None
-        return cls(folder, config, _read_weights(folder))
+        if others := [name for name in saved.tensors if ".lora_" not in name]:
+            problem = f"{folder} replaces {summarize_names(others)} of the base model, which is not supported"
+            raise _adapter_error(problem, _MERGE_FIX)
+        return cls(saved, config)
+
+    @property
+    def folder(self) -> Path:
+        return self.saved.folder
+
+    @property
+    def weights(self) -> dict[str, torch.Tensor]:
+        return self.saved.tensors
 
     @property
     def base(self) -> str:
@@ -82,7 +86,7 @@ class StartingAdapter:
         return float(self.config.get("lora_dropout", 0))
 
     def complete_settings(self, settings: FinetuneSettings) -> FinetuneSettings:
-        """Fill in the revision, chat template and quantization from the adapter where `settings` leaves them unset."""
+        """Fill in the revision and quantization from the adapter where `settings` leaves them unset."""
         for field, key in (("rank", "r"), ("alpha", "lora_alpha")):
             if (user_value := getattr(settings, field)) not in (None, self.config[key]):
                 raise _conflict(field, user_value, self.config[key])
@@ -90,8 +94,7 @@ class StartingAdapter:
         return replace(
             settings,
             revision=settings.revision or revision,
-            chat_template=self._template() if settings.chat_template is None else settings.chat_template,
-            quantize=settings.quantize or self._quantization(),
+            quantize=settings.quantize or (self.saved.quantization.quantize if self.saved.quantization else None),
         )
 
     def check_revision(self, base: BaseModel) -> None:
@@ -137,21 +140,6 @@ class StartingAdapter:
             f"{self.folder} does not fit the model: {reason}", "give the model that it was trained on"
         )
 
-    def _template(self) -> str | None:
-        if (self.folder / TEMPLATE).is_file():
-            return _read_text(self.folder / TEMPLATE)
-        tokenizer_config = self.folder / "tokenizer_config.json"
-        template = _read_json(tokenizer_config).get("chat_template") if tokenizer_config.is_file() else None
-        return template if isinstance(template, str) else None
-
-    def _quantization(self) -> str | None:
-        if not (path := self.folder / QUANTIZATION_FILE).is_file():
-            return None
-        try:
-            return msgspec.convert(_read_json(path), BaseQuantization).quantize
-        except msgspec.ValidationError as error:
-            raise _adapter_error(f"{path} is not valid: {error}", "remove it to train without quantization") from None
-
 
 def starting_point(model: str, settings: FinetuneSettings) -> tuple[str, FinetuneSettings, StartingAdapter | None]:
     """Return the base model's name, the completed settings and the starting adapter, if any.
@@ -173,49 +161,37 @@ def starting_point(model: str, settings: FinetuneSettings) -> tuple[str, Finetun
         raise _adapter_error(
             f"{folder} does not name its base model", "give that as the model, and this folder as adapter"
         )
+    if is_adapter and bitsandbytes_type(adapter.base):
+        fix = "give the unquantized model as the model, and this folder as adapter"
+        raise _adapter_error(f"{folder} was trained on {adapter.base}, which is stored quantized", fix)
     if not is_adapter and adapter.base and _identity(adapter.base) != _identity(model):
-        fix = f"give that model; if this is the same one, correct base_model_name_or_path in {adapter.folder / CONFIG}"
-        raise _adapter_error(f"{folder} was trained on {adapter.base}, not on {model}", fix)
+        adapter, settings = _on_unquantized_base(adapter, model, settings)
     return adapter.base if is_adapter else model, adapter.complete_settings(settings), adapter
+
+
+def _on_unquantized_base(
+    adapter: StartingAdapter, model: str, settings: FinetuneSettings
+) -> tuple[StartingAdapter, FinetuneSettings]:
+    """Move an adapter from a bitsandbytes copy of `model` to `model` itself. Raises LocalError for any other base."""
+    stored_type = bitsandbytes_type(adapter.base)
+    if stored_type is None:
+        fix = f"give that model; if this is the same one, correct base_model_name_or_path in {adapter.folder / CONFIG}"
+        raise _adapter_error(f"{adapter.folder} was trained on {adapter.base}, not on {model}", fix)
+    if stored_type == "nf4":
+        settings = replace(settings, quantize="nf4")
+    note = (
+        f"its base model {adapter.base} is taken to be a copy of {model} in {stored_type}; training continues on "
+        f"{model}, {'quantized to nf4' if settings.quantize else 'without quantization'}"
+    )
+    warn("adapter", [note])
+    config = {key: value for key, value in adapter.config.items() if key != "revision"}
+    return replace(adapter, config=config | {"base_model_name_or_path": model}), settings
 
 
 def _identity(model: str) -> object:
     """Return a key for comparing models: a resolved path, or a Hub name, which is case-insensitive."""
     path = Path(model).expanduser()
     return path.resolve() if path.exists() else model.lower()
-
-
-def _read_weights(folder: Path) -> dict[str, torch.Tensor]:
-    path = next((folder / name for name in (WEIGHTS, _PICKLED_WEIGHTS) if (folder / name).is_file()), None)
-    if path is None:
-        raise _adapter_error(f"{folder} has no {WEIGHTS}", "give the folder of a PEFT adapter")
-    try:
-        weights = load_file(path) if path.name == WEIGHTS else dict(torch.load(path, "cpu", weights_only=True))
-        nonfinite_names = [name for name, tensor in weights.items() if not tensor.isfinite().all()]
-    except Exception as error:  # Each file format raises its own exception type.
-        raise _adapter_error(f"{path} cannot be read: {cause_of(error)}", "copy it again") from None
-    if nonfinite_names:
-        raise _adapter_error(f"{path}: {nonfinite_names[0]} is not finite", "continue from an earlier adapter")
-    if others := [name for name in weights if ".lora_" not in name]:
-        raise _adapter_error(f"{path} replaces {others[0]} of the base model, which is not supported", _MERGE_FIX)
-    return weights
-
-
-def _read_text(path: Path) -> str:
-    try:
-        return path.read_text(encoding="utf-8-sig")
-    except (OSError, UnicodeDecodeError) as error:
-        raise _adapter_error(f"{path} cannot be read: {error}", "save it as UTF-8") from None
-
-
-def _read_json(path: Path) -> dict[str, Any]:
-    try:
-        value = json.loads(_read_text(path))
-    except (ValueError, RecursionError) as error:
-        raise _adapter_error(f"{path} is not valid JSON: {error}", "correct it") from None
-    if not isinstance(value, dict):
-        raise _adapter_error(f"{path} is not a JSON object", "correct it")
-    return value
 
 
 def _conflict(field: str, user_value: object, adapter_value: object) -> LocalError:

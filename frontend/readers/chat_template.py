@@ -19,6 +19,7 @@ from ...common.hints import extra_command
 from ...protocol.causes import cause_of
 from .chat_forms import REASONING_KEYS, ChatTranscript, ConversationError, Message
 from .prefix_tokens import PrefixTokenizer, can_reuse_prefixes
+from .prompting import Prompting
 from .special_tokens import SpecialTokens
 
 IGNORED = -100  # the label that cross_entropy skips
@@ -74,6 +75,7 @@ class ChatEncoder:
         self._kinds: dict[str | None, set[type]] = {}
         self.has_template = bool(getattr(tokenizer, "chat_template", True))
         self.special = SpecialTokens.of(tokenizer)
+        self.prompting = Prompting(uses_template=False)
         self._prefixes = PrefixTokenizer(tokenizer) if can_reuse_prefixes(tokenizer) else None
 
     def encode(self, conversation: ChatTranscript) -> list[Example]:
@@ -87,6 +89,20 @@ class ChatEncoder:
         if self._prefixes is not None:
             self._prefixes.set_conversation(self._render(conversation, conversation.messages))
         answers = {index: self._encode_answer(conversation, index) for index in conversation.answers}
+        reasons = [
+            any(message.get(key) for key in REASONING_KEYS) or "</think>" in (message["content"] or "")
+            for message in (conversation.messages[index] for index in answers)
+        ]
+        prompting = Prompting(
+            thinks=any(reasons),
+            answers_directly=not all(reasons),
+            calls_tools=bool(conversation.tools) or any("tool_calls" in message for message in conversation.messages),
+            template_arguments={
+                key: value for key, value in conversation.template_arguments.items() if key != "documents"
+            },
+            stop_tokens=self.special.closing[:1],
+        )
+        self.prompting = self.prompting.combined_with(prompting)
         examples = []
         count = len(conversation.messages)
         while answers:

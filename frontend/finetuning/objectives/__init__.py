@@ -10,6 +10,7 @@ from ...readers.chat_examples import Changes, Examples
 from ...readers.chat_forms import ConversationError, columns_of
 from ...readers.chat_records import ChatRecord
 from ...readers.chat_template import ChatEncoder
+from ...readers.prompting import Prompting
 from ..settings import FinetuneSettings
 from .dpo import DPO
 from .objective import Objective as Objective
@@ -25,6 +26,7 @@ class ObjectiveChoice:
         self._settings = settings
         self._objective = None if settings.objective is None else OBJECTIVES[settings.objective]
         self._chosen_by = "the method"
+        self.prompting: Prompting | None = None  # This describes the source that was read last.
 
     def __call__(self, record: ChatRecord, encoder: ChatEncoder, changes: Changes) -> Examples:
         names = columns_of(record.value).keys()
@@ -35,7 +37,9 @@ class ObjectiveChoice:
         if objective is not self._objective:
             problem = f" is for {objective.title}, and {self._chosen_by} is for {self._objective.title}"
             raise ConversationError(problem, "train with one objective at a time")
-        return objective.examples(record, encoder, changes)
+        examples = objective.examples(record, encoder, changes)
+        self.prompting = encoder.prompting
+        return examples
 
     def settle(self) -> Objective:
         """Return the objective, after the training data has been read.

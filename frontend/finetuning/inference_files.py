@@ -1,0 +1,60 @@
+"""Collects what a new adapter needs to be used as it was trained: its tokenizer, chat template and stop tokens."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import msgspec
+
+from ..readers.prompting import PROMPTING_FILE, Prompting, with_defaults
+from .adapter_files import DOCUMENTS_KEY, GENERATION_CONFIG, SOURCE_KEY, read_source, store_tokenizer
+from .base_model import BaseModel, token_ids
+from .saved_adapter import SavedAdapter
+from .settings import TEMPLATE, TEMPLATE_KEY
+
+
+def inference_files(
+    base: BaseModel, tokenizer: Any, prompting: Prompting | None, start: SavedAdapter | None
+) -> dict[str, Any]:
+    """Return the entries of an adapter's configuration from which `write_adapter_config` writes those files.
+
+    `prompting` is None for data that was already tokenized. `start` is the adapter that training continues from.
+    """
+    files = _tokenizer_files(tokenizer, prompting.template_arguments if prompting else {})
+    entries: dict[str, Any] = {}
+    if TEMPLATE in files:  # It stays out of the store, so that jobs with different templates share one tokenizer.
+        entries[TEMPLATE_KEY] = files.pop(TEMPLATE).decode()
+    if start is not None and start.prompting is not None:
+        prompting = _continued(start.prompting, prompting, str(tokenizer.chat_template))
+    generation = base.generation_settings()
+    stop_ids = [
+        *token_ids(generation.get("eos_token_id")),
+        *token_ids(tokenizer.eos_token_id),
+        *(start.stop_token_ids if start else ()),
+        *token_ids(tokenizer.convert_tokens_to_ids(list(prompting.stop_tokens if prompting else ()))),
+    ]
+    documents = {GENERATION_CONFIG: generation | {"eos_token_id": list(dict.fromkeys(stop_ids)) or None}}
+    if prompting is not None:
+        documents[PROMPTING_FILE] = msgspec.to_builtins(prompting, enc_hook=str)
+    return entries | {DOCUMENTS_KEY: documents, SOURCE_KEY: str(store_tokenizer(files))}
+
+
+def _tokenizer_files(tokenizer: Any, template_arguments: dict[str, Any]) -> dict[str, bytes]:
+    with TemporaryDirectory() as folder:
+        tokenizer.save_pretrained(folder)
+        files = read_source(Path(folder))
+    for name, content in files.items():
+        if name.endswith(".jinja"):
+            files[name] = with_defaults(content.decode(), template_arguments).encode()
+    return files
+
+
+def _continued(earlier: Prompting, later: Prompting | None, template: str) -> Prompting:
+    """Summarize two consecutive trainings. The earlier one's arguments apply while `template` has them as defaults."""
+    arguments = {name: value for name, value in earlier.template_arguments.items() if f"set {name} =" in template}
+    if later is None:
+        return msgspec.structs.replace(earlier, template_arguments=arguments)
+    arguments |= later.template_arguments
+    return msgspec.structs.replace(earlier.combined_with(later), template_arguments=arguments)
