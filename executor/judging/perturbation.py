@@ -100,7 +100,8 @@ class PerturbedOperands(TorchDispatchMode):  # type: ignore[no-untyped-call]
         perturb = (
             self._perturb_broadcast if func.overloadpacket.__name__.startswith("_scaled_dot_product") else self._perturb
         )
-        perturbed = args if _keeps_operands(func) or _casts_to_integer(kwargs) else [perturb(value) for value in args]
+        is_exact = _keeps_operands(func) or _casts_to_integer(kwargs) or _selects_by_value(func, args)
+        perturbed = args if is_exact else [perturb(value) for value in args]
         if func.overloadpacket.__name__ in _PROBABILITY_OPERATIONS:
             perturbed = [_clamp_probability(*pair) for pair in zip(args, perturbed, strict=True)]
         if func is torch.ops.aten._log_softmax_backward_data.default and args[1].dtype == torch.float32:
@@ -186,6 +187,10 @@ _DISCRETE_OPERATIONS = (
 )
 
 
+_SELECTIONS = frozenset(
+    getattr(torch.ops.aten, name).default
+    for name in ("amax", "amin", "aminmax", "max", "min", "median", "abs", "gather")
+)
 _PROBABILITY_OPERATIONS = ("binary_cross_entropy", "binary_cross_entropy_backward")
 
 
@@ -228,6 +233,20 @@ def _keeps_operands(func: Any) -> bool:
         or name == "embedding"
         or any(argument.alias_info for argument in func._schema.arguments)
     )
+
+
+def _selects_by_value(func: Any, args: Sequence[Any]) -> bool:
+    """Return whether an operation selects elements that its backward pass finds again by comparing values.
+
+    A selection does not round. If it ran on a perturbed copy, no element of the original would equal its result.
+    The same holds for `abs` and `gather`, through which some backward passes compare.
+    """
+    aten = torch.ops.aten
+    if func is aten.scatter_reduce.two:
+        return args[4] in ("amax", "amin")
+    if func in (aten.linalg_vector_norm.default, aten.norm.ScalarOpt_dim):
+        return any(isinstance(order, float) and math.isinf(order) for order in args)
+    return func in _SELECTIONS
 
 
 def _casts_to_integer(kwargs: Mapping[str, Any] | None) -> bool:
