@@ -71,6 +71,34 @@ def gaussian_nll_loss(
     return losses.sum() if reduction == "sum" else losses.mean()
 
 
+def masked_scatter(input: Tensor, mask: Tensor, source: Tensor) -> Tensor:
+    """Compute `torch.masked_scatter` as a lookup, since its own backward pass has a data-dependent shape.
+
+    A mask that selects whole rows, as for the image tokens of a language model, needs only one index per row.
+    """
+    shape = torch.broadcast_shapes(input.shape, mask.shape)
+    mask = mask.expand(shape)
+    width = shape[-1] if mask.dim() and mask.stride(-1) == 0 else 1
+    source_rows = source.numel() // max(width, 1)
+    if not source_rows or not mask.numel():
+        return input.expand(shape).clone()
+    row_mask = mask if width == 1 else mask[..., 0]
+    indices = (row_mask.reshape(-1).cumsum(0) - 1).clamp(min=0)
+    table = source.reshape(-1)[: source_rows * width].view(source_rows, width)
+    return torch.where(mask, table.index_select(0, indices).view(shape), input).contiguous()
+
+
+def _masked_scatter_in_place(tensor: Tensor, mask: Tensor, source: Tensor) -> Tensor:
+    return tensor.copy_(masked_scatter(tensor, mask, source))
+
+
+def _to_dense(tensor: Tensor, dtype: torch.dtype | None = None, *, masked_grad: bool = True) -> Tensor:
+    """Replace `to_dense` of a dense tensor, which libraries call because they also accept sparse ones."""
+    if tensor.layout != torch.strided:
+        raise NotImplementedError("nodes do not support sparse tensors")
+    return tensor if dtype is None else tensor.to(dtype)
+
+
 def _data(tensor: Tensor) -> Tensor:
     """Replace a read of `tensor.data`, which the tracer cannot follow."""
     return tensor.detach()
@@ -84,6 +112,10 @@ def _set_data(tensor: Tensor, data: Tensor) -> None:
 REPLACED: Mapping[Any, Callable[..., Any]] = {
     functional.ctc_loss: ctc_loss,
     functional.gaussian_nll_loss: gaussian_nll_loss,
+    torch.masked_scatter: masked_scatter,
+    Tensor.masked_scatter: masked_scatter,
+    Tensor.masked_scatter_: _masked_scatter_in_place,
+    Tensor.to_dense: _to_dense,
     Tensor.data.__get__: _data,  # type: ignore[attr-defined]
     Tensor.data.__set__: _set_data,  # type: ignore[attr-defined]
 }

@@ -29,6 +29,7 @@ from .data import load_named as load_named
 from .definition import Job as Job
 from .end_token import check_end_token
 from .fitting import Step, build_step, tensors_of
+from .image_text import step_with_images, with_images_by_example
 from .loss import named_loss
 from .metrics import Measure
 from .model_notes import eval_mode_notes, warn_of_incomplete_adapter, warn_of_trainer_methods
@@ -71,12 +72,13 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
     tokens = job.data if isinstance(job.data, TokenData) else None
     if tokens is None:
         begin_phase("reading the data")
-    data = training_data(job) if tokens is None else tokens.first_batches()
+    data = training_data(with_images_by_example(job)) if tokens is None else tokens.first_batches()
     begin_phase("capturing the training step")
     step = CapturedStep(job.model, named_loss(job.loss), paired=False)
     layers = few_layers(job.model) if is_objective(job.loss) else nullcontext()
     with layers, traceable(step), following_autocast(job.recipe.precision), preserve_state(step):
         fit = build_step(job.model, job.loss, job.metrics, data.train, data.held_out)
+    fit = replace(fit, step=step_with_images(job, fit.step, fit.train, fit.held_out))
     train = fit.train
     validation = fit.held_out
     if fit.dataset_metrics and validation is not None and stays_shapes_only(job.model):

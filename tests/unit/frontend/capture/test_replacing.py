@@ -8,7 +8,7 @@ from torch import Tensor, nn
 from torch.nn import functional
 
 from cyxnode.frontend.capture.capture import capture
-from cyxnode.frontend.capture.replacing import ctc_loss, gaussian_nll_loss
+from cyxnode.frontend.capture.replacing import ctc_loss, gaussian_nll_loss, masked_scatter
 
 FRAMES, LABELS = torch.tensor([12, 9, 12, 10, 11]), torch.tensor([4, 3, 2, 1, 0])
 
@@ -83,3 +83,32 @@ def test_a_teacher_follows_its_student_and_stays_as_it_was(by_data: bool) -> Non
     found = capture(module, lambda module, batch: module(batch["x"]), {"x": torch.randn(5, 6)})
     assert "teacher.0.weight" in found.tensors
     assert all(torch.equal(value, before[name]) for name, value in module.state_dict().items())
+
+
+@pytest.mark.parametrize("mask_shape", [(3, 5, 4), (3, 5, 1), (5, 1), (4,), ()])
+@pytest.mark.parametrize("share", [0, 0.5, 1])
+def test_masked_scatter_has_the_values_and_gradients_of_pytorch(mask_shape, share):
+    target = torch.randn(3, 5, 4, requires_grad=True)
+    source = torch.randn(9, 7, requires_grad=True)
+    mask = torch.rand(mask_shape) < share
+    results = []
+    for function in (masked_scatter, torch.masked_scatter):
+        output = function(target, mask, source.T)
+        results.append((output, *torch.autograd.grad(output.sin().sum(), (target, source))))
+    torch.testing.assert_close(*results, rtol=0, atol=0)
+
+
+@pytest.mark.parametrize(
+    "function",
+    [
+        lambda x, output: x.masked_scatter(x > 0, output),
+        lambda x, output: torch.masked_scatter(x, mask=x[:, :1] > 0, source=output),
+        lambda x, output: x.clone().masked_scatter_(x > 0, output),
+        lambda x, output: output.to_dense(),
+    ],
+)
+def test_a_step_with_masked_scatter_or_to_dense_is_captured(function):
+    def loss(module, batch):
+        return function(batch["x"], module(batch["x"])).square().mean()
+
+    assert "weight" in capture(nn.Linear(6, 6), loss, {"x": torch.randn(5, 6)}).tensors
