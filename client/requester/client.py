@@ -24,8 +24,10 @@ from ..account import find_account
 from ..compose import check_network
 from ..limits import JOBS_LISTED_MAX
 from ..loop import OpenContext, call, call_async, share
+from ..record.store import RunRecord
 from .estimate import Estimate
 from .finishing import warn_of_errors
+from .job_index import open_job_index
 from .result import Result
 from .session import Balance, JobSession, open_session
 from .summary import JobSummary
@@ -76,6 +78,14 @@ class BaseClient:
             home=home, name=name, rpc=rpc, program=program, bootstrap=bootstrap, faucet=faucet, invite=invite
         )
         self._session: OpenContext[JobSession] | None = None
+
+    def record(self, job: str) -> RunRecord | None:
+        """Return the settings, events and whole curves of a training job, also while it runs.
+
+        This reads local files and does not connect. It returns None if the job's settings were not recorded.
+        """
+        with open_job_index(self.account.folder.parent, self.account.folder.name) as job_index:
+            return job_index.record(job_index.find(job))
 
     async def _join(self) -> JobSession:
         if self._session is None or self._session.ended.is_set():

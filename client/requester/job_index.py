@@ -18,6 +18,8 @@ from ...scheduler.buyer.log.job_log import RECORDS, JobLog, numbers_named, read_
 from ..limits import CANDIDATES_SHOWN_MAX
 from ..profile import identity_folder, program_id
 from ..programs import ProgramFiles
+from ..record.entries import RunLink
+from ..record.store import RunRecord
 from .explanation import OnChain
 from .locations import resolve_location
 
@@ -56,6 +58,13 @@ class JobIndex:
         if job_log is None:
             raise LocalError(f"no job of this buyer begins with {plain(text)[:80]!r}", field="job_id", fix=FIX_ID)
         return job_log
+
+    def record(self, job_log: JobLog) -> RunRecord | None:
+        """Return the record of a job's run, or None if the job is older, trains nothing, or its record was deleted."""
+        if job_log.placed is None or not job_log.placed.run:
+            return None
+        record = RunRecord.open(self.folder, RunLink.decode(job_log.placed.run).id)
+        return record if record.folder.is_dir() else None
 
     def results_folder(self, job_log: JobLog) -> Path:
         """Return the folder that holds a job's result files."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
@@ -14,7 +14,7 @@ import trio
 
 from ...protocol.contract.statements import FLOAT32
 from ...protocol.errors import LocalError
-from ...protocol.order import ProgramOrder
+from ...protocol.order import ProgramOrder, TrainOrder
 from ...protocol.units import Precision, base58, format_cyx, format_sol
 from ...scheduler.buyer.capacity import NoNodeFits
 from ...scheduler.buyer.job_run import JobRun
@@ -29,6 +29,9 @@ from ..account import Account
 from ..cache import Cache
 from ..compose import connection
 from ..limits import ACCOUNTS_READ_TIMEOUT_S, FOLLOWED_MAX, JOBS_LISTED_MAX, STATUS_CACHE_TTL_S
+from ..record.describing import order_settings
+from ..record.store import RunRecord
+from ..record.writer import JobWriter
 from .estimate import Estimate, estimate_of
 from .finishing import finish, keep_checkpoint
 from .followed import FollowedJob
@@ -109,16 +112,31 @@ class JobSession:
         """
         folder = ensure_writable(results or self.folder / RESULTS_FOLDER)
         check_free_space(folder, Quote.of(job).request.result_bytes)
+        request = self._with_record(Quote.of(job).request)
+        job = replace(job, request=request) if isinstance(job, Quote) else request
 
         async def work(run: JobRun) -> JobResult:
             return await run.run(await self.service.priced(job), stored_location(folder, self.folder), detach=detach)
 
-        followed_job = self._follow(work, folder)
+        followed_job = self._follow(work, folder, JobWriter(self.folder, request.run) if request.run else None)
         try:
             return await followed_job.wait_announced()
         except trio.Cancelled:
             followed_job.scope.cancel()  # the caller never gets the id, so it could not cancel the job later
             raise
+
+    def _with_record(self, request: JobRequest) -> JobRequest:
+        """Give a training job a run record, unless it has one."""
+        if request.run or not isinstance(request.order, TrainOrder):
+            return request
+        record = RunRecord.create(self.folder)
+        record.set_settings(order_settings(request.order))
+        return record.attach(request)
+
+    def _writer(self, job_log: JobLog) -> JobWriter | None:
+        if job_log.placed is None or self.job_index.record(job_log) is None:
+            return None
+        return JobWriter(self.folder, job_log.placed.run, has_ended=job_log.ended)
 
     async def summaries(self, limit: int) -> tuple[JobSummary, ...]:
         """Return up to `limit` jobs, newest first, with costs read from the chain when this process joined or later."""
@@ -202,11 +220,13 @@ class JobSession:
         adapter = adapter or (job_log.placed.adapter if job_log.placed is not None else "")
         result = read_result(job_log, self.job_index.results(job_log))
         folder = self.job_index.results_folder(job_log)
-        if not adapter and not pin:
-            return result
-        return await trio.to_thread.run_sync(
-            lambda: finish(result, adapter=adapter, folder=folder, pin=pin, encoded_answers=answers)
-        )
+        if adapter or pin:
+            result = await trio.to_thread.run_sync(
+                partial(finish, result, adapter=adapter, folder=folder, pin=pin, encoded_answers=answers)
+            )
+        if (writer := self._writer(job_log)) is not None:
+            writer.finish(result.files)
+        return result
 
     async def balance(self) -> Balance:
         """Read the identity's funds from the chain."""
@@ -244,7 +264,7 @@ class JobSession:
                 await run.cancel()
             return await run.resume(job_log)
 
-        job = self._follow(work, self.job_index.results_folder(job_log))
+        job = self._follow(work, self.job_index.results_folder(job_log), self._writer(job_log))
         job.resumed_number = job_log.number
         return job
 
@@ -263,20 +283,26 @@ class JobSession:
             while self._is_followed_elsewhere(job_log):  # noqa: ASYNC110 -- a lock file has no event
                 await trio.sleep(OTHER_PROGRAM_POLL_S)
 
-    def _follow(self, work: Callable[[JobRun], Awaitable[JobResult]], results: Path) -> FollowedJob:
+    def _follow(
+        self, work: Callable[[JobRun], Awaitable[JobResult]], results: Path, writer: JobWriter | None
+    ) -> FollowedJob:
         for ended_job in [job for job in self.jobs if job.ended][:-FOLLOWED_MAX]:
             self.jobs.remove(ended_job)
         job = FollowedJob()
         self.jobs.append(job)
-        self.nursery.start_soon(self._run_job, job, work, results)
+        self.nursery.start_soon(self._run_job, job, work, results, writer)
         return job
 
-    async def _run_job(self, job: FollowedJob, work: Callable[[JobRun], Awaitable[JobResult]], results: Path) -> None:
+    async def _run_job(
+        self, job: FollowedJob, work: Callable[[JobRun], Awaitable[JobResult]], results: Path, writer: JobWriter | None
+    ) -> None:
         """Run a job to its end, and store its events and any failure in `job` for the readers."""
 
         def on_event(event: JobUpdate) -> None:
             if isinstance(event, Measured) and job.run is not None:
                 self.metrics.put(job.run.recorder.job_log.number, event)
+            if writer is not None:
+                writer.add_event(event)
             job.add_event(event)
             if self.observe is not None:
                 self.observe(event)
@@ -292,6 +318,8 @@ class JobSession:
         except Exception as error:
             failure = error
         finally:
+            if writer is not None:
+                writer.close()
             job.end(failure)
 
 

@@ -105,6 +105,7 @@ class JobRecorder:
             max_cost=limits.max_cost,
             adapter=request.adapter,
             name=clipped(request.terms.name),
+            run=request.run,
         )
         self.emit(event)
 

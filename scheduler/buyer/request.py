@@ -64,6 +64,7 @@ class JobRequest:
     model: str = ""  # The user's name for the model of an inference job or conversation.
     metrics: tuple[str, ...] = ("loss",)  # The names of a training job's metrics, loss first.
     adapter: str = ""  # JSON for exporting a fine-tuning result as a PEFT adapter. Never sent to a node.
+    run: str = ""  # JSON that links a training job to its run record. Never sent to a node.
     access_key: bytes = b""  # Proves access to gated weights (`protocol/hub.py`). Never sent to a node.
 
     def with_terms(self, **changes: Any) -> JobRequest:

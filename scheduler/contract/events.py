@@ -42,6 +42,7 @@ class Placed(BaseEvent, frozen=True, kw_only=True, tag="placed"):
     max_cost: Amount = 0
     adapter: str = ""  # see `JobRequest.adapter`
     name: Text = ""
+    run: str = ""  # see `JobRequest.run`
 
 
 class Named(BaseEvent, frozen=True, kw_only=True, tag="named"):

@@ -1,0 +1,94 @@
+"""The SQLite file of a run record.
+
+It is in WAL mode, so readers never wait for a writer, and a killed process loses no committed transaction.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sqlite3
+import threading
+import weakref
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import msgspec
+
+from ...protocol.errors import LocalError
+from ...protocol.stored import refuse_newer
+
+RECORD_VERSION = 1
+LOCK_TIMEOUT_S = 5.0
+_SCHEMA = f"""
+BEGIN;
+PRAGMA user_version = {RECORD_VERSION};
+CREATE TABLE documents (name TEXT PRIMARY KEY, json BLOB NOT NULL);
+CREATE TABLE events (
+    number INTEGER PRIMARY KEY AUTOINCREMENT, node INTEGER NOT NULL, step INTEGER, entry BLOB NOT NULL,
+    UNIQUE (node, step)
+);
+CREATE TABLE losses (node INTEGER, step INTEGER, loss REAL NOT NULL, PRIMARY KEY (node, step)) WITHOUT ROWID;
+COMMIT;
+PRAGMA journal_mode = WAL;
+"""
+
+
+class RecordDatabase:
+    """Connects on first use, and lets one thread at a time run a transaction. All failures are raised as LocalError."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._lock = threading.Lock()
+        self._connection: sqlite3.Connection | None = None
+
+    def __reduce__(self) -> tuple[type[RecordDatabase], tuple[Path]]:
+        return RecordDatabase, (self._path,)
+
+    def create(self) -> None:
+        with self._local_errors():
+            self._path.parent.mkdir(parents=True, mode=0o700)
+            with closing(sqlite3.connect(self._path, isolation_level=None)) as connection:
+                connection.executescript(_SCHEMA)
+
+    @contextmanager
+    def transaction(self, *, writes: bool = False) -> Iterator[sqlite3.Connection]:
+        with self._lock, self._local_errors():
+            if self._connection is None:
+                self._connection = self._connect()
+            with self._connection:
+                self._connection.execute("BEGIN IMMEDIATE" if writes else "BEGIN")
+                yield self._connection
+
+    def close(self) -> None:
+        """Release the open files until the next transaction."""
+        with self._lock:
+            if self._connection is not None:
+                self._connection.close()
+                self._connection = None
+
+    def _connect(self) -> sqlite3.Connection:
+        # A reader of a WAL database creates files beside it, which it cannot do on a read-only disk.
+        is_immutable = not os.access(self._path.parent, os.W_OK) and not os.path.exists(f"{self._path}-wal")
+        uri = self._path.as_uri() + ("?mode=ro&immutable=1" if is_immutable else "?mode=rw")
+        connection = sqlite3.connect(
+            uri, timeout=LOCK_TIMEOUT_S, isolation_level=None, check_same_thread=False, uri=True
+        )
+        try:
+            (version,) = connection.execute("PRAGMA user_version").fetchone()
+            refuse_newer(str(self._path), version, RECORD_VERSION, field="run record")
+            connection.execute("PRAGMA synchronous = NORMAL")
+        except BaseException:
+            connection.close()
+            raise
+        weakref.finalize(self, connection.close).atexit = False  # At exit, a job's thread may still be writing.
+        return connection
+
+    @contextmanager
+    def _local_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except (OSError, sqlite3.Error, msgspec.DecodeError, json.JSONDecodeError) as error:
+            fix = "check the disk's free space and permissions, or restore the file from a backup"
+            raise LocalError(f"{self._path}: {error}", field="run record", fix=fix) from None

@@ -1,0 +1,181 @@
+"""`RunRecord`, which stores one training run in `runs/ID/` of the buyer's identity."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import secrets
+import time
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+
+import msgspec
+from msgspec.structs import replace
+
+from ...scheduler.buyer.request import JobRequest, JobUpdate, Stage
+from .database import RecordDatabase
+from .entries import Curve, Level, RunEvent, RunLink, RunSettings, metrics_row, validation_row
+
+RUNS_FOLDER = "runs"
+DATABASE_FILE = "record.sqlite3"
+_NO_CURVES = ("step", "batch_loss", "batch_accuracy")  # The last two repeat loss and accuracy.
+_decode_event = msgspec.msgpack.Decoder(RunEvent).decode
+
+
+class RunRecord:
+    """The settings, events, metrics and files of a training run.
+
+    Any thread or process can read it while another writes. In a run on several nodes, `node` selects one of them, and
+    node 0 also has the validation metrics of the combined weights. Methods raise LocalError if the file is unusable.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        self.id = folder.name
+        self.folder = folder.absolute()
+        self._database = RecordDatabase(self.folder / DATABASE_FILE)
+
+    @staticmethod
+    def create(identity: Path) -> RunRecord:
+        """Start an empty record in the folder of a buyer's identity."""
+        record = RunRecord.open(identity, f"{time.strftime('%Y%m%d-%H%M%S', time.gmtime())}-{secrets.token_hex(4)}")
+        record._database.create()
+        return record
+
+    @staticmethod
+    def open(identity: Path, run_id: str) -> RunRecord:
+        return RunRecord(identity / RUNS_FOLDER / run_id)
+
+    def close(self) -> None:
+        """Release the open files early. The record stays usable."""
+        self._database.close()
+
+    # reading --------------------------------------------------------------------------------------------------------
+
+    def settings(self) -> RunSettings | None:
+        """Return the run's settings and the hashes of its data, or None if they are not recorded."""
+        with self._database.transaction() as connection:
+            row = connection.execute("SELECT json FROM documents WHERE name = 'settings'").fetchone()
+            return None if row is None else msgspec.convert(json.loads(row[0]), RunSettings)
+
+    def files(self) -> dict[str, str]:
+        """Return the paths to which the run's files were written, by kind."""
+        with self._database.transaction() as connection:
+            rows = connection.execute("SELECT name, json FROM documents WHERE name LIKE 'file/%'")
+            return {name.removeprefix("file/"): str(self._home / json.loads(path)) for name, path in rows}
+
+    def events(self, after: int = 0, *, metrics: bool = True, node: int = 0) -> list[RunEvent]:
+        """Return the events whose number is above `after`, oldest first. A step has at most one metrics event."""
+        query = "SELECT number, entry FROM events WHERE number > ? AND +node = ? AND (? OR step IS NULL) ORDER BY 1"
+        with self._database.transaction() as connection:
+            rows = connection.execute(query, (after, node, metrics))
+            return [replace(_decode_event(entry), number=number) for number, entry in rows]
+
+    def rows(self, *, first_step: int = 1, node: int = 0) -> list[dict[str, float]]:
+        """Return the metrics of each reported step, as `Run.metrics` has them."""
+        query = "SELECT entry FROM events WHERE node = ? AND step >= ? ORDER BY step"
+        with self._database.transaction() as connection:
+            return [_decode_event(entry).metrics for (entry,) in connection.execute(query, (node, first_step))]
+
+    def curves(self, *, node: int = 0) -> dict[str, Curve]:
+        """Return each metric's whole curve. The loss has every step, and validation metrics begin at step 0."""
+        points = defaultdict[str, dict[int, float]](dict, loss={})
+        for row in self.rows(first_step=0, node=node):
+            step = int(row["step"])
+            for name, value in row.items():
+                points[name][step] = value
+        with self._database.transaction() as connection:
+            points["loss"].update(connection.execute("SELECT step, loss FROM losses WHERE node = ?", (node,)))
+        curves = {}
+        for name, values in points.items():
+            if values and name not in _NO_CURVES:
+                steps = sorted(values)
+                curves[name] = Curve(steps, [values[step] for step in steps])
+        return curves
+
+    # writing --------------------------------------------------------------------------------------------------------
+
+    def attach(
+        self, request: JobRequest, *, node: int = 0, round_index: int | None = None, steps_before: int = 0
+    ) -> JobRequest:
+        """Return a request whose job is written to this record by whichever process follows it."""
+        earlier_rows = self.rows(first_step=steps_before, node=node) if steps_before else []
+        ms_before = next((row.get("total_time_ms", 0) for row in earlier_rows if row["step"] == steps_before), 0)
+        link = RunLink(self.id, request.order.before + request.units, node, round_index, steps_before, int(ms_before))
+        return dataclasses.replace(request, run=link.encode())
+
+    def set_settings(self, settings: RunSettings) -> None:
+        self._put_documents({"settings": msgspec.to_builtins(settings)})
+
+    def add(self, event: JobUpdate, *, node: int = 0) -> None:
+        """Store a job's stage or metrics."""
+        if isinstance(event, Stage):
+            stage = RunEvent(
+                at_ms=event.at_ms, kind="stage", name=event.name, detail=event.detail, unverified=event.unverified
+            )
+            self._append(stage, node)
+        elif event.batch or event.validation:
+            self.add_rows([metrics_row(event)], node=node)
+
+    def add_note(self, text: str, level: Level = "info") -> None:
+        self._append(RunEvent(at_ms=_now_ms(), kind="note", detail=text, level=level), 0)
+
+    def add_validation(self, step: int, metrics: Mapping[str, float]) -> None:
+        """Store validation metrics that this machine has computed."""
+        if metrics:
+            self.add_rows([validation_row(step, {name: float(value) for name, value in metrics.items()})])
+
+    def add_rows(self, rows: Iterable[Mapping[str, float]], *, node: int = 0, overwrite: bool = True) -> None:
+        """Merge each row into the stored row of its step. Without `overwrite`, only missing values are added."""
+        select = "SELECT entry FROM events WHERE node = ? AND step = ?"
+        upsert = "INSERT INTO events VALUES (NULL, ?, ?, ?) ON CONFLICT (node, step) DO UPDATE SET entry=excluded.entry"
+        with self._database.transaction(writes=True) as connection:
+            for row in rows:
+                step = int(row["step"])
+                stored = connection.execute(select, (node, step)).fetchone()
+                event = _decode_event(stored[0]) if stored else RunEvent(at_ms=_now_ms(), kind="metrics", step=step)
+                metrics = {**event.metrics, **row} if overwrite else {**row, **event.metrics}
+                if metrics != event.metrics:
+                    connection.execute(upsert, (node, step, msgspec.msgpack.encode(replace(event, metrics=metrics))))
+
+    def add_losses(self, losses: Mapping[int, float], *, node: int = 0) -> None:
+        """Store finite training losses by step."""
+        with self._database.transaction(writes=True) as connection:
+            rows = ((node, step, loss) for step, loss in losses.items())
+            connection.executemany("INSERT OR REPLACE INTO losses VALUES (?, ?, ?)", rows)
+
+    def discard_after(self, step: int, *, node: int = 0) -> None:
+        """Delete the metrics of later steps, which another worker is about to compute again."""
+        with self._database.transaction(writes=True) as connection:
+            connection.execute("DELETE FROM events WHERE node = ? AND step > ?", (node, step))
+            connection.execute("DELETE FROM losses WHERE node = ? AND step > ?", (node, step))
+
+    def finish(self, files: Mapping[str, str]) -> None:
+        """Store the paths of the run's files. Those inside the home are stored relative to it, so that it can move."""
+        documents = {}
+        for kind, location in files.items():
+            path = Path(location).absolute()
+            if path.exists():
+                documents[f"file/{kind}"] = str(
+                    path.relative_to(self._home) if path.is_relative_to(self._home) else path
+                )
+        self._put_documents(documents)
+
+    @property
+    def _home(self) -> Path:
+        return self.folder.parent.parent.parent
+
+    def _append(self, event: RunEvent, node: int) -> None:
+        detail = event.detail.encode(errors="backslashreplace").decode()  # A file name need not be valid Unicode.
+        entry = msgspec.msgpack.encode(replace(event, detail=detail))
+        with self._database.transaction(writes=True) as connection:
+            connection.execute("INSERT INTO events VALUES (NULL, ?, NULL, ?)", (node, entry))
+
+    def _put_documents(self, documents: Mapping[str, object]) -> None:
+        with self._database.transaction(writes=True) as connection:
+            rows = [(name, json.dumps(value)) for name, value in documents.items()]
+            connection.executemany("INSERT OR REPLACE INTO documents VALUES (?, ?)", rows)
+
+
+def _now_ms() -> int:
+    return time.time_ns() // 1_000_000
