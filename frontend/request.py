@@ -61,10 +61,10 @@ def read_training(
     """
     import torch
 
-    from .graphs.request import SUFFIXES
     from .jobs.frozen_record import FrozenRecord, new_seed, seeded
     from .jobs.job import prepare
     from .jobs.job_file import read_job
+    from .spec.graph_request import SUFFIXES
 
     seed = new_seed()
     with seeded(seed):

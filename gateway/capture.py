@@ -26,6 +26,7 @@ from ..frontend.finetuning.settings import FinetuneSettings
 from ..frontend.graphs.request import GraphJobRequest
 from ..frontend.ipfs.uri import is_ipfs
 from ..frontend.request import prepare_request, training_request
+from ..frontend.spec.graph_request import graph_spec
 from ..protocol.causes import cause_of_exit
 from ..protocol.errors import ExecutionFailed, LocalError, TransientError
 from ..protocol.units import Precision
@@ -129,7 +130,7 @@ def _capture_graph(spec_json: bytes, _: Path) -> tuple[JobRequest, tuple[str, ..
     from ..frontend.readers.ipfs import download
 
     spec = msgspec.json.decode(spec_json, type=GraphJobRequest)
-    job, term_values = graph_job(spec)
+    job, term_values = graph_job(graph_spec(msgspec.structs.asdict(spec)))
     terms = terms_of(term_values)
     try:
         if is_ipfs(spec.dataset_uri):

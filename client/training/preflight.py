@@ -12,7 +12,7 @@ from typing import Any
 from ...common.files import default_home
 from ...frontend.finetuning.settings import FinetuneSettings
 from ...frontend.ipfs.uri import is_ipfs
-from ...frontend.jobs.values import number, whole
+from ...frontend.spec.checks import number, whole
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import ACCUMULATION_MAX, GPUS_MAX, LEARNING_RATE_NANO_MAX, STEPS_MAX
 from ...protocol.precision import parse_precision

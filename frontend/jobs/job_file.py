@@ -20,7 +20,7 @@ from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ...protocol.units import Precision
 from ...scheduler.buyer.terms import TERMS, JobTerms, terms_of
-from ..graphs.request import SUFFIXES, read_request
+from ..spec.graph_request import SUFFIXES, read_request
 from .file_names import settings_in
 from .frozen_record import check_frozen, recorded_seed, seeded
 from .graph_job import graph_job

@@ -1,22 +1,22 @@
-"""Defines `Recipe`, the hyperparameters of a training job, and validators for single settings."""
+"""Defines `Recipe`, the hyperparameters of a training job."""
 
 from __future__ import annotations
 
 import warnings
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Literal, TypeVar
+from typing import Literal
 
 from torch.optim import Optimizer
 from torch.optim.lr_scheduler import LRScheduler
 
-from ...protocol.errors import LocalError
 from ...protocol.order import OptimizerName as OptimizerName
 from ...protocol.units import Precision
-from .values import number as number
-from .values import whole as whole
+from ..spec.checks import flag as flag
+from ..spec.checks import number as number
+from ..spec.checks import whole as whole
+from ..spec.checks import word as word
 
-Word = TypeVar("Word", bound=str)
 Scheduler = LRScheduler | Callable[[Optimizer, int], LRScheduler] | Callable[[Optimizer], LRScheduler]
 
 
@@ -67,21 +67,6 @@ class Recipe:
     def gives(self, name: str) -> bool:
         """Return whether the user set `name` explicitly."""
         return name in self.explicit or bool(getattr(self, name) != self.__dataclass_fields__[name].default)
-
-
-def word(name: str, value: Any, choices: tuple[Word, ...]) -> Word:
-    """Return `value` if it is one of `choices`. Raises LocalError."""
-    if not isinstance(value, str) or value not in choices:
-        description = repr(value) if isinstance(value, str) else getattr(value, "__name__", type(value).__name__)
-        raise LocalError(f"{description} is unknown", field=name, fix=f"one of {', '.join(map(repr, choices))}")
-    return choices[choices.index(value)]
-
-
-def flag(name: str, value: Any) -> bool:
-    """Return `value` if it is True or False. Raises LocalError."""
-    if type(value) is not bool:
-        raise LocalError(f"{value!r:.60} is not allowed", field=name, fix="True or False")
-    return value
 
 
 def warn(message: str) -> None:

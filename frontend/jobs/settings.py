@@ -2,32 +2,21 @@
 
 from __future__ import annotations
 
-import difflib
 from collections.abc import Collection, Mapping
 from dataclasses import fields, replace
 from typing import Any
 
 from ...protocol.errors import LocalError
+from ..spec import JobSpec
+from ..spec.checks import nearest as nearest
+from ..spec.setting import default as default
+from ..spec.setting import only_given as only_given
 from .aliases import SYNONYMS, resolve_aliases
 from .job import Job
 from .recipe import Recipe
 
 RECIPE_NAMES = frozenset(field.name for field in fields(Recipe)) - {"explicit"}
 JOB_NAMES = frozenset(field.name for field in fields(Job))
-
-
-class _Default:
-    """Marks the default value of an argument, which an alias may replace without a conflict."""
-
-
-def default(value: int | float | str) -> Any:
-    """Return `value` marked as a default, so that `only_given` can distinguish it from an explicit argument."""
-    return type(type(value).__name__, (type(value), _Default), {})(value)
-
-
-def only_given(**arguments: Any) -> dict[str, Any]:
-    """Return the arguments that the caller passed, dropping those still marked by `default`."""
-    return {name: value for name, value in arguments.items() if not isinstance(value, _Default)}
 
 
 def job_and_rest(
@@ -62,6 +51,9 @@ def job_and_rest(
     return job, other_settings
 
 
-def nearest(name: str, candidates: Collection[str]) -> str:
-    """Return the closest match for a possibly misspelt name, or "" if nothing is close."""
-    return next(iter(difflib.get_close_matches(name.lower(), sorted(candidates), n=1, cutoff=0.8)), "")
+def recipe_of(spec: JobSpec) -> Recipe:
+    """Return the hyperparameters of a spec, with the defaults of its kind. Raises LocalError."""
+    settings = {
+        name: value for name, value in resolve_aliases(spec.resolved().keywords()).items() if name in RECIPE_NAMES
+    }
+    return Recipe(**settings, explicit=RECIPE_NAMES.intersection(spec.given()))

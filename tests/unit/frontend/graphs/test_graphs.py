@@ -122,7 +122,7 @@ def test_a_request_becomes_an_order(tmp_path):
     [
         ({"hyperparameters": {"epoch": 3}}, "hyperparameters.epoch"),
         ({"hyperparameters": {"validation": "rows.csv"}}, "hyperparameters.validation"),
-        ({"hyperparameters": {"eval_dataset": "rows.csv"}}, "hyperparameters.validation"),
+        ({"hyperparameters": {"eval_dataset": "rows.csv"}}, "hyperparameters.eval_dataset"),
         ({"hyperparameters": {"tokenizer": "folder"}}, "hyperparameters.tokenizer"),
         ({"hyperparameters": {"batch_size": 2**30}}, "hyperparameters.batch_size"),
         ({"payment_amount": "much"}, "payment_amount"),

@@ -1,0 +1,16 @@
+"""The specification of a training job: every setting, declared once. This package does not import torch.
+
+Flags, settings files, HTTP fields, the JSON Schema and the reference page are derived from these declarations.
+"""
+
+from __future__ import annotations
+
+from msgspec import UNSET
+
+from .finetune import FinetuneSpec
+from .job import JobSpec
+from .train import GraphSpec, TrainSpec
+
+__all__ = ["SPECS", "UNSET", "FinetuneSpec", "GraphSpec", "JobSpec", "TrainSpec"]
+
+SPECS: dict[str, type[JobSpec]] = {"finetune": FinetuneSpec, "train": TrainSpec, "graph": GraphSpec}

@@ -1,0 +1,84 @@
+"""Reads and writes the settings files that `--config` takes. They are TOML, or JSON with the same keys."""
+
+from __future__ import annotations
+
+import json
+import os
+from pathlib import Path
+from typing import Any, TypeVar
+
+from ...protocol.errors import LocalError
+from ..graphs.documents import parse_json, parse_toml, read_text
+from ..limits import JOB_DOCUMENT_MAX_BYTES
+from .base import Spec
+from .setting import TABLES, Setting
+
+AnySpec = TypeVar("AnySpec", bound=Spec)
+
+
+def read_config(kind: type[AnySpec], path: Path) -> AnySpec:
+    """Read a settings file. Its paths are relative to its folder. Raises LocalError."""
+    return kind.parse(config_values(kind, path))
+
+
+def config_values(kind: type[Spec], path: Path) -> dict[str, Any]:
+    """Return the checked entries of a settings file under the keys that it uses, for `overlay`. Raises LocalError."""
+    document = _read_document(path)
+    try:
+        kind.parse(document)
+        values, _ = kind.flatten({"": document})
+        for key, value in values.items():
+            name = kind.synonyms().get(key, key)
+            if name == "chat_template" and value is not None and "{{" not in value and "{%" not in value:
+                values[key] = read_template(path.parent / os.path.expanduser(value))
+            elif isinstance(value, str) and name in kind.settings():
+                values[key] = _locate(kind.settings()[name], value, path.parent)
+    except LocalError as error:
+        raise LocalError(error.message, field=f"{path}: {error.field}", fix=error.fix) from None
+    return values
+
+
+def read_template(path: Path) -> str:
+    """Read a chat template from a file. Raises LocalError."""
+    try:
+        return read_text(path, "chat_template", JOB_DOCUMENT_MAX_BYTES).replace("\r\n", "\n")
+    except LocalError as error:
+        raise LocalError(f"cannot be read: {error.message}", field="chat_template", fix="give a Jinja file") from None
+
+
+def _read_document(path: Path) -> Any:
+    try:
+        text = read_text(path, "config", JOB_DOCUMENT_MAX_BYTES)
+        if text.lstrip().startswith("{") or path.suffix.lower() == ".json":
+            return parse_json(text, "config", JOB_DOCUMENT_MAX_BYTES)
+        return parse_toml(text, "config")
+    except LocalError as error:
+        message = error.message if error.message.startswith(str(path)[:200]) else f"{path} {error.message}"
+        raise LocalError(
+            message, field="config", fix="give a TOML or JSON file in UTF-8; see docs/settings.md"
+        ) from None
+
+
+def _locate(setting: Setting, value: str, folder: Path) -> str:
+    """Return a value that is a path as seen from the working directory. URIs and names on a hub stay as they are."""
+    if not setting.is_path or "://" in value:
+        return value
+    path = folder / os.path.expanduser(value)
+    # A name that exists only in the working directory is moved as well, so that it is not read by mistake.
+    is_path = setting.type.flag_type is Path or value.startswith((".", "~")) or any(map(os.path.exists, (path, value)))
+    return str(path.absolute()) if is_path else value
+
+
+def to_toml(spec: Spec) -> str:
+    """Return the text of a settings file with the settings that `spec` gives."""
+    lines = {table: [f"[{table}]"] if table else [] for table in ("", *TABLES)}
+    for name, value in spec.given().items():
+        lines[spec.settings()[name].table].append(f"{name} = {_toml_value(value)}")
+    return "\n".join("\n".join(entries) + "\n" for table, entries in lines.items() if len(entries) > bool(table))
+
+
+def _toml_value(value: Any) -> str:
+    if isinstance(value, dict):
+        return "{" + ", ".join(f"{_toml_value(name)} = {_toml_value(item)}" for name, item in value.items()) + "}"
+    # JSON's values are valid TOML, except for a literal DEL and the undecodable bytes of a file name.
+    return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f").encode(errors="replace").decode()
