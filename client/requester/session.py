@@ -82,6 +82,8 @@ class JobSession:
     async def estimate(self, request: JobRequest) -> Estimate:
         """Estimate a job once no new node has appeared for a moment. Nothing is ordered or paid."""
         service = self.service
+        if (absence := await service.find_named(request)) is not None:
+            return Estimate(reason=str(absence))
         is_program = isinstance(request.order, ProgramOrder)
         exchange = service.presence.exchange
         execution_class = FLOAT32 if is_program else b""

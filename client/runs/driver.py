@@ -187,6 +187,10 @@ class Driver:
                     reason = "cancelled"
                     break
                 raise ExecutionFailed(f"round {index + 1} produced no result: {results[0].reason or results[0].status}")
+            for result in results:
+                if not result.weights and not self._is_cancelled:
+                    cause = result.reason or result.status
+                    await self._emit(Note(f"round {index + 1} lacks the examples of job {result.job}: {cause}"))
             is_last = self._is_cancelled or index + 1 == rounds.rounds
             event = round_events.end(await self._host.compute(partial(rounds.combine, index, results, is_last)))
             await self._emit(event)

@@ -31,6 +31,7 @@ from .job_ending import JobEnding
 from .job_sale import JobSeller
 from .log.job_log import JobLog
 from .log.phases import JobPhase
+from .named_nodes import absence_text
 from .plan import JobPlan, forget_plan, read_plan, write_plan
 from .purchase.awake import AwakeClock
 from .purchase.checkpoints import ResultLost, ResultUnavailable, Save
@@ -81,6 +82,8 @@ class JobRun:
         continue are raised.
         """
         await self.place(quote, results)
+        if quote.absent_nodes:
+            self.recorder.warn(f"of the named nodes, {absence_text(quote.absent_nodes)}")
         forget_plan(self.recorder.journal, max(0, self.recorder.job_log.number - limits.JOB_LOGS_MAX))
         self._save_plan(JobPlan(quote))
         self._early_stopping = _early_stopping_for(quote.request)

@@ -79,8 +79,9 @@ class JuryChoice:
         )
 
     def restrict(self, sellers: Sellers) -> Sellers:
-        """Return `sellers` restricted to the nodes that may work under this choice."""
-        return replace(sellers, only=self.workers) if self.workers else sellers
+        """Return `sellers` restricted to the nodes that may work under this choice. It never admits further nodes."""
+        workers = self.workers & sellers.only if sellers.only else self.workers
+        return replace(sellers, only=workers) if workers else sellers
 
 
 def choose_jury(
@@ -165,7 +166,8 @@ class JuryFinder:
         claim_slot = slot + 1 + _earliest_claim_ms(request, workers) // ledger.slot_ms
         eligible_at_claim = candidates & capable_jurors(registry, claim_slot, request.juror_memory_mb, self.party.me)
         registered = eligible_at_claim | (candidates - silent - self._silent_until_s.keys())
-        choice = choose_jury(min_jury, registered, online, workers.keys(), needs_majority=self.network_min > 0)
+        possible_workers = workers.keys() or request.terms.sellers.only
+        choice = choose_jury(min_jury, registered, online, possible_workers, needs_majority=self.network_min > 0)
         if choice.missing or choice.quorum:
             self._silent_until_s |= dict.fromkeys(silent, trio.current_time() + JURORS_ASKED_S)
         return choice

@@ -13,7 +13,7 @@ from ...protocol.limits.shared import AMOUNT_MAX
 from ...protocol.limits.trade import LARGE_POOL_MIN_MFLOP_PER_S, REFERENCE_MFLOP_PER_S
 from ...protocol.messages.trade import Announce
 from ...protocol.order import encode_order, order_hash
-from ...protocol.units import JobId, MicroCyx
+from ...protocol.units import JobId, MicroCyx, NodeId
 from .jury import JuryChoice
 from .log.account import Limits
 from .request import JobRequest, in_mb
@@ -31,6 +31,7 @@ class Quote:
     going_price: MicroCyx = MicroCyx(0)  # noqa: RUF009  # The median price of the live nodes.
     slowest_mflop_per_s: int = 0  # The throughput of the slowest live node that could win.
     jury: JuryChoice | None = None  # None if the request's minimum jury applies regardless of who is online.
+    absent_nodes: frozenset[NodeId] = frozenset()  # The named nodes that were offline when the job was priced.
 
     @staticmethod
     def of(job: JobRequest | Quote) -> Quote:

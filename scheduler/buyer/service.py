@@ -54,6 +54,7 @@ from .funds import Funds
 from .job_run import JobRun
 from .jury import JuryFinder
 from .log.job_log import JobLog
+from .named_nodes import absence_error, find_named_nodes
 from .purchase.checkpoints import PaidWork, Save, fetch_paid_work
 from .purchase.purchases import Purchases
 from .quote import Quote
@@ -117,10 +118,7 @@ class BuyerService:
             await run.place(quote)
             outcome = await run.sell(quote)
             if isinstance(outcome, Unsold):
-                cause, _, fix = outcome.why.removesuffix(")").rpartition(" (fix: ")
-                raise LocalError(
-                    f"no worker accepted the job: {cause or outcome.why}", field="model", fix=cause and fix
-                )
+                raise LocalError(f"no worker accepted the job: {outcome.cause}", field="model", fix=outcome.fix)
             run.recorder.emit(Kept("order", encode_order(order)))  # for the receipts of its answers
             conversation = open_conversation(chain, outcome.contract, order)
             try:
@@ -213,6 +211,7 @@ class BuyerService:
     async def _has_other_worker(self, request: JobRequest, worker: NodeId) -> bool:
         """Return whether another live node could run the request, with enough nodes left to verify it."""
         await self.presence.exchange.survey(FLOAT32 if isinstance(request.order, ProgramOrder) else b"")
+        await find_named_nodes(self.presence, request.terms.sellers.only - {worker})
         return bool(self.offers(request).keys() - {worker}) and len(self.presence.alive()) > self.juries.least(request)
 
     async def _has_jurors(self, request: JobRequest, worker: NodeId) -> bool:
@@ -315,6 +314,7 @@ class BuyerService:
 
     async def gpu_precision(self, terms: JobTerms) -> Precision:
         """Ask who is online, and return the default precision of a GPU-sized job with these terms."""
+        await find_named_nodes(self.presence, terms.sellers.only)
         for _ in range(PRICE_POLLS):
             await self.presence.exchange.survey(FLOAT32)
             if self.presence.alive(FLOAT32):
@@ -334,6 +334,9 @@ class BuyerService:
         Raises LocalError if no node can run the job, if there is neither a budget nor a live price, if too few jurors
         are online for `min_jurors`, or if `max_cost` is too low for every live node.
         """
+        request = Quote.of(job).request
+        if (absence := await self.find_named(request)) is not None:
+            raise absence
         base_quote = await self._survey_and_quote(self._without_optional_jury(Quote.of(job)))
         quote = await self.with_jury(base_quote)
         if quote.jury is not None and (refusal := quote.jury.refusal()) is not None:
@@ -342,7 +345,15 @@ class BuyerService:
         if self.offers(quote.request).keys() != self.offers(base_quote.request).keys():
             quote = await self._survey_and_quote(Quote.of(job).with_jury(quote.jury))
         self.check_max_cost(quote.request)
-        return within_limits(quote)
+        absent_nodes = request.terms.sellers.only.difference(self.presence.alive())
+        return within_limits(replace(quote, absent_nodes=absent_nodes))
+
+    async def find_named(self, request: JobRequest) -> LocalError | None:
+        """Look for the nodes to which a job is limited, and return an error if none of them is online."""
+        if not isinstance(request.order, ProgramOrder):  # The search for the model has found its nodes.
+            return None
+        await find_named_nodes(self.presence, request.terms.sellers.only)
+        return absence_error(request.terms.sellers.only, self.presence.alive())
 
     def check_max_cost(self, request: JobRequest) -> None:
         """Raise LocalError if the request's `max_cost` is too low for every live node."""
@@ -371,6 +382,9 @@ class BuyerService:
         if not self.presence.alive():
             fix = "start one with `cyxnode up`, or give a budget to announce the job anyway"
             raise LocalError("no provider is online, so the price cannot be estimated", field="budget", fix=fix)
+        if request.terms.sellers.only:
+            fix = "compare the job's device, region and memory with `cyxnode market nodes`, or name another node"
+            raise LocalError("no named node that is online meets the job's requirements", field="node", fix=fix)
         fix = "set the highest price that you would pay, or request less memory, or another region or device"
         raise LocalError(
             "no known live node meets the requirements, so the price cannot be estimated", field="budget", fix=fix
@@ -388,7 +402,8 @@ class BuyerService:
         capable_nodes = {
             entry.key for entry in registry.places if entry.until >= slot and entry.memory_mb >= request.size.memory_mb
         }
-        return len(capable_nodes) >= self.juries.least(request) and not capable_nodes <= alive.keys()
+        unseen_nodes = capable_nodes - alive.keys()
+        return len(capable_nodes) >= self.juries.least(request) and any(map(request.terms.sellers.admit, unseen_nodes))
 
 
 @asynccontextmanager

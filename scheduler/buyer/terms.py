@@ -12,7 +12,7 @@ from typing import Any, Literal, TypedDict
 from ...protocol.contract.draw import JURORS_MAX, JURORS_MIN
 from ...protocol.errors import LocalError
 from ...protocol.limits.trade import INSTALMENT_S
-from ...protocol.units import MicroCyx, parse_cyx, parse_max_cost
+from ...protocol.units import MicroCyx, NodeId, base58, parse_cyx, parse_max_cost
 from .auction.sellers import ANYBODY, Sellers
 
 NODES_MAX = 64
@@ -188,6 +188,13 @@ class JobTerms:
             if names:
                 changes[attribute] = term.parse(names[0], options[names[0]])
         return replace(self, **changes)
+
+    def restricted_to(self, allowed: frozenset[NodeId]) -> JobTerms:
+        """Return terms that admit only `allowed` nodes, if any are given. Raises LocalError if they name another."""
+        if allowed and (others := self.sellers.only - allowed):
+            fix = f"leave it out, or choose from {', '.join(sorted(map(base58, allowed)))}"
+            raise LocalError(f"{base58(min(others))} is not among the permitted nodes", field="node", fix=fix)
+        return replace(self, sellers=replace(self.sellers, only=self.sellers.only or allowed))
 
 
 _DECLARED: dict[str, Term] = {spec.name: spec.metadata["term"] for spec in fields(JobTerms) if spec.metadata}

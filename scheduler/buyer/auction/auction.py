@@ -30,7 +30,7 @@ from ....protocol.units import JobId, NodeId, format_cyx
 from ...contract.decline_text import PASSED_OVER, decline_text
 from ...contract.events import Declined, Reached, clipped
 from .bids import READ_TIMEOUT_MS, RECHECK_INTERVAL_MS, BidBook, BidEntry
-from .declines import bid_timeout_s, why_unsold
+from .declines import bid_timeout_s, why_unsold, with_fix
 
 ANNOUNCE_MS = int(1_000 * limits.ANNOUNCE_INTERVAL_S)
 UNSOLD_MS = int(1_000 * limits.UNSOLD_AFTER_S)
@@ -84,8 +84,14 @@ class Sold:
 class Unsold:
     """The outcome of an auction without a contract. All awards are void, and nothing was paid."""
 
-    why: str
+    cause: str
     reasons: Mapping[NodeId, Reason] = field(default_factory=dict, compare=False)  # Each declining node's reason.
+    fix: str = ""
+
+    @property
+    def why(self) -> str:
+        """The cause and the fix as one message."""
+        return with_fix(self.cause, self.fix)
 
 
 Effect = PublishAnnounce | ReadPurse | PublishAward | VoidAwards | Reached | Declined
@@ -151,7 +157,7 @@ class Auction:
     # inputs ---------------------------------------------------------------------------------------------------------
 
     def on_bid(self, bid: Signed[Bid], now_ms: int) -> None:
-        if bid.sender in self.ignored:
+        if bid.sender in self.ignored and self.bidders.sellers.is_wanted(bid.sender):
             self._record_reason(bid.sender, "ignored after a timeout on an earlier award")
             self.ignored_bids[bid.sender] = bid
             return
@@ -176,6 +182,8 @@ class Auction:
 
     def on_decline(self, node: NodeId, decline: NoBid) -> None:
         """Record that a node declines to bid, or that a winner declines its award."""
+        if not self.bidders.sellers.is_wanted(node):
+            return  # Its reason must not end the wait for the named nodes, raise the budget or cause an upload.
         reason = Reason(decline.reason).name
         bidder = self.bidders.bids.get(node)
         if node in self.declines or node in self.invited or len(self.declines) < limits.BIDS_HEARD_MAX:
@@ -276,7 +284,7 @@ class Auction:
         bids = self.bidders.bids
         excluded = self.bidders.sellers.but
         if self.ignored_bids or any(
-            (not entry.due_ms or entry.timed_out) and node not in excluded for node, entry in bids.items()
+            (not entry.due_ms or entry.timed_out) and self.bidders.sellers.admit(node) for node, entry in bids.items()
         ):
             return self.opened_ms + UNSOLD_MS
         declines = self.declines | dict.fromkeys(excluded & bids.keys(), NoBid(self.bidders.job, Reason.ORDER, ""))
@@ -329,6 +337,9 @@ class Auction:
     def _unsold_cause(self) -> str:
         if self.awarded:
             return f"no worker that was awarded the job started it: {self.last_failure}"
+        named_nodes = self.bidders.sellers.only
+        if named_nodes and named_nodes.isdisjoint(self.bidders.bids):
+            return "no node bid" if self.reasons else "no node that may take the job answered"
         return "no bid is valid" if self.bidders.bids else "no node bid"
 
     def _end(self, cause: str) -> None:
@@ -343,7 +354,8 @@ class Auction:
         rejected |= {node: "excluded by the buyer" for node in bids if not sellers.admit(node)}
         reasons = {**self.reasons, **rejected}
         declined = {node: Reason(decline.reason) for node, decline in self.declines.items()}
-        self.outcome = Unsold(why_unsold(cause, reasons, self.declines, cancelled=self.cancelled), declined)
+        cause, fix = why_unsold(cause, reasons, self.declines, cancelled=self.cancelled)
+        self.outcome = Unsold(cause, declined, fix)
 
 
 def initial_invitees(job: JobId, registry: JurorRegistry, slot: int) -> frozenset[NodeId]:

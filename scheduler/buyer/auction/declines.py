@@ -35,8 +35,10 @@ def bid_timeout_s(declines: Mapping[NodeId, NoBid], invited_nodes: frozenset[Nod
     )
 
 
-def why_unsold(cause: str, reasons: Mapping[NodeId, str], declines: Mapping[NodeId, NoBid], *, cancelled: bool) -> str:
-    """Extend the message `cause` with the declines counted by cause, example hints and a fix.
+def why_unsold(
+    cause: str, reasons: Mapping[NodeId, str], declines: Mapping[NodeId, NoBid], *, cancelled: bool
+) -> tuple[str, str]:
+    """Return the message `cause` extended with the counted declines and example hints, and a fix.
 
     Each value of `reasons` is the name of a Reason, PASSED_OVER, or a label that can follow a node count.
     """
@@ -54,12 +56,15 @@ def why_unsold(cause: str, reasons: Mapping[NodeId, str], declines: Mapping[Node
     summary = ", ".join(counted(count, label) for label, count in counts.most_common())
     head = f"{cause} ({summary})" if summary else cause
     if cancelled:
-        return head
+        return head, ""
     frequent = [examples[label] for label, _ in counts.most_common() if label in examples]
     hints = [*dict.fromkeys(hint for _, hint in frequent if hint and hint not in cause)][:HINTS_SHOWN_MAX]
     fix = frequent[0][0].buyer if frequent else "see who is online with `cyxnode network status`"
-    tail = f" (fix: {fix})"
-    max_hint_chars = TEXT_MAX_CHARS - len(head) - len(tail) - 2  # The message must fit into a job log record.
+    max_hint_chars = TEXT_MAX_CHARS - len(with_fix(head, fix)) - 2  # The message must fit into a job log record.
     if len("; ".join(hints)) > max_hint_chars:
         hints = [shortened(hints[0], max_hint_chars)] if hints and max_hint_chars >= HINT_MIN_CHARS else []
-    return f"{head}: {'; '.join(hints)}{tail}" if hints else head + tail
+    return f"{head}: {'; '.join(hints)}" if hints else head, fix
+
+
+def with_fix(cause: str, fix: str) -> str:
+    return f"{cause} (fix: {fix})" if fix else cause

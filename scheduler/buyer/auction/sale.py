@@ -151,7 +151,7 @@ class Sale:
         config = await self.party.ledger.config()
         if (slot_ms := self.party.ledger.slot_ms) < SLOT_MS:
             self.announce = replace(self.announce, slot_ms=slot_ms)
-        invited_nodes = initial_invitees(self.job, registry, slot)
+        invited_nodes = frozenset(filter(self.sellers.is_wanted, initial_invitees(self.job, registry, slot)))
         bid_book = BidBook(self.job, self.announce, config, self.sellers)
         auction = self._auction = Auction(bid_book, slot, self._now_ms(), invited=invited_nodes - {self.party.me})
         self.sales.sales[self.job] = self

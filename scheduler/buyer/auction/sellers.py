@@ -19,7 +19,11 @@ class Sellers:
 
     def admit(self, node: NodeId) -> bool:
         """Return whether bids from `node` are considered."""
-        return node not in self.but and (not self.only or node in self.only)
+        return node not in self.but and self.is_wanted(node)
+
+    def is_wanted(self, node: NodeId) -> bool:
+        """Return whether the job is meant for `node`, even if that node has been excluded since."""
+        return not self.only or node in self.only
 
     @property
     def has_preference(self) -> bool:

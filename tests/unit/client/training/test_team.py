@@ -133,10 +133,11 @@ def test_a_module_learns_from_all_shares() -> None:
     assert result.weights is not None and set(read_tensors(result.weights)) >= {"0.weight", "1.running_mean"}
 
 
-def test_a_lost_share_costs_a_share() -> None:
+def test_a_lost_share_costs_a_share(capsys) -> None:
     market = Market(lost=range(1, 3))
     result, _, _, _ = run(team_of(rounds=2), market)
     assert result.status == "settled"
+    assert "round 1 lacks the examples of job 2: lost" in capsys.readouterr().err
     assert len({wish.order.first_state for wish in market.wishes[NODES:]}) == 1, "they take over the first's moments"
     with pytest.raises(ExecutionFailed, match="round 1 produced no result: lost"):
         run(team_of(), Market(lost=range(3)))

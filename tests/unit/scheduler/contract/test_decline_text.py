@@ -16,7 +16,7 @@ from cyxnode.dashboard.diagnosis import NodeFacts, diagnose
 from cyxnode.protocol.limits.shared import TEXT_MAX_CHARS
 from cyxnode.protocol.limits.trade import HINT_MAX_CHARS
 from cyxnode.protocol.messages.trade import NoBid, Reason
-from cyxnode.scheduler.buyer.auction.declines import why_unsold
+from cyxnode.scheduler.buyer.auction.declines import why_unsold, with_fix
 from cyxnode.scheduler.contract.decline_text import DECLINES, PASSED_OVER, SPECIAL_CASES, decline_text
 from cyxnode.scheduler.contract.events import Declined, Reached
 from cyxnode.scheduler.worker.bid_log import BidOutcome
@@ -30,7 +30,9 @@ NODE = bytes(32)
 @pytest.mark.parametrize(("reason", "hint"), CASES)
 def test_every_reader_gets_the_cause_and_a_step_but_no_code(reason, hint):
     text = decline_text(reason.name, hint)
-    unsold = why_unsold("no node bid", {NODE: reason.name}, {NODE: NoBid(NODE, reason, hint)}, cancelled=False)
+    unsold = with_fix(
+        *why_unsold("no node bid", {NODE: reason.name}, {NODE: NoBid(NODE, reason, hint)}, cancelled=False)
+    )
     assert unsold == f"no node bid (1 node {text.label}): {hint} (fix: {text.buyer})"
     read = [unsold, str(Unfit(reason, hint))]
     for fact in (Declined(NODE, reason.name, hint), Declined(NODE, PASSED_OVER, hint, reason.name)):
@@ -66,8 +68,8 @@ def test_long_hints_never_push_the_counts_or_the_fix_out_of_a_job_log():
     reasons = Reason.MEMORY, Reason.DISK, Reason.GATED
     declines = {bytes([one]): NoBid(NODE, one, f"{one.value}" * (HINT_MAX_CHARS // 2)) for one in reasons}
     declines[b"long"] = NoBid(NODE, Reason.MEMORY, "x" * HINT_MAX_CHARS)
-    why = why_unsold(
-        "no node bid", {node: one.reason.name for node, one in declines.items()}, declines, cancelled=False
+    why = with_fix(
+        *why_unsold("no node bid", {node: one.reason.name for node, one in declines.items()}, declines, cancelled=False)
     )
     assert len(why) <= TEXT_MAX_CHARS and DECLINES[Reason.GATED].label in why
     assert why.endswith(f"(fix: {DECLINES[Reason.MEMORY].buyer})")
