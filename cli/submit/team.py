@@ -7,6 +7,7 @@ import json
 import click
 
 from ...client.json_keys import with_standard_keys
+from ...client.requester.result import Result
 from ...client.requester.results import check_free_space, money_json, save_combined
 from ...client.training.chart import VALIDATION_PREFIX
 from ...client.training.following import end_metrics, follow, tracking
@@ -54,6 +55,8 @@ def train_team(options: SubmitOptions, training: Training, record: Record) -> in
     assert result.weights is not None
     by_job = {job.job: job.receipt for job in jobs if job.receipt is not None}
     weights, receipts = save_combined(result.job, result.weights, by_job, folder)
+    if run.record is not None:
+        run.record.finish({"weights": weights})
     last_row = tracker.rows[-1] if tracker.rows else {}
     validation = {
         name.removeprefix(VALIDATION_PREFIX): value
@@ -62,17 +65,25 @@ def train_team(options: SubmitOptions, training: Training, record: Record) -> in
     }
     if options.as_json:
         outcome = {"job_id": result.job, "status": result.status, "reason": result.reason, "weights": weights}
-        parts = {"jobs": [job.job for job in jobs], "receipts": receipts}
+        parts = {"jobs": [job.job for job in jobs], "receipts": receipts, **result.files}
         metrics = {"held_out": validation, "training_metrics": end_metrics(tracker.rows)}
         click.echo(json.dumps(with_standard_keys({**outcome, **parts, **money_json(result.money), **metrics})))
-        return 0
+        return _exit_code(result)
     rows = [
         ("jobs", f"{len(jobs)}; the last one is {result.job}"),
         ("status", result.status + (f": {plain(result.reason)}" if result.reason else "")),
         ("result", weights),
+        ("adapter", result.files.get("adapter", "")),
         ("validation", "  ".join(f"{plain(name)} {value:.4g}" for name, value in validation.items())),
         ("receipts", f"{len(receipts)} in {folder}"),
         *result.money.rows,
     ]
     click.echo("\n".join(f"{name:13} {text}" for name, text in rows if text))
+    return _exit_code(result)
+
+
+def _exit_code(result: Result) -> int:
+    """Return 0, or raise the error of an adapter that could not be written."""
+    if result.errors:
+        raise result.errors[0]
     return 0

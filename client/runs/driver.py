@@ -9,15 +9,16 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from inspect import isawaitable
-from typing import Any
 
 import trio
 
 from ...common.text import size_text
+from ...frontend.spec import FinetuneSpec, JobSpec
 from ...protocol.errors import ExecutionFailed, LocalError
 from ...protocol.messages.trade import Reason
 from ...scheduler.buyer.recorder import EarlyStopping
 from ...scheduler.buyer.request import JobRequest, JobUpdate
+from ..record.store import RunRecord
 from ..requester.estimate import Estimate, scale_estimate
 from ..requester.finishing import finish
 from ..requester.locations import RESULTS_FOLDER
@@ -25,6 +26,7 @@ from ..requester.result import Result
 from .events import Cancelling, Estimated, Note, RunEvent, Submitted
 from .hosts import Host, RunCancelled
 from .plan import Rounds, RunPlan
+from .recording import Recording
 from .rounds import RoundEvents, combined_result
 
 
@@ -34,6 +36,7 @@ class RunOutcome:
 
     result: Result
     jobs: Sequence[Result]
+    record: RunRecord | None = None
 
     def check(self) -> None:
         """Raise ExecutionFailed if the run failed or produced no result."""
@@ -54,13 +57,19 @@ class Driver:
 
     An exception during a job, such as one from `observe`, cancels the run and is raised once its jobs have ended.
     Ctrl-C does the same, but returns the partial result if there is one. Cancelling the trio task only detaches from
-    the run, which `resume` continues.
+    the run, which `resume` continues. A training is written to `record`, or to a new record without one.
     """
 
-    def __init__(self, host: Host, observe: Callable[[RunEvent], Awaitable[None] | None] = lambda event: None) -> None:
+    def __init__(
+        self,
+        host: Host,
+        observe: Callable[[RunEvent], Awaitable[None] | None] = lambda event: None,
+        record: RunRecord | None = None,
+    ) -> None:
         self.running_jobs = list[str]()
         self._host = host
         self._observe = observe
+        self._recording = Recording(host, record)
         self._is_cancelled = False
 
     async def estimate(self, plan: RunPlan) -> Estimate:
@@ -70,9 +79,10 @@ class Driver:
         first_job = await self._host.estimate(plan.rounds.first_round[0])
         return scale_estimate(first_job, plan.rounds.jobs, plan.rounds.rounds)
 
-    async def start(self, source: RunPlan | Any, *, pin: bool = False, estimate: bool = False) -> RunOutcome:
+    async def start(self, source: RunPlan | JobSpec, *, pin: bool = False, estimate: bool = False) -> RunOutcome:
         """Run a specification or a captured plan to its end. With `estimate`, an `Estimated` event precedes the job."""
         plan = await self._plan_of(source)
+        pin = pin or (isinstance(source, JobSpec) and bool(source.pin))
         if estimate:
             await self._emit(Estimated(await self.estimate(plan), plan.request))
         if self._is_cancelled:
@@ -80,18 +90,18 @@ class Driver:
         if plan.rounds is not None:
             result, jobs = await self._run_rounds(plan.rounds, plan.request.terms.patience)
             return await self._export(plan, result, jobs)
-        jobs = await self._run_jobs([plan.request], pin=pin)
+        jobs = await self._run_jobs(self._recording.attach([plan.request]), pin=pin)
         if needs_upload(plan.request, jobs[0].unsold_reasons) and (upload := await self._with_upload(source, plan)):
             return await self.start(upload, pin=pin, estimate=estimate)
         return await self._export(plan, jobs[0], jobs)
 
-    async def resume(self, job: str, spec: Any = None) -> RunOutcome:
+    async def resume(self, job: str, spec: JobSpec | None = None) -> RunOutcome:
         """Follow a job that another process submitted to its end. The upload fallback needs the run's `spec`."""
         self.running_jobs.append(job)
         jobs = await self._run_jobs([])
         if Reason.GATED.name in jobs[0].unsold_reasons and (upload := await self._with_upload(spec, None)):
             return await self.start(upload)
-        return RunOutcome(jobs[0], jobs)
+        return RunOutcome(jobs[0], jobs, self._recording.record)
 
     async def cancel(self) -> None:
         """Cancel the run at any stage. Completed work is paid and returned, and no further job is submitted."""
@@ -100,18 +110,19 @@ class Driver:
         for job in tuple(self.running_jobs):
             await self._host.cancel(job)
 
-    async def _plan_of(self, source: RunPlan | Any) -> RunPlan:
+    async def _plan_of(self, source: RunPlan | JobSpec) -> RunPlan:
         if self._is_cancelled:
             raise RunCancelled
         plan = source if isinstance(source, RunPlan) else await self._host.capture(source)
         if plan.request.terms.nodes and plan.rounds is None:
             message = "needs the model in the process that combines the weights"
             raise LocalError(message, field="nodes", fix="leave it out, or use Python or the command line")
+        await self._recording.begin(plan)
         for note in plan.notes:
             await self._emit(Note(note))
         return plan
 
-    async def _with_upload(self, source: RunPlan | Any, plan: RunPlan | None) -> RunPlan | Any:
+    async def _with_upload(self, source: RunPlan | JobSpec | None, plan: RunPlan | None) -> RunPlan | JobSpec | None:
         """Return the same run with its gated weights sent from this machine, or None if that is not possible."""
         if self._is_cancelled:
             return None
@@ -119,7 +130,7 @@ class Driver:
             await self._emit(_upload_note(plan))
             request = await self._host.prepare(partial(plan.with_upload, plan.request))
             return replace(plan, request=request, notes=())
-        if not getattr(source, "upload_base", True):
+        if isinstance(source, FinetuneSpec) and not source.upload_base:
             await self._emit(_upload_note(plan))
             return source.updated({"upload_base": True})
         return None
@@ -180,7 +191,8 @@ class Driver:
             if index:
                 requests = await self._host.compute(partial(rounds.next_round, index))
             round_events.begin(index, requests[0].units)
-            results = await self._run_round(requests, round_events, rounds.jobs)
+            attached_requests = self._recording.attach(requests, index, round_events.steps_before)
+            results = await self._run_round(attached_requests, round_events, rounds.jobs)
             jobs += [replace(result, weights=None) for result in results]
             if not any(result.weights for result in results):
                 if self._is_cancelled and index:
@@ -193,6 +205,7 @@ class Driver:
                     await self._emit(Note(f"round {index + 1} lacks the examples of job {result.job}: {cause}"))
             is_last = self._is_cancelled or index + 1 == rounds.rounds
             event = round_events.end(await self._host.compute(partial(rounds.combine, index, results, is_last)))
+            self._recording.write(partial(RunRecord.add_validation, step=event.step, metrics=event.validation))
             await self._emit(event)
             if self._is_cancelled:
                 reason = "cancelled"
@@ -225,9 +238,15 @@ class Driver:
             folder=None if folder is None else folder / RESULTS_FOLDER,
             measure=plan.measure,
         )
-        return RunOutcome(await self._host.compute(export), jobs)
+        result = await self._host.compute(export)
+        self._recording.add_final_metrics(result, plan.request.units)
+        if plan.rounds is not None:
+            self._recording.write(lambda record: record.finish(result.files))
+        return RunOutcome(result, jobs, self._recording.record)
 
     async def _emit(self, event: RunEvent) -> None:
+        if isinstance(event, Note):
+            self._recording.write(lambda record: record.add_note(event.text, "warn"))
         if isawaitable(handling := self._observe(event)):
             await handling
 

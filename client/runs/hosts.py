@@ -13,6 +13,7 @@ from typing import Any, Protocol, TypeVar
 
 import trio
 
+from ...frontend.spec import JobSpec
 from ...protocol.errors import ExecutionFailed
 from ...scheduler.buyer.request import JobRequest, JobUpdate
 from ..requester.client import Client
@@ -40,7 +41,7 @@ class Host(Protocol):
     def folder(self) -> Path | None:
         """The folder of the buyer's identity, if it is known."""
 
-    async def capture(self, spec: Any) -> RunPlan:
+    async def capture(self, spec: JobSpec) -> RunPlan:
         """Read the model and data of a specification, and capture its training step."""
 
     async def prepare(self, function: Callable[[], T]) -> T:
@@ -50,7 +51,7 @@ class Host(Protocol):
         """Make a running `capture` or `prepare` raise RunCancelled."""
 
     async def compute(self, function: Callable[[], T]) -> T:
-        """Call a blocking function that processes paid results."""
+        """Call a blocking function, and wait for it even if the run is cancelled."""
 
     async def estimate(self, request: JobRequest) -> Estimate: ...
 
@@ -80,7 +81,7 @@ class SessionHost:
     def folder(self) -> Path:
         return self.session.folder
 
-    async def capture(self, spec: Any) -> RunPlan:
+    async def capture(self, spec: JobSpec) -> RunPlan:
         assert self.capture_spec is not None, "a host needs capture_spec to start a specification"
         with trio.CancelScope() as self._preparation:
             return await self.capture_spec(spec)
@@ -128,7 +129,7 @@ class ClientHost:
     def folder(self) -> Path | None:
         return self.client.account.folder if hasattr(self.client, "account") else None
 
-    async def capture(self, spec: Any) -> RunPlan:
+    async def capture(self, spec: JobSpec) -> RunPlan:
         assert self.capture_spec is not None, "a host needs capture_spec to start a specification"
         return self.capture_spec(spec)
 

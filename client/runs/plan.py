@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from ...scheduler.buyer.request import JobRequest
+from ..record.entries import RunSettings
 from ..requester.finishing import MeasureWeights
 from ..requester.result import Result
 
@@ -39,3 +40,7 @@ class RunPlan:
     rounds: Rounds | None = None
     with_upload: Callable[[JobRequest], JobRequest] | None = None
     """Downloads the weights of a gated model, and returns the request with those weights attached."""
+    describe: Callable[[], RunSettings] | None = None
+    """Returns the settings and data hashes for the run's record. Without it, those of the order are recorded."""
+    shown_notes: Sequence[str] = ()
+    """Notes that the user saw during the capture. They are recorded like `notes`, but not emitted."""

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.request import JobUpdate, Measured
+from ..record.entries import VALIDATION_PREFIX
 from ..requester.result import Result
 
 
@@ -48,7 +49,7 @@ class RoundEvents:
 
     def end(self, validation: Mapping[str, float]) -> Measured:
         """Return the event that reports the validation metrics of the round's combined weights."""
-        metrics = {f"validation_{name}": value for name, value in validation.items()}
+        metrics = {VALIDATION_PREFIX + name: value for name, value in validation.items()}
         return replace(self._last, validation=validation, metrics={**self._last.metrics, **metrics})
 
 

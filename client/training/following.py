@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from ...common.screen import Show, elapsed_s, is_watched, log_line, print_notes, progress_bar
 from ...scheduler.buyer.request import JobRequest, JobUpdate, Measured, Stage
 from ...scheduler.contract.training_metrics import STANDARD
+from ..record.entries import metrics_row
 from ..requester.client import Client
 from ..requester.progress import TICK_S, JobProgress, Line
 from ..requester.result import Result
@@ -129,16 +130,7 @@ class ProgressTracker:
         self.share = event.share
         if not event.batch and not event.validation:
             return
-        validation = {VALIDATION_PREFIX + name: value for name, value in event.validation.items()}
-        row = {
-            "step": event.step,
-            "epoch": event.epoch,
-            "learning_rate": event.learning_rate,
-            **event.batch,
-            **validation,
-        }
-        row |= {name: value for name, value in event.metrics.items() if name.startswith(("batch_", "total_"))}
-        row |= {f"epoch_{name}": event.epoch_means[name] for name in STANDARD if name in event.epoch_means}
+        row = metrics_row(event)
         while self.rows and self.rows[-1]["step"] > event.step:  # a new worker resumed from an earlier checkpoint
             self.rows.pop()
         if not self.rows or self.rows[-1]["step"] < event.step:

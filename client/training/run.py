@@ -20,6 +20,7 @@ from ...frontend.jobs.data import load_like, load_named
 from ...frontend.jobs.hub_weights import pin_base_revision
 from ...frontend.jobs.module import set_unsaved, unsaved_tensors, using_weights
 from ...frontend.jobs.predictions import model_inputs
+from ..record.store import RunRecord
 from ..requester.result import Result
 from .chart import DERIVED, draw
 from .following import end_metrics
@@ -39,6 +40,7 @@ class Run:
         learnt: Columns | None = None,
         jobs: Sequence[Result] = (),
         parameters: Mapping[str, nn.Parameter] | None = None,
+        record: RunRecord | None = None,
     ) -> None:
         """Wrap a job's result.
 
@@ -48,6 +50,8 @@ class Run:
         """
         self.job = result.job
         """The job's id, which `cyxnode job` and `Client` accept."""
+        self.record = record
+        """The stored settings, events and curves of the run."""
         self.status = result.status
         """Either 'settled', or 'cancelled' if the weights are those of a partial run."""
         self.reason = result.reason

@@ -163,6 +163,13 @@ def run_training(
     result = outcome.result
     if training.request.adapter and "adapter" not in result.files:
         raise result.errors[0]
+    rows = (outcome.record and outcome.record.rows()) or tracker.rows  # a wrapped client may keep no record
     return Run(
-        prepared.model, warn_of_errors(result), tracker.rows, prepared.train, outcome.jobs, prepared.captured.parameters
+        prepared.model,
+        warn_of_errors(result),
+        rows,
+        prepared.train,
+        outcome.jobs,
+        prepared.captured.parameters,
+        outcome.record,
     )

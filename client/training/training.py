@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -19,6 +19,7 @@ from ...frontend.jobs.recipe import flag, warn
 from ...frontend.request import training_request
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import JobTerms, terms_of
+from ..record.entries import RunSettings
 from ..requester.client import Client
 from ..requester.estimate import Estimate
 from ..requester.pinning import check_pin
@@ -38,11 +39,20 @@ class Training:
     `request` describes the whole run. If the terms set `nodes`, `team` divides it into one job per node and round.
     """
 
-    def __init__(self, prepared: PreparedJob, terms: JobTerms, adapter: str = "", *, quiet: bool = False) -> None:
+    def __init__(
+        self,
+        prepared: PreparedJob,
+        terms: JobTerms,
+        adapter: str = "",
+        *,
+        quiet: bool = False,
+        describe: Callable[[], RunSettings] | None = None,
+    ) -> None:
         """Build the request, or raise LocalError if no node would accept it. `adapter` is an encoded `AdapterPlan`."""
         if terms.rounds and not terms.nodes and not quiet:
             warn("rounds has no effect without nodes")
         self.prepared = prepared
+        self.describe = describe
         self.request = replace(training_request(prepared, terms, quiet=quiet), adapter=adapter)
         self.team = Team(prepared, terms) if terms.nodes else None
 
@@ -50,7 +60,14 @@ class Training:
     def plan(self) -> RunPlan:
         """The run in the form that the driver starts."""
         measure = partial(dataset_metrics, self.prepared)
-        return RunPlan(self.request, measure=measure, rounds=self.team, with_upload=with_weights_uploaded)
+        return RunPlan(
+            self.request,
+            measure=measure,
+            rounds=self.team,
+            with_upload=with_weights_uploaded,
+            describe=self.describe,
+            shown_notes=self.prepared.notes,
+        )
 
     def estimate(self, client: Client) -> Estimate:
         return run_blocking(Driver(ClientHost(client)).estimate(self.plan))

@@ -103,3 +103,8 @@ def test_what_a_watcher_raises_cancels_the_job_first() -> None:
     with pytest.raises(ZeroDivisionError):
         followed(market, ZeroDivisionError())
     assert market.cancelled
+
+
+def test_a_watcher_that_raises_stop_iteration_gets_it_back() -> None:
+    with pytest.raises(StopIteration):
+        followed(Market(), StopIteration())

@@ -1,0 +1,136 @@
+"""Runs the driver as a server does, in a session's event loop, on a simulated network."""
+
+import subprocess
+import sys
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+
+from cyxnode.client.record.entries import RunSettings
+from cyxnode.client.requester.session import JobSession
+from cyxnode.client.runs.driver import Driver
+from cyxnode.client.runs.events import Estimated, Note, Submitted
+from cyxnode.client.runs.hosts import RunCancelled, SessionHost
+from cyxnode.client.runs.plan import RunPlan
+from cyxnode.executor.inprocess.simulated import SimulatedWork
+from cyxnode.frontend.spec import FinetuneSpec
+from cyxnode.protocol.errors import ExecutionFailed, LocalError
+from cyxnode.protocol.messages.trade import Reason
+from cyxnode.scheduler.buyer.request import Measured
+from cyxnode.scheduler.wire.supervision import plain_nursery
+from cyxnode.scheduler.worker.awards import Unfit
+from laptop_world import open_laptop
+from node_world import wish
+
+SPEC = FinetuneSpec(model="owner/model", data="chats.jsonl")
+
+
+@asynccontextmanager
+async def open_server(laptop, folder):
+    """Yield a buyer's session, and kill its process afterwards."""
+    await laptop.world.open_requester(laptop.peer, lambda event: None)
+    async with plain_nursery() as nursery:
+        await trio.sleep(3)
+        yield JobSession(laptop.peer.service, nursery, folder)
+        nursery.cancel_scope.cancel()
+    laptop.world.kill_requester(laptop.peer)
+
+
+@asynccontextmanager
+async def open_network(folder):
+    async with open_laptop(1, min_jurors=0) as laptop, open_server(laptop, folder) as session:
+        yield session
+
+
+async def test_a_specification_is_captured_estimated_run_and_recorded(autojump_clock, tmp_path):
+    settings = RunSettings(kind="finetune", spec=SPEC.given())
+    events = []
+
+    async def capture(spec):
+        return RunPlan(wish(), [f"read {spec.data}"], measure=lambda weights: {"f1": 0.5}, describe=lambda: settings)
+
+    async with open_network(tmp_path) as session:
+        outcome = await Driver(SessionHost(session, capture_spec=capture), events.append).start(SPEC, estimate=True)
+        record = session.job_index.record(session.job_index.find(outcome.result.job))
+    assert [type(event) for event in events[:3]] == [Note, Estimated, Submitted]
+    assert events[-1].name == "completed"
+    assert (record.id, record.settings()) == (outcome.record.id, settings)
+    assert record.events()[0].detail == "read chats.jsonl"
+    assert record.curves()["validation_f1"] == ([100], [0.5])
+
+
+async def test_a_shutdown_detaches_and_the_next_process_resumes(autojump_clock, tmp_path):
+    def shut_down_while_training(event):
+        if isinstance(event, Measured):
+            shutdown.cancel()
+
+    async with open_laptop(1, min_jurors=0) as laptop:
+        async with open_server(laptop, tmp_path) as session:
+            driver = Driver(SessionHost(session), shut_down_while_training)
+            with trio.CancelScope() as shutdown:
+                await driver.start(RunPlan(wish(400)))
+        await trio.sleep(1)
+        async with open_server(laptop, tmp_path) as session:
+            outcome = await Driver(SessionHost(session)).resume(*driver.running_jobs)
+            assert len(await session.summaries(9)) == 1
+    assert (outcome.result.status, outcome.result.reason) == ("settled", "")
+
+
+async def test_a_resumed_run_falls_back_to_uploading_once(autojump_clock, tmp_path, monkeypatch):
+    captured = []
+
+    async def decline(self, perturbed_runs):
+        raise Unfit(Reason.GATED, "any wording")
+
+    async def capture(spec):
+        captured.append(spec)
+        monkeypatch.undo()
+        return RunPlan(wish())
+
+    monkeypatch.setattr(SimulatedWork, "attempt", decline)
+    async with open_network(tmp_path) as session:
+        host = SessionHost(session, capture_spec=capture)
+        job = await session.submit(wish())
+        with_upload = SPEC.updated({"upload_base": True})
+        unsold = await Driver(host).resume(job, with_upload)
+        outcome = await Driver(host).resume(job, SPEC)
+    with pytest.raises(ExecutionFailed, match="without access to the gated model"):
+        unsold.check()
+    assert captured == [with_upload]
+    assert outcome.result.status == "settled"
+
+
+async def test_cancelling_stops_a_capture_and_submits_nothing(autojump_clock, tmp_path):
+    async def capture(spec):
+        session.nursery.start_soon(driver.cancel)
+        await trio.sleep(60)
+        pytest.fail("the capture went on")
+
+    async with open_network(tmp_path) as session:
+        driver = Driver(SessionHost(session, capture_spec=capture))
+        with pytest.raises(RunCancelled):
+            await driver.start(SPEC)
+        assert await session.summaries(9) == ()
+
+
+async def test_a_job_that_had_no_id_when_the_run_was_cancelled_is_cancelled(autojump_clock, tmp_path):
+    async def place(request):
+        await driver.cancel()
+        return await session.submit(request)
+
+    async with open_network(tmp_path) as session:
+        driver = Driver(SessionHost(session, place))
+        result = (await driver.start(RunPlan(wish()))).result
+    assert (result.status, result.cost_micro_cyx) == ("cancelled", 0)
+
+
+async def test_several_nodes_are_never_silently_run_as_one(autojump_clock, tmp_path):
+    async with open_network(tmp_path) as session:
+        with pytest.raises(LocalError, match="nodes: needs the model"):
+            await Driver(SessionHost(session)).start(RunPlan(wish().with_terms(nodes=2)))
+
+
+def test_the_driver_imports_no_torch():
+    program = "import sys, cyxnode.client.runs.driver; sys.exit('torch' in sys.modules)"
+    assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0
