@@ -11,14 +11,17 @@ from msgspec.structs import replace
 
 from ..client.programs import ProgramFiles
 from ..client.requester.explanation import explain
+from ..client.requester.job_index import JobIndex
 from ..client.requester.summary import JobSummary, summarise
 from ..ledger.identity_journal import read_journal
 from ..protocol.limits.shared import MICRO
+from ..protocol.loss_curve import LossCurve
 from ..protocol.ports.machine import Journal
 from ..scheduler.buyer.log.costs import last_endpoint
 from ..scheduler.buyer.log.job_log import JobLog, numbers_kept, read_job_log
 from ..scheduler.buyer.log.phases import JobPhase
 from ..scheduler.worker.throughput import THROUGHPUT_KEY
+from .curves import recorded_curve
 from .status import JobRow, Spending
 
 STATUSES = {"draft": "queued", "claimed": "verifying", "carried": "verified", "settled": "completed"}
@@ -36,7 +39,7 @@ def bought_row(summary: JobSummary, identity: str) -> JobRow:
         kind=summary.kind,
         status="detached" if summary.left else _status(summary.status, verified=bool(summary.verified_by)),
         active=summary.completed_at_ms is None and not summary.left,
-        reason=summary.reason,
+        reason=summary.reason or (summary.start_comparison.warning if summary.start_comparison else ""),
         peer=summary.worker,
         started_at_ms=summary.submitted_at_ms,
         ended_at_ms=summary.completed_at_ms,
@@ -68,6 +71,7 @@ class BoughtJobs:
     endpoint: str = ""  # the RPC endpoint of its last purchase
     has_sold: bool = False  # whether the journal belongs to a node
     _costs: dict[int, _Cost] = field(default_factory=dict)
+    _curves: dict[int, tuple[int, LossCurve]] = field(default_factory=dict)  # by job, with its log's last time
     _followed: set[int] = field(default_factory=set)
     _last_stamp: object = None
     _limit: int = 0
@@ -108,6 +112,7 @@ class BoughtJobs:
         rows = list[JobRow]()
         costs = dict[int, _Cost]()
         followed = set[int]()
+        curves = dict[int, tuple[int, LossCurve]]()
         for number in numbers_kept(journal):
             cached_cost = self._costs.get(number)
             if len(rows) >= limit and cached_cost is not None and cached_cost.final:
@@ -120,12 +125,23 @@ class BoughtJobs:
                 day = date.fromtimestamp(job_log.ended_at_ms / 1_000) if job_log.ended else None
                 costs[number] = _Cost(day, summary.cost_micro_cyx, summary.locked_micro_cyx, _is_final(job_log))
                 if len(rows) < limit or running or (job_log.bound is not None and not job_log.ended):
-                    rows.append(_with_history(bought_row(summary, self.folder.name), job_log, running=running))
+                    row = _with_history(bought_row(summary, self.folder.name), job_log, running=running)
+                    curve = self._recorded_curve(job_log)
+                    curves[number] = job_log.last_ms, curve
+                    rows.append(replace(row, curve=curve or row.curve))
         self.rows = rows
         self._costs = costs
+        self._curves = curves
         self._followed = followed
         self.endpoint = last_endpoint(journal)
         self.has_sold = next(journal.items(THROUGHPUT_KEY), None) is not None
+
+    def _recorded_curve(self, job_log: JobLog) -> LossCurve:
+        last_ms, curve = self._curves.get(job_log.number, (None, ()))
+        if last_ms == job_log.last_ms:
+            return curve
+        record = JobIndex(self.folder, None).record(job_log)
+        return () if record is None else recorded_curve(record)
 
 
 def _with_history(row: JobRow, job_log: JobLog, *, running: bool) -> JobRow:

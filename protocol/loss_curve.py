@@ -1,7 +1,8 @@
-"""The loss curve of a training job, thinned so that it can be stored and sent with every progress report."""
+"""The loss curve of a training job, thinned for the journal and for lists. The run record has the whole one."""
 
 from __future__ import annotations
 
+import math
 import struct
 from collections.abc import Mapping
 from typing import TypeVar
@@ -34,6 +35,16 @@ def extended(curve: tuple[Point, ...], point: Point) -> tuple[Point, ...]:
     return points[0], *buckets.values(), point
 
 
+def losses_by_step(first_step: int, steps: int, losses: bytes) -> dict[int, float]:
+    """Decode the finite ones of the float32 `losses`, which are spread evenly over `steps` after `first_step`."""
+    count = len(losses) // 4
+    return {
+        first_step + 1 + index * (steps - 1) // max(1, count - 1): loss
+        for index, loss in enumerate(struct.unpack_from(f"<{count}f", losses))
+        if math.isfinite(loss)
+    }
+
+
 def with_claimed(
     curve: LossCurve, first_step: int, steps: int, losses: bytes, validation: Mapping[int, int] | None = None
 ) -> LossCurve:
@@ -42,12 +53,11 @@ def with_claimed(
     `losses` are float32 values at evenly spaced steps after `first_step`. Existing points take precedence, since they
     may have validation losses.
     """
-    count = len(losses) // 4
-    points = dict[int, LossPoint]()
-    for index, (loss,) in enumerate(struct.iter_unpack("<f", losses[: 4 * count])):
-        if abs(loss) < LOSS_MAX:  # also false for NaN
-            step = first_step + 1 + index * (steps - 1) // max(1, count - 1)
-            points[step] = step, round(loss * MICRO), None
+    points: dict[int, LossPoint] = {
+        step: (step, round(loss * MICRO), None)
+        for step, loss in losses_by_step(first_step, steps, losses).items()
+        if abs(loss) < LOSS_MAX
+    }
     points |= {point[0]: point for point in curve}
     for step, loss_micro in (validation or {}).items() if points else ():
         nearest = step if step in points else min(points, key=lambda other_step: abs(other_step - step))

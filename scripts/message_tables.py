@@ -11,7 +11,7 @@ from cyxnode.protocol import inference, order
 from cyxnode.protocol.envelope.envelope import KINDS, Envelope
 from cyxnode.protocol.evidence import replies
 from cyxnode.protocol.evidence.frozen import receipt3
-from cyxnode.protocol.messages import deal, presence
+from cyxnode.protocol.messages import deal, metrics, presence
 from cyxnode.scheduler.wire import protocols, wire
 from cyxnode.scheduler.wire.protocols import CONVERSATION, ORDER, STARTED
 
@@ -66,9 +66,12 @@ NESTED_TYPES: dict[str, tuple[type[msgspec.Struct], str]] = {
     "DataRequest": (deal.DataRequest, f"`{wire.DATA}`, first frame of the asker, without an envelope"),
     "DataAnswer": (deal.DataAnswer, f"`{wire.DATA}`, first frame of the answer, without an envelope"),
     "DataRange": (deal.DataRange, f"`{wire.DATA}`, further frames of the asker, without an envelope"),
+    "MetricsRequest": (metrics.MetricsRequest, f"`{protocols.METRICS}`, buyer to worker, without an envelope"),
+    "MetricsAnswer": (metrics.MetricsAnswer, "answer to MetricsRequest, without an envelope"),
+    "MetricsPage": (metrics.MetricsPage, "encoded, inside MetricsAnswer"),
     "ModelOffer": (presence.ModelOffer, "inside Capability"),
     "SlotGroup": (presence.SlotGroup, "inside Capability"),
-    "Moment": (deal.Moment, "inside Progress"),
+    "Moment": (deal.Moment, "inside Progress and MetricsPage"),
 }
 
 

@@ -7,6 +7,7 @@ import click
 from .cancel import cancel
 from .checkpoint import checkpoint
 from .look import audit, explain, list_jobs, status, trace
+from .metrics import metrics
 from .result import result
 from .watch import watch
 
@@ -16,5 +17,5 @@ def job() -> None:
     """List, inspect and cancel your jobs, download their results, or watch any job."""
 
 
-for command in (list_jobs, status, explain, trace, audit, result, checkpoint, cancel, watch):
+for command in (list_jobs, status, metrics, explain, trace, audit, result, checkpoint, cancel, watch):
     job.add_command(command)

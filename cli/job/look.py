@@ -76,9 +76,11 @@ def list_jobs(home: Path, name: str, as_json: bool, limit: int, rpc: str | None,
 @job_options()
 @endpoint_options
 def status(job_id: str, home: Path, name: str, as_json: bool, rpc: str | None, program: str | None) -> None:
-    """Show a job's status, result, receipt and cost. JOB_ID may be a prefix of the id."""
+    """Show a job's status, result, receipt, cost and settings. JOB_ID may be a prefix of the id."""
+    from ...client.record.views import record_json
     from ...client.requester.job_index import RESULT_FILES
     from ...client.requester.summary import summarise
+    from .record_text import record_lines
     from .text import status_lines
 
     with updated_job_index(home, name, rpc, program, lambda job_index: [job_index.find(job_id)]) as (
@@ -88,11 +90,21 @@ def status(job_id: str, home: Path, name: str, as_json: bool, rpc: str | None, p
         running = job_index.running(job_log)
         files = job_index.results(job_log)
     summary = summarise(job_log, running=running)
+    record = job_index.record(job_log)
+    try:
+        run_fields = record_json(record)
+    except LocalError as error:
+        click.echo(f"warning: {error}", err=True)
+        record = None
+        run_fields = record_json(None)
     if as_json:
         paths = {label: files.get(label, "") for label in RESULT_FILES}
-        click.echo(json.dumps({**with_standard_keys(asdict(summary)), **paths}))
+        click.echo(json.dumps({**with_standard_keys(asdict(summary)), **paths, **run_fields}))
     else:
-        click.echo("\n".join(status_lines(summary, files, unverified=job_log.unverified)))
+        lines = status_lines(summary, files, unverified=job_log.unverified)
+        if summary.kind == "train":
+            lines += record_lines(record, summary.job_id)
+        click.echo("\n".join(lines))
 
 
 @click.command()

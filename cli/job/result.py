@@ -17,7 +17,7 @@ from ..submit.options import pin_option
 from .accounts import account_for, given_rpc, show_session, updated_job_index
 
 if TYPE_CHECKING:
-    from ...scheduler.buyer.log.account import Money
+    from ...client.requester.result import Result
 
 WITHOUT_RESULT = 7
 """The exit code for a job that has no result."""
@@ -35,7 +35,7 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
     from ...client.requester.finishing import finish
     from ...client.requester.integrity import set_aside_damaged
     from ...client.requester.pinning import check_pin
-    from ...client.requester.progress import loss_lines
+    from ...client.requester.progress import comparison_lines, loss_lines
     from ...client.requester.result import Result, read_result
     from ...client.requester.saved_checkpoints import read_index
     from ...protocol.evidence.frozen.receipt5 import NOT_VERIFIED
@@ -83,34 +83,46 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
     if outcome is None:  # No session was opened, so build the result from the local files.
         adapter = job_log.placed.adapter if job_log.placed is not None else ""
         outcome = Result(job_log.name, state, reason, None, None, (), None, money=job_log.account.money, files=files)
+        if "weights" in files and job_log.worked is not None:
+            outcome = replace(outcome, start_comparison=job_log.worked[1].metrics.start_comparison())
         if adapter or pin:
             saved = replace(read_result(job_log, files, exact=False), status=state, reason=reason)
             outcome = finish(saved, adapter=adapter, folder=folder, pin=pin)
+        if (writer := job_index.record_writer(job_log)) is not None:
+            writer.finish(outcome.files)
     if outcome.errors:
         raise outcome.errors[0]
-    code = _print_result(
-        outcome.job, outcome.status, outcome.reason, dict(outcome.files), outcome.money, as_json=as_json
-    )
+    code = _print_result(outcome, as_json=as_json)
     if not as_json and (job_log.unverified or (outcome.receipt or {}).get("verification") == NOT_VERIFIED):
         click.echo("not verified  work was paid without a juror's approval")
     if not as_json and "adapter" in outcome.files:
         for label, text in loss_lines(outcome.training_loss):
             click.echo(f"{label:13} {text}")
+    if not as_json:
+        for line in comparison_lines(outcome.start_comparison):
+            click.echo(line)
     return code
 
 
-def _print_result(name: str, state: str, reason: str, files: dict[str, str], money: Money, *, as_json: bool) -> int:
+def _print_result(outcome: Result, *, as_json: bool) -> int:
     """Print a job's status, files and costs, and return the exit code."""
     from ...client.requester.job_index import RESULT_FILES, RESULTS
     from ...client.requester.results import money_json
     from ...client.requester.saved_checkpoints import checkpoints_json
     from ...client.requester.worker_figures import saved_worker_figures
+    from ...scheduler.contract.start_comparison import comparison_json
 
+    name = outcome.job
+    state = outcome.status
+    reason = outcome.reason
+    files = outcome.files
+    money = outcome.money
     file_labels = (*RESULT_FILES, *(label for label in ("adapter", "pinned") if label in files))
     has_result = any(label in files for label in RESULTS)
     if as_json:
         paths = {label: files.get(label, "") for label in file_labels}
         figures = money_json(money) | saved_worker_figures(files) | checkpoints_json(files, name)
+        figures |= comparison_json(outcome.start_comparison)
         click.echo(json.dumps({"job_id": name, "status": state, "reason": reason, **paths, **figures}))
     else:
         reason_suffix = f": {plain(reason)}" if reason else ""

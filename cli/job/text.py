@@ -11,6 +11,7 @@ from rich.table import Table
 from ...client.json_keys import with_standard_keys
 from ...client.requester.explanation import Explanation
 from ...client.requester.job_index import RESULTS
+from ...client.requester.progress import comparison_lines
 from ...client.requester.summary import ID_SHOWN, JobPart, JobSummary, PhaseSpan
 from ...common.text import elapsed_text, plain, unmarked, utc_text
 from ...protocol.evidence.frozen.protocol1 import AuditedAward
@@ -110,6 +111,7 @@ def status_lines(summary: JobSummary, files: dict[str, str], *, unverified: bool
         lines.append(
             f"metrics       {', '.join(f'{name} {value:g}' for name, value in summary.training_metrics.items())}"
         )
+    lines += comparison_lines(summary.start_comparison)
     if summary.progress:
         lines.append(f"progress      {_progress(summary.progress)}")
     lines += [f"{name:13} {signature}" for name, signature in summary.transactions.items()]

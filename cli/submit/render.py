@@ -9,7 +9,7 @@ import trio
 from rich.console import Console
 from rich.table import Table
 
-from ...client.requester.progress import TICK_S, JobProgress, Line, loss_lines, metrics_text
+from ...client.requester.progress import TICK_S, JobProgress, Line, comparison_lines, loss_lines, metrics_text
 from ...client.requester.result import Result
 from ...client.requester.saved_checkpoints import checkpoints_json
 from ...client.runs.events import Estimated, Note, RunEvent
@@ -180,7 +180,7 @@ def last_lines(result: Result) -> list[str]:
     if "adapter" in files:
         lines += adapter_hints(files["adapter"])
         lines += [f"{label:13} {text}" for label, text in loss_lines(result.training_loss)]
-    return lines
+    return lines + comparison_lines(result.start_comparison)
 
 
 def adapter_hints(folder: str) -> list[str]:

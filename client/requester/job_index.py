@@ -20,6 +20,7 @@ from ..profile import identity_folder, program_id
 from ..programs import ProgramFiles
 from ..record.entries import RunLink
 from ..record.store import RunRecord
+from ..record.writer import JobWriter
 from .explanation import OnChain
 from .locations import resolve_location
 
@@ -65,6 +66,11 @@ class JobIndex:
             return None
         record = RunRecord.open(self.folder, RunLink.decode(job_log.placed.run).id)
         return record if record.folder.is_dir() else None
+
+    def record_writer(self, job_log: JobLog) -> JobWriter | None:
+        if job_log.placed is None or self.record(job_log) is None:
+            return None
+        return JobWriter(self.folder, job_log.placed.run, has_ended=job_log.ended)
 
     def results_folder(self, job_log: JobLog) -> Path:
         """Return the folder that holds a job's result files."""

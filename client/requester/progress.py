@@ -15,6 +15,7 @@ from ...scheduler.buyer.duration import verification_steps
 from ...scheduler.buyer.log.phases import stage_label
 from ...scheduler.buyer.recorder import evaluation_text
 from ...scheduler.buyer.request import JobRequest, JobUpdate, Measured, Stage
+from ...scheduler.contract.start_comparison import StartComparison
 
 TICK_S = 1.0  # interval between calls of `due_lines`
 FIRST_LINES_S = 10.0  # interval between log lines at the start of a stage; it then grows
@@ -63,6 +64,15 @@ def loss_lines(training_loss: Mapping[str, float]) -> list[Line]:
         ("loss before", f"{training_loss['before']:.4g} (training loss of the first step, as reported by the worker)"),
         ("loss after", f"{training_loss['after']:.4g} ({last})"),
     ]
+
+
+def comparison_lines(comparison: StartComparison | None) -> list[str]:
+    """Return the line of a job's summary that compares its result with step 0."""
+    if comparison is None:
+        return []
+    if comparison.is_worse:
+        return [f"warning       {comparison.warning}"]
+    return [f"since step 0  validation loss {comparison.initial_loss:.4g} -> {comparison.result_loss:.4g}"]
 
 
 @dataclass(slots=True)

@@ -14,6 +14,7 @@ from ...protocol.errors import DamagedRecord, LocalError
 from ...protocol.limits.shared import MICRO
 from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.log.job_log import JobLog
+from ...scheduler.contract.start_comparison import StartComparison
 from .pinning import ANSWERS_FIX, pin_result
 from .saved_checkpoints import checkpoint_files, read_index
 from .worker_figures import worker_figures
@@ -56,6 +57,8 @@ class Result:
     """The first step's loss as `before`, and the mean of the last `after_steps` steps as `after`."""
     unsold_reasons: tuple[str, ...] = ()
     """If no node took the job, the codes with which nodes declined it, such as "PRICE" or "GATED"."""
+    start_comparison: StartComparison | None = None
+    """The loss at step 0 and that of `weights`, or None if they cannot be compared."""
 
     def __post_init__(self) -> None:
         if self.cost_micro_cyx and self.money == Money():  # callers from before `money` existed pass only the cost
@@ -65,6 +68,11 @@ class Result:
     def is_there(self) -> bool:
         """Whether the job produced a result, in full or in part."""
         return self.weights is not None or self.outputs is not None or bool(self.answers)
+
+    @property
+    def worse_than_start(self) -> bool | None:
+        """Whether training has raised the loss, or None if that is unknown, as it often is without a validation set."""
+        return None if self.start_comparison is None else self.start_comparison.is_worse
 
     @property
     def worker_figures(self) -> dict[str, Any]:
@@ -121,4 +129,5 @@ def read_result(job_log: JobLog, files: Mapping[str, str], *, exact: bool = True
         best_step=index.best_step,
         validation_metrics={name: micro / MICRO for name, micro in best_metrics.items()},
         training_loss={} if job_log.worked is None else job_log.worked[1].metrics.training_loss(),
+        start_comparison=None if job_log.worked is None else job_log.worked[1].metrics.start_comparison(),
     )

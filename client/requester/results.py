@@ -21,6 +21,7 @@ from ...protocol.evidence.replies import open_replies
 from ...protocol.units import JobKind
 from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.request import JobResult
+from ...scheduler.contract.start_comparison import comparison_json
 from ..json_keys import with_standard_keys
 from .job_index import RESULT_FILES, RESULTS
 from .result import Result
@@ -170,6 +171,7 @@ def summary(result: Result) -> dict[str, Any]:
         "held_out": dict(result.validation_metrics),
         "training_metrics": dict(result.training_metrics),
         "training_loss": dict(result.training_loss),
+        **comparison_json(result.start_comparison),
         **result.worker_figures,
         "timeline_ms": receipt.get("timeline_ms", {}),
         **{kind: files[kind] for kind in ("adapter", "pinned") if kind in files},

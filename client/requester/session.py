@@ -135,11 +135,6 @@ class JobSession:
         record.set_settings(order_settings(request.order))
         return record.attach(request)
 
-    def _writer(self, job_log: JobLog) -> JobWriter | None:
-        if job_log.placed is None or self.job_index.record(job_log) is None:
-            return None
-        return JobWriter(self.folder, job_log.placed.run, has_ended=job_log.ended)
-
     async def summaries(self, limit: int) -> tuple[JobSummary, ...]:
         """Return up to `limit` jobs, newest first, with costs read from the chain when this process joined or later."""
         with trio.move_on_after(ACCOUNTS_READ_TIMEOUT_S):
@@ -226,7 +221,7 @@ class JobSession:
             result = await trio.to_thread.run_sync(
                 partial(finish, result, adapter=adapter, folder=folder, pin=pin, encoded_answers=answers)
             )
-        if (writer := self._writer(job_log)) is not None:
+        if (writer := self.job_index.record_writer(job_log)) is not None:
             writer.finish(result.files)
         return result
 
@@ -266,7 +261,7 @@ class JobSession:
                 await run.cancel()
             return await run.resume(job_log)
 
-        job = self._follow(work, self.job_index.results_folder(job_log), self._writer(job_log))
+        job = self._follow(work, self.job_index.results_folder(job_log), self.job_index.record_writer(job_log))
         job.resumed_number = job_log.number
         return job
 
@@ -313,6 +308,7 @@ class JobSession:
         try:
             with job.scope, self.service.running(result_saver(results), on_event) as job.run:
                 job.run.keep_checkpoint = partial(keep_checkpoint, job.run.recorder, results)
+                job.run.recorder.sink = writer
                 result = await work(job.run)
                 save_result(result, results)
                 job.encoded_answers = result.result if result.kind == "infer" else None

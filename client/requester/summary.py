@@ -14,6 +14,7 @@ from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.buyer.log.phases import JobPhase
 from ...scheduler.contract.decline_text import counted, decline_text
+from ...scheduler.contract.start_comparison import StartComparison
 from ...scheduler.legacy.first_release import JobEvidence, OldJob
 
 ID_SHOWN = 10  # length of an abbreviated job id, which is still enough to look the job up
@@ -56,6 +57,8 @@ class JobSummary:
     locked_micro_cyx: int = 0
     money: Money = Money()  # noqa: RUF009 - frozen
     name: str = ""  # the job's `run_name`
+    start_comparison: StartComparison | None = None
+    worse_than_start: bool | None = None  # see `Result`
 
 
 def summarise(job_log: JobLog, *, running: bool) -> JobSummary:
@@ -65,6 +68,7 @@ def summarise(job_log: JobLog, *, running: bool) -> JobSummary:
     money = job_log.account.money
     is_detached = not job_log.ended and not running
     damaged_count = job_log.damaged + job_log.costs.damaged
+    comparison = job_log.worked[1].metrics.start_comparison() if job_log.ended and job_log.worked else None
     summary = JobSummary(
         job_id=job_log.name,
         earlier_ids=tuple(base58(announcement.job) for announcement in job_log.jobs[:-1]),
@@ -91,6 +95,8 @@ def summarise(job_log: JobLog, *, running: bool) -> JobSummary:
         max_cost_micro_cyx=job_log.limits.max_cost or None,
         locked_micro_cyx=money.locked_micro_cyx,
         money=money,
+        start_comparison=comparison,
+        worse_than_start=None if comparison is None else comparison.is_worse,
         name=submission.name if submission is not None else "",
     )
     if job_log.archived is not None:

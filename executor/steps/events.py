@@ -13,6 +13,14 @@ class StepProgress:
     epoch: int
     metrics_micro: tuple[int, ...]
     epoch_micro: tuple[int, ...] = ()  # means over this process's steps of the current epoch
+    losses: bytes = b""  # the float32 losses of the steps since the last event
+
+
+@dataclass(frozen=True, slots=True)
+class StartEvaluated:
+    """The validation metrics of the untrained weights, in millionths."""
+
+    metrics_micro: tuple[int, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,4 +54,4 @@ class TrainingOutcome:
     reference_entries: int = 0  # see `protocol/dead_steps.py`
 
 
-Event = StepProgress | EpochDone | Leaves
+Event = StartEvaluated | StepProgress | EpochDone | Leaves

@@ -29,7 +29,7 @@ from ..device.gradients import count_active, gradients_of
 from ..program.interruption import INTERRUPTION, REASON, Interrupted
 from .checkpoints import Checkpoints, Scratch
 from .computation import Computation
-from .events import EpochDone, Event, Leaves, StepProgress, TrainingOutcome
+from .events import EpochDone, Event, Leaves, StartEvaluated, StepProgress, TrainingOutcome
 from .model import State
 from .recorder import StepRecord, open_recorder
 from .replay import Replay, gradient_bytes, gradients_to_keep, pieces_of, rebuild
@@ -106,6 +106,9 @@ class Trainer:
             # The earlier process may have died during this evaluation.
             if order.eval_steps and compute.evaluates_after(step) and not repeating:
                 yield EpochDone(compute.epoch_of(step - 1), (yield from self._evaluate(step, state)))
+        evaluates_start = step == 0 and order.validation is not None and not repeating and not self._stop_reason
+        if evaluates_start:
+            yield StartEvaluated((yield from self._evaluate(step, state)))
         refusal: OrderAtFault | None = None
         kept_gradients: dict[int, memoryview] = {}
         keep_after = end - gradients_to_keep(compute)
@@ -114,7 +117,8 @@ class Trainer:
             compute.batches.prefetching(),
             compute.graphed(end - step),
         ):
-            while step < end and not self._stop_reason and log.fault is None:
+            # A stop during the first evaluation still leaves one step to claim.
+            while step < end and (not self._stop_reason or (evaluates_start and step == 0)) and log.fault is None:
                 try:
                     with INTERRUPTION.allowed(not repeating):
                         attempt = compute.attempt(state, step)  # forward, backward and clipping: `state` is only read
@@ -179,9 +183,10 @@ class Trainer:
 
         step = (yield from checkpoints.recover(step_of)) if steps else first
         if recovered_steps := step - first:
-            yield log.resume(digests[:recovered_steps])
+            leaves = log.resume(digests[:recovered_steps])
+            yield leaves
             (loss,) = struct.unpack("<f", digests[recovered_steps - 1].loss)
-            yield StepProgress(step, self._computation.epoch_of(step - 1), (to_micro(loss),))
+            yield StepProgress(step, self._computation.epoch_of(step - 1), (to_micro(loss),), losses=leaves.losses)
         return step
 
     def _state_before_fault(self, checkpoints: Checkpoints, log: _StepLog) -> Generator[None, None, State]:
@@ -216,6 +221,8 @@ class Trainer:
         self._last_evaluation = step, ()
         evaluation = evaluate(self._computation, state)
         while time.monotonic() < self._evaluation_deadline_s and not INTERRUPTION.requested:
+            if step == 0 and self._stop_reason:
+                break
             try:
                 next(evaluation)
             except StopIteration as stop:
@@ -279,10 +286,10 @@ class _StepLog:
                 self._epoch_sums = [0.0] * len(record.metrics)
             self._epoch_steps += 1
             self._epoch_sums = list(map(operator.add, self._epoch_sums, record.metrics))
+        losses = b"".join(record.digest.loss for record in records)
         if records:
             means = tuple(to_micro(total / self._epoch_steps) for total in self._epoch_sums)
-            yield StepProgress(self.step, self._epoch, tuple(map(to_micro, records[-1].metrics)), means)
-        losses = b"".join(record.digest.loss for record in records)
+            yield StepProgress(self.step, self._epoch, tuple(map(to_micro, records[-1].metrics)), means, losses)
         if records and self._journal is not None:
             self._journal.write(len(self.leaves) - len(records), self.digests[-len(records) :])
             self.journaled_step = self.step

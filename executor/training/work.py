@@ -157,6 +157,7 @@ class TrainingWork:
         start_s = time.monotonic()
         progress = BatchDone(order.first_step, self._computation.epoch_of(order.first_step), (), 0, 0)
         means: tuple[int, ...] = ()
+        initial_metrics: tuple[int, ...] = ()
         names = self._computation.metrics
 
         def elapsed_ms() -> int:
@@ -173,11 +174,20 @@ class TrainingWork:
                     yield None
                 case events.Leaves():
                     losses += event.losses
+                case events.StartEvaluated(initial_metrics):
+                    start_s = time.monotonic()  # Otherwise the first steps would seem slow.
                 case events.StepProgress(step, epoch, metrics, means):
                     step_us = round(1e6 * (time.monotonic() - start_s) / max(1, step - order.first_step))
                     rate = self._computation.optimizer(step - 1).rate
                     progress = BatchDone(step, epoch, metrics, step_us, round(1e9 * rate), elapsed_ms=elapsed_ms())
-                    yield replace(progress, checkpoint=trainer.saved_checkpoint(), metric_names=names)
+                    yield replace(
+                        progress,
+                        checkpoint=trainer.saved_checkpoint(),
+                        metric_names=names,
+                        losses=event.losses[-4 * LOSSES_MAX :],
+                        initial_validation_micro=initial_metrics,
+                    )
+                    initial_metrics = ()
                 case events.EpochDone(_, metrics):
                     yield replace(progress, validation_micro=metrics, epoch_micro=means, elapsed_ms=elapsed_ms())
         progress = replace(progress, checkpoint=trainer.saved_checkpoint())

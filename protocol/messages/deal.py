@@ -74,7 +74,7 @@ class Cancel(JobMessage, frozen=True):
 
 
 class ByStep(Message, frozen=True):
-    """The checkpoints and evaluations that one instalment produced for `save_steps` and `eval_steps`."""
+    """The checkpoints and evaluations of one instalment: those of `save_steps`, `eval_steps`, step 0 and the end."""
 
     saved: Annotated[tuple[CidText, ...], Meta(max_length=SAVED_MAX)] = ()
     """A blob for each of its `TrainOrder.saved_steps`: see `saved_weights.py`."""

@@ -88,6 +88,9 @@ class BatchDone:
     elapsed_ms: int = 0  # since this training process began its steps
     checkpoint: SavedCheckpoint | None = field(default=None, compare=False)  # the latest one
     metric_names: Annotated[tuple[str, ...], Meta(max_length=METRICS_MAX)] = field(default=(), compare=False)
+    losses: Annotated[bytes, Meta(max_length=4 * LOSSES_MAX)] = field(default=b"", compare=False)
+    """The float32 losses of the steps since the last report, ending with `step`."""
+    initial_validation_micro: Metrics = ()  # the validation metrics of step 0, in a job's first report
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,7 +18,7 @@ from ...protocol.errors import CyxError, LocalError
 from ...protocol.limits import job as limits
 from ...protocol.limits.deal import RESULTS_KEPT_S
 from ...protocol.messages.deal import Progress
-from ...protocol.order import TrainOrder, encode_order
+from ...protocol.order import TrainOrder, decode_order, encode_order
 from ...protocol.ports.machine import Store
 from ...protocol.units import JobId, NodeId, format_cyx
 from ..contract.events import JobEvent
@@ -31,6 +31,7 @@ from .job_ending import JobEnding
 from .job_sale import JobSeller
 from .log.job_log import JobLog
 from .log.phases import JobPhase
+from .metrics_reader import MetricsReader
 from .named_nodes import absence_text
 from .plan import JobPlan, forget_plan, read_plan, write_plan
 from .purchase.awake import AwakeClock
@@ -71,6 +72,7 @@ class JobRun:
     _is_repriced: bool = False
     _early_stopping: EarlyStopping = field(default_factory=lambda: EarlyStopping(math.inf))
     _stopped_early: bool = False
+    _metrics_reader: MetricsReader | None = None
 
     def __post_init__(self) -> None:
         self._seller = JobSeller(self.sales, self.purchases, self.funds, self.recorder)
@@ -110,6 +112,8 @@ class JobRun:
             self.funds.bookkeeper.unsold(job_log.job)
             return await self._run_to_end(None)
         if not job_log.ended and (job_log.bound is None or job_log.phase in (JobPhase.QUEUED, JobPhase.AWARDED)):
+            if plan is not None:
+                recorder.begin_contract(plan.request.order.before)
             self._seller.bind(contract)
         return await self._run_to_end(self._follow(contract))
 
@@ -144,6 +148,8 @@ class JobRun:
         if not isinstance(event, Progress):
             return self.recorder.emit(event)
         measurements = self.recorder.progressed(event)
+        if self._metrics_reader is not None and event.moments[-1].step:
+            self._metrics_reader.note_progress()
         for measurement in measurements if self._early_stopping.by_steps else ():
             self.recorder.show_evaluation(measurement.step, measurement.validation)
         stop_signals = [self._early_stopping.is_over(measurement) for measurement in measurements]
@@ -164,7 +170,7 @@ class JobRun:
                         return await self._end_unsold(current.why)
                     current = None
                     continue
-                outcome = await current.result_or_rest()
+                outcome = await self._await_outcome(current)
                 if isinstance(outcome, Delivered):
                     return await self._ending.conclude(current, outcome.work)
                 if reason := await self._plan_failover(current.contract, outcome):
@@ -181,6 +187,20 @@ class JobRun:
             if isinstance(current, Purchase) and current.work is not None:
                 await self._plan_failover(current.contract, Unfinished(current.work, str(error)))
             return await self._ending.end_early(self._plan, "failed", str(error))
+
+    async def _await_outcome(self, purchase: Purchase) -> Delivered | Unfinished:
+        """Wait for a contract's outcome, and read its worker's metrics log if the job has a run record."""
+        order = decode_order(self.purchases.records.of(purchase.job).order)
+        if self.recorder.sink is None or not isinstance(order, TrainOrder):
+            return await purchase.result_or_rest()
+        reader = MetricsReader(self.sales.party.wire.transport, purchase.contract, order, self.recorder)
+        self._metrics_reader = reader
+        async with plain_nursery() as nursery:
+            nursery.start_soon(reader.follow)
+            await purchase.concluded.wait()
+            nursery.cancel_scope.cancel()
+        await reader.catch_up()
+        return await purchase.result_or_rest()
 
     async def _plan_failover(self, contract: Contract, outcome: Unfinished) -> str:
         """Update the plan to the work that an unfinished contract left.
@@ -297,6 +317,7 @@ class JobRun:
                     break
             nursery.cancel_scope.cancel()
         if contract is not None:
+            self.recorder.begin_contract(quote.request.order.before)
             return self._follow(contract)
         assert isinstance(outcome, Unsold)
         return outcome

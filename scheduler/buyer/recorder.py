@@ -6,6 +6,7 @@ import math
 import os
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from typing import Protocol
 
 import structlog
 from msgspec import structs
@@ -13,8 +14,9 @@ from msgspec import structs
 from ...protocol.errors import LocalError
 from ...protocol.limits.job import PROGRESS_KEPT_MS
 from ...protocol.limits.shared import MICRO
-from ...protocol.loss_curve import with_claimed
+from ...protocol.loss_curve import losses_by_step, with_claimed
 from ...protocol.messages.deal import ClaimFile, Moment, Progress
+from ...protocol.messages.metrics import MetricsPage
 from ...protocol.ports.machine import Clock, Journal
 from ...protocol.ports.programs import Programs, SingleProgram
 from ..contract.events import JobEvent, Placed, Reached, Troubled, Worked, clipped, stage_of
@@ -68,6 +70,15 @@ class EarlyStopping:
         )
 
 
+class MetricsSink(Protocol):
+    """Stores the metrics that do not arrive as progress events. Any step may be given more than once."""
+
+    def add_losses(self, losses: Mapping[int, float]) -> None: ...
+    def add_evaluations(self, evaluations: Mapping[int, Mapping[str, float]]) -> None: ...
+    def add_missed(self, reports: Iterable[Measured]) -> None: ...
+    def discard_after(self, step: int) -> None: ...
+
+
 @dataclass(slots=True)
 class JobRecorder:
     """Records one job's events and metrics. The number of `job_log` is 0 until the job is placed or resumed."""
@@ -77,7 +88,9 @@ class JobRecorder:
     observe: Callable[[JobUpdate], None]
     metrics: tuple[str, ...] = ("loss",)
     programs: Programs = field(default_factory=SingleProgram)
+    sink: MetricsSink | None = None
     job_log: JobLog = field(init=False)
+    _validation_losses: dict[int, int] = field(default_factory=dict)  # From claims and the worker's log, by step.
     _progress_written_ms: int = -PROGRESS_KEPT_MS
     _unwritten: Worked | None = None  # the newest progress, if it came too soon after the one before
     _collected_metrics: TrainingMetrics | None = None
@@ -163,9 +176,50 @@ class JobRecorder:
             self._write_progress()
         return measurements
 
+    def begin_contract(self, first_step: int) -> None:
+        """Forget the metrics of an earlier worker's unpaid steps, which the new contract computes again."""
+        self._validation_losses.clear()
+        if self.sink is not None:
+            self.sink.discard_after(first_step)
+
+    def add_page(self, job: bytes, page: MetricsPage) -> None:
+        """Record a page of the metrics log of the contract `job`."""
+        if self.sink is not None:
+            current = self._current_metrics
+            earlier = TrainingMetrics(earlier_ms=current.earlier_ms + (0 if current.job == job else current.elapsed_ms))
+            progress = Progress(job=job, sent_at_ms=0, step_time_us=page.step_time_us, moments=page.moments)
+            self.sink.add_losses(losses_by_step(page.first_step, len(page.losses) // 4, page.losses))
+            self.sink.add_missed(
+                self._measurement(progress, moment, earlier.after(progress, moment, self.metrics))
+                for moment in page.moments
+                if moment.batch_micro
+            )
+        self._add_evaluations(
+            {moment.step: moment.validation_micro for moment in page.moments if moment.validation_micro}
+        )
+
+    def _add_claims(self, first_step: int, claims: Iterable[ClaimFile]) -> None:
+        for claim in claims:
+            steps = range(first_step + 1 if first_step else 0, first_step + claim.units + 1)
+            self._add_evaluations({row[0]: row[1:] for row in claim.evaluations if row[0] in steps})
+            if self.sink is not None:
+                self.sink.add_losses(losses_by_step(first_step, claim.units, claim.losses))
+            first_step += claim.units
+
+    def _add_evaluations(self, evaluations: Mapping[int, tuple[int, ...]]) -> None:
+        self._validation_losses |= {step: micro[0] for step, micro in evaluations.items()}
+        if self.sink is not None and evaluations:
+            self.sink.add_evaluations({step: self._by_name(micro) for step, micro in evaluations.items()})
+        if 0 in evaluations and self._current_metrics.initial_validation_micro is None:
+            self._write_progress()
+            self._store(structs.replace(self._current_metrics, initial_validation_micro=evaluations[0][0]))
+            self.show_evaluation(0, self._by_name(evaluations[0]))
+
     def fill_curve(self, first_step: int, claims: Iterable[ClaimFile]) -> None:
         """Fill gaps in the loss curve from paid claims, for example for the time when the buyer was offline."""
         self._write_progress()
+        claims = tuple(claims)
+        self._add_claims(first_step, claims)
         metrics = self._current_metrics
         curve = self._current_metrics.curve
         for claim in claims:
@@ -177,7 +231,9 @@ class JobRecorder:
             metrics = metrics.with_evaluations(evaluations, self.metrics)
             metrics = metrics.with_claimed_losses(first_step, claim.units, claim.losses)
             first_step += claim.units
-        metrics = structs.replace(metrics, curve=curve)
+        reported_loss = next((point[2] for point in curve if point[0] == first_step), None)
+        paid_loss = self._validation_losses.get(first_step, reported_loss)
+        metrics = structs.replace(metrics, curve=curve, paid_validation_micro=paid_loss)
         if metrics != self._current_metrics:
             self._store(metrics)
 
@@ -229,14 +285,17 @@ class JobRecorder:
         )
 
     def _measure(self, progress: Progress, moment: Moment) -> Measured:
+        self._collected_metrics = self._current_metrics.after(progress, moment, self.metrics)
+        return self._measurement(progress, moment, self._collected_metrics)
+
+    def _measurement(self, progress: Progress, moment: Moment, collected: TrainingMetrics) -> Measured:
         batch = self._by_name(moment.batch_micro)
         validation = self._by_name(moment.validation_micro)
         step_s = progress.step_time_us / MICRO
         rate = moment.learning_rate_nano / 1e9
-        self._collected_metrics = self._current_metrics.after(progress, moment, self.metrics)
         share = moment.progress_ppm / MICRO
         means = self._by_name(moment.epoch_micro or ())
-        metrics = self._collected_metrics.named(ended=share == 1 and bool(means))
+        metrics = collected.named(ended=share == 1 and bool(means))
         return Measured(share, moment.step, moment.epoch, batch, validation, step_s, rate, means, metrics)
 
     def _by_name(self, micro: tuple[int, ...]) -> dict[str, float]:

@@ -15,6 +15,7 @@ from ...protocol.ports.machine import Journal
 from ...protocol.units import JobId
 
 RECORDS = b"case/"
+METRICS_PAGES = b"metrics/"  # A worker's metrics log, by job and page number.
 LAST_PRUNED = b"pruned-at"
 FORMER_OPINIONS = b"juror/", b"pruning/"  # Jurors of older releases used these keys to avoid signing twice.
 PRUNE_INTERVAL_MS = 3_600_000
@@ -45,7 +46,10 @@ def _prune_records(journal: Journal, id_prefix: bytes, has_expired: Callable[[Jo
     """Prune one batch of records. Corrupted records are kept, since they may concern money."""
     for key, value in list(journal.items(RECORDS + id_prefix)):
         try:
-            if has_expired(JobId(key.removeprefix(RECORDS)), value):
+            job = JobId(key.removeprefix(RECORDS))
+            if has_expired(job, value):
+                for page_key, _ in list(journal.items(METRICS_PAGES + job)):
+                    journal.note(page_key, b"")
                 journal.note(key, b"")
         except DamagedRecord as error:
             log.warning("a stored record is corrupted", cause=str(error))

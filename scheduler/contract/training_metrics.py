@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from ...protocol.limits.shared import MICRO
 from ...protocol.loss_curve import LOSS_MAX, LossCurve, MetricPoint, extended
 from ...protocol.messages.deal import Moment, Progress
+from .start_comparison import StartComparison, has_risen
 
 STANDARD = "loss", "accuracy"  # the metrics that have a batch_, an epoch_ and a final_ name
 LEARNING_RATE = "learning rate"
@@ -45,6 +46,9 @@ class TrainingMetrics(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     first_loss_micro: int | None = None  # The loss at the first step, with the untrained weights.
     last_loss_micro: int = 0  # the mean over the last `last_steps` paid steps
     last_steps: int = 0
+    has_loss_risen: bool = False  # Whether the last paid steps all had a far higher loss than the first.
+    initial_validation_micro: int | None = None  # The validation loss at step 0.
+    paid_validation_micro: int | None = None  # The validation loss at the last paid step, if that was evaluated.
 
     def after(self, progress: Progress, moment: Moment, names: Sequence[str]) -> TrainingMetrics:
         """Return the metrics updated with one `moment` of a progress message. `names` are the job's metric names."""
@@ -103,9 +107,11 @@ class TrainingMetrics(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
         tail = values[-max(1, len(values) // 10) :]
         if not values or not all(abs(value) < LOSS_MAX for value in (values[0], *tail)):
             return self
+        first_loss_micro = self.first_loss_micro if first_step else round(MICRO * values[0])
         return replace(
             self,
-            first_loss_micro=self.first_loss_micro if first_step else round(MICRO * values[0]),
+            first_loss_micro=first_loss_micro,
+            has_loss_risen=first_loss_micro is not None and has_risen(first_loss_micro / MICRO, values),
             last_loss_micro=round(MICRO * sum(tail) / len(tail)),
             last_steps=max(1, steps * len(tail) // len(values)),
         )
@@ -116,6 +122,15 @@ class TrainingMetrics(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
             return {}
         before = self.first_loss_micro / MICRO
         return {"before": before, "after": self.last_loss_micro / MICRO, "after_steps": self.last_steps}
+
+    def start_comparison(self) -> StartComparison | None:
+        """Compare the paid result with step 0. Without both validation losses, only a clear rise is reported."""
+        result_micro = self.result_micro.get("loss", self.paid_validation_micro)
+        if self.initial_validation_micro is not None and result_micro is not None:
+            return StartComparison.of_validation(self.initial_validation_micro / MICRO, result_micro / MICRO)
+        if self.first_loss_micro is not None and self.has_loss_risen and not self.is_best:
+            return StartComparison(self.first_loss_micro / MICRO, self.last_loss_micro / MICRO, True, "training")
+        return None
 
     def charts(self) -> dict[str, tuple[tuple[int, float | None, float | None], ...]]:
         """Return the curves of all metrics except the loss, in the units that users see."""

@@ -9,6 +9,7 @@ UPDATE = "/cyx/1/update"
 # Served by the worker.
 SHOW = "/cyx/1/show"
 CANCEL = "/cyx/1/cancel"
+METRICS = "/cyx/1/metrics"
 CONVERSATION = "/cyx/1/conversation"
 # Buyer and worker serve the order to jurors. Nodes that store a paid claim serve it to the buyer.
 JUDGED_ORDER = "/cyx/1/judged-order"

@@ -14,9 +14,10 @@ from ...protocol.envelope import codec
 from ...protocol.envelope.cid import CHUNK_BYTES
 from ...protocol.errors import LocalError
 from ...protocol.evidence.frozen.receipt3 import WorkReport, report_statement
+from ...protocol.limits.compute import EVALUATIONS_MAX
 from ...protocol.messages.deal import ByStep, ClaimFile
 from ...protocol.order import TrainOrder
-from ...protocol.ports.compute import BatchDone, WorkDone, WorkSession
+from ...protocol.ports.compute import WorkDone, WorkSession
 from ...protocol.saved_weights import SAVED_PARTS, pack_saved
 from ...protocol.tree import STATE
 from ...protocol.units import Buffer
@@ -25,15 +26,17 @@ from ..contract.records import ContractStore, StoredClaim
 from .runner import Instalment, InstalmentRunner
 
 
-def note_evaluation(records: ContractStore, instalment: Instalment, event: BatchDone) -> None:
+def note_evaluation(records: ContractStore, instalment: Instalment, step: int, metrics_micro: tuple[int, ...]) -> None:
     """Store a validation result for the claim, since a restarted worker does not repeat earlier evaluations."""
     order = instalment.order
-    step = event.step
-    if isinstance(order, TrainOrder) and order.eval_steps and event.validation_micro and step <= order.steps:
+    if not isinstance(order, TrainOrder) or not metrics_micro or step > order.steps:
+        return
+    if order.eval_steps or step in (0, order.steps):
+        interval = order.eval_steps or order.steps
         evaluations = records.of(instalment.job).evaluations
-        earlier = (row for row in evaluations if order.first_step < row[0] < step and row[0] % order.eval_steps == 0)
+        earlier = (row for row in evaluations if order.first_step <= row[0] < step and row[0] % interval == 0)
         with suppress(LocalError):  # a full disk
-            records.update(instalment.job, evaluations=(*earlier, (step, *event.validation_micro)))
+            records.update(instalment.job, evaluations=(*earlier, (step, *metrics_micro)))
 
 
 async def write_claim(
@@ -57,7 +60,9 @@ async def write_claim(
     encoded = codec.encode(report)
     signature = chain.party.wire.key.sign(report_statement(chain.config.genesis, job, result, encoded))
 
-    evaluations = tuple(row for row in records.of(job).evaluations if 0 < row[0] - order.before <= done.units)
+    # A job's first claim also has step 0, which older buyers skip. If the claim is full, only the metrics log has it.
+    steps = range(order.before + 1 if order.before else 0, order.before + done.units + 1)
+    evaluations = tuple(row for row in records.of(job).evaluations if row[0] in steps)[-EVALUATIONS_MAX:]
 
     def build_claim(state: str | UnsetType = UNSET, saved: tuple[str, ...] = ()) -> ClaimFile:
         return ClaimFile(

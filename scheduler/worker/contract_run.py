@@ -34,8 +34,9 @@ from .drawn_states import discard_drawn_states
 from .evidence import ClaimEvidence
 from .jurors import IsLive
 from .metering import WorkMeter
+from .metrics_log import MetricsLog
 from .overrun import wait_for_overrun
-from .progress import ProgressReporter
+from .progress import NO_PROGRESS, ProgressReporter
 from .runner import Instalment, InstalmentRunner
 from .throughput import serial_slowdown
 
@@ -70,6 +71,7 @@ class ContractRun:
         self._order = instalments.claimed_order(decode_order(records.of(contract.job).order))
         self.followed = FollowedContract(self._chain, contract, self._on_change)
         self.progress = ProgressReporter(self._chain, contract, self._order)
+        self._metrics_log = MetricsLog(self._chain.party.journal, contract.job)
         self.claims = ClaimSender(
             records, runner, self.followed, self.progress, self._order, is_live, free_stake, audit=audit
         )
@@ -239,8 +241,7 @@ class ContractRun:
         meter = WorkMeter(self.runner.slots)
 
         async def emit(event: BatchDone) -> None:
-            note_evaluation(self._records, instalment, event)
-            self.progress.emit(event)
+            self._report(instalment, event)
             if self._stop_reason and not self.runner.stopped:
                 self.stop(self._stop_reason)
 
@@ -268,6 +269,7 @@ class ContractRun:
                 nursery.cancel_scope.cancel()
         finally:
             self._computing = None
+            self._metrics_log.flush()
         total = instalment.done + done.units
         self._chain.reached(self.job, "worked", f"{total} units; {done.ended or 'the instalment is done'}")
         log.info("computed", job=base58(self.job), units=total)
@@ -279,6 +281,16 @@ class ContractRun:
             self._records.update(self.job, fingerprint=self.runner.placement.fingerprint)
         report = meter.report(self._order, done, self.progress.final_micro(done, total))
         return await write_claim(self._records, self.runner, terms, instalment, previous, done, report)
+
+    def _report(self, instalment: Instalment, event: BatchDone) -> None:
+        if initial_metrics := event.initial_validation_micro:
+            # In a progress report, the early stopping of older buyers would take step 0 for the first epoch.
+            self._metrics_log.add(replace(NO_PROGRESS, validation_micro=initial_metrics), b"", 0)
+            note_evaluation(self._records, instalment, 0, initial_metrics)
+        note_evaluation(self._records, instalment, event.step, event.validation_micro or ())
+        self.progress.emit(event)
+        if event.metrics_micro:
+            self._metrics_log.add(self.progress.latest, event.losses, self.progress.step_time_us)
 
     async def _with_history(self, stored_claim: StoredClaim, paid_claim: StoredClaim | None) -> StoredClaim:
         """Attach the history of paid claims, which the jurors and the buyer need, to a new claim."""

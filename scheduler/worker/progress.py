@@ -84,6 +84,14 @@ class ProgressReporter:
             self._evaluation = latest
         self._progressed.set()
 
+    @property
+    def latest(self) -> Moment:
+        return self._latest
+
+    @property
+    def step_time_us(self) -> int:
+        return self._step_time_us
+
     def reached(self) -> int:
         """Return the number of units completed under this contract."""
         return max(0, self._latest.step - self.order.before)

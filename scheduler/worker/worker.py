@@ -23,12 +23,13 @@ from ..contract.stake import FreeStake, fixed_stake
 from ..contract.state_transfer import StateLookup, serve_states
 from ..contract.watcher import ContractWatcher, FollowedContract, log
 from ..data.service import ask_order, gather_order
-from ..wire.protocols import CANCEL, SHOW
+from ..wire.protocols import CANCEL, METRICS, SHOW
 from ..wire.supervision import plain_nursery, supervised
 from .contract_run import ContractRun
 from .drawn_states import discard_drawn_states
 from .jurors import IsLive
 from .leases import Lease, Leases
+from .metrics_log import serve_metrics
 from .runner import Instalment, InstalmentRunner
 from .session import SessionHandle
 
@@ -57,6 +58,7 @@ class Worker:
         wire = self.chain.party.wire
         serve_states(wire, SHOW, self._state_lookup_for)
         wire.serve(CANCEL, Cancel, self._handle_cancel)
+        wire.transport.serve(METRICS, partial(serve_metrics, self.records))
 
     async def fulfil(self, contract: Contract, order: Order, session: SessionHandle | None = None) -> None:
         """Carry out a newly started contract, reusing the session of its trial."""

@@ -240,6 +240,8 @@ def test_a_result_that_is_here_is_named(job: Command, journal: SqliteJournal, tm
     said = ended.json
     assert said.pop("money")["cost_micro_cyx"] == said.pop("cost_micro_cyx") == 1_428_000
     assert ended.code == 0 and said == {
+        "worse_than_start": None,
+        "start_comparison": None,
         "job_id": NAME,
         "status": "settled",
         "reason": "",

@@ -11,6 +11,7 @@ import pytest
 from cyxnode.client.record.entries import RunLink, RunSettings
 from cyxnode.client.record.store import DATABASE_FILE, RunRecord
 from cyxnode.client.record.writer import JobWriter
+from cyxnode.dashboard.curves import recorded_curve
 from cyxnode.protocol.errors import LocalError
 from cyxnode.scheduler.buyer.request import Measured, Stage
 
@@ -29,6 +30,8 @@ def test_a_spike_of_ten_steps_stays_in_a_long_curve(record):
     record.add_losses(losses)
     record.add(report(500, 1.0))
     assert record.curves()["loss"] == (list(losses), list(losses.values()))
+    chart = recorded_curve(record)
+    assert len(chart) <= 128 and (61_231, 9_000_000, None) in chart
 
 
 def test_a_step_has_one_event_whose_number_is_never_reused(record):

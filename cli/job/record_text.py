@@ -1,0 +1,27 @@
+"""The lines of `job status` that show how a run was made."""
+
+from __future__ import annotations
+
+import json
+
+from ...client.record.store import RunRecord
+from ...client.record.views import NOT_RECORDED
+from ...common.text import plain
+
+VALUE_WIDTH = 200  # A chat template is cut here, and --json has all of it.
+
+
+def record_lines(record: RunRecord | None, job: str) -> list[str]:
+    settings = None if record is None else record.settings()
+    if record is None or settings is None:
+        return [f"run           {NOT_RECORDED}"]
+    lines = [f"{kind:13} {path}" for kind, path in record.files().items() if kind in ("adapter", "config")]
+    sources = settings.data | ({"script": settings.script} if settings.script else {})
+    for name, source in sources.items():
+        lines.append(f"{name:13} {source.path or 'from memory'} ({source.hash or 'no hash'})")
+    lines.append(f"curves        cyxnode job metrics {job}")
+    for index, (name, value) in enumerate(settings.spec.items()):
+        text = json.dumps(value, ensure_ascii=False)
+        ellipsis = "..." if len(text) > VALUE_WIDTH else ""
+        lines.append(f"{'' if index else 'settings':13} {name} = {text[:VALUE_WIDTH]}{ellipsis}")
+    return [plain(line) for line in lines]
