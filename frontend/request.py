@@ -65,13 +65,15 @@ def read_training(
     from .jobs.job import prepare
     from .jobs.job_file import read_job
     from .spec.graph_request import SUFFIXES
+    from .trainers.settings import TrainerData
 
     seed = new_seed()
     with seeded(seed):
         job, terms = read_job(path, precision, gpus)
         job = replace(job, recipe=replace(job.recipe, **recipe or {}))
         record = FrozenRecord(job.model, seed, has_own_seed=torch.initial_seed() != seed)
-        attach = None if path.suffix.lower() in SUFFIXES else record  # a graph has its own seed
+        # A graph has its own seed, and a Trainer saves its frozen weights itself.
+        attach = None if path.suffix.lower() in SUFFIXES or isinstance(job.data, TrainerData) else record
         return prepare(job, attach), terms.updated(overrides or {})
 
 

@@ -200,6 +200,7 @@ def submit_training(
     """Show, dry-run, estimate or submit a captured training job, and return the exit code."""
     from ...client.training.following import ProgressTracker
     from ...client.training.reporters import open_reporters
+    from ...client.training.trainers import continue_script
     from ...client.training.training import Training
     from .render import JobView
     from .showing import show
@@ -231,7 +232,9 @@ def submit_training(
         view = JobView()
         result = show_run(options, training.plan, view, tracker.on_event)
         tracker.conclude(result, prepared.order.steps)
-        return conclude(result, view, as_json=options.as_json)
+        exit_code = conclude(result, view, as_json=options.as_json)
+    continue_script(prepared, result, tracker.rows)
+    return exit_code
 
 
 submit.add_command(submit_predict)

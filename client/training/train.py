@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from os import PathLike
-from typing import Any, Literal, Unpack
+from typing import TYPE_CHECKING, Any, Literal, Unpack
 
 from torch import nn
 from torch.optim import Optimizer
@@ -33,7 +33,11 @@ from .following import follow, tracking
 from .preflight import check_data, check_settings
 from .reporters import open_reporters
 from .run import Run
+from .trainers import load_into_trainer
 from .training import Training, checked_terms
+
+if TYPE_CHECKING:
+    from transformers import Trainer
 
 
 class TrainOptions(TrainerNames, TermKeywords, total=False):
@@ -80,8 +84,8 @@ class TrainOptions(TrainerNames, TermKeywords, total=False):
 
 
 def train(
-    module: nn.Module,
-    data: Any,
+    module: nn.Module | Trainer,
+    data: Any = None,
     *,
     loss: Measure | Step | str | None = None,
     target: str | None = None,
@@ -101,6 +105,9 @@ def train(
     **more: Unpack[TrainOptions],
 ) -> Run:
     """Train `module` on the network and return a `Run`. The module is unchanged until `run.load_into(module)`.
+
+    In place of `module` and `data` you may give a `Trainer` of transformers or TRL. The job then has the Trainer's
+    batches, loss, optimizer and schedule, and its weights are loaded into `trainer.model`.
 
     See `Job` for `data`, `tokenizer`, `loss`, `metrics` and `validation`, and `Recipe` for the hyperparameters.
     `optimizer` and `scheduler` may be `torch.optim` objects, and the argument names of Hugging Face's Trainer also
@@ -127,20 +134,23 @@ def train(
         "metrics": metrics,
         "precision": precision,
     }
-    optional |= {"budget": budget, "patience": patience}
+    optional |= {"data": data, "budget": budget, "patience": patience}
     settings |= {name: value for name, value in optional.items() if value is not None}
-    settings |= only_given(model=module, data=data, validation=validation)
+    settings |= only_given(model=module, validation=validation)
     with showing_phases():
         try:
-            job, rest = job_and_rest({**settings, **more}, OTHER_NAMES)
             check_settings(resolve_aliases({**settings, **more}))
+            job, rest = job_and_rest({**settings, **more}, OTHER_NAMES)
             check_data(data)
             terms = checked_terms(rest)
             check_reachable(client or Client())
             training = Training(prepare(job), terms)
         except LocalError as error:
             raise error.with_traceback(None) from None  # the message cites the user's line; our frames hide it
-        return run_training(training, terms, watch, tensorboard, client, pin=rest.get("pin", False))
+        run = run_training(training, terms, watch, tensorboard, client, pin=rest.get("pin", False))
+    if training.prepared.trainer is not None:
+        load_into_trainer(training.prepared, run)
+    return run
 
 
 def run_training(

@@ -66,6 +66,10 @@ class BatchPlan:
             )
 
         shapes = [tuple(shape_of(name, batch) for name in after) for batch in self.shapes]
+        return self.with_shapes(shapes)
+
+    def with_shapes(self, shapes: Sequence[BatchShape]) -> BatchPlan:
+        """Return the plan with each of its shapes replaced. Shapes that have become equal are merged."""
         return _with_sorted_shapes(self.entries.copy(), shapes)
 
     def split(self, parts: int) -> BatchPlan:

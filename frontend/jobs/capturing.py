@@ -48,9 +48,8 @@ def capture_training(
     options = {"precision": recipe.precision, "train_loss": optimizer is not None, **capture_options}
     capture = partial(capture_cheaply, model, counting_step, batch, needs_comparison=not is_objective(step), **options)
     with training_only(optimizer, CapturedStep(model, counting_step, paired=False)):
-        if (is_objective(step) or step is model_loss) and capture_options.get(
-            "attach"
-        ) is None:  # `attach` reads every layer
+        reads_no_layer = is_objective(step) or step is model_loss or getattr(step, "reads_no_layer", False)
+        if reads_no_layer and capture_options.get("attach") is None:  # `attach` reads every layer
             return capture_with_few_layers(model, capture)
         return capture()
 

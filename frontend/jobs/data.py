@@ -34,8 +34,9 @@ from ..readers.loaders import has_indices
 from ..readers.pictures import height_and_width
 from ..readers.redrawing import differs_when_read_again, random_state, record_dataset
 from ..readers.sampling import is_plain, origins_of, split_loader, with_batch_size
+from ..trainers.settings import TrainerData
 from .definition import Job
-from .gpus import check_gpus, sharing_note, split_plan
+from .gpus import check_gpus, sharing_note
 from .preview import Preview
 from .recipe import flag, whole
 
@@ -124,6 +125,8 @@ def load_job_data(job: Job, *, paired: bool = True) -> Columns:
 
 def training_data(job: Job) -> TrainingData:
     """Read and split a job's data, and plan its batches. Raises LocalError if the data cannot be trained on."""
+    if isinstance(data := job.data, TrainerData):
+        return _recorded_data(data)
     if job.gives_batch_size:
         whole("batch_size", job.batch_size, 1, 2**31)
     check_gpus(job)
@@ -167,11 +170,15 @@ def training_data(job: Job) -> TrainingData:
         length = training_length(job)
         plan = trimmed_plan(train, batch_size, length.epochs_for(train.rows // batch_size), _seed_of(job))
     if (gpus := job.recipe.gpus) > 1:
-        plan = plan and split_plan(plan, gpus)
-        notes.append(
-            sharing_note(gpus, batch_size if plan is None else gpus * max(shape[0][0] for shape in plan.shapes))
-        )
+        notes.append(sharing_note(gpus, batch_size if plan is None else max(shape[0][0] for shape in plan.shapes)))
     return TrainingData(train, validation_set, plan, batch_size // gpus, tuple(notes))
+
+
+def _recorded_data(data: TrainerData) -> TrainingData:
+    validation_set = None if data.validation is None else data.validation.columns
+    for part in filter(None, (data.train.columns, validation_set)):
+        check_finite(part)
+    return TrainingData(data.train.columns, validation_set, data.train.plan, data.train.batch_size, data.notes)
 
 
 def _batch_size_of(job: Job, rows: int) -> int:

@@ -23,12 +23,14 @@ from ..capture.step import TrainingStep as CapturedStep
 from ..capture.substitution import traceable
 from ..capture.untouched import preserve_state
 from ..readers.chats import tokenizer_of
+from ..trainers.settings import TrainerData
 from .capturing import capture_training, is_objective, warn_of_untrained
 from .data import TokenData, load_job_data, training_data
 from .data import load_named as load_named
 from .definition import Job as Job
 from .end_token import check_end_token
 from .fitting import Step, build_step, tensors_of
+from .gpus import split_plan
 from .image_text import step_with_images, with_images_by_example
 from .loss import named_loss
 from .metrics import Measure
@@ -36,6 +38,7 @@ from .model_notes import eval_mode_notes, warn_of_incomplete_adapter, warn_of_tr
 from .order import order_of
 from .preview import Preview, preview_of
 from .quantization import with_quantization
+from .shapes import warn_of_padded_validation, with_few_shapes
 from .verifiability import check_training
 
 
@@ -56,6 +59,7 @@ class PreparedJob:
     preview: Preview | None = None  # One decoded example, if the data are conversations.
     tokens: TokenData | None = None
     """The complete data of a fine-tuning job. If it is set, `train` and `held_out` hold only the first batches."""
+    trainer: TrainerData | None = None  # The Trainer that the job came from, which gets the result.
 
 
 def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
@@ -88,6 +92,12 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
     notes = [*data.notes, *fit.notes, *(check_end_token(job.model, job.tokenizer) if preview else ())]
     notes += eval_mode_notes(job.model)
     plan = data.plan and data.plan.following(data.train, train)
+    trainer = job.data if isinstance(job.data, TrainerData) else None
+    if plan is not None:
+        plan, shape_notes = with_few_shapes(job.model, fit.step, train, plan)
+        notes += shape_notes
+        if job.recipe.gpus > 1 and trainer is None:  # A Trainer's batches are already those of one GPU.
+            plan = split_plan(plan, job.recipe.gpus)
     if tokens is None:
         first_batch, *other_batches = _first_batches(train, plan, data.batch_size)
     else:
@@ -95,6 +105,9 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
     validation_batch = None
     if validation is not None:
         batch_size = max(len(next(iter(batch.values()))) for batch in (first_batch, *other_batches))
+        if trainer is not None and trainer.validation is not None:
+            batch_size = trainer.validation.batch_size
+            warn_of_padded_validation(job.model, fit.step, validation, trainer.validation.plan)
         rows = _validation_batch_size(validation.rows, batch_size) if tokens is None else validation.rows
         validation_batch = _batch(validation, rows)
         if remainder := validation.rows % rows:
@@ -133,6 +146,7 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
         tuple(notes),
         preview,
         tokens,
+        trainer=trainer,
     )
 
 

@@ -5,9 +5,6 @@ The file runs only on this machine, like any other script. Nodes receive the cap
 
 from __future__ import annotations
 
-import runpy
-import sys
-import traceback
 from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
@@ -15,12 +12,11 @@ from typing import Any
 
 from torch import nn
 
-from ...common.postponed import disable_postponing
-from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ...protocol.units import Precision
 from ...scheduler.buyer.terms import TERMS, JobTerms, terms_of
 from ..spec.graph_request import SUFFIXES, read_request
+from ..trainers.discovery import run_file
 from .file_names import settings_in
 from .frozen_record import check_frozen, recorded_seed, seeded
 from .graph_job import graph_job
@@ -38,7 +34,9 @@ def read_job(path: Path, precision: Precision | None = None, gpus: int | None = 
     `precision` and `gpus` override the file's values. A JSON or TOML file describes a model graph, and is parsed
     instead of run. Raises LocalError with the failing line or setting.
     """
-    job, terms = graph_job(read_request(path)) if path.suffix.lower() in SUFFIXES else _python_job(path, gpus)
+    job, terms = (
+        graph_job(read_request(path)) if path.suffix.lower() in SUFFIXES else _python_job(path, gpus, precision)
+    )
     if gpus is not None:
         job = replace(job, recipe=replace(job.recipe, gpus=gpus))
     if precision is not None:
@@ -60,8 +58,13 @@ def read_trained_job(path: Path, weights: Path, precision: Precision | None = No
     return job, terms
 
 
-def _python_job(path: Path, gpus: int | None) -> tuple[Job, dict[str, Any]]:
-    variables = _run(path)
+def _python_job(path: Path, gpus: int | None, precision: Precision | None) -> tuple[Job, dict[str, Any]]:
+    _check_exists(path)
+    script = run_file(path)
+    if script.trainer is not None:
+        job, terms = job_and_rest({"model": script.trainer, "gpus": gpus, "precision": precision}, TERMS)
+        return replace(job, data=replace(job.data, script=script)), terms
+    variables = script.variables
     if callable(variables.get("precision")):  # a function of that name is a metric
         del variables["precision"]
     if gpus is not None:  # Override it before resolving aliases, since per_device_train_batch_size depends on it.
@@ -75,37 +78,3 @@ def _python_job(path: Path, gpus: int | None) -> tuple[Job, dict[str, Any]]:
 def _check_exists(path: Path) -> None:
     if not path.is_file():
         raise LocalError(f"{path} does not exist", field="job", fix="give the path of a Python file")
-
-
-def _run(path: Path) -> dict[str, Any]:
-    _check_exists(path)
-    disable_postponing()
-    folder = str(path.resolve().parent)
-    sys.path.insert(0, folder)  # Like any script, the file may import modules next to it.
-    arguments = sys.argv
-    sys.argv = [str(path)]  # Hide our own arguments from the file's argparse.
-    try:
-        return runpy.run_path(str(path), run_name="job")
-    except LocalError:
-        raise
-    except SystemExit as error:
-        fix = "a job file gets no command line arguments and must not exit: give its options defaults"
-        raise LocalError(shortened(f"SystemExit: {error}", 300), field=_error_location(path, error), fix=fix) from error
-    except Exception as error:
-        raise LocalError(
-            shortened(f"{type(error).__name__}: {error}", 300),
-            field=_error_location(path, error),
-            fix="fix the job file",
-        ) from error
-    finally:
-        sys.argv = arguments
-        if folder in sys.path:
-            sys.path.remove(folder)
-
-
-def _error_location(path: Path, error: BaseException) -> str:
-    """Return the location in the job file at which `error` was raised."""
-    if isinstance(error, SyntaxError) and error.filename == str(path):
-        return f"{path}:{error.lineno}"
-    lines = [frame.lineno for frame in traceback.extract_tb(error.__traceback__) if frame.filename == str(path)]
-    return f"{path}:{lines[-1]}" if lines else str(path)

@@ -11,6 +11,7 @@ from ..spec import JobSpec
 from ..spec.checks import nearest as nearest
 from ..spec.setting import default as default
 from ..spec.setting import only_given as only_given
+from ..trainers.settings import is_trainer, trainer_settings
 from .aliases import SYNONYMS, resolve_aliases
 from .job import Job
 from .recipe import Recipe
@@ -27,15 +28,17 @@ def job_and_rest(
     Settings named in `others` are returned separately, for the caller to handle. Raises LocalError.
     """
     settings = resolve_aliases(options)
-    other_settings = {name: settings.pop(name) for name in others if name in settings}
     for name in settings:
-        if name not in RECIPE_NAMES | JOB_NAMES:
+        if name not in {*RECIPE_NAMES, *JOB_NAMES, *others}:
             suggestion = nearest(name, {*RECIPE_NAMES, *JOB_NAMES, *SYNONYMS, *others})
             raise LocalError(
                 "is not a training setting",
                 field=name,
                 fix=f"rename it to {suggestion}" if suggestion else "leave it out",
             )
+    if is_trainer(settings.get("model")):
+        settings = trainer_settings(settings.pop("model"), settings)
+    other_settings = {name: settings.pop(name) for name in others if name in settings}
     for name in ("model", "data"):
         if name not in settings:
             raise LocalError("is not defined", field=name, fix=f"write {name} = … at {place}")

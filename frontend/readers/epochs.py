@@ -18,7 +18,7 @@ import numpy as np
 from ...executor.data.columns import Columns
 from ...executor.data.plan import BatchPlan, BatchShape, plan_of
 from ...executor.data.tensors import Array, bytes_of_array
-from ...executor.limits import DATASET_MAX_BYTES, EXAMPLES_MAX, SHAPES_MAX
+from ...executor.limits import DATASET_MAX_BYTES, EXAMPLES_MAX
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import STEPS_MAX
 from ..datasets.joining import Spool, open_spool
@@ -110,7 +110,7 @@ def record_loader(
             counts.append(len(shapes) - epoch_start)
             epochs = length.epochs_for(counts[0])
             growth = spool.rows - rows_before if store.varies else 0
-            _check_size(store.shapes, epochs * (counts[0] // length.accumulation), length)
+            _check_size(epochs * (counts[0] // length.accumulation), length)
         columns = spool.columns()
     if not counts:
         message = f"has fewer batches than the {length.accumulation} that make one step"
@@ -142,11 +142,7 @@ def _batches_to_drop(
         yield f"batches at the end of an epoch that do not fill a step of {accumulation} are left out", remainder
 
 
-def _check_size(shapes: Iterable[BatchShape], steps: int, length: TrainingLength) -> None:
-    if (count := len(list(shapes))) > SHAPES_MAX:
-        message = f"has batches of {count} shapes or more, but a training job can have at most {SHAPES_MAX}"
-        fix = "let collate_fn pad to a multiple of 16 or more (pad_to_multiple_of), and give drop_last=True"
-        raise LocalError(message, field="data", fix=fix)
+def _check_size(steps: int, length: TrainingLength) -> None:
     if length.max_steps is None and steps > STEPS_MAX:
         message = f"{length.epochs} epochs have {steps} steps, but at most {STEPS_MAX} are allowed"
         raise LocalError(message, field="batch_size", fix="use a larger batch_size, or fewer epochs")

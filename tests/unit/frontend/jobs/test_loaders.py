@@ -271,8 +271,11 @@ def test_too_many_shapes_are_refused_with_advice_that_works() -> None:
     def collate(multiple: int):
         return lambda rows: (torch.zeros(1, -(-rows[0] // multiple) * multiple), torch.zeros(1))
 
-    with pytest.raises(LocalError, match="multiple of 16"):
-        drawn(DataLoader(range(1, 300), collate_fn=collate(1)), validation=0)
+    def loss_by_length(module, batch):
+        return module(batch["x"][..., None]).sum()
+
+    with pytest.raises(LocalError, match=r"padding changes the loss.*multiple of 16"):
+        prepared(nn.Linear(1, 1), DataLoader(range(1, 300), collate_fn=collate(1)), loss=loss_by_length, validation=0)
     assert len(drawn(DataLoader(range(1, 300), collate_fn=collate(16)), validation=0)) == 299
 
 

@@ -1,0 +1,53 @@
+"""Completes a job that came from a Trainer of transformers: loads the weights, and continues the Trainer's script."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import redirect_stdout
+from typing import Any
+
+import torch
+
+from ...common.screen import print_notes
+from ...executor.data.tensors import read_tensors
+from ...executor.steps.frozen import shared_tensor
+from ...frontend.jobs.job import PreparedJob
+from ...frontend.trainers.results import save_model, update_state
+from ...protocol.errors import LocalError
+from ..requester.result import Result
+from .run import Run
+
+
+def load_into_trainer(prepared: PreparedJob, run: Run) -> Any:
+    """Load a run into the Trainer's model, loss modules and state, and return what `trainer.train()` would return."""
+    assert prepared.trainer is not None and prepared.plan is not None
+    run.load_into(prepared.model)
+    model_parameters = set(prepared.model.parameters())
+    with torch.no_grad():
+        for name, array in read_tensors(run.weights).items():
+            parameter = prepared.captured.parameters.get(name)
+            if parameter is not None and parameter not in model_parameters:
+                parameter.copy_(shared_tensor(array))
+    return update_state(prepared.trainer, run.metrics, prepared.plan.batches_per_epoch // prepared.order.accumulation)
+
+
+def continue_script(prepared: PreparedJob, result: Result, rows: Sequence[Mapping[str, float]]) -> None:
+    """Save the trained model and run the lines after `trainer.train()`, if the job is a script's and is complete.
+
+    Raises LocalError if saving or those lines fail.
+    """
+    if prepared.trainer is None or (script := prepared.trainer.script) is None:
+        return
+    if result.weights is None or result.status != "settled":
+        print_notes([f"the job is not complete, so {script.path} does not continue after trainer.train()"])
+        return
+    output = load_into_trainer(prepared, Run(prepared.model, result, rows))
+    with redirect_stdout(sys.stderr):  # Standard output has the command's result, which may be JSON.
+        try:
+            folder = save_model(prepared.trainer.trainer)
+        except OSError as error:
+            fix = "load the job's weights with model.load_state_dict(..., strict=False)"
+            raise LocalError(f"cannot be written: {error}", field="output_dir", fix=fix) from error
+        print_notes([f"the model is saved in {folder}, and {script.path} continues after trainer.train()"])
+        script.resume(output)

@@ -1,0 +1,50 @@
+"""Tells a job file from a script that trains with a Trainer, and runs either as far as a job needs."""
+
+from __future__ import annotations
+
+import inspect
+import re
+import sys
+from pathlib import Path
+
+from ..capture.places import is_user_file
+from ..datasets.notes import warn
+from .script import Script
+
+_TRAINER_LIBRARY = re.compile(rb"\b(from|import) +(transformers|trl|sentence_transformers)\b")
+_SUBMITS_JOBS = re.compile(rb"cyxnode\.(train|finetune|Client)\b|from cyxnode\b|import cyxnode as")
+
+
+def run_file(path: Path) -> Script:
+    """Run a file to its end or to `trainer.train()`. Raises LocalError.
+
+    A job file's `if __name__ == "__main__"` block never runs. A Trainer's script usually trains there, so it is run
+    again as `__main__` once it has turned out not to be a job file.
+    """
+    script = Script(path, "job")
+    script.start()
+    source = path.read_bytes()
+    if script.trainer is not None or b"__main__" not in source or _SUBMITS_JOBS.search(source):
+        return script
+    names = {name.lower() for name in script.variables}
+    names_trainer = b"Trainer" in source and _TRAINER_LIBRARY.search(source)
+    if names >= {"model", "data"}:
+        if names_trainer:
+            warn(str(path), ["defines model and data, so its Trainer is not used; to use it, rename data"])
+    elif names_trainer or ("model" not in names and _imports_trainer(script)):
+        script = Script(path, "__main__")
+        script.start()
+    return script
+
+
+def _imports_trainer(script: Script) -> bool:
+    """Return whether the script takes something from a module of the user's that has a Trainer class."""
+    if (library := sys.modules.get("transformers.trainer")) is None:
+        return False
+    modules = filter(None, map(inspect.getmodule, script.variables.values()))
+    return any(
+        isinstance(value, type) and library.Trainer in value.__mro__
+        for module in modules
+        if is_user_file(vars(module).get("__file__") or "<frozen>")
+        for value in vars(module).values()
+    )

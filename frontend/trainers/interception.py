@@ -1,0 +1,84 @@
+"""Redirects `Trainer.train` while a script runs, without importing transformers for scripts that do not use it."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from functools import wraps
+from importlib.abc import MetaPathFinder
+from importlib.machinery import ModuleSpec, PathFinder
+from types import ModuleType
+from typing import Any
+
+import torch
+
+
+@contextmanager
+def intercepting(train: Callable[..., Any], trainers: Sequence[Any] = ()) -> Iterator[None]:
+    """Call `train(trainer, ...)` in place of the method, for `Trainer`, for `trainers` and for new Trainers."""
+    with ExitStack() as stack:
+
+        def patch(owner: type, name: str, function: Callable[..., Any]) -> None:
+            stack.callback(setattr, owner, name, vars(owner)[name])
+            setattr(owner, name, function)
+
+        def redirect(kind: type) -> None:
+            owner = next(base for base in kind.__mro__ if "train" in vars(base))  # An override may have its own loop.
+            patch(owner, "train", lambda trainer, *args, **kwargs: train(trainer, *args, **kwargs))
+
+        def patch_trainer(module: ModuleType) -> None:
+            initialize = module.Trainer.__init__
+
+            @wraps(initialize)
+            def initialize_and_redirect(trainer: Any, *args: Any, **kwargs: Any) -> None:
+                redirect(type(trainer))
+                initialize(trainer, *args, **kwargs)
+
+            patch(module.Trainer, "__init__", initialize_and_redirect)
+            for kind in (module.Trainer, *map(type, trainers)):
+                redirect(kind)
+
+        def patch_arguments(module: ModuleType) -> None:
+            patch(module.TrainingArguments, "__post_init__", _without_gpu(module.TrainingArguments.__post_init__))
+
+        patches = {"transformers.trainer": patch_trainer, "transformers.training_args": patch_arguments}
+        for name in patches.keys() & sys.modules.keys():
+            patches[name](sys.modules[name])
+        finder = _PatchingFinder(patches)
+        sys.meta_path.insert(0, finder)
+        stack.callback(sys.meta_path.remove, finder)
+        yield
+
+
+def _without_gpu(validate: Callable[[Any], None]) -> Callable[[Any], None]:
+    """Wrap the validation of `TrainingArguments`, which refuses bf16 and tf32 on a machine that has no GPU."""
+
+    def validate_for_cpu(arguments: Any) -> None:
+        if not torch.cuda.is_available():
+            arguments.use_cpu = True
+            arguments.tf32 = None
+        validate(arguments)
+
+    return validate_for_cpu
+
+
+class _PatchingFinder(MetaPathFinder):
+    """Passes certain modules to a function as soon as they have been imported."""
+
+    def __init__(self, patches: Mapping[str, Callable[[ModuleType], None]]) -> None:
+        self._patches = patches
+
+    def find_spec(
+        self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        spec = PathFinder.find_spec(fullname, path) if fullname in self._patches else None
+        if spec is not None and spec.loader is not None:
+            execute = spec.loader.exec_module
+
+            def execute_and_patch(module: ModuleType) -> None:
+                execute(module)
+                self._patches[fullname](module)
+
+            spec.loader.exec_module = execute_and_patch  # type: ignore[method-assign]
+        return spec

@@ -1,0 +1,133 @@
+"""Builds the settings of a job from a Trainer, by calling the methods that its own loop would call."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+import torch
+from torch import nn
+
+from ...common.phases import begin_phase
+from ...protocol.causes import headline_of
+from ...protocol.errors import LocalError
+from ...protocol.limits.compute import ACCUMULATION_MAX
+from ..capture.places import error_location
+from ..datasets.notes import warn
+from .arguments import check_arguments
+from .batches import RecordedBatches, planned_steps, record_training, record_validation
+from .callbacks import check_callbacks, reporters_of
+from .evaluation import evaluation_settings, validation_loader
+from .loss import step_of
+from .methods import check_methods
+from .overrides import APPLIED, copy_with
+from .script import Script
+
+_TORCH_OPTIMIZERS = ("adamw_torch", "adamw_torch_fused", "sgd")
+
+
+@dataclass(frozen=True, slots=True)
+class TrainerData:
+    """The `data` of a job that comes from a Trainer."""
+
+    trainer: Any
+    train: RecordedBatches
+    validation: RecordedBatches | None
+    notes: tuple[str, ...]
+    script: Script | None = None  # The script that waits in `trainer.train()`, if there is one.
+
+
+def is_trainer(value: object) -> bool:
+    """Return whether `value` is a Trainer of transformers, without importing that library."""
+    module = sys.modules.get("transformers.trainer")
+    return module is not None and isinstance(value, module.Trainer)
+
+
+def trainer_settings(trainer: Any, overrides: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the keywords of `cyxnode.train` that train as `trainer.train()` would, changed by `overrides`.
+
+    Warns of everything that is not applied. Raises LocalError for anything that would give other weights.
+    """
+    try:
+        return _settings_of(trainer, {name: value for name, value in overrides.items() if value is not None})
+    except (LocalError, Warning):
+        raise
+    except Exception as error:  # The user's dataset, collator and methods can raise anything.
+        message = f"{type(error).__name__}: {headline_of(error)}"
+        fix = "correct the Trainer's data, loss or optimizer"
+        raise LocalError(message, field=error_location(error, trainer.model), fix=fix) from error
+
+
+def _settings_of(original: Any, overrides: Mapping[str, Any]) -> dict[str, Any]:
+    trainer = copy_with(original, overrides)
+    arguments = trainer.args
+    warn("Trainer", [*check_methods(trainer), *check_arguments(arguments), *check_callbacks(trainer)])
+    _check_optimization(trainer)
+    begin_phase("reading the Trainer's batches")
+    loader = trainer.get_train_dataloader()
+    steps = planned_steps(arguments, loader)
+    settings = {
+        "model": trainer.model,
+        "accumulation": arguments.gradient_accumulation_steps // overrides.get("gpus", 1),
+        "clip": arguments.max_grad_norm if (arguments.max_grad_norm or 0) > 0 else None,
+        "precision": "bf16" if arguments.bf16 else None,
+        "seed": arguments.seed,
+        "run_name": arguments.run_name,
+        "report_to": reporters_of(trainer) or None,
+        **evaluation_settings(trainer, overrides, steps),
+        **{name: value for name, value in overrides.items() if name not in APPLIED},
+    }
+    notes = _prepare_model(trainer)
+    trainer.state.max_steps = steps
+    trainer.create_optimizer()
+    trainer.create_scheduler(num_training_steps=steps)
+    train = record_training(trainer, loader, steps)
+    if train.has_filler and any(getattr(module, "track_running_stats", False) for module in trainer.model.modules()):
+        warn("Trainer", ["batch norm's running statistics count an epoch's last batch repeatedly, to fill its step"])
+    loader = validation_loader(trainer, settings)
+    validation = None if loader is None else record_validation(loader, train)
+    settings |= {
+        "data": TrainerData(original, train, validation, notes),
+        "loss": step_of(trainer, original, train),
+        "batch_size": trainer._train_batch_size * overrides.get("gpus", 1),
+        "validation": 0,
+        "optimizer": trainer.optimizer,
+        "scheduler": trainer.lr_scheduler,
+        "scheduler_interval": "step",
+        "max_steps": train.steps,
+    }
+    return {name: value for name, value in settings.items() if value is not None}
+
+
+def _check_optimization(trainer: Any) -> None:
+    if trainer.state.global_step:
+        message = "has already trained, and its optimizer state cannot be transferred"
+        raise LocalError(message, field="Trainer", fix="create a new Trainer for the model")
+    if trainer.args.gradient_accumulation_steps > ACCUMULATION_MAX:
+        message = f"makes more than {ACCUMULATION_MAX} batches per step"
+        raise LocalError(message, field="gradient_accumulation_steps", fix="use fewer and larger batches")
+    name = getattr(trainer.args.optim, "value", trainer.args.optim)
+    if trainer.optimizer is None and trainer.optimizer_cls_and_kwargs is None and name not in _TORCH_OPTIMIZERS:
+        fix = 'set optim="adamw_torch", or give optimizer="adamw" (--optimizer adamw)'
+        raise LocalError(f"is {name!r}, and nodes run only PyTorch's AdamW, Adam and SGD", field="optim", fix=fix)
+
+
+def _prepare_model(trainer: Any) -> tuple[str, ...]:
+    """Change the model as the start of training does, and return notes for the user."""
+    from transformers import PreTrainedTokenizerBase, ProcessorMixin, trainer_utils
+
+    model: nn.Module = trainer.model
+    if getattr(model, "is_quantized", False):
+        fix = 'load it without quantization_config, or use cyxnode.finetune with quantize="nf4"'
+        raise LocalError("is quantized by a library whose kernels nodes do not run", field="model", fix=fix)
+    model.train()
+    has_tokenizer = isinstance(trainer.processing_class, PreTrainedTokenizerBase | ProcessorMixin)
+    if has_tokenizer and hasattr(model, "config") and hasattr(trainer_utils, "align_special_tokens"):
+        trainer_utils.align_special_tokens(model, trainer.processing_class)
+    trained_types = {parameter.dtype for parameter in model.parameters() if parameter.requires_grad}
+    if trained_types & {torch.bfloat16, torch.float16}:
+        model.float()
+        return ("the model is converted from half precision to float32, in which nodes keep trained weights",)
+    return ()
