@@ -6,8 +6,8 @@ _SUBMISSION = "--estimate --max-cost --detach --output"
 
 ESSENTIAL_OPTIONS = {
     "doctor": "--gpu --report --json --listen --rpc --home --name",
-    "finetune": f"--validation --max-length --rank --quantize --epochs --batch-size --lr --dry-run {_SUBMISSION}",
-    "submit train": f"--precision --patience --gpus --required-device --dry-run --report-to --json {_SUBMISSION}",
+    "finetune": f"--config --validation --max-length --rank --quantize --epochs --lr --dry-run {_SUBMISSION}",
+    "submit train": f"--config --epochs --lr --precision --gpus --required-device --dry-run --json {_SUBMISSION}",
     "submit predict": f"--weights --data --precision --required-device --dry-run --json {_SUBMISSION}",
     "submit infer": f"--model --prompt --batch --system --temperature --num-predict --json {_SUBMISSION}",
     "job checkpoint": "--output --json --home --name",

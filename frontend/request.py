@@ -5,7 +5,6 @@ It imports torch only when there is something to capture.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import replace
 from os import PathLike
 from pathlib import Path
@@ -14,9 +13,9 @@ from typing import TYPE_CHECKING, Any
 from ..common.screen import print_notes
 from ..common.text import plain
 from ..protocol.errors import LocalError
-from ..protocol.units import Precision
 from ..scheduler.buyer.request import JobRequest
 from ..scheduler.buyer.terms import JobTerms, terms_of
+from .spec import TrainSpec
 
 if TYPE_CHECKING:
     from .jobs.job import Job, PreparedJob
@@ -31,7 +30,8 @@ def prepare_request(job: Orderable, **overrides: Any) -> JobRequest:
         return replace(job, terms=job.terms.updated(overrides))
     terms = terms_of(overrides)
     if isinstance(job, str | PathLike):
-        prepared, terms = read_training(Path(job), overrides)
+        prepared, terms = read_training(Path(job))
+        terms = terms.updated(overrides)
         if terms.nodes is not None:
             fix = f"run cyxnode submit train {job}, or call cyxnode.train"
             raise LocalError(
@@ -48,33 +48,32 @@ def prepare_request(job: Orderable, **overrides: Any) -> JobRequest:
     return training_request(prepare(job), terms)
 
 
-def read_training(
-    path: Path,
-    overrides: Mapping[str, Any] | None = None,
-    precision: Precision | None = None,
-    gpus: int | None = None,
-    recipe: Mapping[str, Any] | None = None,
-) -> tuple[PreparedJob, JobTerms]:
-    """Run a job file and capture its training step.
+def read_training(path: Path, spec: TrainSpec | None = None) -> tuple[PreparedJob, JobTerms]:
+    """Run a job file and capture its training step. The settings of `spec` replace the file's values."""
+    prepared, terms, _ = capture_file((spec or TrainSpec()).updated({"job": path}))
+    return prepared, terms
 
-    The terms in `overrides`, `precision`, `gpus` and the fields in `recipe` replace the file's values.
-    """
+
+def capture_file(spec: TrainSpec) -> tuple[PreparedJob, JobTerms, TrainSpec]:
+    """Capture the job file that `spec` names. Return it with its terms and its resolved settings."""
     import torch
 
     from .jobs.frozen_record import FrozenRecord, new_seed, seeded
     from .jobs.job import prepare
     from .jobs.job_file import read_job
+    from .jobs.resolving import spec_of
     from .spec.graph_request import SUFFIXES
     from .trainers.settings import TrainerData
 
+    spec.check_complete()
+    path = Path(spec.value("job"))
     seed = new_seed()
     with seeded(seed):
-        job, terms = read_job(path, precision, gpus)
-        job = replace(job, recipe=replace(job.recipe, **recipe or {}))
+        job, terms = read_job(path, spec.keywords())
         record = FrozenRecord(job.model, seed, has_own_seed=torch.initial_seed() != seed)
         # A graph has its own seed, and a Trainer saves its frozen weights itself.
         attach = None if path.suffix.lower() in SUFFIXES or isinstance(job.data, TrainerData) else record
-        return prepare(job, attach), terms.updated(overrides or {})
+        return prepare(job, attach), terms, spec_of(job, spec.given())
 
 
 def training_request(prepared: PreparedJob, terms: JobTerms, *, quiet: bool = False) -> JobRequest:

@@ -31,12 +31,12 @@ def lora_order() -> CheckedOrder:
 
     from cyxnode.executor.steps.order import check_order
     from cyxnode.frontend.finetuning.lora import lora_job
-    from cyxnode.frontend.finetuning.settings import FinetuneSettings
     from cyxnode.frontend.jobs.job import prepare
+    from cyxnode.frontend.spec import FinetuneSpec
 
     turns = [{"role": "user", "content": "Go on."}, {"role": "assistant", "content": " go" * WORDS}]
     settings = {"precision": "bf16", "validation": 0, "epochs": 1, "batch_size": ROWS}
-    job = lora_job(MODEL, [{"messages": turns}] * ROWS * MORE_STEPS, FinetuneSettings(dropout=DROPOUT), settings)[0]
+    job = lora_job(MODEL, [{"messages": turns}] * ROWS * MORE_STEPS, FinetuneSpec(dropout=DROPOUT), settings)[0]
     prepared_job = prepare(job)
     with open(hf_hub_download(MODEL, "model.safetensors"), "rb") as file:
         weights = memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))

@@ -15,8 +15,8 @@ from transformers import LlamaConfig, Qwen3Config
 
 from cyxnode.executor.steps.order import CheckedOrder, check_order
 from cyxnode.frontend.finetuning.lora import lora_job
-from cyxnode.frontend.finetuning.settings import FinetuneSettings
 from cyxnode.frontend.jobs.job import prepare
+from cyxnode.frontend.spec import FinetuneSpec
 from hub_server import serving, use_hub
 from tiny_model import save_tiny_model, write_shapes
 
@@ -51,7 +51,7 @@ def lora_order(config: Any, rows: int, tokens: int, precision: str, quantize: st
         use_hub(hub, patches)
         hub.digests = {"model.safetensors": "ab" * 32}
         write_shapes(save_tiny_model(Path(folder, "shapes/model")), config)
-        prepared_job = prepare(lora_job("shapes/model", chats, FinetuneSettings(quantize=quantize), training)[0])
+        prepared_job = prepare(lora_job("shapes/model", chats, FinetuneSpec(quantize=quantize), training)[0])
     (file,) = prepared_job.order.hub_files
     zeros = mmap.mmap(-1, file.size, mmap.MAP_PRIVATE, mmap.PROT_READ)  # Pages that are never written take no RAM.
     return check_order(prepared_job.order, {**prepared_job.blobs, file.cid: memoryview(zeros)})

@@ -27,8 +27,9 @@ from cyxnode.executor.data.columns import Columns
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import CheckedOrder, check_order
 from cyxnode.executor.steps.trainer import Trainer
-from cyxnode.frontend.finetuning.settings import CLIP, LEARNING_RATE, RANK, FinetuneSettings
 from cyxnode.frontend.jobs.job import prepare
+from cyxnode.frontend.spec import FinetuneSpec
+from cyxnode.frontend.spec.finetune import CLIP, LEARNING_RATE, RANK
 
 from .chats import conversations, long_tailed
 
@@ -61,7 +62,7 @@ def ms_per_useful_token(rounds: int = ROUNDS) -> dict[str, float]:
     try:
         with tempfile.TemporaryDirectory() as name, redirect_stdout(sys.stderr):
             folder = _saved_model(Path(name))
-            prepared = prepare(lora_job(folder, dict(data), FinetuneSettings(), {"epochs": 1})[0])
+            prepared = prepare(lora_job(folder, dict(data), FinetuneSpec(), {"epochs": 1})[0])
             runs: dict[str, Callable[[], float]] = {
                 "cyxnode": partial(_worker_seconds, check_order(prepared.order, prepared.blobs))
             }

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from functools import wraps
+from functools import partial, wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -16,11 +16,14 @@ from ...client.profile import Profile
 from ...client.seeds import SeedSources
 from ...common.options import Heading, option
 from ...common.phases import begin_phase
+from ...frontend.spec import JobSpec
+from ...frontend.spec.terms import TERM_SETTINGS
 from ...protocol.errors import LocalError
 from ...protocol.units import NodeId, parse_id
-from ...scheduler.buyer.terms import TERMS, terms_of
+from ...scheduler.buyer.terms import terms_of
 from ..options.paying import send_policy
 from ..options.settings import Command
+from ..options.spec import setting_option
 
 if TYPE_CHECKING:
     from ...client.compose import ServiceOpener
@@ -36,12 +39,6 @@ PROGRAM_TERMS = (
     "required_device",
     "min_jurors",
 )
-_TERM_HEADINGS = (  # any other term is listed under Job
-    dict.fromkeys(("budget", "max_cost", "instalment", "value_of_time"), Heading.PRICE)
-    | dict.fromkeys(("memory_mb", "region", "required_device"), Heading.HARDWARE)
-    | {"patience": Heading.TRAINING, "run_name": Heading.OUTPUT, "report_to": Heading.OUTPUT}
-)
-REPLACE_AFTER_MIN_S = 30  # a worker reports every 10 s, and is dialled after 15
 
 
 def node_option(command: Command) -> Command:
@@ -67,18 +64,8 @@ def term_options(*names: str) -> Callable[[Command], Command]:
             terms_of(terms)  # Validate now, before the slow capture of the model.
             return command(**options, terms=terms)
 
-        for term in (TERMS[name] for name in reversed(names)):
-            kind = click.Choice(term.kind) if isinstance(term.kind, tuple) else term.kind
-            flag = f"--{term.name.replace('_', '-')}"
-            default: dict[str, Any] = {"multiple": True} if term.repeats else {"default": None}
-            option(
-                flag,
-                type=kind,
-                metavar=term.metavar,
-                help=term.help,
-                group=_TERM_HEADINGS.get(term.name, Heading.JOB),
-                **default,
-            )(with_terms)
+        for name in reversed(names):
+            setting_option(name, TERM_SETTINGS[name])(with_terms)
         return with_terms
 
     return decorate
@@ -86,27 +73,30 @@ def term_options(*names: str) -> Callable[[Command], Command]:
 
 def pin_option(command: Command) -> Command:
     """Add --pin to a command."""
-    text = "Pin the result in your own IPFS node (Kubo) under the CID in its receipt. This makes it public on IPFS."
-    return option("--pin", is_flag=True, help=text, group=Heading.OUTPUT)(command)
+    return setting_option("pin", JobSpec.settings()["pin"])(command)
 
 
-def job_control_options(command: Command) -> Command:
-    """Add --detach, --replace-after and --pin to a command."""
-    command = pin_option(command)
-    command = option(
-        "--replace-after",
-        type=click.IntRange(REPLACE_AFTER_MIN_S, 86_400),
-        default=None,
-        metavar="SECONDS",
-        show_default="3 to 30 minutes, by the job's length",
-        help="Timeout after which an unresponsive worker is replaced, if another can take the job.",
-        group=Heading.JOB,
-    )(command)
+def detach_option(command: Command) -> Command:
+    """Add --detach to a command."""
     text = (
         "Return once a worker's contract is on the chain. The job keeps running; download the result later with "
         "`cyxnode job result`."
     )
     return option("--detach", is_flag=True, help=text, group=Heading.JOB)(command)
+
+
+def job_control_options(command: Command) -> Command:
+    """Add --detach, --replace-after and --pin to a command."""
+    setting = TERM_SETTINGS["replace_after"]
+    replace_after = option(
+        "--replace-after",
+        type=int,
+        parse=partial(setting.type.check, "replace_after"),
+        metavar=setting.metavar,
+        help=setting.help,
+        group=setting.group,
+    )
+    return detach_option(replace_after(pin_option(command)))
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,22 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
-from ...client.training.preflight import check_path, check_settings
+from ...client.training.preflight import check_data, check_path
 from ...common.options import Heading, option, stacked
 from ...common.phases import begin_phase
+from ...frontend.spec import JobSpec, TrainSpec
 from ...protocol.errors import LocalError
-from ...protocol.precision import PRECISIONS
-from ...protocol.units import Precision
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import Command, bundled, faucet_option, profile_options
+from ..options.spec import spec_options
 from .infer import submit_infer
-from .options import PROGRAM_TERMS, SubmitOptions, job_control_options, term_options
+from .options import SubmitOptions, detach_option
 from .placing import conclude, estimate_job, show_run
 from .predict import submit_predict
 from .startup import importing, show_phases
@@ -42,17 +42,15 @@ class TrainOptions(SubmitOptions):
     pack: Path | None
     show: bool
     picture: Path | None
-    precision: Precision | None = None
-    gpus: int | None = None
-    eval_steps: int | None = None
-    save_steps: int | None = None
-    best: bool | None = None
+    output: Path | None = field(default=None, kw_only=True)
+    tensorboard: str | None = None
 
-    @property
-    def intervals(self) -> dict[str, int]:
-        """The evaluation and checkpoint options that were given, as fields of a `Recipe`."""
-        values = {"eval_steps": self.eval_steps, "save_steps": self.save_steps, "best": self.best}
-        return {name: value for name, value in values.items() if value is not None}
+    def for_spec(self, spec: JobSpec) -> TrainOptions:
+        """Return these options with the terms and outputs of the job that they submit."""
+        output = Path(spec.output) if spec.output else None
+        return replace(
+            self, terms=spec.term_values(), output=output, pin=bool(spec.pin), tensorboard=spec.tensorboard or None
+        )
 
     @property
     def is_offline(self) -> bool:
@@ -63,65 +61,28 @@ class TrainOptions(SubmitOptions):
         """Raise for a wrong option, key or reporter, or a missing network, before the model is captured."""
         from ...client.training.reporters import check_reporters
 
-        check_settings({"gpus": self.gpus, **self.intervals})
         check_path(self.pack.parent if self.pack else None, "pack")
         if not self.is_offline and not self.estimate:
             self.check_detach(self.terms.get("report_to"))
-            check_reporters(self.terms.get("report_to"))
+            check_reporters(self.terms.get("report_to"), self.tensorboard)
         if not self.is_offline:
             self.check_network()
 
     def check_detach(self, report_to: tuple[str, ...] | None) -> None:
+        if self.detach and self.tensorboard:
+            fix = "leave it out, then run: cyxnode job watch JOB --report-to tensorboard"
+            raise LocalError("cannot be combined with --detach", field="tensorboard", fix=fix)
         if self.detach and report_to not in (None, (), ("none",)):
             fix = "give --report-to none, then run: cyxnode job watch JOB --report-to …"
             raise LocalError("cannot be combined with --detach", field="report_to", fix=fix)
 
 
-def training_options(*, output: str = "Folder for weights and receipt.") -> Callable[[Command], Command]:
-    """Return a decorator that adds the options of `TrainOptions`. `output` is the help text of --output."""
+def training_options(command: Command) -> Command:
+    """Add the options that say what to do with a training job, and pass them as `options: TrainOptions`."""
     options: list[Callable[[Command], Command]] = [
         profile_options("requester"),
         seed_options(IN_HOME),
-        term_options(*PROGRAM_TERMS, "patience", "run_name", "report_to"),
-        job_control_options,
-        option(
-            "--precision",
-            type=click.Choice(PRECISIONS),
-            default=None,
-            help=(
-                "Numeric precision. bf16 is faster on GPUs but has a weaker verification "
-                "guarantee, which --dry-run prints."
-            ),
-            group=Heading.TRAINING,
-        ),
-        option(
-            "--gpus",
-            type=int,
-            metavar="N",
-            help="Train on N GPUs of one node, which split each batch.",
-            group=Heading.HARDWARE,
-        ),
-        option(
-            "--eval-steps",
-            type=int,
-            metavar="N",
-            help="Evaluate after every N steps and the last, instead of each epoch.",
-            group=Heading.TRAINING,
-        ),
-        option(
-            "--save-steps",
-            type=int,
-            metavar="N",
-            help="Also deliver the weights after every N steps.",
-            group=Heading.TRAINING,
-        ),
-        option(
-            "--best/--no-best",
-            default=None,
-            help="Make the checkpoint with the lowest validation loss the result.",
-            group=Heading.TRAINING,
-        ),
-        click.option("--output", type=click.Path(path_type=Path), default=None, help=output),
+        detach_option,
         option(
             "--wait",
             is_flag=True,
@@ -164,20 +125,28 @@ def training_options(*, output: str = "Folder for weights and receipt.") -> Call
         faucet_option,
         click.option("--json", "as_json", is_flag=True, help="Print one JSON object at the end."),
     ]
-    return stacked(*options)
+    return stacked(*options, bundled("options", TrainOptions))(command)
 
 
 @submit.command("train")
-@click.argument("job", type=click.Path(path_type=Path, dir_okay=False))
-@training_options()
-@bundled("options", TrainOptions)
-def submit_train(job: Path, options: TrainOptions) -> int:
+@spec_options(TrainSpec)
+@training_options
+def submit_train(spec: TrainSpec, options: TrainOptions) -> int:
     """Train a PyTorch module on the network.
 
     JOB is a Python file that defines `model`, `data` and the training settings; it is executed only on this machine. A
     JSON or TOML file with a model graph also works. Flags override the job file. The worker and its jurors can read the
     captured model and the data, and so can their replacements after a failover.
     """
+    return submit_job_file(spec, options)
+
+
+def submit_job_file(spec: TrainSpec, options: TrainOptions) -> int:
+    """Capture the job file that `spec` names, pass it to `submit_training`, and return the exit code."""
+    options = options.for_spec(spec)
+    job = Path(spec.value("job"))
+    check_data(spec.data)
+    check_data(spec.validation)
     check_path(job, "job", "give the path of a Python file")
     show_phases()
     options.check()
@@ -185,7 +154,7 @@ def submit_train(job: Path, options: TrainOptions) -> int:
         from ...frontend.jobs import job_file  # noqa: F401 -- `read_training` imports it only when it is called
         from ...frontend.request import read_training
     begin_phase(f"reading {job}")
-    prepared, terms = read_training(job, options.terms, options.precision, options.gpus, options.intervals)
+    prepared, terms = read_training(job, spec)
     return submit_training(options, job.name, prepared, terms)
 
 
@@ -207,7 +176,6 @@ def submit_training(
     from .team import check_team, estimate_team, train_team
 
     show_only = options.show or options.picture is not None
-    terms = replace(terms, replace_after_s=options.replace_after or 0)
     training = Training(prepared, replace(terms, nodes=None, rounds=None) if show_only else terms, adapter)
     request = training.request
     team = training.team
@@ -225,7 +193,7 @@ def submit_training(
     if options.estimate:
         return estimate_job(options, request, advise) if team is None else estimate_team(options, training)
     options.check_detach(terms.report_to)
-    with open_reporters(terms.report_to or (), name=terms.name, output=options.output) as record:
+    with open_reporters(terms.report_to or (), options.tensorboard, name=terms.name, output=options.output) as record:
         if team is not None:
             return train_team(options, training, record)
         tracker = ProgressTracker(lambda share, text: None, record, warns=False)

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from contextlib import nullcontext
-from dataclasses import fields
-from os import PathLike, fspath
+from os import PathLike
 from typing import TYPE_CHECKING, Any
 
 from ...common.phases import begin_phase
 from ...common.screen import showing_phases
-from ...frontend.finetuning.settings import FinetuneSettings, module_names
+from ...frontend.spec import FinetuneSpec
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import terms_of
 from ..requester.client import Client, check_reachable, in_session
@@ -53,21 +52,14 @@ def _prepare(
 ) -> tuple[Training, Finetuning | None]:
     if not isinstance(model, str | PathLike):
         return _prepare_module(model, data, settings, client), None
-    adapter_options = {
-        field.name: settings.pop(field.name) for field in fields(FinetuneSettings) if field.name in settings
-    }
-    adapter_options = {
-        name: fspath(value) if isinstance(value, PathLike) else value for name, value in adapter_options.items()
-    }
-    adapter_options["target_modules"] = module_names(adapter_options.get("target_modules"))
-    adapter_settings = FinetuneSettings(**adapter_options)
-    check_finetuning(model, data, adapter_settings, settings)
+    spec, objects = FinetuneSpec.from_keywords({"model": model, "data": data, **settings})
+    check_finetuning(spec)
     check_reachable(client)
     begin_phase("loading PyTorch and transformers")
     from .finetuning import Finetuning  # the import error says how to install peft
     from .training import Training
 
-    finetuning = Finetuning(model, data, adapter_settings, settings, client)
+    finetuning = Finetuning(spec, client, objects)
     return Training(finetuning.prepared, terms_of(finetuning.terms)), finetuning
 
 

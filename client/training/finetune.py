@@ -3,25 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from os import PathLike, fspath
+from os import PathLike
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from ...common.phases import begin_phase
 from ...common.screen import elapsed_s, log_line, showing_phases
-from ...frontend.finetuning.settings import (
-    DEFAULT_DROPOUT,
-    DEFAULT_RANK,
-    DEFAULT_TARGETS,
-    OBJECTIVE_OPTIONS,
-    FinetuneSettings,
-    if_given,
-    module_names,
-)
+from ...frontend.spec import FinetuneSpec
+from ...frontend.spec.finetune import ALL_LINEAR, RANK
+from ...frontend.spec.setting import default
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.request import JobUpdate
 from ...scheduler.buyer.terms import terms_of
-from ..requester.adapter import AdapterPlan, prepare_adapter_folder
+from ..requester.adapter import prepare_adapter_folder
 from ..requester.client import Client, check_reachable
 from ..requester.progress import loss_lines
 from .preflight import check_finetuning
@@ -30,18 +24,16 @@ from .reporters import check_reporters
 if TYPE_CHECKING:
     from .run import Run
 
-_PEFT_NAMES = {"r": "rank", "lora_r": "rank", "lora_alpha": "alpha", "lora_dropout": "dropout", "output_dir": "output"}
-
 
 def finetune(
     model: str | PathLike[str],
     data: Any,
     *,
     output: str | PathLike[str] | None = None,
-    rank: int = DEFAULT_RANK,
+    rank: int = default(RANK),
     alpha: float | None = None,
-    dropout: float = DEFAULT_DROPOUT,
-    target_modules: Sequence[str] | str = DEFAULT_TARGETS,
+    dropout: float = default(0.0),
+    target_modules: Sequence[str] | str = default(ALL_LINEAR),
     max_length: int | None = None,
     revision: str | None = None,
     chat_template: str | None = None,
@@ -74,42 +66,45 @@ def finetune(
 
     Raises LocalError for invalid input, and ExecutionFailed if the job produced no result.
     """
-    for name in training.keys() & _PEFT_NAMES:
-        raise LocalError("is not a setting of finetune", field=name, fix=f"rename it to {_PEFT_NAMES[name]}")
-    for name in training.keys() & {"load_in_4bit", "quantization_config"}:
-        raise LocalError("is not a setting of finetune", field=name, fix='use quantize="nf4"')
-    settings = FinetuneSettings(
-        rank=if_given(rank),
+    if not isinstance(model, str | PathLike):
+        fix = "give a Hugging Face model name or a folder; for a loaded model, use cyxnode.train"
+        raise LocalError(f"is {type(model).__name__}", field="model", fix=fix)
+    keywords = dict(
+        model=model,
+        data=data,
+        output=None if output is None else Path(output),
+        rank=rank,
         alpha=alpha,
-        dropout=if_given(dropout),
-        target_modules=module_names(if_given(target_modules)),
+        dropout=dropout,
+        target_modules=target_modules,
         max_length=max_length,
         revision=revision,
         chat_template=chat_template,
-        upload_base=upload_base,
+        upload_base=upload_base or None,
         quantize=quantize,
-        adapter=fspath(adapter) if isinstance(adapter, PathLike) else adapter,
+        adapter=adapter,
         beta=beta,
-        **{name: training.pop(name) for name in OBJECTIVE_OPTIONS if name in training},
+        tensorboard=tensorboard,
+        **training,
     )
-    check_finetuning(model, data, settings, training)
-    folder = "" if output is None else str(prepare_adapter_folder(Path(output)))
+    spec, objects = FinetuneSpec.from_keywords(keywords)
+    check_finetuning(spec)
+    folder = str(prepare_adapter_folder(Path(spec.output))) if spec.output else ""
     with showing_phases():
         network = client or Client()
-        check_reporters(terms_of({"report_to": training.get("report_to")}).report_to, tensorboard)
+        check_reporters(spec.terms().report_to, tensorboard)
         check_reachable(network)
         begin_phase("loading PyTorch and transformers")
         from .finetuning import Finetuning  # the import error says how to install peft
         from .train import run_training
-        from .training import Training, checked_terms
+        from .training import checked_terms
 
-        checked_terms(training)
-        finetuning = Finetuning(model, data, settings, training, network)
+        checked_terms(spec.given())
+        finetuning = Finetuning(spec, network, objects)
         terms = terms_of(finetuning.terms)
-        captured = Training(finetuning.prepared, terms, AdapterPlan(finetuning.config, folder).encode())
+        captured = finetuning.training(folder)
         with finetuning.advising():
-            pin = finetuning.terms.get("pin", False)
-            run = run_training(captured, terms, watch, tensorboard, client, pin=pin, output=folder)
+            run = run_training(captured, terms, watch, tensorboard, client, pin=bool(spec.pin), output=folder)
         for label, text in loss_lines(run.training_loss):
             log_line(elapsed_s(), label, text)
     return run

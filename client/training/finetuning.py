@@ -5,58 +5,67 @@ from __future__ import annotations
 import warnings
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import fields, replace
-from os import PathLike
+from functools import cache
 from typing import Any
 
 from ...common.phases import reporting_phases
 from ...executor.steps.order import check_order
 from ...frontend.finetuning.lora import lora_job
-from ...frontend.finetuning.settings import FinetuneSettings
-from ...frontend.jobs.aliases import resolve_aliases
-from ...frontend.jobs.job import PreparedJob, prepare
+from ...frontend.finetuning.precision import GpuPrecision
+from ...frontend.finetuning.resolving import resolved_spec
+from ...frontend.jobs.job import Job, PreparedJob, prepare
 from ...frontend.request import training_request
+from ...frontend.spec import FinetuneSpec
 from ...protocol.errors import LocalError, first_error
 from ...protocol.units import Precision
 from ...scheduler.buyer.capacity import NoNodeFits
 from ...scheduler.buyer.request import in_mb
 from ...scheduler.buyer.terms import terms_of
+from ..requester.adapter import AdapterPlan
 from ..requester.client import Client, in_session
 from ..requester.session import JobSession
 from .advice import Candidate, Changes, add_advice
-from .preflight import check_settings
-from .training import check_by_shapes
-
-_ADAPTER_SETTINGS = frozenset(field.name for field in fields(FinetuneSettings))
+from .training import Training, check_by_shapes
 
 
 class Finetuning:
-    """A captured fine-tuning. `terms` are the job's terms by name, and `config` is the adapter's configuration."""
+    """A captured fine-tuning.
+
+    `terms` are the job's terms by name, and `config` is the adapter's configuration. `resolved` is `spec` with the
+    defaults and decisions that applied.
+    """
 
     def __init__(
         self,
-        model: str | PathLike[str],
-        data: Any,
-        settings: FinetuneSettings,
-        training: Mapping[str, Any],
-        client: Client | None,
+        spec: FinetuneSpec,
+        client: Client | None = None,
+        objects: Mapping[str, Any] | None = None,
         *,
         as_flags: bool = False,
+        gpu_precision: GpuPrecision | None = None,
     ) -> None:
-        """Read the data and capture the model. Without a `client`, no network is asked. Raises LocalError."""
-        self._model = model
-        self._data = data
-        self._settings = settings
-        self._training = resolve_aliases(training)
-        check_settings(self._training)  # again, for values that were given under an alias
+        """Read the data and capture the model. Raises LocalError.
+
+        `objects` are the keywords that a spec cannot hold. The default precision of a large job comes from
+        `gpu_precision`, or else from the network of `client`.
+        """
+        self.spec = spec
+        self.objects = dict(objects or {})
+        spec.check_complete(self.objects)
         self._client = client
         self._as_flags = as_flags
-        self._precision: Precision | None = None
-        self.prepared, self.terms, self.config = self._prepare({})
+        self._gpu_precision = cache(gpu_precision or self._network_precision)
+        job, self.terms, self.config = self._job(spec)
+        self.prepared = prepare(job)
+        self.resolved = resolved_spec(spec, self.objects, job, self.config)
+
+    def training(self, folder: str = "") -> Training:
+        """Return the run, which exports its adapter to `folder`, or by default beside its result."""
+        return Training(self.prepared, terms_of(self.terms), AdapterPlan(self.config, folder).encode())
 
     def advise(self, refusal: NoNodeFits) -> LocalError:
         """Return the refusal with the settings that would fit. This captures the job again, up to several times."""
-        if any(isinstance(source, Iterator) for source in (self._data, self._training.get("validation"))):
+        if any(isinstance(source, Iterator) for source in self.objects.values()):
             return refusal  # the data cannot be read again
 
         def candidate(prepared: PreparedJob, terms: Mapping[str, Any], config: Mapping[str, Any]) -> Candidate:
@@ -68,11 +77,11 @@ class Finetuning:
 
         def capture(changes: Changes) -> Candidate:
             with reporting_phases(None), warnings.catch_warnings(action="ignore"):
-                return candidate(*self._prepare(changes))
+                job, terms, config = self._job(self.spec.updated(changes))
+                return candidate(prepare(job), terms, config)
 
-        user_settings = self._training | {name: getattr(self._settings, name) for name in _ADAPTER_SETTINGS}
         job = candidate(self.prepared, self.terms, self.config)
-        return add_advice(refusal, job, user_settings, capture, as_flags=self._as_flags)
+        return add_advice(refusal, job, self.spec.given(), capture, as_flags=self._as_flags)
 
     @contextmanager
     def advising(self) -> Iterator[None]:
@@ -84,14 +93,10 @@ class Finetuning:
                 raise self.advise(cause) from None
             raise
 
-    def _prepare(self, changes: Changes) -> tuple[PreparedJob, dict[str, Any], dict[str, Any]]:
-        settings = replace(self._settings, **{name: changes[name] for name in changes.keys() & _ADAPTER_SETTINGS})
-        training = {name: value for name, value in self._training.items() if name not in changes}
-        training |= {name: changes[name] for name in changes.keys() - _ADAPTER_SETTINGS if changes[name] is not None}
-        job, terms, config = lora_job(self._model, self._data, settings, training, check_by_shapes, self._gpu_precision)
-        return prepare(job), terms, config
+    def _job(self, spec: FinetuneSpec) -> tuple[Job, dict[str, Any], dict[str, Any]]:
+        objects = dict(self.objects)
+        data = objects.pop("data", spec.data)
+        return lora_job(spec.value("model"), data, spec, objects, check_by_shapes, self._gpu_precision)
 
-    def _gpu_precision(self) -> Precision:
-        if self._precision is None and self._client is not None:
-            self._precision = in_session(self._client, JobSession.gpu_precision, terms_of(self._training))
-        return self._precision or "bf16"
+    def _network_precision(self) -> Precision:
+        return "bf16" if self._client is None else in_session(self._client, JobSession.gpu_precision, self.spec.terms())

@@ -21,13 +21,14 @@ from ..jobs.data import TokenData, validation_fraction
 from ..jobs.definition import Job
 from ..jobs.preview import preview_of
 from ..jobs.recipe import warn
+from ..spec import FinetuneSpec
+from ..spec.finetune import BATCH_SIZE
 from .families import family_of
 from .loss import ModelLoss, Packing
 from .objectives import SFT, Objective
 from .outliers import outlier_threshold
 from .precision import GpuPrecision, with_precision
 from .rows import Batching, BatchPlanner
-from .settings import BATCH_SIZE, FinetuneSettings
 from .widths import Lengths, round_up_width
 
 STEP_TOKENS = 2_048  # enough to keep a GPU busy
@@ -42,7 +43,7 @@ def plan_batches(
     config: Any,
     device: str,
     objective: Objective = SFT,
-    settings: FinetuneSettings | None = None,
+    settings: FinetuneSpec | None = None,
     gpu_precision: GpuPrecision | None = None,
 ) -> Job:
     """Return `job` with planned batches, the objective's loss and a precision.
@@ -52,7 +53,7 @@ def plan_batches(
     """
     gpus = job.recipe.gpus
     size = job.batch_size if job.gives_batch_size else None
-    loss: ModelLoss = objective.loss(settings or FinetuneSettings())
+    loss: ModelLoss = objective.loss(settings or FinetuneSpec())
     if objective is SFT and (job.loss is not None or not _has_only_tokens_and_labels(job.data, job.validation)):
         if job.loss is None:
             warn("conversations are not packed, since the data has other columns than input_ids and labels")

@@ -27,6 +27,8 @@ from ..jobs.quantization import mark_nf4
 from ..jobs.recipe import whole
 from ..jobs.settings import JOB_NAMES, job_and_rest
 from ..readers.load import load_tokens
+from ..spec import UNSET, FinetuneSpec
+from ..spec.finetune import ALL_LINEAR, CLIP, EPOCHS, LEARNING_RATE, RANK
 from .base_model import BaseModel
 from .batches import plan_batches
 from .inference_files import inference_files
@@ -34,65 +36,48 @@ from .loss import with_chunked_loss
 from .objectives import SFT, Objective, ObjectiveChoice
 from .precision import GpuPrecision
 from .reference import add_reference
-from .settings import (
-    ALL_LINEAR,
-    CLIP,
-    EPOCHS,
-    LEARNING_RATE,
-    QUANTIZATION_KEY,
-    RANK,
-    FinetuneSettings,
-)
+from .settings import QUANTIZATION_KEY
 from .starting_adapter import StartingAdapter, starting_point
 from .targets import lora_targets, nf4_layers
 
 _DEFAULTS = {"learning_rate": LEARNING_RATE, "clip": CLIP, "trim_padding": True}
-_RESERVED_SETTINGS = ("model", "data", "tokenizer", "target", "inputs")
 
 
 def lora_job(
     model: str | PathLike[str],
     data: Any,
-    settings: FinetuneSettings,
+    settings: FinetuneSpec,
     training: Mapping[str, Any],
     check: Callable[[Job, Mapping[str, Any]], None] | None = None,
     gpu_precision: GpuPrecision | None = None,
 ) -> tuple[Job, dict[str, Any], dict[str, Any]]:
-    """Return the job, the market terms found in `training`, and the adapter's configuration. Raises LocalError.
+    """Return the job, its terms by name, and the adapter's configuration. Raises LocalError.
 
-    `training` holds the same settings as `train` accepts. They are validated first and the data next, because loading
-    the model may take minutes. If the weights must be downloaded and then uploaded, `check` is first called with a
-    shapes-only job and its terms.
+    `training` holds further keywords of `finetune`, such as Python objects. The settings are validated first and the
+    data next, because loading the model may take minutes. If the weights must be downloaded and then uploaded, `check`
+    is first called with a shapes-only job and its terms.
     """
-    options = resolve_aliases(training)
-    if options.get("batch_size", 0) is None:
-        del options["batch_size"]
-    for name in options.keys() & _RESERVED_SETTINGS:
-        raise LocalError("is not a setting of finetune", field=name, fix="leave it out, or use cyxnode.train")
+    settings, objects = FinetuneSpec.from_keywords({**settings.given(), **training})
+    options = resolve_aliases(settings.keywords() | objects)
     defaults = _DEFAULTS | ({} if options.get("max_steps") else {"epochs": EPOCHS})
     if "recipe" in options:  # A recipe has its own defaults.
         defaults = {name: value for name, value in defaults.items() if name in JOB_NAMES}
     job, terms = job_and_rest({**defaults, "validation": None, **options, "model": None, "data": None}, OTHER_NAMES)
     device = terms_of(terms).device
-    if job.gives_batch_size:
-        whole("batch_size", job.batch_size, 1, 2**31)
     check_gpus(job if job.gives_batch_size else replace(job, batch_size=gpus_of(job.recipe)))
     parse_precision(job.recipe.precision or "float32")
     seed = whole("seed", job.recipe.seed, 0, 2**53)
     validation = job.validation
-    if not isinstance(model, str | PathLike) or not fspath(model):
-        fix = "give a Hugging Face model name or a folder; for a loaded model, use cyxnode.train"
-        raise LocalError(f"is {type(model).__name__}" if model else "is empty", field="model", fix=fix)
     begin_phase("loading the model's configuration and tokenizer")
     name, settings, starting_adapter = starting_point(fspath(model), settings)
-    base = BaseModel(name, settings.revision)
+    base = BaseModel(name, settings.revision or None)
     terms = {**terms, "run_name": terms.get("run_name") or Path(base.name).name}
     if starting_adapter is not None:
         starting_adapter.check_revision(base)
     start = None if starting_adapter is None else starting_adapter.saved
     tokenizer = base.tokenizer() if start is None else start.load_tokenizer(base)
-    length = _max_length(settings.max_length, base.context)
-    if settings.chat_template is not None:
+    length = _max_length(settings.max_length or None, base.context)
+    if settings.chat_template:
         tokenizer.chat_template = settings.chat_template
     begin_phase("reading and tokenising the data")
     choice = ObjectiveChoice(settings)
@@ -175,7 +160,7 @@ def _quantize(model: Any) -> None:
 
 
 def _with_adapter(
-    model: Any, settings: FinetuneSettings, seed: int, objective: Objective, starting_adapter: StartingAdapter | None
+    model: Any, settings: FinetuneSpec, seed: int, objective: Objective, starting_adapter: StartingAdapter | None
 ) -> Any:
     import torch
     from peft import LoraConfig, get_peft_model
@@ -192,7 +177,7 @@ def _with_adapter(
     default_dropout = 0.0 if starting_adapter is None or objective.uses_reference else starting_adapter.dropout
     config = LoraConfig(
         **lora_options,
-        lora_dropout=default_dropout if settings.dropout is None else settings.dropout,
+        lora_dropout=default_dropout if settings.dropout is UNSET else settings.dropout,
         fan_in_fan_out=any(isinstance(module, Conv1D) for module in model.modules()),
         task_type="CAUSAL_LM",
     )

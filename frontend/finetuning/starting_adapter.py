@@ -12,9 +12,10 @@ from peft.tuners.lora import LoraLayer
 
 from ...protocol.errors import LocalError
 from ..datasets.notes import summarize_names, warn
+from ..spec import UNSET, FinetuneSpec
 from .base_model import BaseModel, bitsandbytes_type
 from .saved_adapter import SavedAdapter
-from .settings import CONFIG, FinetuneSettings
+from .settings import CONFIG
 from .targets import targeted_layers, text_modules
 
 _INHERITED_SETTINGS: dict[str, Any] = {
@@ -59,7 +60,7 @@ class StartingAdapter:
             elif value and key not in _IGNORED_SETTINGS and value not in _ALLOWED.get(key, ()):
                 raise _adapter_error(f"{folder} has {key}={value!r:.60}, which is not supported", _MERGE_FIX)
         try:
-            FinetuneSettings(rank=config["r"], alpha=config["lora_alpha"], dropout=config.get("lora_dropout"))
+            FinetuneSpec(rank=config["r"], alpha=config["lora_alpha"], dropout=config.get("lora_dropout", 0))
         except LocalError as error:
             raise _adapter_error(f"{folder / CONFIG}: its {error.field} {error.message}", error.fix) from None
         if others := [name for name in saved.tensors if ".lora_" not in name]:
@@ -85,16 +86,15 @@ class StartingAdapter:
         """The LoRA dropout that the adapter was trained with."""
         return float(self.config.get("lora_dropout", 0))
 
-    def complete_settings(self, settings: FinetuneSettings) -> FinetuneSettings:
+    def complete_settings(self, settings: FinetuneSpec) -> FinetuneSpec:
         """Fill in the revision and quantization from the adapter where `settings` leaves them unset."""
         for field, key in (("rank", "r"), ("alpha", "lora_alpha")):
-            if (user_value := getattr(settings, field)) not in (None, self.config[key]):
+            if (user_value := getattr(settings, field)) not in (UNSET, self.config[key]):
                 raise _conflict(field, user_value, self.config[key])
         revision = None if Path(self.base).expanduser().exists() and self.base else self.config.get("revision")
-        return replace(
-            settings,
-            revision=settings.revision or revision,
-            quantize=settings.quantize or (self.saved.quantization.quantize if self.saved.quantization else None),
+        quantize = self.saved.quantization.quantize if self.saved.quantization else None
+        return settings.updated(
+            {"revision": settings.revision or revision or None, "quantize": settings.quantize or quantize}
         )
 
     def check_revision(self, base: BaseModel) -> None:
@@ -103,9 +103,9 @@ class StartingAdapter:
         if not base.is_local and _COMMIT.fullmatch(adapter_revision) and base.revision != adapter_revision:
             raise _conflict("revision", base.revision, adapter_revision)
 
-    def lora_settings(self, model: Any, settings: FinetuneSettings) -> dict[str, Any]:
+    def lora_settings(self, model: Any, settings: FinetuneSpec) -> dict[str, Any]:
         """Return the `LoraConfig` arguments that give `model` an adapter of the same shape as this one."""
-        if settings.target_modules is not None:
+        if settings.target_modules:
             adapter_layers = {name.removeprefix("base_model.model.").partition(".lora_")[0] for name in self.weights}
             if set(targeted_layers(model, settings.target_modules)) != adapter_layers:
                 layers = ",".join(sorted({name.rpartition(".")[2] for name in adapter_layers}))
@@ -141,20 +141,25 @@ class StartingAdapter:
         )
 
 
-def starting_point(model: str, settings: FinetuneSettings) -> tuple[str, FinetuneSettings, StartingAdapter | None]:
+def is_adapter_folder(model: str) -> bool:
+    """Return whether the name of a model is the folder of a PEFT adapter."""
+    try:
+        return (Path(model).expanduser() / CONFIG).is_file()
+    except OSError:  # too long for a path
+        return False
+
+
+def starting_point(model: str, settings: FinetuneSpec) -> tuple[str, FinetuneSpec, StartingAdapter | None]:
     """Return the base model's name, the completed settings and the starting adapter, if any.
 
     The adapter may be given as `settings.adapter` or as `model` itself.
     """
-    try:
-        is_adapter = (Path(model).expanduser() / CONFIG).is_file()
-    except OSError:  # too long for a path
-        is_adapter = False
-    if is_adapter and settings.adapter is not None:
+    is_adapter = is_adapter_folder(model)
+    if is_adapter and settings.adapter:
         raise _adapter_error(
             f"is given, and the model {model} is an adapter too", "give its base model, or leave this out"
         )
-    if (folder := model if is_adapter else settings.adapter) is None:
+    if (folder := model if is_adapter else settings.adapter) is UNSET:
         return model, settings, None
     adapter = StartingAdapter.read(Path(folder).expanduser())
     if is_adapter and not adapter.base:
@@ -170,15 +175,15 @@ def starting_point(model: str, settings: FinetuneSettings) -> tuple[str, Finetun
 
 
 def _on_unquantized_base(
-    adapter: StartingAdapter, model: str, settings: FinetuneSettings
-) -> tuple[StartingAdapter, FinetuneSettings]:
+    adapter: StartingAdapter, model: str, settings: FinetuneSpec
+) -> tuple[StartingAdapter, FinetuneSpec]:
     """Move an adapter from a bitsandbytes copy of `model` to `model` itself. Raises LocalError for any other base."""
     stored_type = bitsandbytes_type(adapter.base)
     if stored_type is None:
         fix = f"give that model; if this is the same one, correct base_model_name_or_path in {adapter.folder / CONFIG}"
         raise _adapter_error(f"{adapter.folder} was trained on {adapter.base}, not on {model}", fix)
     if stored_type == "nf4":
-        settings = replace(settings, quantize="nf4")
+        settings = settings.updated({"quantize": "nf4"})
     note = (
         f"its base model {adapter.base} is taken to be a copy of {model} in {stored_type}; training continues on "
         f"{model}, {'quantized to nf4' if settings.quantize else 'without quantization'}"

@@ -9,7 +9,7 @@ from transformers.pytorch_utils import Conv1D
 
 from ...protocol.errors import LocalError
 from ..jobs.fused_layers import is_experts
-from .settings import ALL_LINEAR
+from ..spec.finetune import ALL_LINEAR
 
 
 def lora_targets(model: Any, targets: tuple[str, ...]) -> str | list[str]:

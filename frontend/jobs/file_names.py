@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ast
 import os
+import re
 from collections.abc import Collection, Mapping
 from os import PathLike
 from pathlib import Path
@@ -23,10 +24,11 @@ from .optimizers import OPTIMIZER_SETTINGS
 from .recipe import warn
 from .settings import JOB_NAMES, RECIPE_NAMES, nearest
 
+_NODE_ID = re.compile(r"[1-9A-Za-z]{32,44}")
 _SCALAR = int | float | str
 _DATA_OPTIONS = frozenset({"size", "max_length", "categorical"})  # settings for data that we read ourselves
 _COMMON_WORDS = _DATA_OPTIONS | {"eps", "inputs", "scheduler", "dampening", "nesterov", "recipe", "opt", "optim"}
-_COMMON_WORDS |= {"best", "report_to", "instalment"}
+_COMMON_WORDS |= {"best", "report_to", "instalment", "replace_after"}
 """Settings whose names programs also use for other things."""
 _CLEAR_IN_CAPITALS = frozenset({"epochs", "max_steps", "learning_rate", "batch_size", "weight_decay", "accumulation"})
 """Uppercase names that, like aliases, count as settings even if the file reads them.
@@ -65,6 +67,9 @@ def settings_in(variables: Mapping[str, Any], path: Path, terms: Collection[str]
                 settings[name] = value
             elif name in assigned_names - read_names:
                 warn(f"{path}: nothing reads {name}: set nodes to a number, or rename it to _{name}")
+        elif key == "node":  # Programs about graphs use this name too.
+            if _names_providers(value, is_read=name in read_names):
+                settings[name] = value
         elif key == "gpus":  # Many scripts use this name for their local GPU count.
             if type(value) is int and name not in read_names:
                 settings[name] = value
@@ -83,6 +88,12 @@ def settings_in(variables: Mapping[str, Any], path: Path, terms: Collection[str]
                 warn(f"{path}: nothing reads {name}: rename it to {suggestion or f'_{name}, or leave it out'}")
     _check_objects(variables, settings, path)
     return settings
+
+
+def _names_providers(value: Any, *, is_read: bool) -> bool:
+    """Return whether `node` holds node ids: any texts that the file never reads, or texts that look like ids."""
+    texts = value if isinstance(value, list | tuple | set | frozenset) and value else [value]
+    return all(isinstance(text, str) and (not is_read or _NODE_ID.fullmatch(text)) for text in texts)
 
 
 def _is_also_setting(name: str, key: str, variables: Mapping[str, Any]) -> bool:

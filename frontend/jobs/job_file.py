@@ -5,6 +5,7 @@ The file runs only on this machine, like any other script. Nodes receive the cap
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
@@ -22,26 +23,22 @@ from .frozen_record import check_frozen, recorded_seed, seeded
 from .graph_job import graph_job
 from .job import Job
 from .module import load_weights, read_weights
-from .recipe import Recipe
-from .settings import job_and_rest
+from .settings import job_and_rest, overridden
 
 OTHER_NAMES = (*TERMS, "pin")  # The settings of `train` that are not fields of a Job.
 
 
-def read_job(path: Path, precision: Precision | None = None, gpus: int | None = None) -> tuple[Job, JobTerms]:
+def read_job(path: Path, overrides: Mapping[str, Any] | None = None) -> tuple[Job, JobTerms]:
     """Run a job file and return its job and terms.
 
-    `precision` and `gpus` override the file's values. A JSON or TOML file describes a model graph, and is parsed
-    instead of run. Raises LocalError with the failing line or setting.
+    The settings in `overrides` replace the file's values, unless they are None. A JSON or TOML file describes a model
+    graph, and is parsed instead of run. Raises LocalError with the failing line or setting.
     """
-    job, terms = (
-        graph_job(read_request(path)) if path.suffix.lower() in SUFFIXES else _python_job(path, gpus, precision)
-    )
-    if gpus is not None:
-        job = replace(job, recipe=replace(job.recipe, gpus=gpus))
-    if precision is not None:
-        job = replace(job, recipe=replace(job.recipe, precision=precision))
-    return job, terms_of({**terms, "run_name": terms.get("run_name") or path.stem})
+    overrides = overrides or {}
+    changes = {name: value for name, value in overrides.items() if value is not None and name not in TERMS}
+    is_graph = path.suffix.lower() in SUFFIXES
+    job, terms = graph_job(read_request(path).updated(changes)) if is_graph else _python_job(path, changes)
+    return job, terms_of({**terms, "run_name": terms.get("run_name") or path.stem}).updated(overrides)
 
 
 def read_trained_job(path: Path, weights: Path, precision: Precision | None = None) -> tuple[Job, JobTerms]:
@@ -50,7 +47,7 @@ def read_trained_job(path: Path, weights: Path, precision: Precision | None = No
     tensors = read_weights(weights)
     seed = recorded_seed(tensors)
     with nullcontext() if seed is None else seeded(seed):
-        job, terms = read_job(path, precision)
+        job, terms = read_job(path, {"precision": precision})
     if not isinstance(job.model, nn.Module):
         raise LocalError(f"is {type(job.model).__name__}", field="model", fix="give a torch.nn.Module")
     load_weights(job.model, weights)
@@ -58,20 +55,18 @@ def read_trained_job(path: Path, weights: Path, precision: Precision | None = No
     return job, terms
 
 
-def _python_job(path: Path, gpus: int | None, precision: Precision | None) -> tuple[Job, dict[str, Any]]:
+def _python_job(path: Path, overrides: Mapping[str, Any]) -> tuple[Job, dict[str, Any]]:
     _check_exists(path)
     script = run_file(path)
     if script.trainer is not None:
-        job, terms = job_and_rest({"model": script.trainer, "gpus": gpus, "precision": precision}, TERMS)
+        job, terms = job_and_rest({"model": script.trainer, **overrides}, TERMS)
         return replace(job, data=replace(job.data, script=script)), terms
     variables = script.variables
     if callable(variables.get("precision")):  # a function of that name is a metric
         del variables["precision"]
-    if gpus is not None:  # Override it before resolving aliases, since per_device_train_batch_size depends on it.
+    if "gpus" in overrides:  # The warnings about the file's own `gpus` no longer apply.
         variables = {name: value for name, value in variables.items() if name.lower() != "gpus"}
-    settings = settings_in(variables, path, TERMS) | ({} if gpus is None else {"gpus": gpus})
-    if gpus is not None and isinstance(settings.get("recipe"), Recipe):
-        settings["recipe"] = replace(settings["recipe"], gpus=gpus)
+    settings = overridden(settings_in(variables, path, TERMS), overrides)
     return job_and_rest(settings, TERMS, f"the top level of {path}")
 
 

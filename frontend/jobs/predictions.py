@@ -60,7 +60,9 @@ def read_predictions(
 
     `weights` is the result of training that file. The terms in `overrides` override the file's. Raises LocalError.
     """
-    job, terms = read_job(path, precision) if weights is None else read_trained_job(path, weights, precision)
+    job, terms = (
+        read_job(path, {"precision": precision}) if weights is None else read_trained_job(path, weights, precision)
+    )
     if data is None:
         examples = model_inputs(job.model, load_job_data(job))
     else:

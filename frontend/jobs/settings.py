@@ -6,9 +6,12 @@ from collections.abc import Collection, Mapping
 from dataclasses import fields, replace
 from typing import Any
 
+from torch.optim import Optimizer
+
 from ...protocol.errors import LocalError
 from ..spec import JobSpec
 from ..spec.checks import nearest as nearest
+from ..spec.overrides import overlay
 from ..spec.setting import default as default
 from ..spec.setting import only_given as only_given
 from ..trainers.settings import is_trainer, trainer_settings
@@ -52,6 +55,21 @@ def job_and_rest(
     recipe = replace(recipe, **recipe_settings, explicit=recipe.explicit | recipe_settings.keys())
     job = Job(**{name: settings[name] for name in settings.keys() & JOB_NAMES - {"recipe"}}, recipe=recipe)
     return job, other_settings
+
+
+def overridden(settings: Mapping[str, Any], overrides: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings of a job file with `overrides`, which also replace the fields of the file's `recipe`."""
+    recipe = settings.get("recipe")
+    values = (*settings.values(), getattr(recipe, "optimizer", None))
+    if "optimizer" in overrides and any(isinstance(value, Optimizer) for value in values):
+        fix = "change the file: the object also holds the learning rate and the parameters to train"
+        raise LocalError("cannot replace the job file's optimizer object", field="optimizer", fix=fix)
+    result = overlay(settings, overrides, SYNONYMS)
+    if isinstance(recipe, Recipe):
+        given = {name: getattr(recipe, name) for name in RECIPE_NAMES if recipe.gives(name)}
+        kept_names = overlay(given, overrides, SYNONYMS).keys() - overrides.keys()
+        result["recipe"] = Recipe(**{name: given[name] for name in kept_names}, explicit=frozenset(kept_names))
+    return result
 
 
 def recipe_of(spec: JobSpec) -> Recipe:

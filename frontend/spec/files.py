@@ -65,7 +65,9 @@ def _locate(setting: Setting, value: str, folder: Path) -> str:
         return value
     path = folder / os.path.expanduser(value)
     # A name that exists only in the working directory is moved as well, so that it is not read by mistake.
-    is_path = setting.type.flag_type is Path or value.startswith((".", "~")) or any(map(os.path.exists, (path, value)))
+    is_path = (
+        setting.type.flag_type is Path or value.startswith((".", "~")) or os.path.exists(path) or os.path.exists(value)
+    )
     return str(path.absolute()) if is_path else value
 
 

@@ -15,8 +15,8 @@ _INDEPENDENT_KEYS = (*_BETAS, "metric_for_best_model", "lr_scheduler_type", "lr_
 _ALSO_REPLACES = {
     "epochs": ("max_steps",),
     "max_steps": ("epochs",),
-    "schedule": ("lr_scheduler_type", "lr_scheduler_kwargs"),
-    "lr_scheduler_type": ("schedule", "lr_scheduler_kwargs"),
+    "schedule": ("lr_scheduler_type", "lr_scheduler_kwargs", "scheduler", "scheduler_interval"),
+    "lr_scheduler_type": ("schedule", "lr_scheduler_kwargs", "scheduler", "scheduler_interval"),
     "betas": _BETAS,
     "warmup_steps": ("warmup_from_zero",),
     "warmup_ratio": ("warmup_from_zero",),

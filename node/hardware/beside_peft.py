@@ -21,10 +21,10 @@ from ...executor.steps.order import CheckedOrder, check_order
 from ...frontend.capture.capture import SHAPES_ONLY_WARNING
 from ...frontend.finetuning.base_model import BaseModel
 from ...frontend.finetuning.lora import lora_job
-from ...frontend.finetuning.settings import FinetuneSettings
 from ...frontend.finetuning.targets import nf4_layers
 from ...frontend.jobs.hub_weights import verified_file
 from ...frontend.jobs.job import prepare
+from ...frontend.spec import FinetuneSpec
 from ...install import HERE
 from ...protocol.limits.shared import MICRO
 from ...protocol.order import encode_order
@@ -48,7 +48,7 @@ def example_job(precision: Precision) -> ExampleJob:
     """Prepare the job as `cyxnode finetune` does, and download the model. Raises LocalError or TransientError."""
     with warnings.catch_warnings():
         warnings.filterwarnings("ignore", SHAPES_ONLY_WARNING)
-        job = lora_job(MODEL, CHATS, FinetuneSettings(quantize="nf4"), {"precision": precision, "validation": 0})[0]
+        job = lora_job(MODEL, CHATS, FinetuneSpec(quantize="nf4"), {"precision": precision, "validation": 0})[0]
         prepared = prepare(job)
     blobs = {**prepared.blobs, **{file.cid: verified_file(file).data for file in prepared.order.hub_files}}
     model: Any = job.model

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from datetime import timedelta
 from functools import partial
@@ -12,11 +12,12 @@ from typing import Any, Literal, TypedDict
 from ...protocol.contract.draw import JURORS_MAX, JURORS_MIN
 from ...protocol.errors import LocalError
 from ...protocol.limits.trade import INSTALMENT_S
-from ...protocol.units import MicroCyx, NodeId, base58, parse_cyx, parse_max_cost
+from ...protocol.units import MicroCyx, NodeId, base58, parse_cyx, parse_id, parse_max_cost
 from .auction.sellers import ANYBODY, Sellers
 
 NODES_MAX = 64
 EPOCHS_MAX = 10_000
+REPLACE_AFTER_MIN_S = 30  # a worker reports every 10 s, and is dialled after 15
 REPORTERS = ("tensorboard", "wandb")
 _DURATION = re.compile(r"([0-9]{1,9}(?:\.[0-9]{1,9})?) ?(s|m|min|h)")
 _UNIT_S = {"s": 1, "m": 60, "min": 60, "h": 3_600}
@@ -63,6 +64,14 @@ def _parse_label(name: str, value: Any) -> str:
     if value and not isinstance(value, str):
         raise LocalError(f"is a {type(value).__name__}", field=name, fix="give a short text")
     return value or ""
+
+
+def _parse_nodes(name: str, value: Any) -> Sellers:
+    """Parse one node id or a list of them. An empty list is refused, since it would admit every node."""
+    ids = tuple(value) if isinstance(value, list | tuple | set | frozenset) else (value,)
+    if not 1 <= len(ids) <= NODES_MAX or not all(isinstance(text, str) for text in ids):
+        raise LocalError(f"{value!r:.60} is not allowed", field=name, fix=f"a node's id, or a list of 1 to {NODES_MAX}")
+    return Sellers(only=frozenset(NodeId(parse_id(text, field=name)) for text in ids))
 
 
 def _parse_reporters(name: str, value: Any) -> tuple[str, ...]:
@@ -167,11 +176,20 @@ class JobTerms:
         (*REPORTERS, "all", "none"),
         repeats=True,
     )
-    replace_after_s: int = 0
-    """How long a worker may be silent before it is replaced. 0 derives the timeout from the job's length."""
+    replace_after_s: int = _term(
+        0,
+        "replace_after",
+        partial(_parse_int, REPLACE_AFTER_MIN_S, 86_400),
+        "Seconds after which an unresponsive worker is replaced, if another can take the job (default: 3 to 30 "
+        "minutes, by the job's length).",
+        int,
+        metavar="SECONDS",
+    )
     min_jury: int = JURORS_MIN
     """The minimum jury of the next contract (see `jury.py`). With 0, claims are paid without verification."""
-    sellers: Sellers = ANYBODY
+    sellers: Sellers = _term(  # noqa: RUF009 - a field
+        ANYBODY, "node", _parse_nodes, "Buy only from the node with this id; repeatable.", metavar="ID", repeats=True
+    )
     quorum: int = 0
     """The quorum of the next contract (see `Terms.quorum`)."""
 
@@ -216,5 +234,7 @@ class TermKeywords(TypedDict, total=False):
     second_is_worth: str | float
     memory_mb: int
     min_jurors: int
+    node: str | Sequence[str]
     region: str
+    replace_after: int
     required_device: Literal["cpu", "cuda"]

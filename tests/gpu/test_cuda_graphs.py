@@ -22,8 +22,8 @@ from cyxnode.executor.steps.order import activation_budget, check_order
 from cyxnode.executor.steps.packing import copy_into
 from cyxnode.executor.steps.trainer import Trainer
 from cyxnode.frontend.finetuning.lora import lora_job
-from cyxnode.frontend.finetuning.settings import FinetuneSettings
 from cyxnode.frontend.jobs.job import prepare
+from cyxnode.frontend.spec import FinetuneSpec
 from cyxnode.node.hardware import graphs as hardware_graphs
 from cyxnode.protocol.tree import Part
 from data_jobs import prepared
@@ -111,7 +111,7 @@ def test_a_packed_qlora_that_recomputes_is_replayed_with_the_bits_of_an_eager_on
     with serving(tmp_path) as server:
         use_hub(server, monkeypatch)
         training = {"precision": "bf16", "epochs": 1, "validation": 0}
-        ready = prepare(lora_job("me/tiny", chats, FinetuneSettings(quantize="nf4", dropout=0.2), training)[0])
+        ready = prepare(lora_job("me/tiny", chats, FinetuneSpec(quantize="nf4", dropout=0.2), training)[0])
     weights = {ready.order.hub_files[0].cid: (folder / "model.safetensors").read_bytes()}
     checked = check_order(ready.order, {**ready.blobs, **weights})
     expected, recomputed, recompute = eager_root(checked, device), [], _Segment.recompute

@@ -11,7 +11,7 @@ from ...readers.chat_forms import ConversationError, columns_of
 from ...readers.chat_records import ChatRecord
 from ...readers.chat_template import ChatEncoder
 from ...readers.prompting import Prompting
-from ..settings import FinetuneSettings
+from ...spec import UNSET, FinetuneSpec
 from .dpo import DPO
 from .objective import Objective as Objective
 from .sft import SFT as SFT
@@ -22,9 +22,9 @@ OBJECTIVES = {"sft": SFT, "dpo": DPO}
 class ObjectiveChoice:
     """A `RecordFormat` that infers the objective from the first record, and rejects records for any other."""
 
-    def __init__(self, settings: FinetuneSettings) -> None:
+    def __init__(self, settings: FinetuneSpec) -> None:
         self._settings = settings
-        self._objective = None if settings.objective is None else OBJECTIVES[settings.objective]
+        self._objective = OBJECTIVES[settings.objective] if settings.objective else None
         self._chosen_by = "the method"
         self.prompting: Prompting | None = None  # This describes the source that was read last.
 
@@ -51,7 +51,7 @@ class ObjectiveChoice:
         self._chosen_by = "the training data"
         for other in OBJECTIVES.values():
             for name in other.settings:
-                if getattr(self._settings, name) is not None and name not in objective.settings:
+                if getattr(self._settings, name) is not UNSET and name not in objective.settings:
                     message = f"is for {other.noun}, and the data is for {objective.title}"
                     raise LocalError(message, field=name, fix="leave it out")
         return objective

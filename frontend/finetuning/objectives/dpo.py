@@ -25,9 +25,9 @@ from ...readers.chat_forms import (
 )
 from ...readers.chat_records import ChatRecord
 from ...readers.chat_template import IGNORED, ChatEncoder, Example
+from ...spec.finetune import BETA, DPO_LEARNING_RATE
 from ..loss import ModelLoss
 from ..reference import as_policy, as_reference
-from ..settings import BETA, DPO_LEARNING_RATE
 from .objective import Objective
 
 _ANSWER_COLUMNS = (("chosen", "rejected"), ("preferred_output", "non_preferred_output"))  # TRL's, OpenAI's

@@ -11,8 +11,8 @@ from torch import Tensor
 from ....executor.program.fused import IGNORED
 from ...jobs.class_loss import ITEMS
 from ...readers.chat_examples import supervised_examples
+from ...spec.finetune import LEARNING_RATE
 from ..loss import ModelLoss, targets_of
-from ..settings import LEARNING_RATE
 from .objective import Objective
 
 

@@ -15,8 +15,8 @@ from cyxnode.client.requester.saved_checkpoints import read_index
 from cyxnode.client.training.following import ProgressTracker, end_metrics
 from cyxnode.client.training.team import Team
 from cyxnode.executor.training.work import TrainingWork
-from cyxnode.frontend.finetuning.settings import FinetuneSettings
 from cyxnode.frontend.jobs.job import load_named, prepare
+from cyxnode.frontend.spec import FinetuneSpec
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.order import encode_order
@@ -42,7 +42,7 @@ def test_checkpoints_and_losses_are_those_of_a_plain_loop_and_the_best_is_the_re
 
     base = save_tiny_model(tmp_path / "base")
     given = {"lr": 0.05, "validation": HELD_OUT, "max_steps": 7, "save_steps": 2, "load_best_model_at_end": True}
-    job, _, config = lora_job(base, TRAIN, FinetuneSettings(rank=2), given)
+    job, _, config = lora_job(base, TRAIN, FinetuneSpec(rank=2), given)
     prepared = prepare(job)
     with pytest.raises(LocalError, match="best: does not work with nodes"):
         Team(prepared, JobTerms(nodes=2))
@@ -55,7 +55,7 @@ def test_checkpoints_and_losses_are_those_of_a_plain_loop_and_the_best_is_the_re
     assert not set_aside_damaged(files)
     adapter = export_adapter(AdapterPlan(config).encode(), "job", tmp_path, (tmp_path / "job.safetensors").read_bytes())
 
-    model, index = lora_job(base, TRAIN, FinetuneSettings(rank=2), given)[0].model, read_index(tmp_path, "job")
+    model, index = lora_job(base, TRAIN, FinetuneSpec(rank=2), given)[0].model, read_index(tmp_path, "job")
     batch, held_out = (
         {name: torch.tensor(one) for name, one in load_named(chats, tokenizer=str(base)).items()}
         for chats in (TRAIN, HELD_OUT)

@@ -4,8 +4,8 @@ import pytest
 
 from commands import in_process
 from cyxnode.client.training.advice import Candidate, add_advice
-from cyxnode.frontend.finetuning.settings import FinetuneSettings
 from cyxnode.frontend.request import training_request
+from cyxnode.frontend.spec import FinetuneSpec
 from cyxnode.protocol.errors import LocalError
 from cyxnode.scheduler.buyer.capacity import shortfall
 from cyxnode.scheduler.buyer.terms import terms_of
@@ -39,7 +39,7 @@ def chats(tokens):
 def refusal_of(model, tokens, node, **training):
     from cyxnode.client.training.finetuning import Finetuning
 
-    finetuning = Finetuning(model, chats(tokens), FinetuneSettings(), training, None, as_flags=True)
+    finetuning = Finetuning(FinetuneSpec(model=model, **training), objects={"data": chats(tokens)}, as_flags=True)
     request = training_request(finetuning.prepared, terms_of(finetuning.terms))
     with pytest.raises(LocalError) as refusal, finetuning.advising():
         raise ExceptionGroup("as from a nursery", [shortfall(request.requirements, [node])])
@@ -74,7 +74,7 @@ def test_short_examples_are_advised_with_a_batch_size_since_packing_would_undo_t
 def test_a_job_for_gpus_takes_the_precision_of_the_network(wide_model, precision):
     from cyxnode.frontend.finetuning.lora import lora_job
 
-    job = lora_job(wide_model, chats(100), FinetuneSettings(), {}, gpu_precision=lambda: precision)[0]
+    job = lora_job(wide_model, chats(100), FinetuneSpec(), {}, gpu_precision=lambda: precision)[0]
     assert (job.recipe.precision or "float32") == precision
 
 

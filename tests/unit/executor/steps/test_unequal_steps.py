@@ -15,9 +15,9 @@ from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order, step_mflop, work_mflop
 from cyxnode.executor.steps.validation import evaluate
 from cyxnode.executor.training import trial
-from cyxnode.frontend.finetuning.settings import FinetuneSettings
 from cyxnode.frontend.jobs.job import prepare
 from cyxnode.frontend.jobs.order import Recipe, order_of, request_of
+from cyxnode.frontend.spec import FinetuneSpec
 from cyxnode.node.hardware.comparison import judge_steps
 from cyxnode.scheduler.buyer.terms import JobTerms
 from cyxnode.scheduler.worker.overrun import wait_for_overrun
@@ -41,7 +41,7 @@ def prepared(tmp_path_factory):
     texts = [{"text": f"{number:03}"} for number in range(2_000)]
     training = {"epochs": 1, "validation": texts[::200]}
     with pytest.warns(UserWarning, match="row 2001 has 9,001 tokens"):
-        return prepare(lora_job(folder, [*texts, {"text": "xyz" * 3_000}], FinetuneSettings(), training)[0])
+        return prepare(lora_job(folder, [*texts, {"text": "xyz" * 3_000}], FinetuneSpec(), training)[0])
 
 
 def starting_before_the_outlier(prepared, steps):

@@ -14,11 +14,11 @@ from cyxnode.executor.limits import NODES_MAX, SHAPES_NODES_MAX
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.validation import evaluate
-from cyxnode.frontend.finetuning.settings import FinetuneSettings
 from cyxnode.frontend.jobs.hub_upload import with_weights_uploaded
 from cyxnode.frontend.jobs.job import Job, load_named, prepare
 from cyxnode.frontend.jobs.order import request_of
 from cyxnode.frontend.jobs.recipe import Recipe
+from cyxnode.frontend.spec import FinetuneSpec
 from hub_server import serving, use_hub
 from training_orders import CPU, finished, result_of
 
@@ -48,7 +48,7 @@ def ordered(hub, family, precision):
     folder = save_family(family, hub.folder / "me/model")
     assert FAMILIES[family][2] in json.loads((folder / "model.safetensors.index.json").read_text())["weight_map"]
     training = {"precision": precision, "lr": 0.003, "validation": CHATS}
-    job, _, config = lora_job("me/model", CHATS, FinetuneSettings(rank=2), training)
+    job, _, config = lora_job("me/model", CHATS, FinetuneSpec(rank=2), training)
     prepared = prepare(job)
     files = {file.cid: (folder / file.path).read_bytes() for file in prepared.order.hub_files}
     headers = sum(16 + int.from_bytes(one.read_bytes()[:8], "little") for one in folder.glob("*.safetensors"))

@@ -15,8 +15,8 @@ from commands import assert_one_line, in_process
 from cyxnode.client.requester.adapter import WEIGHTS, AdapterPlan, export_adapter
 from cyxnode.common.hints import extra_command
 from cyxnode.executor.steps.order import check_order
-from cyxnode.frontend.finetuning.settings import FinetuneSettings
 from cyxnode.frontend.jobs.job import load_named, prepare
+from cyxnode.frontend.spec import FinetuneSpec
 from cyxnode.protocol.errors import LocalError
 from hub_server import COMMIT, serving, use_hub
 from tiny_model import conversations, save_tiny_model
@@ -50,7 +50,7 @@ def job_of(model, data=CHATS, validation=None, **settings):
     from cyxnode.frontend.finetuning.lora import lora_job
 
     training = {"lr": 0.01, "validation": validation}
-    job, _, config = lora_job(model, data, FinetuneSettings(**settings), training, check_by_shapes)
+    job, _, config = lora_job(model, data, FinetuneSpec(**settings), training, check_by_shapes)
     return job, config
 
 
@@ -177,7 +177,7 @@ def test_that_check_refuses_nothing_that_works_with_the_weights(hub, folder, mon
     configure(folder, num_hidden_layers=1)
     activate_with(monkeypatch, lambda x: _Doubled.apply(x) if x.isfinite().all() else x)
     training = {"validation": CHATS, "metrics": "perplexity", "patience": 1, "nodes": 1}
-    assert prepare(lora_job("me/tiny", CHATS, FinetuneSettings(upload_base=True), training)[0]).order.fixed
+    assert prepare(lora_job("me/tiny", CHATS, FinetuneSpec(upload_base=True), training)[0]).order.fixed
 
 
 def test_a_gated_model_stays_on_the_hub_for_a_buyer_with_access(hub, folder, monkeypatch):
@@ -320,4 +320,4 @@ def test_a_dry_run_shows_one_example_with_the_trained_part_marked(folder, tmp_pa
 def test_a_job_is_named_after_its_base_model(folder, given, name):
     from cyxnode.frontend.finetuning.lora import lora_job
 
-    assert lora_job(folder, CHATS, FinetuneSettings(), given)[1]["run_name"] == name
+    assert lora_job(folder, CHATS, FinetuneSpec(), given)[1]["run_name"] == name

@@ -22,9 +22,9 @@ from cyxnode.executor.training.trial import try_training
 from cyxnode.frontend.datasets.token_examples import without_padding
 from cyxnode.frontend.finetuning.lora import lora_job
 from cyxnode.frontend.finetuning.objectives import ObjectiveChoice
-from cyxnode.frontend.finetuning.settings import FinetuneSettings
 from cyxnode.frontend.jobs.fitting import tensors_of
 from cyxnode.frontend.jobs.job import load_named, prepare
+from cyxnode.frontend.spec import FinetuneSpec
 from cyxnode.node.hardware.comparison import judge_steps
 from cyxnode.protocol.dead_steps import dead_step
 from cyxnode.protocol.errors import LocalError
@@ -72,7 +72,7 @@ def adapter(folder):
 
 
 def job_of(model, data, training=(), **settings):
-    job, _, config = lora_job(model, data, FinetuneSettings(**settings), dict(training))
+    job, _, config = lora_job(model, data, FinetuneSpec(**settings), dict(training))
     return job, config
 
 
@@ -91,7 +91,7 @@ def trl_loss(trainer):
 
 def sequences(records, tokenizer, length=None):
     """The tokens and the labels of each."""
-    columns = load_named(records, tokenizer=tokenizer, length=length, record_format=ObjectiveChoice(FinetuneSettings()))
+    columns = load_named(records, tokenizer=tokenizer, length=length, record_format=ObjectiveChoice(FinetuneSpec()))
     ids, labels = (columns[name].reshape(-1, columns[name].shape[-1]).tolist() for name in ("input_ids", "labels"))
     return [
         (one[:end], own[:end])

@@ -16,8 +16,8 @@ from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.frozen import FrozenTensor, read_frozen
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.training.trial import try_training
-from cyxnode.frontend.finetuning.settings import FinetuneSettings
 from cyxnode.frontend.jobs.job import load_named, prepare
+from cyxnode.frontend.spec import FinetuneSpec
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.ports.machine import BlobFile
 from hub_server import serving, use_hub
@@ -39,7 +39,7 @@ def folder(tmp_path, monkeypatch):
 def ordered(folder, **training):
     from cyxnode.frontend.finetuning.lora import lora_job
 
-    job, _, config = lora_job("me/tiny", CHATS, FinetuneSettings(quantize="nf4"), {"lr": 0.01, **training})
+    job, _, config = lora_job("me/tiny", CHATS, FinetuneSpec(quantize="nf4"), {"lr": 0.01, **training})
     prepared = prepare(job)
     (file,) = prepared.order.hub_files
     return prepared.order, {**prepared.blobs, file.cid: (folder / "model.safetensors").read_bytes()}, config
@@ -94,4 +94,4 @@ def test_the_unquantized_file_does_not_stay_in_memory(tmp_path):
 
 def test_an_unknown_format_is_refused_by_name():
     with pytest.raises(LocalError, match=r"quantize.*'int8'.*nf4"):
-        FinetuneSettings(quantize="int8")
+        FinetuneSpec(quantize="int8")

@@ -66,7 +66,7 @@ def test_the_trainers_batch_size_is_that_of_each_gpu():
 def test_a_job_file_names_its_gpus_unless_it_uses_the_name_itself_and_the_flag_wins(tmp_path):
     path, start = tmp_path / "job.py", "import torch\nmodel = torch.nn.Linear(1, 1)\ndata = 'a.csv'\ngpus = 2\n"
     path.write_text(start + "per_device_train_batch_size = 3")
-    jobs = [read_job(path, gpus=flag)[0] for flag in (None, 4, 1)]
+    jobs = [read_job(path, {"gpus": flag})[0] for flag in (None, 4, 1)]
     assert [(job.recipe.gpus, job.batch_size) for job in jobs] == [(2, 6), (4, 12), (1, 3)]
     path.write_text(start + "batch_size = 8 * gpus")
     with pytest.warns(UserWarning, match="pass --gpus 2"):

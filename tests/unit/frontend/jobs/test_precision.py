@@ -12,6 +12,7 @@ from torch import nn
 from cyxnode import predict, train
 from cyxnode.cli.submit.train import submit
 from cyxnode.frontend.request import read_training
+from cyxnode.frontend.spec import TrainSpec
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.precision import guarantee
 
@@ -63,7 +64,7 @@ def test_train_and_predict_order_bf16_for_a_model_with_frozen_bf16_weights():
     ],
 )
 def test_a_job_file_names_its_precision_and_a_flag_replaces_it(tmp_path, line, flag, wanted):
-    assert read_training(job_file(tmp_path, line), precision=flag)[0].order.precision == wanted
+    assert read_training(job_file(tmp_path, line), TrainSpec(precision=flag))[0].order.precision == wanted
 
 
 def test_a_precision_of_another_library_is_refused(tmp_path):

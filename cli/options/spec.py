@@ -1,0 +1,165 @@
+"""Derives a command's arguments, its flags and --config from a spec.
+
+Precedence: the command line, the --config file, the home's `config.toml`, a job file, the default.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from functools import wraps
+from pathlib import Path
+from typing import Any
+
+import click
+from click.core import ParameterSource
+
+from ...common.options import Command, Decorator, Heading, grouped, key_of, option, stacked, was_given
+from ...frontend.spec import UNSET, JobSpec
+from ...frontend.spec.aliases import TRANSLATED
+from ...frontend.spec.files import config_values, read_template
+from ...frontend.spec.overrides import overlay
+from ...frontend.spec.schema import default_text
+from ...frontend.spec.setting import Setting
+from ...frontend.spec.value_types import number_or_text
+from ...protocol.errors import LocalError
+
+_SWITCH_ALIASES = ("bf16", "load_best_model_at_end")
+_unset_option = option(
+    "--unset",
+    metavar="SETTING",
+    multiple=True,
+    help="Drop a setting of a settings file or an earlier run; repeatable.",
+    group=Heading.JOB,
+)
+
+
+class _SettingOption(click.Option):
+    """An option that refuses different values under its two spellings, where click would keep the last one."""
+
+    def add_to_parser(self, parser: Any, ctx: click.Context) -> None:
+        """Store the value of each spelling under its own key."""
+        for flag in self.opts:
+            parser.add_option(obj=self, opts=[flag], dest=key_of(flag))
+
+    def consume_value(self, ctx: click.Context, opts: Mapping[str, Any]) -> tuple[Any, ParameterSource]:
+        """Take the value from whichever spelling was used."""
+        texts: list[Any] = [text for flag in self.opts if was_given(text := opts.get(key_of(flag)))]
+        if len({self.type(text, self, ctx) for text in texts}) > 1:
+            raise LocalError(f"conflicts with {self.opts[0]}", field=self.opts[1], fix="give only one of the two")
+        return super().consume_value(ctx, {self.name: texts[0]} if texts else {})
+
+
+def spec_options(kind: type[JobSpec]) -> Decorator:
+    """Give a command an argument for each required setting, a flag for each other one, and --config.
+
+    The command receives them as `spec`.
+    """
+    settings = kind.settings()
+    required = [name for name, setting in settings.items() if setting.is_required]
+
+    def decorate(command: Command) -> Command:
+        @wraps(command)
+        def with_spec(config: Path | None, **options: Any) -> Any:
+            values, flags = _take_values(settings, options)
+            for layer in ({} if config is None else config_values(kind, config), flags):
+                values = overlay(values, kind.flatten({"": layer})[0], kind.synonyms())
+            spec = kind.parse(values)
+            for name in required:
+                if getattr(spec, name) is UNSET:
+                    raise click.UsageError(
+                        f"Missing argument '{name.upper()}'" + f", or {name} in {config}" * bool(config)
+                    )
+            return command(**options, spec=spec)
+
+        return stacked(
+            *(click.argument(name, required=False, type=_click_type(settings[name])) for name in required),
+            option(
+                "--config",
+                type=click.Path(path_type=Path, dir_okay=False),
+                help="TOML or JSON file with the job's settings. Arguments and flags override it.",
+                group=Heading.JOB,
+            ),
+            _unset_option,
+            *(flag for name in settings if name not in required for flag in _flags(name, settings[name])),
+        )(with_spec)
+
+    return decorate
+
+
+def override_options(*kinds: type[JobSpec]) -> Decorator:
+    """Give a command a flag for each setting of these kinds, except `job`.
+
+    The command receives the given ones as `changes`, for `Spec.updated`.
+    """
+    settings: dict[str, Setting] = {}
+    for kind in kinds:
+        settings |= {name: setting for name, setting in kind.settings().items() if name not in (*settings, "job")}
+
+    def decorate(command: Command) -> Command:
+        @wraps(command)
+        def with_changes(**options: Any) -> Any:
+            configured, flags = _take_values(settings, options)
+            return command(**options, changes=configured | flags)
+
+        flags = (flag for name, setting in settings.items() for flag in _flags(name, setting, with_default=False))
+        return stacked(_unset_option, *flags)(with_changes)
+
+    return decorate
+
+
+def setting_option(name: str, setting: Setting, *, with_default: bool = True) -> Decorator:
+    """Return the decorator that adds the flag of one setting."""
+    flags = [_flag(name)]
+    attributes: dict[str, Any] = {"help": setting.help, "metavar": setting.metavar, "default": None}
+    if setting.type.flag_type is bool:
+        flags = [f"{_flag(name)}/{_flag(name[3:] if name.startswith('no_') else f'no_{name}')}"]
+    else:
+        attributes |= {"type": _click_type(setting), "multiple": setting.type.repeats}
+    if setting.flag_alias:
+        flags.append(_flag(setting.flag_alias))
+        attributes["cls"] = _SettingOption
+    if with_default and (text := default_text(setting)):
+        attributes["help"] += f"  [default: {text}]"
+        if not setting.default_text:
+            attributes["default"] = text if isinstance(setting.default, tuple) else setting.default
+    return grouped(setting.group, click.option(*flags, name, show_default=False, **attributes))
+
+
+def _flags(name: str, setting: Setting, *, with_default: bool = True) -> Iterator[Decorator]:
+    """Yield the flag of a setting, and a hidden flag for each alias."""
+    yield setting_option(name, setting, with_default=with_default)
+    for alias in setting.aliases:
+        if alias in _SWITCH_ALIASES:
+            yield click.option(_flag(alias), is_flag=True, hidden=True)
+        elif alias != setting.flag_alias:
+            yield click.option(_flag(alias), hidden=True)
+
+
+def _flag(name: str) -> str:
+    return f"--{name.replace('_', '-')}"
+
+
+def _click_type(setting: Setting) -> Any:
+    flag_type = setting.type.flag_type
+    if isinstance(flag_type, tuple):
+        return click.Choice(flag_type, case_sensitive=False)
+    return click.Path(path_type=Path) if flag_type is Path else flag_type
+
+
+def _take_values(settings: Mapping[str, Setting], options: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Remove the settings from `options`. Return those from the home's `config.toml`, and those from the command."""
+    context = click.get_current_context()
+    configured: dict[str, Any] = {}
+    flags: dict[str, Any] = {key_of(name): UNSET for name in options.pop("unset")}
+    for name, setting in settings.items():
+        for key in filter(options.__contains__, (name, *setting.aliases)):
+            value = options.pop(key)
+            source = context.get_parameter_source(key)
+            if value is None or source is ParameterSource.DEFAULT:
+                continue
+            if name == "chat_template":
+                value = read_template(value)
+            elif isinstance(value, str):
+                value = number_or_text(value) if key != name and key in TRANSLATED else setting.type.from_text(value)
+            (configured if source is ParameterSource.DEFAULT_MAP else flags)[key] = value
+    return configured, flags
