@@ -7,7 +7,9 @@ from pathlib import Path
 
 TEMPLATES = Path(__file__).with_name("chat_templates")
 MERGES = [("Ċ", "Ċ"), ("Ċ", "Ġ"), ("Ġ", "a"), (".", "Ċ")]  # across the borders of an answer, as in real vocabularies
-CONTROL_TOKEN = re.compile(r"<[|｜][\w▁]+[|｜]>|</?think>|\[/?INST\]")
+CONTROL_TOKEN = re.compile(
+    r"<[|｜][\w▁]+[|｜]?>|<\w+\|>|</?(?:think|tool_call|assistant)>|<(?:start|end)_of_\w+>|\[/?INST\]"
+)
 
 
 @cache

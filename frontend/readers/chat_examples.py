@@ -10,7 +10,7 @@ from ..datasets.class_checks import NOT_AVAILABLE
 from .chat_forms import ChatTranscript, ConversationError, is_text, parse_conversation, parse_text
 from .chat_masks import LabelColumn
 from .chat_records import ChatRecord
-from .chat_template import IGNORED, ChatEncoder, Example
+from .chat_template import IGNORED, NO_END, ChatEncoder, Example
 
 # Each tuple holds the sequences that a loss needs together, such as a preference pair.
 Examples = list[tuple[Example, ...]]
@@ -41,7 +41,7 @@ def _text_windows(record: ChatRecord, encoder: ChatEncoder, changes: Changes) ->
     length = changes.length or CONTEXT_MAX
     changes.add(_NO_TEXT, record, len(tokens) < 2)
     changes.add(_MISSING_TEXT, record, text.strip() in NOT_AVAILABLE - {""})
-    changes.add(_NO_END, record, not encoder.has_end_token)
+    changes.add(NO_END, record, not encoder.has_end_token)
     changes.add(_WINDOWS, record, len(tokens) > length)
     changes.longest = max(changes.longest, len(tokens))
     windows = (tokens[first : first + length] for first in range(0, len(tokens) - 1, length - 1))
@@ -49,19 +49,23 @@ def _text_windows(record: ChatRecord, encoder: ChatEncoder, changes: Changes) ->
 
 
 def encode_conversation(
-    conversation: ChatTranscript, record: ChatRecord, encoder: ChatEncoder, changes: Changes
+    conversation: ChatTranscript,
+    record: ChatRecord,
+    encoder: ChatEncoder,
+    changes: Changes,
+    alternatives: Sequence[ChatTranscript] = (),
 ) -> list[Example]:
     """Tokenize a conversation with the chat template, and note what was changed. Raises ConversationError."""
     original, calls_converted = encoder.adapt_calls(conversation)
     conversation = encoder.without_repeats(original)
     is_formatted = encoder.special.is_formatted(original)
-    examples = encoder.encode(conversation)
+    examples = encoder.encode(conversation, alternatives)
     answers = [conversation.messages[index] for index in conversation.answers]
     changes.add(_REPEATED, record, conversation.messages != original.messages)
     changes.add(_FORMATTED, record, is_formatted)
     changes.add(_SPECIAL, record, not is_formatted and encoder.special.found_in(conversation))
     changes.add(_CONVERTED, record, calls_converted)
-    changes.add(_UNCLOSED if encoder.has_template else _NO_END, record, not encoder.closes_answers)
+    add_encoding_notes(examples, record, changes)
     changes.add(_PLAIN, record, not encoder.has_template)
     changes.add(_SPLIT, record, len(examples) > 1)
     changes.add(
@@ -72,6 +76,12 @@ def encode_conversation(
     texts = {*prompts, *((message["content"] or "").strip() for message in answers)}
     changes.add(_MISSING, record, bool(texts & (NOT_AVAILABLE - {""})))
     return examples
+
+
+def add_encoding_notes(examples: Sequence[Example], record: ChatRecord, changes: Changes) -> None:
+    """Report what the encoder has noted about a record's examples."""
+    for note in (note for example in examples for note in example.notes):
+        changes.add(note.replace("{", "{{").replace("}", "}}"), record, True)
 
 
 def truncate_examples(examples: list[Example], record: ChatRecord, changes: Changes) -> list[Example]:
@@ -113,11 +123,12 @@ _TRUNCATED = "cut after {length} tokens, which removes the end of an answer or l
 _WINDOWS = "split into consecutive examples of up to {length} tokens; the longest has {longest}"
 _NO_TEXT = "left out, because the text is empty"
 _MISSING_TEXT = "trained on a text that looks like a missing value, such as NA or nan"
-_SPLIT = "split into several examples, because the chat template removes parts of earlier answers"
+_SPLIT = (
+    "split into several examples that repeat the history, because the chat template writes an earlier answer or its "
+    "prompt differently once the conversation continues"
+)
 _CONVERTED = "tool call arguments converted between JSON text and objects, to the kind that the chat template takes"
 _PLAIN = "prompt, completion and end-of-text token joined as plain text, because the tokenizer has no chat template"
-_UNCLOSED = "the chat template writes no end-of-turn token after the last answer, so the model cannot learn to stop"
-_NO_END = "the tokenizer has no end-of-text token, so the model cannot learn to stop"
 _EMPTY = "trained on an empty answer"
 _NO_PROMPT = "trained on an empty prompt"
 _MISSING = "trained on a prompt or answer that looks like a missing value, such as NA or nan"

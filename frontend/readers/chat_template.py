@@ -1,34 +1,38 @@
 """Computes the tokens and labels of a conversation with the tokenizer's own chat template.
 
-All text comes from `apply_chat_template`. An answer's tokens are those that its message adds to the inference prompt.
-Some templates render an answer differently when more messages follow: they close it with another token, or remove its
-reasoning. If only the surrounding tokens change, the answer is trained in place in the whole conversation. If part of
-it is removed, it gets a separate example that ends with that answer.
+Every trained answer follows the exact tokens of its inference prompt, and ends with a stop token (see chat_answers.py).
+Answers share one example where that holds in the whole conversation. Some templates render an answer differently when
+more messages follow, for example without its reasoning. Such an answer gets a separate example that ends with it.
 """
 
 from __future__ import annotations
 
 import inspect
 import json
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any, Protocol
 
-from ...common.hints import extra_command
-from ...protocol.causes import cause_of
+from .chat_answers import Answer, AnswerEncoder
 from .chat_forms import REASONING_KEYS, ChatTranscript, ConversationError, Message
-from .prefix_tokens import PrefixTokenizer, can_reuse_prefixes
+from .chat_rendering import EMPTY_CONVERSATION, MARK, QUESTION, ChatRenderer, common_prefix
+from .chat_rendering import Tokens as Tokens
 from .prompting import Prompting
+from .reasoning import Reasoning
 from .special_tokens import SpecialTokens
 
 IGNORED = -100  # the label that cross_entropy skips
-Tokens = list[int]
-_MARK = "zqxj{}jxqz"  # text that no template writes, escapes or trims
 _OTHER_TEMPLATE = "remove it, or use a model or a chat template that supports it"
-_QUESTION: Message = {"role": "user", "content": "?"}
-_EMPTY_CONVERSATION = ChatTranscript([], [], [], {}, False, [])
-_PROBE_ANSWERS: tuple[Message, ...] = ({"role": "assistant", "content": "a"}, {"role": "assistant", "content": "7"})
+_SWITCHED = (
+    "prompted with {name}={value}, because the answers have {reasoning}; inference needs the same argument, which "
+    "becomes the default of an adapter's chat template if all conversations have it"
+)
+_MERGED = (
+    "the last token of a prompt merges with its answer, so inference will give the model other tokens than training; "
+    "end the prompt with a whole word, and begin the answer with the space"
+)
+NO_END = "the tokenizer has no end-of-text token, so the model cannot learn to stop"
 
 
 class ChatTokenizer(Protocol):
@@ -46,24 +50,7 @@ class Example:
 
     tokens: Tokens
     labels: Tokens
-
-
-@dataclass(frozen=True, slots=True)
-class _Framing:
-    """The tokens that a template writes around the text of an answer."""
-
-    before_last: Tokens
-    after_last: Tokens
-    before_earlier: Tokens
-
-
-@dataclass(frozen=True, slots=True)
-class _Answer:
-    """The encoding of an answer when it is the last message of the conversation."""
-
-    tokens: Tokens  # The conversation up to the end of the answer.
-    span: slice
-    prompt: Tokens
+    notes: tuple[str, ...] = ()  # What the user should know about how it was encoded.
 
 
 class ChatEncoder:
@@ -71,54 +58,77 @@ class ChatEncoder:
 
     def __init__(self, tokenizer: ChatTokenizer) -> None:
         self._tokenizer: Any = tokenizer
-        self._framings: dict[str, _Framing] = {}
+        self._renderer = ChatRenderer(tokenizer)
+        self._reasoning = Reasoning(self._renderer)
+        self._answers = AnswerEncoder(self._renderer, self._reasoning)
         self._kinds: dict[str | None, set[type]] = {}
         self.has_template = bool(getattr(tokenizer, "chat_template", True))
         self.special = SpecialTokens.of(tokenizer)
-        self.prompting = Prompting(uses_template=False)
-        self._prefixes = PrefixTokenizer(tokenizer) if can_reuse_prefixes(tokenizer) else None
+        self.prompting = Prompting(uses_template=False)  # This summarizes all that has been encoded.
 
-    def encode(self, conversation: ChatTranscript) -> list[Example]:
-        """Return one example, or several if the template rewrites earlier answers. Raises ConversationError."""
+    def encode(self, conversation: ChatTranscript, alternatives: Sequence[ChatTranscript] = ()) -> list[Example]:
+        """Return one example, or several if the template rewrites earlier answers. Raises ConversationError.
+
+        `alternatives` are the conversations that must get the same prompt, such as the two of a preference pair.
+        """
         if not self.has_template or self.special.is_formatted(conversation):
             return [self._completion(conversation)]
         if reserved := self._reserved_arguments & conversation.template_arguments.keys():
             raise ConversationError(
                 f": chat_template_kwargs sets {min(reserved)}", "keep only the template's variables"
             )
-        if self._prefixes is not None:
-            self._prefixes.set_conversation(self._render(conversation, conversation.messages))
-        answers = {index: self._encode_answer(conversation, index) for index in conversation.answers}
-        reasons = [
-            any(message.get(key) for key in REASONING_KEYS) or "</think>" in (message["content"] or "")
-            for message in (conversation.messages[index] for index in answers)
+        switch = self._reasoning.switch_for([conversation, *alternatives])
+        notes = [
+            _SWITCHED.format(name=name, value=value, reasoning="reasoning" if value else "no reasoning")
+            for name, value in switch.items()
         ]
-        prompting = Prompting(
-            thinks=any(reasons),
-            answers_directly=not all(reasons),
-            calls_tools=bool(conversation.tools) or any("tool_calls" in message for message in conversation.messages),
-            template_arguments={
-                key: value for key, value in conversation.template_arguments.items() if key != "documents"
-            },
-            stop_tokens=self.special.closing[:1],
+        conversation = replace(
+            conversation,
+            messages=[self._reasoning.with_known_key(message) for message in conversation.messages],
+            template_arguments=conversation.template_arguments | switch,
         )
-        self.prompting = self.prompting.combined_with(prompting)
+        self._renderer.begin(conversation)
+        answers = {index: self._answers.encode(conversation, index) for index in conversation.answers}
         examples = []
         count = len(conversation.messages)
         while answers:
             last = answers.get(count - 1)
-            tokens = last.tokens if last else self._tokens(conversation, conversation.messages[:count])
-            spans = {index: self._answer_span(conversation, answer, tokens) for index, answer in answers.items()}
-            labels = [IGNORED] * len(tokens)
-            trained = [index for index, span in spans.items() if span is not None]
-            for span in filter(None, spans.values()):
-                labels[span] = tokens[span]
+            tokens = last.tokens if last else self._renderer.tokens(conversation, conversation.messages[:count])
+            spans = {index: self._answers.locate(conversation, answer, tokens) for index, answer in answers.items()}
+            trained = {index: (answers.pop(index), span) for index, span in spans.items() if span is not None}
             if trained:
-                self._check_rendered(conversation, count, trained)
-                examples.append(Example(tokens, labels))
-            answers = {index: answer for index, answer in answers.items() if index not in trained}
+                self._check_rendered(conversation, count, {index: answer for index, (answer, _) in trained.items()})
+                examples.append(self._example(conversation, tokens, trained.values(), notes))
             count = max(answers, default=0) + 1
+        self._record_prompting(conversation)
         return examples[::-1]
+
+    def _example(
+        self, conversation: ChatTranscript, tokens: Tokens, answers: Iterable[tuple[Answer, slice]], notes: list[str]
+    ) -> Example:
+        labels = [IGNORED] * len(tokens)
+        all_notes = list(notes)
+        for answer, span in answers:
+            labels[span] = tokens[span]
+            all_notes += [*answer.notes, *self._answers.faults(conversation, answer, tokens, span)]
+            self._record_stop(self._answers.stop_token(tokens[span]))
+        return Example(tokens, labels, tuple(dict.fromkeys(all_notes)))
+
+    def _record_prompting(self, conversation: ChatTranscript) -> None:
+        reasonings = [self._reasoning.of(conversation.messages[index]) for index in conversation.answers]
+        arguments = {name: value for name, value in conversation.template_arguments.items() if name != "documents"}
+        prompting = Prompting(
+            thinks=any(reasonings),
+            answers_directly=not all(reasonings),
+            calls_tools=bool(conversation.tools) or any("tool_calls" in message for message in conversation.messages),
+            template_arguments=arguments,
+            tools=tuple(conversation.tools),
+        )
+        self.prompting = self.prompting.combined_with(prompting)
+
+    def _record_stop(self, token: str | None) -> None:
+        if token is not None and token not in self.prompting.stop_tokens:
+            self.prompting = self.prompting.combined_with(Prompting(uses_template=False, stop_tokens=(token,)))
 
     def without_repeats(self, conversation: ChatTranscript) -> ChatTranscript:
         """Remove special tokens from the messages where the template would add them again."""
@@ -156,34 +166,17 @@ class ChatEncoder:
         """Whether the tokenizer has an end-of-text token to append to plain text."""
         return self._tokenizer.eos_token_id is not None
 
-    @cached_property
-    def closes_answers(self) -> bool:
-        """Whether the template writes anything after the last answer, from which a model could learn to stop."""
-        if not self.has_template:
-            return self.has_end_token
-        try:
-            return bool(self._framing(_EMPTY_CONVERSATION).after_last)
-        except ConversationError:  # The template rejects the probe, so assume that it does.
-            return True
-
     def _argument_kinds(self, content: str | None) -> set[type]:
         """Return the argument types (dict, str) that the template renders correctly in a message with this content."""
         if content not in self._kinds:
             kinds: set[type] = set()
             self._kinds[content] = kinds
-            key = _MARK.format(0)
-            value = _MARK.format(1)
+            key = MARK.format(0)
+            value = MARK.format(1)
             for arguments in ({key: value}, json.dumps({key: value})):
                 call = {"id": "call00001", "type": "function", "function": {"name": "f", "arguments": arguments}}
-                try:
-                    text = str(
-                        self._render(
-                            _EMPTY_CONVERSATION,
-                            [_QUESTION, {"role": "assistant", "content": content, "tool_calls": [call]}],
-                        )
-                    )
-                except ConversationError:
-                    continue
+                answer = {"role": "assistant", "content": content, "tool_calls": [call]}
+                text = self._renderer.probe(EMPTY_CONVERSATION, [QUESTION, answer])
                 if value in text and not any(artifact in text for artifact in (f'\\"{key}', f"'{key}'", "None")):
                     kinds.add(type(arguments))
                     if f'"{key}":' not in text:
@@ -210,109 +203,32 @@ class ChatEncoder:
         is_formatted = self.special.has_header(prompt)
         ends = tuple(filter(None, (*self.special.closing, eos) if is_formatted else (eos, *self.special.closing)))
         completion = completion.rstrip() if completion.rstrip().endswith(ends) else completion + "".join(ends[:1])
-        leading = self._bare_tokens(self.special.begin) if is_formatted else self._leading_tokens
+        leading = self._renderer.bare_tokens(self.special.begin) if is_formatted else self._leading_tokens
         tokens = self._plain_tokens(prompt + completion, leading)
-        start = _common_prefix(self._plain_tokens(prompt, leading), tokens)
-        start = min(start, max(0, len(tokens) - 1))
-        return Example(tokens, [IGNORED] * start + tokens[start:])
+        prompt_tokens = self._plain_tokens(prompt, leading)
+        start = min(common_prefix(prompt_tokens, tokens), max(0, len(tokens) - 1))
+        notes = [_MERGED] if tokens[: len(prompt_tokens)] != prompt_tokens else []
+        if not ends:
+            notes.append(NO_END)
+        self._record_stop(next((end for end in ends if completion.endswith(end)), None))
+        if self.special.has_header(prompt + completion):
+            answer = {"role": "assistant", "content": completion.rpartition(self.special.before_answer)[2]}
+            self._record_prompting(replace(EMPTY_CONVERSATION, messages=[answer], answers=[0]))
+        return Example(tokens, [IGNORED] * start + tokens[start:], tuple(notes))
 
     def _plain_tokens(self, text: str, leading: Tokens) -> Tokens:
-        tokens = self._bare_tokens(text)
+        tokens = self._renderer.bare_tokens(text)
         return tokens if tokens[: len(leading)] == leading else [*leading, *tokens]
-
-    def _bare_tokens(self, text: str) -> Tokens:
-        return list(self._tokenizer(text, add_special_tokens=False)["input_ids"])
 
     @cached_property
     def _leading_tokens(self) -> Tokens:
         framed = list(self._tokenizer("a")["input_ids"])
-        bare = self._bare_tokens("a")
+        bare = self._renderer.bare_tokens("a")
         return framed[
             : next((position for position in range(len(framed)) if framed[position : position + len(bare)] == bare), 0)
         ]
 
-    def _encode_answer(self, conversation: ChatTranscript, index: int) -> _Answer:
-        history = conversation.messages[:index]
-        tokens = self._tokens(conversation, conversation.messages[: index + 1])
-        if history:
-            prompt = self._tokens(conversation, history, prompted=True)
-            if (start := self._answer_start(conversation, prompt, tokens)) is not None:
-                return _Answer(tokens, slice(start, self._answer_end(prompt, tokens, start)), prompt)
-        # The generation prompt is missing or does not match, so use the prefix that all answers share.
-        first, second = (self._tokens(conversation, [*history, probe]) for probe in _PROBE_ANSWERS)
-        prompt = first[: _common_prefix(first, second)]
-        if (start := self._answer_start(conversation, prompt, tokens)) is None:
-            fix = "use another chat template"
-            raise ConversationError(f": the chat template rewrites everything before message {index + 1}", fix)
-        return _Answer(tokens, slice(start, self._answer_end(prompt, tokens, start)), prompt)
-
-    def _answer_end(self, prompt: Tokens, tokens: Tokens, start: int) -> int:
-        """Return the end of an answer's trained tokens.
-
-        Some templates always append the next answer's header. Of that suffix, only the end-of-turn token is trained.
-        """
-        answer = tokens[start:]
-        header_positions = range(len(tokens) - _common_prefix(answer[::-1], prompt[-len(answer) :][::-1]), len(tokens))
-        return next(
-            (position + 1 for position in header_positions if tokens[position] in self._added_tokens), len(tokens)
-        )
-
-    def _answer_start(self, conversation: ChatTranscript, prompt: Tokens, tokens: Tokens) -> int | None:
-        """Return the index in `tokens` at which the answer to `prompt` starts, or None if the histories differ.
-
-        The match need not be exact: the prompt's last token may merge with the answer's first characters, and a prompt
-        may open a reasoning block that the answer lacks.
-        """
-        start = _common_prefix(prompt, tokens)
-        if start >= len(prompt) - 1:
-            return start
-        probe_prompt = self._tokens(conversation, [_QUESTION], prompted=True)
-        header = len(probe_prompt) - _common_prefix(probe_prompt, self._tokens(conversation, [_QUESTION]))
-        return start if start >= len(prompt) - header - 1 else None
-
-    def _answer_span(self, conversation: ChatTranscript, answer: _Answer, tokens: Tokens) -> slice | None:
-        """Locate an answer in a conversation that may continue after it. Returns None if part of it was removed."""
-        if tokens is answer.tokens:
-            return answer.span
-        framing = self._framing(conversation)
-        turn = answer.tokens[answer.span]
-        start = answer.span.start
-        end = answer.span.stop
-        closing = Tokens()
-        if tokens[:end] != answer.tokens[:end]:
-            if (start := self._answer_start(conversation, answer.prompt, tokens)) is None:
-                return None
-            body = turn[_common_prefix(turn, framing.before_last) :]
-            length = len(body) - _common_prefix(body[::-1], framing.after_last[::-1])
-            closing = body[length:]
-            body = body[:length]
-            position = start + _common_prefix(tokens[start:], framing.before_earlier)
-            end = position + len(body)
-            if tokens[position:end] != body:
-                return None
-        if shared_length := _common_prefix(tokens[end : end + len(closing)], closing):
-            return slice(start, end + shared_length)
-        # In mid-conversation, the turn may end with a different token, or only with the next role's header.
-        if (closing or not framing.after_last) and self._added_tokens.intersection(tokens[end : end + 1]):
-            return slice(start, end + 1)
-        return None if closing else slice(start, end)
-
-    def _framing(self, conversation: ChatTranscript) -> _Framing:
-        key = repr(conversation.template_arguments)
-        if key not in self._framings:
-            bare = replace(conversation, tools=[])
-            prompt = self._tokens(bare, [_QUESTION], prompted=True)
-            last = [self._tokens(bare, [_QUESTION, probe]) for probe in _PROBE_ANSWERS]
-            earlier = [self._tokens(bare, [_QUESTION, probe, _QUESTION, probe]) for probe in _PROBE_ANSWERS]
-            before = [
-                first[_common_prefix(prompt, first) : _common_prefix(first, second)]
-                for first, second in (last, earlier)
-            ]
-            after = last[0][len(last[0]) - _common_prefix(last[0][::-1], last[1][::-1]) :]
-            self._framings = {key: _Framing(before[0], after, before[1])}
-        return self._framings[key]
-
-    def _check_rendered(self, conversation: ChatTranscript, count: int, trained_indices: Sequence[int]) -> None:
+    def _check_rendered(self, conversation: ChatTranscript, count: int, answers: dict[int, Answer]) -> None:
         """Raise ConversationError if the template omits a part of the conversation.
 
         Templates silently skip what they do not know, so this marks every part and looks for the marks in the text.
@@ -320,41 +236,19 @@ class ChatEncoder:
         marker = _Marker()
         tools = [marker.function(tool, "the tools") for tool in conversation.tools]
         messages = [
-            marker.message(item, position, position in trained_indices)
+            marker.message(answers[position].message if position in answers else item, position, position in answers)
             for position, item in enumerate(conversation.messages[:count])
         ]
         arguments = dict(conversation.template_arguments)
         if "documents" in arguments:
             arguments["documents"] = [marker.document(item) for item in arguments["documents"]]
         marked_conversation = replace(conversation, tools=tools, template_arguments=arguments)
-        text = self._render(marked_conversation, messages)
+        text = self._renderer.text(marked_conversation, messages)
+        if count > 1 and count - 1 in answers and answers[count - 1].is_edited:  # Its history is that of the prompt.
+            text += self._renderer.text(marked_conversation, messages[:-1], prompted=True)
         for number, part in enumerate(marker.parts):
-            if isinstance(text, str) and _MARK.format(number) not in text:
+            if isinstance(text, str) and MARK.format(number) not in text:
                 raise ConversationError(f": the chat template does not render {part}", _OTHER_TEMPLATE)
-
-    def _tokens(self, conversation: ChatTranscript, messages: list[Message], *, prompted: bool = False) -> Tokens:
-        if self._prefixes is not None:
-            return self._prefixes.encode(self._render(conversation, messages, prompted=prompted))
-        return list(map(int, self._render(conversation, messages, prompted=prompted, tokenize=True)))
-
-    def _render(
-        self, conversation: ChatTranscript, messages: list[Message], *, prompted: bool = False, tokenize: bool = False
-    ) -> Any:
-        arguments = conversation.template_arguments | ({"tools": conversation.tools} if conversation.tools else {})
-        try:
-            return self._tokenizer.apply_chat_template(
-                messages, add_generation_prompt=prompted, tokenize=tokenize, return_dict=False, **arguments
-            )
-        except ImportError as error:
-            raise ConversationError(f": {error}", extra_command("finetune")) from None
-        except Exception as error:  # a template is a program, and may raise anything
-            reason = cause_of(error)
-            fix = "change the conversation, or use a model or a chat template that supports it"
-            raise ConversationError(f": the chat template rejects it: {reason}", fix) from None
-
-    @cached_property
-    def _added_tokens(self) -> frozenset[int]:
-        return frozenset(getattr(self._tokenizer, "added_tokens_decoder", ()))
 
     @cached_property
     def _reserved_arguments(self) -> set[str]:
@@ -379,8 +273,9 @@ class _Marker:
             thought, closing_tag, rest = content.partition("</think>")
             if closing_tag and thought.replace("<think>", "").strip():
                 content = thought + self._mark(f"the reasoning in {name}") + closing_tag + rest
-            for key in [key for key in REASONING_KEYS if message.get(key)][:1]:
-                copy[key] += self._mark(f"the {key} of {name}")
+            if keys := [key for key in REASONING_KEYS if message.get(key)]:
+                mark = self._mark(f"the {keys[0]} of {name}")
+                copy |= {key: message[key] + mark for key in keys if message[key] == message[keys[0]]}
         if content.rpartition("</think>")[2].strip() and (is_trained or "tool_calls" not in message):
             content += self._mark(f"the text of {name}")
         copy["content"] = content or message["content"]
@@ -400,11 +295,4 @@ class _Marker:
 
     def _mark(self, part: str) -> str:
         self.parts.append(part)
-        return _MARK.format(len(self.parts) - 1)
-
-
-def _common_prefix(first: Tokens, second: Tokens) -> int:
-    length = min(len(first), len(second))
-    if first[:length] == second[:length]:
-        return length
-    return next(position for position in range(length) if first[position] != second[position])
+        return MARK.format(len(self.parts) - 1)

@@ -21,10 +21,14 @@ class _SplitPoint(NamedTuple):
     end: int
 
 
+def tokenizes_rendered_text(tokenizer: Any) -> bool:
+    """Return whether `apply_chat_template` only renders a text and passes it to the tokenizer."""
+    return getattr(tokenizer.apply_chat_template, "__qualname__", "") == "PreTrainedTokenizerBase.apply_chat_template"
+
+
 def can_reuse_prefixes(tokenizer: Any) -> bool:
-    """Return whether `apply_chat_template` only renders a text and passes it to a fast tokenizer."""
-    method_name = getattr(tokenizer.apply_chat_template, "__qualname__", "")
-    return getattr(tokenizer, "is_fast", False) and method_name == "PreTrainedTokenizerBase.apply_chat_template"
+    """Return whether `PrefixTokenizer` gives the same tokens as the tokenizer's `apply_chat_template`."""
+    return getattr(tokenizer, "is_fast", False) and tokenizes_rendered_text(tokenizer)
 
 
 class PrefixTokenizer:

@@ -9,6 +9,8 @@ from typing import Any
 import msgspec
 
 PROMPTING_FILE = "prompting.json"
+_TOOLS_MAX = 64
+_TOOLS_MAX_CHARS = 64_000
 
 
 class Prompting(msgspec.Struct, frozen=True):
@@ -20,6 +22,7 @@ class Prompting(msgspec.Struct, frozen=True):
     calls_tools: bool = False  # Some conversation has tools or tool calls.
     template_arguments: dict[str, Any] = {}  # The variables that the chat template got for every conversation.
     stop_tokens: tuple[str, ...] = ()  # The tokens that end the trained answers.
+    tools: tuple[dict[str, Any], ...] = ()  # The first distinct tool definitions, as the chat template got them.
 
     def combined_with(self, other: Prompting) -> Prompting:
         """Return the summary of both sets of examples."""
@@ -33,7 +36,15 @@ class Prompting(msgspec.Struct, frozen=True):
             calls_tools=self.calls_tools or other.calls_tools,
             template_arguments=arguments,
             stop_tokens=tuple(dict.fromkeys((*self.stop_tokens, *other.stop_tokens))),
+            tools=_with_new_tools(self.tools, other.tools),
         )
+
+
+def _with_new_tools(known: tuple[dict[str, Any], ...], tools: tuple[dict[str, Any], ...]) -> tuple[dict[str, Any], ...]:
+    for tool in tools:
+        if len(known) < _TOOLS_MAX and tool not in known and len(repr((*known, tool))) <= _TOOLS_MAX_CHARS:
+            known = (*known, tool)
+    return known
 
 
 def with_defaults(template: str, arguments: Mapping[str, Any]) -> str:

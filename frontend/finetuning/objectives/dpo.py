@@ -13,7 +13,7 @@ from torch.nn import functional
 
 from ...datasets.class_checks import NOT_AVAILABLE
 from ...jobs.class_loss import ITEMS
-from ...readers.chat_examples import Changes, Examples, encode_conversation, truncate_examples
+from ...readers.chat_examples import Changes, Examples, add_encoding_notes, encode_conversation, truncate_examples
 from ...readers.chat_forms import (
     MESSAGE_COLUMNS,
     ConversationError,
@@ -94,8 +94,9 @@ def _encode_pair(record: ChatRecord, encoder: ChatEncoder, changes: Changes) -> 
             changes.add(_IMPLICIT, record, not has_prompt)
             changes.add(_NO_ANSWER, record, answer.strip() in NOT_AVAILABLE)
             examples.append(encoder.plain(prompt, answer))
+            add_encoding_notes(examples[-1:], record, changes)
         else:
-            examples += encode_conversation(conversation, record, encoder, changes)
+            examples += encode_conversation(conversation, record, encoder, changes, conversations)
     if len(examples) != 2:
         raise ConversationError(": the chat template rewrites earlier turns of an answer", "give answers of one turn")
     examples = truncate_examples(_align_label_starts(examples), record, changes)

@@ -120,8 +120,15 @@ def checked_order(job):
     return check_order(prepared.order, prepared.blobs)
 
 
-@pytest.mark.filterwarnings("ignore:.*(joined as plain text|there is no prompt)")
-@pytest.mark.parametrize("records", [STANDARD, implicit(STANDARD), PAIRS, implicit(PAIRS)])
+# TRL lets an answer's leading whitespace merge with a chat's prompt. We keep the prompt as inference gives it.
+TRIMMED_PAIRS = [
+    {"prompt": [user(prompt)], "chosen": [assistant(good.lstrip())], "rejected": [assistant(bad.lstrip())]}
+    for prompt, good, bad in TEXTS
+]
+
+
+@pytest.mark.filterwarnings("ignore:.*(joined as plain text|there is no prompt|merges with its answer)")
+@pytest.mark.parametrize("records", [STANDARD, implicit(STANDARD), TRIMMED_PAIRS, implicit(TRIMMED_PAIRS)])
 def test_the_tokens_of_pairs_are_those_of_trl(folder, tmp_path, records):
     tokenizer = tokenizer_of("qwen2_5")
     tokenizer.pad_token = tokenizer.eos_token

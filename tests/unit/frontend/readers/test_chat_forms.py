@@ -116,10 +116,11 @@ def test_all_forms_give_the_templates_tokens(source, tmp_path):
     for form, (record, messages, answers) in FORMS.items():
         columns = load(SOURCES[source]([record, record], tmp_path), tokenizer=tokenizer)
         tools = [{"type": "function", "function": TOOL}] if "tools" in record else None
-        expected = tokenizer.apply_chat_template(messages, tools=tools, return_dict=False)
+        prompt = tokenizer.apply_chat_template(messages[:-1], tools=tools, add_generation_prompt=True)["input_ids"]
+        expected = prompt + tokenizer.encode(f"{A}<|im_end|>\n")  # The first space must not merge with the prompt.
         assert columns["input_ids"].tolist() == [expected] * 2, form
         texts = trained_texts(tokenizer, columns["labels"][1].tolist())
-        assert (len(texts), texts[-1]) == (answers, f"\n{A}<|im_end|>\n"), form  # the space merges with the line end
+        assert (len(texts), texts[-1]) == (answers, f"{A}<|im_end|>\n"), form
 
 
 def test_arrow_does_not_add_one_calls_arguments_to_another(tmp_path):

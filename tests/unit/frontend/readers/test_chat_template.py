@@ -15,17 +15,15 @@ from cyxnode.protocol.errors import LocalError
 pytest.importorskip("transformers")
 
 IM_END = "{}<|im_end|>\n"
+# These templates keep a conversation in one example. test_chat_answers.py covers those that cannot.
 FAMILIES = {  # what the model writes for an earlier answer, and for the last one; read from each template
     "smollm2": (IM_END, IM_END),
     "qwen2_5": (IM_END, IM_END),
     "qwen3": (IM_END, "<think>\n\n</think>\n\n" + IM_END),
-    "qwen3_5_think": (IM_END, "</think>\n\n" + IM_END),
     "mistral": ("{}</s>", "{}</s>"),
     "phi3_5": ("{}<|end|>\n", "{}<|end|>\n</s>"),
-    "gptoss": ("<|channel|>final<|message|>{}<|end|>", "<|channel|>final<|message|>{}<|return|>"),
     "olmo3_instruct": ("{}<|im_end|>", "{}</s>"),
-    "glm4moe": ("<think></think>\n{}<|user|>", "<think></think>\n{}"),
-    "deepseek_r1_distill": ("{}<｜end▁of▁sentence｜>", "{}<｜end▁of▁sentence｜>"),
+    "glm4moe": ("<think></think>\n{}<|user|>", "<think></think>\n{}<|user|>"),
 }
 TEXTS = st.text("a7 \n.é<?", max_size=6).map(str.strip).filter(bool)
 TURNS = st.lists(st.tuples(TEXTS, TEXTS, st.booleans()), min_size=1, max_size=3).filter(lambda turns: turns[-1][2])
@@ -40,6 +38,11 @@ def encoded(tokenizer, messages, **columns):
 
 def template_tokens(tokenizer, messages, **arguments):
     return tokenizer.apply_chat_template(messages, return_dict=False, **arguments)
+
+
+def added_stop(family):
+    """Return the stop token that a template does not write after the last answer."""
+    return tokenizer_of(family).encode("<|user|>") if family == "glm4moe" else []
 
 
 def call(arguments):
@@ -57,15 +60,19 @@ def test_tokens_are_the_templates_and_the_loss_is_on_the_answers(family, turns, 
         weighted += [user(question), assistant(answer, weight=int(trained))]
     piece = encoded(tokenizer, weighted)
     [tokens], [labels] = piece["input_ids"].tolist(), piece["labels"].tolist()
-    assert tokens == template_tokens(tokenizer, plain)
+    assert tokens == template_tokens(tokenizer, plain) + added_stop(family)
     assert all(label in (-100, token) for token, label in zip(tokens, labels, strict=True))
     expected = [earlier.format(answer) for _, answer, trained in turns[:-1] if trained] + [last.format(turns[-1][1])]
     assert [text.lstrip() for text in trained_texts(tokenizer, labels)] == expected
 
 
 @settings(max_examples=40, deadline=None, derandomize=True)
-@given(turns=st.lists(st.tuples(*[st.text("a \n.", max_size=4)] * 2), min_size=1, max_size=3))
-def test_labels_are_the_templates_own_mask_where_tokens_merge_across_the_border(turns):
+@given(
+    turns=st.lists(
+        st.tuples(st.text("a \n.", max_size=4), st.text("a \n.", max_size=4).map(str.lstrip)), min_size=1, max_size=3
+    )
+)
+def test_labels_are_the_templates_own_mask_where_no_answer_merges_with_its_prompt(turns):
     tokenizer = tokenizer_with(
         "{% for m in messages %}<|{{ m.role }}|>{{ '\n' }}{% if m.role == 'assistant' %}{% generation %}"
         "{{ m.content }}<|end|>{% endgeneration %}{% else %}{{ m.content }}<|end|>{% endif %}{% endfor %}"
@@ -102,7 +109,9 @@ def test_tools_are_shown_and_calls_are_trained_but_not_their_results(family, arg
         return [user("When?"), assistant(content, tool_calls=[call(arguments)]), result, assistant("At six.")]
 
     piece = encoded(tokenizer, messages(content, arguments), tools=TOOLS)
-    assert piece["input_ids"].tolist() == [template_tokens(tokenizer, messages("", {"port": "north"}), tools=TOOLS)]
+    assert piece["input_ids"].tolist() == [
+        template_tokens(tokenizer, messages("", {"port": "north"}), tools=TOOLS) + added_stop(family)
+    ]
     called, answered = trained_texts(tokenizer, piece["labels"][0].tolist())
     assert "tide" in called and "north" in called and "At six." in answered and "RESULT" not in called + answered
 
@@ -129,12 +138,6 @@ SYSTEM = {"role": "system", "content": "Be brief"}
         ("smollm2", [user("Q"), assistant("A", reasoning_content="R")], {}, "not render the reasoning_content of"),
         ("smollm2", [user("Q"), assistant("A")], {"documents": [{"text": "D"}]}, "does not render the documents"),
         ("smollm2", [user("Q"), assistant("A")], {"chat_template_kwargs": {"max_length": 2}}, "sets max_length"),
-        (
-            "deepseek_r1_distill",
-            [user("Q"), assistant("<think>R</think>A")],
-            {},
-            "not render the reasoning in message 2",
-        ),
         ("phi3_5", [user("Q"), {"role": "tool", "content": "T"}, assistant("A")], {}, r"message 2 \(tool\)"),
         ("mistral", [user("Q"), user("Q"), assistant("A")], {}, "rejects it: .*must alternate"),
         (None, [SYSTEM, user("Q"), assistant("A")], {}, r"not render the text of message 1 \(system\)"),
@@ -165,10 +168,6 @@ def test_a_header_that_the_template_always_appends_is_not_trained():
     )
     piece = encoded(tokenizer, [user("Q"), assistant("A"), user("Q"), assistant("B")])
     assert trained_texts(tokenizer, piece["labels"][0].tolist()) == ["A<|eot|>", "B<|eot|>"]
-
-
-def test_a_template_without_a_closing_token_is_pointed_out():
-    assert "cannot learn to stop" in encoded(tokenizer_of("glm4moe"), [user("Q"), assistant("A")]).notes[0]
 
 
 def test_without_a_template_only_plain_completions_are_trained(tmp_path):
