@@ -23,6 +23,7 @@ from ..protocol.messages.presence import Capability, ModelOffer
 from ..protocol.order import AnswerOrder, ConversationOrder
 from ..protocol.units import MicroCyx, NodeId
 from ..scheduler.buyer.auction.sellers import ANYBODY, Sellers
+from ..scheduler.buyer.named_nodes import absence_error, find_named_nodes
 from ..scheduler.buyer.request import JobRequest, OrderSize
 from ..scheduler.buyer.service import BuyerService
 from ..scheduler.buyer.terms import JobTerms
@@ -97,6 +98,8 @@ async def find_model(
     with trio.move_on_after(within_s):
         while True:
             await exchange.survey()  # buyers do not receive presence gossip
+            if only.isdisjoint(service.presence.alive()):
+                await find_named_nodes(service.presence, only)
             offers = restrict_to(service.presence.alive(), only)
             providers = model_named(name, offers)
             if providers is not None and len(providers.nodes) >= nodes:
@@ -104,7 +107,11 @@ async def find_model(
             await trio.sleep(POLL_INTERVAL_S)
     providers = model_named(name, offers)
     if providers is None:
-        raise LocalError(f"no node serves {plain(name)}", field="model", fix=alternative_models(offers))
+        if (absence := absence_error(only, offers)) is not None:
+            raise absence
+        raise LocalError(
+            f"no {'named ' * bool(only)}node serves {plain(name)}", field="model", fix=alternative_models(offers)
+        )
     return replace(check_model_kind(providers, offers, judged=judged), sellers=Sellers(only=only))
 
 

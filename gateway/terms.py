@@ -37,4 +37,6 @@ def terms_given(body: msgspec.Struct) -> dict[str, Any]:
 def _type_of(term: Term) -> Any:
     if isinstance(term.kind, tuple):
         return Literal[term.kind] | None
+    if term.repeats:
+        return str | list[str] | None
     return (str | float if term.kind is str else term.kind) | None  # an amount may be a number

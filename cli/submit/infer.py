@@ -61,7 +61,7 @@ class InferOptions(SubmitOptions):
 @generation_options(num_predict=128)
 @profile_options("requester")
 @seed_options(IN_HOME)
-@term_options("budget", "max_cost", "min_jurors")
+@term_options("budget", "max_cost", "min_jurors", "no_jury", "node")
 @job_control_options
 @click.option(
     "--output", type=click.Path(path_type=Path), default=None, help="Folder for the responses and the receipt."
@@ -80,6 +80,7 @@ def submit_infer(options: InferOptions) -> int:
     async def make_request(service: BuyerService) -> JobRequest:
         from ...client.asking import find_model, inference_request
 
-        return inference_request(await find_model(service, model, judged=True), task, terms_of(options.terms))
+        terms = terms_of(options.terms)
+        return inference_request(await find_model(service, model, judged=True, only=terms.sellers.only), task, terms)
 
     return submit_job(options, make_request)

@@ -38,6 +38,8 @@ PROGRAM_TERMS = (
     "region",
     "required_device",
     "min_jurors",
+    "no_jury",
+    "node",
 )
 
 

@@ -12,6 +12,7 @@ from ...client.requester.results import check_free_space, money_json, save_combi
 from ...client.training.chart import VALIDATION_PREFIX
 from ...client.training.following import end_metrics, follow, tracking
 from ...client.training.reporters import Record
+from ...client.training.trainers import continue_script
 from ...client.training.training import Training
 from ...common.text import plain
 from ...protocol.errors import LocalError
@@ -68,7 +69,7 @@ def train_team(options: SubmitOptions, training: Training, record: Record) -> in
         parts = {"jobs": [job.job for job in jobs], "receipts": receipts, **result.files}
         metrics = {"held_out": validation, "training_metrics": end_metrics(tracker.rows)}
         click.echo(json.dumps(with_standard_keys({**outcome, **parts, **money_json(result.money), **metrics})))
-        return _exit_code(result)
+        return _conclude(training, result, tracker.rows)
     rows = [
         ("jobs", f"{len(jobs)}; the last one is {result.job}"),
         ("status", result.status + (f": {plain(result.reason)}" if result.reason else "")),
@@ -79,11 +80,12 @@ def train_team(options: SubmitOptions, training: Training, record: Record) -> in
         *result.money.rows,
     ]
     click.echo("\n".join(f"{name:13} {text}" for name, text in rows if text))
-    return _exit_code(result)
+    return _conclude(training, result, tracker.rows)
 
 
-def _exit_code(result: Result) -> int:
-    """Return 0, or raise the error of an adapter that could not be written."""
+def _conclude(training: Training, result: Result, rows: list[dict[str, float]]) -> int:
+    """Continue a Trainer's script and return 0, or raise the error of an adapter that could not be written."""
     if result.errors:
         raise result.errors[0]
+    continue_script(training.prepared, result, rows)
     return 0

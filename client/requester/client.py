@@ -7,7 +7,7 @@ share a connection, which closes when the last of them closes or the process exi
 from __future__ import annotations
 
 import warnings
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext
 from datetime import timedelta
 from os import PathLike
@@ -131,20 +131,25 @@ class Client(BaseClient):
         budget: str | float | None = None,
         max_cost: str | float | None = None,
         instalment: str | timedelta | None = None,
+        node: str | Sequence[str] | None = None,
+        no_jury: bool | None = None,
         wait: bool = True,
     ) -> str:
         """Submit a `Job`, a `PredictJob` or the path of a job file, and return the job's id.
 
         `budget` limits the total price of the job's contracts and `max_cost` its total cost with fees, both in CYX.
-        `instalment`, such as "10m", is the work between two payments and checkpoints. Raises LocalError if the job
-        cannot be announced.
+        `instalment`, such as "10m", is the work between two payments and checkpoints. `node` limits the workers to the
+        nodes with these ids, and with `no_jury` nobody else gets the data. Raises LocalError if the job cannot be
+        announced.
 
         The call returns once a worker's contract is on the chain, or the job has ended without one. The process may
         then exit: the job runs to its end, and `result` downloads it later. With `wait=False` the call returns as soon
         as the job is announced, and the process must keep running until a worker has the data.
         """
         self._check_before_capture(order)
-        request = _request_for(order, budget=budget, max_cost=max_cost, instalment=instalment)
+        request = _request_for(
+            order, budget=budget, max_cost=max_cost, instalment=instalment, node=node, no_jury=no_jury
+        )
         return self._call_session(_submit_and_wait_for_worker if wait else JobSession.submit, request)
 
     def list(self, limit: int = JOBS_LISTED_MAX) -> tuple[JobSummary, ...]:
@@ -231,11 +236,15 @@ class AsyncClient(BaseClient):
         budget: str | float | None = None,
         max_cost: str | float | None = None,
         instalment: str | timedelta | None = None,
+        node: str | Sequence[str] | None = None,
+        no_jury: bool | None = None,
         wait: bool = True,
     ) -> str:
         """Submit a job and return its id, like `Client.submit`. Capturing the model blocks the event loop."""
         await call_async(self._join)  # a missing network is reported before the capture
-        request = _request_for(order, budget=budget, max_cost=max_cost, instalment=instalment)
+        request = _request_for(
+            order, budget=budget, max_cost=max_cost, instalment=instalment, node=node, no_jury=no_jury
+        )
         return await self._call_session(_submit_and_wait_for_worker if wait else JobSession.submit, request)
 
     async def list(self, limit: int = JOBS_LISTED_MAX) -> tuple[JobSummary, ...]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import mmap
 import re
+from dataclasses import replace
 from itertools import accumulate
 from pathlib import Path
 from typing import Annotated, Literal
@@ -25,10 +26,11 @@ from ...protocol.limits.trade import INSTALMENT_S
 from ...protocol.messages.fields import Amount, Count, UInt53, Word
 from ...protocol.order import TrainOrder, decode_order, encode_order
 from ...protocol.stored import refuse_newer
+from ...protocol.units import base58
 from ...scheduler.buyer.request import JobRequest
 from ..limits import PACKED_HEAD_MAX_BYTES
 
-PACKED_VERSION = 3  # version 3 added token streams
+PACKED_VERSION = 3  # version 3 added token streams and the choice of workers
 _MAGIC = b"cyx/order/%d\n"
 _ANY_MAGIC = re.compile(rb"cyx/order/([0-9]{1,9})\n")
 _FIELDS_OF_VERSION_1 = frozenset([
@@ -61,12 +63,21 @@ class _Terms(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
     min_jurors: Annotated[int, Meta(ge=0, le=JURORS_MAX)] = 0
 
 
+class _Workers(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """The terms that say who gets the job, as `JobTerms.updated` takes and checks them."""
+
+    node: tuple[str, ...] | None = None
+    no_jury: bool | None = None
+    replace_after: int | None = None
+
+
 class _PackedHeader(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     order: bytes
     sizes: tuple[Annotated[int, Meta(ge=0)], ...]  # bytes of each blob, as the order lists them
     terms: _Terms  # a 16th field there would change the encoding of all packed jobs
     evaluation_mflop: UInt53 = 0
     checkpoint_bytes: Annotated[int, Meta(ge=0, le=STORED_MAX_BYTES)] = 0
+    workers: _Workers | None = None
 
 
 def write_packed(request: JobRequest, path: Path) -> None:
@@ -76,11 +87,15 @@ def write_packed(request: JobRequest, path: Path) -> None:
     terms = _Terms(*map(flat.__getitem__, _Terms.__struct_fields__))
     intervals = flat["evaluation_mflop"], flat["checkpoint_bytes"]
     fields = _PackedHeader(encode_order(request.order), tuple(map(len, blobs)), terms, *intervals)
+    nodes = tuple(sorted(map(base58, request.terms.sellers.only)))
+    workers = _Workers(nodes or None, request.terms.no_jury or None, request.terms.replace_after_s or None)
+    if workers != _Workers():
+        fields = msgspec.structs.replace(fields, workers=workers)
     field_names = {name for part in (fields, terms, request.order) for name in msgspec.to_builtins(part)}
     header = codec.encode(fields)
     if field_names <= _FIELDS_OF_VERSION_1:
         version = 1
-    elif "data_format" in field_names:
+    elif fields.workers or "data_format" in field_names:
         version = 3
     else:
         version = 2
@@ -125,4 +140,5 @@ def _unpack(data: memoryview) -> JobRequest:
     if ends[-1] != len(data) or any(cid_of(blob) != cid for cid, blob in blobs.items()):
         raise RemoteError("it is truncated or damaged")
     intervals = {"evaluation_mflop": header.evaluation_mflop, "checkpoint_bytes": header.checkpoint_bytes}
-    return JobRequest.of_flat(order, blobs, **msgspec.structs.asdict(header.terms) | intervals)
+    request = JobRequest.of_flat(order, blobs, **msgspec.structs.asdict(header.terms) | intervals)
+    return replace(request, terms=request.terms.updated(msgspec.structs.asdict(header.workers or _Workers())))

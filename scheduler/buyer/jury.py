@@ -36,6 +36,7 @@ class JuryChoice:
     workers: frozenset[NodeId] = frozenset()
     """If not empty, only these nodes may work unverified, because they could verify any other worker."""
     needs_majority: bool = False  # Whether the network requires a majority of the registered jurors.
+    is_waived: bool = False  # Whether the buyer has ordered the job without a jury.
 
     @property
     def missing(self) -> int:
@@ -55,6 +56,8 @@ class JuryChoice:
     @property
     def cause(self) -> str:
         """A message that explains why the jury is small or absent."""
+        if self.is_waived:
+            return "the job was ordered without a jury"
         if self.online in (0, self.registered):
             online = f"only {self.online}" if self.online else "no"
             return f"{online} capable juror{'s are' if self.online > 1 else ' is'} online besides the worker"
@@ -66,7 +69,8 @@ class JuryChoice:
         """The warning for the buyer of a job that is unverified or has a reduced `quorum`."""
         if quorum := self.quorum:
             return f"{self.cause}, so {f'{quorum} approvals pay' if quorum > 1 else 'one approval pays'} a claim"
-        return f"{self.cause}, so nobody checks the work and no juror fee is charged (--min-jurors 1 refuses this)"
+        advice = "" if self.is_waived else " (--min-jurors 1 refuses this)"
+        return f"{self.cause}, so nobody checks the work and no juror fee is charged{advice}"
 
     def refusal(self) -> LocalError | None:
         """Return an error if too few jurors are online for the minimum jury, or else None."""
@@ -134,8 +138,15 @@ class JuryFinder:
     async def find(self, request: JobRequest, workers: Mapping[NodeId, Capability]) -> JuryChoice | None:
         """Contact the capable jurors and choose the minimum jury.
 
-        Returns None if there is nothing to choose, as for a conversation or when the usual minimum applies.
+        Returns None if there is nothing to choose, as for a conversation or when the usual minimum applies. Raises
+        LocalError for a job without a jury on a network that requires one.
         """
+        if request.terms.no_jury:
+            if self.network_min:
+                message = f"is not possible on this network, whose minimum jury is {self.network_min}"
+                fix = "leave it out, or use a private network that was created with --min-jurors 0"
+                raise LocalError(message, field="no_jury", fix=fix)
+            return JuryChoice(0, 0, 0, is_waived=True)
         if request.kind == "converse" or (self.network_min >= JURORS_MIN and not request.terms.min_jurors):
             return None
         ledger = self.party.ledger

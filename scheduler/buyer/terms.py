@@ -34,6 +34,12 @@ def _parse_int(low: int, high: int, name: str, value: Any) -> int:
     return value
 
 
+def _parse_switch(name: str, value: Any) -> bool:
+    if not isinstance(value, bool):
+        raise LocalError(f"{value!r:.60} is not allowed", field=name, fix="true or false")
+    return value
+
+
 def _parse_instalment(name: str, value: Any) -> int:
     """Parse a duration into seconds. A bare number is refused, since it could mean seconds, minutes or steps."""
     fix = f"give a duration with its unit, from 1s to {INSTALMENT_S // 60}m, such as 90s or 10m"
@@ -149,6 +155,13 @@ class JobTerms:
         int,
         metavar="N",
     )
+    no_jury: bool = _term(
+        False,
+        "no_jury",
+        _parse_switch,
+        "Buy the job unverified, so that no juror gets its data. This needs a network without a minimum jury.",
+        bool,
+    )
     patience: int | None = _term(
         None,
         "patience",
@@ -205,7 +218,10 @@ class JobTerms:
                 raise LocalError(f"conflicts with {term.name}", field=term.former, fix=f"give only {term.name}")
             if names:
                 changes[attribute] = term.parse(names[0], options[names[0]])
-        return replace(self, **changes)
+        terms = replace(self, **changes)
+        if terms.no_jury and terms.min_jurors:
+            raise LocalError("conflicts with min_jurors", field="no_jury", fix="give only one of the two")
+        return terms
 
     def restricted_to(self, allowed: frozenset[NodeId]) -> JobTerms:
         """Return terms that admit only `allowed` nodes, if any are given. Raises LocalError if they name another."""
@@ -236,5 +252,6 @@ class TermKeywords(TypedDict, total=False):
     min_jurors: int
     node: str | Sequence[str]
     region: str
+    no_jury: bool
     replace_after: int
     required_device: Literal["cpu", "cuda"]

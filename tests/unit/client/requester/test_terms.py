@@ -13,6 +13,7 @@ from cyxnode.client.requester.packed import read_packed, write_packed
 from cyxnode.client.training.train import TrainOptions, train
 from cyxnode.frontend.request import prepare_request
 from cyxnode.protocol.errors import LocalError
+from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.terms import TERMS, JobTerms, TermKeywords
 from node_world import wish
 
@@ -83,3 +84,17 @@ def test_flags_replace_the_terms_of_a_job_file(tmp_path):
     assert order.terms == JobTerms(
         max_cost=2_500_000, region="eu", worth_micro_per_s=500_000, device="cpu", patience=2, min_jurors=2
     )
+
+
+def test_a_packed_order_keeps_the_choice_of_workers(tmp_path):
+    nodes = [base58(bytes([number]) * 32) for number in (1, 2)]
+    request = prepare_request(wish(), node=nodes, no_jury=True, replace_after=45)
+    write_packed(request, tmp_path / "order")
+    assert read_packed(tmp_path / "order").terms == request.terms
+    assert (tmp_path / "order").read_bytes().startswith(b"cyx/order/3\n")
+
+
+@pytest.mark.parametrize("terms", [{"no_jury": "false"}, {"no_jury": True, "min_jurors": 1}])
+def test_an_unclear_no_jury_is_refused(terms):
+    with pytest.raises(LocalError, match="no_jury: "):
+        prepare_request(wish(), **terms)

@@ -33,6 +33,7 @@ from cyxnode.frontend.jobs.order import Recipe
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.order import TrainOrder, encode_order
 from cyxnode.protocol.ports.compute import Order, WorkDone
+from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.quote import Quote
 from cyxnode.scheduler.buyer.request import JobRequest, JobUpdate, Measured, Stage
 from cyxnode.scheduler.buyer.terms import terms_of
@@ -113,7 +114,7 @@ def test_a_scheduler_by_epochs_and_max_steps_hold_for_every_node() -> None:
 
 def test_a_module_learns_from_all_shares() -> None:
     market = Market()
-    result, jobs, diary, bar = run(team_of(budget=12), market)
+    result, jobs, diary, bar = run(team_of(budget=12, node=base58(bytes(32)), no_jury=True), market)
     orders = [cast(TrainOrder, wish.order) for wish in market.wishes]
     assert len(jobs) == len(orders) == NODES * EPOCHS and result.cost_micro_cyx == 7 * len(jobs)
     assert len({order.train for order in orders}) == NODES and len({order.seed for order in orders}) == len(orders)
@@ -126,6 +127,7 @@ def test_a_module_learns_from_all_shares() -> None:
     assert rates[0] == pytest.approx(0.02 / 3) and rates[1:] == sorted(set(rates[1:]), reverse=True)
     assert rates[-1] < 0.001, "they follow the schedule of the whole"
     assert {wish.terms.budget for wish in market.wishes} == {1_000_000}
+    assert all(wish.terms.sellers.only == {bytes(32)} and wish.terms.no_jury for wish in market.wishes)
     losses = [row["validation_loss"] for row in diary.rows if "validation_loss" in row]
     assert len(losses) == EPOCHS and losses[-1] < losses[0] / 2
     assert [row["epoch"] for row in diary.rows] == list(range(EPOCHS))

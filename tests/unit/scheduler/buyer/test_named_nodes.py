@@ -101,3 +101,23 @@ def test_a_gateway_can_narrow_the_choice_but_a_request_cannot_widen_it():
     assert terms.restricted_to(permitted) == terms.restricted_to(frozenset()) == terms
     with pytest.raises(LocalError, match="not among the permitted nodes"):
         terms.restricted_to(frozenset({bytes(32)}))
+
+
+async def test_without_a_jury_no_juror_is_selected_even_after_a_restart_and_a_failover(autojump_clock):
+    async with open_laptop(3, min_jurors=0) as laptop:
+        laptop.submit(job_for(steps=1_200, no_jury=True, replace_after_s=30))
+        await laptop.reaches("checkpoint")
+        await laptop.kill()
+        laptop.world.kill(laptop.worker())
+        laptop.resume()
+        result = await laptop.result()
+        assert (result.phase, len(winners(laptop))) == (JobPhase.SETTLED, 2)
+        assert laptop.heard("seated") == result.receipt["verified_by"] == []
+        assert "ordered without a jury" in laptop.heard("not verified")[-1]
+
+
+async def test_a_network_with_a_minimum_jury_refuses_a_job_without_one(autojump_clock):
+    async with open_laptop() as laptop:
+        laptop.submit(job_for(no_jury=True))
+        assert (await laptop.result()).field == "no_jury"
+        assert laptop.stages == []
