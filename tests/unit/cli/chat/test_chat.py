@@ -141,5 +141,5 @@ async def test_a_chat_is_with_the_node_that_was_named(autojump_clock: MockClock)
         served = await find_model(here.service, "sim", only=only)
         async with here.service.converse(conversation_request(served, MicroCyx(0))) as talk:
             assert {talk.contract.worker} == only == served.nodes.keys()
-        with pytest.raises(LocalError, match="node: .* is offline, or unknown"):
+        with pytest.raises(LocalError, match=r"node: .* is offline, or unknown"):
             await find_model(here.service, "sim", only=frozenset({here.buyer.node_id}))
