@@ -15,6 +15,7 @@ from ...executor.steps.frozen import shared_tensor
 from ...frontend.jobs.job import PreparedJob
 from ...frontend.trainers.results import save_model, update_state
 from ...protocol.errors import LocalError
+from ...scheduler.buyer.recorder import EARLY_STOP_REASON
 from ..requester.result import Result
 from .run import Run
 
@@ -39,7 +40,8 @@ def continue_script(prepared: PreparedJob, result: Result, rows: Sequence[Mappin
     """
     if prepared.trainer is None or (script := prepared.trainer.script) is None:
         return
-    if result.weights is None or result.status != "settled":
+    is_complete = result.status == "settled" and not result.reason
+    if result.weights is None or not (is_complete or result.reason.startswith(EARLY_STOP_REASON)):
         print_notes([f"the job is not complete, so {script.path} does not continue after trainer.train()"])
         return
     output = load_into_trainer(prepared, Run(prepared.model, result, rows))

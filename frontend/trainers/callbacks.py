@@ -8,12 +8,16 @@ from __future__ import annotations
 
 import dis
 import inspect
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import fields
-from types import CodeType
+from itertools import pairwise
+from types import CodeType, FunctionType, MethodType
 from typing import Any
 
 from ...protocol.errors import LocalError
+from ..capture.places import is_user_file
+from ..capture.python_state import PythonState
+from ..capture.step import Loss, TrainingStep
 
 _LIBRARIES = ("transformers", "sentence_transformers")
 _REPORTERS = {"TensorBoardCallback": "tensorboard", "WandbCallback": "wandb"}
@@ -27,6 +31,7 @@ _REPORTING_HOOKS = frozenset(
     {"on_log", "on_evaluate", "on_prediction_step", "on_save", "on_push_begin", "on_train_end"}
 )
 _LOCAL_HOOKS = frozenset({"on_init_end", "on_predict"})  # The Trainer calls these outside of training.
+_REPORTING_FLAGS = frozenset({"should_log", "should_save", "should_evaluate"})
 _STEERING_NAMES = frozenset(
     {
         "should_training_stop", "should_epoch_stop", "requires_grad", "param_groups", "step", "load_state_dict", "data",
@@ -37,8 +42,7 @@ _OBSERVING_NAMES = frozenset(
     {
         "print", "len", "int", "float", "str", "round", "min", "max", "sum", "format", "get", "items", "append", "time",
         "perf_counter", "monotonic", "logging", "logger", "info", "debug", "warning", "write", "flush", "gc", "collect",
-        "torch", "cuda", "is_available", "empty_cache", "memory_allocated", "max_memory_allocated", "should_log",
-        "should_save", "should_evaluate",
+        "torch", "cuda", "is_available", "empty_cache", "memory_allocated", "max_memory_allocated",
     }
 )  # fmt: skip
 
@@ -56,6 +60,16 @@ def check_callbacks(trainer: Any) -> list[str]:
             raise LocalError(f"may change the training ({reason}), and nodes run no callback", field=name, fix=fix)
         warnings.append(f"the callback {name} is not called during training")
     return warnings
+
+
+def check_loss_reads_no_callback(trainer: Any, step: Loss) -> None:
+    """Raise LocalError if the loss can reach one of the user's callbacks, whose attributes would never change."""
+    reachable = PythonState(TrainingStep(trainer.model, step, paired=False)).objects
+    for callback in trainer.callback_handler.callbacks:
+        if id(callback) in reachable and not _is_from_library(callback):
+            fix = "keep the changing value in a buffer of the model, and update it in the loss"
+            message = "can be read by the loss, and nodes run no callback"
+            raise LocalError(message, field=type(callback).__name__, fix=fix)
 
 
 def library_callback(trainer: Any, name: str) -> Any:
@@ -80,44 +94,58 @@ def _reasons_to_refuse(callback: Any, trainer: Any) -> Iterator[str]:
     are known to observe.
     """
     observing_names = _OBSERVING_NAMES | {field.name for field in fields(trainer.state)}
-    observing_names |= {name for name, value in vars(callback).items() if isinstance(value, int | float | str | list)}
+    observing_names |= {field.name for field in fields(trainer.args)}
     for hook in dir(callback):
         if not hook.startswith("on_") or hook in _LOCAL_HOOKS or not callable(getattr(callback, hook)):
             continue
-        code = _code_of(getattr(callback, hook))
-        if code is None:
+        function = inspect.unwrap(getattr(callback, hook))
+        if not hasattr(function, "__code__"):
             yield f"{hook} is not a plain function"
             continue
-        for name, is_assigned in _names_in(code, callback, set()):
+        for name, is_assigned in _names_in(function.__code__, function.__globals__, callback, set()):
             is_in_place = name.endswith("_") and not name.endswith("__")
-            if name in observing_names or (not is_assigned and hasattr(trainer.args, name)):
-                continue
-            if hook not in _REPORTING_HOOKS or name in _STEERING_NAMES or is_in_place or is_assigned:
+            if name in _STEERING_NAMES or is_in_place or (is_assigned and name not in _REPORTING_FLAGS):
+                yield f"{hook} {'sets' if is_assigned else 'uses'} {name}"
+            elif hook not in _REPORTING_HOOKS and name not in observing_names | _REPORTING_FLAGS:
                 yield f"{hook} uses {name}"
 
 
-def _code_of(function: Any) -> CodeType | None:
-    return getattr(inspect.unwrap(function), "__code__", None)
-
-
-def _names_in(code: CodeType, callback: Any, visited: set[CodeType]) -> Iterator[tuple[str, bool]]:
+def _names_in(
+    code: CodeType, variables: Mapping[str, Any], callback: Any, visited: set[CodeType]
+) -> Iterator[tuple[str, bool]]:
     """Yield each attribute and outer variable that the code uses, and whether it is assigned.
 
-    The callback's own methods are followed, and assignments to its own attributes are left out.
+    The callback's methods and the user's functions among the global `variables` are followed. The callback's own
+    numbers, strings and lists are left out.
     """
     if code in visited:
         return
     visited.add(code)
-    inner_code = [constant for constant in code.co_consts if isinstance(constant, CodeType)]
-    previous: Any = None
-    for instruction in dis.get_instructions(code):
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _names_in(constant, variables, callback, visited)
+    for previous, instruction in pairwise(dis.get_instructions(code)):
         name = instruction.argval
-        is_assigned = instruction.opname.startswith("STORE")
-        if instruction.opcode in dis.hasname or (instruction.opcode in dis.hasfree and name in code.co_freevars):
-            methods = [_code_of(vars(kind).get(name)) for kind in type(callback).__mro__]
-            inner_code += filter(None, methods)
-            if not any(methods) and not (is_assigned and previous == "self"):
-                yield name, is_assigned
-        previous = name[-1] if isinstance(name, tuple) and name else name  # One instruction may load two variables.
-    for inner in inner_code:
-        yield from _names_in(inner, callback, visited)
+        is_outer_variable = instruction.opcode in dis.hasfree and name in code.co_freevars
+        if instruction.opcode not in dis.hasname and not is_outer_variable:
+            continue
+        value = variables.get(name) if instruction.opname == "LOAD_GLOBAL" else None
+        if _is_own_attribute(previous, instruction, callback):
+            value = getattr(callback, name, None)
+            if isinstance(value, int | float | str | list | None):
+                continue
+        if isinstance(value, FunctionType | MethodType):
+            function = inspect.unwrap(value)
+            if hasattr(function, "__code__") and is_user_file(function.__code__.co_filename):
+                yield from _names_in(function.__code__, function.__globals__, callback, visited)
+                continue
+        yield name, instruction.opname.startswith("STORE")
+
+
+def _is_own_attribute(previous: dis.Instruction, instruction: dis.Instruction, callback: Any) -> bool:
+    """Return whether an instruction reads or writes an attribute of `self`."""
+    if not instruction.opname.endswith(("_ATTR", "_METHOD")):
+        return False
+    if previous.opname in ("COPY", "SWAP"):  # These precede the two accesses of `self.count += 1`.
+        return hasattr(callback, instruction.argval)
+    return previous.argrepr.split(", ")[-1] == "self"  # One instruction may load two variables.

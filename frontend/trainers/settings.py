@@ -18,7 +18,7 @@ from ..capture.places import error_location
 from ..datasets.notes import warn
 from .arguments import check_arguments
 from .batches import RecordedBatches, planned_steps, record_training, record_validation
-from .callbacks import check_callbacks, reporters_of
+from .callbacks import check_callbacks, check_loss_reads_no_callback, reporters_of
 from .evaluation import evaluation_settings, validation_loader
 from .loss import step_of
 from .methods import check_methods
@@ -98,6 +98,7 @@ def _settings_of(original: Any, overrides: Mapping[str, Any]) -> dict[str, Any]:
         "scheduler_interval": "step",
         "max_steps": train.steps,
     }
+    check_loss_reads_no_callback(trainer, settings["loss"])
     return {name: value for name, value in settings.items() if value is not None}
 
 

@@ -33,6 +33,9 @@ def evaluation_text(step: int, metrics: Mapping[str, float]) -> str:
     return f"step {step}: validation " + ", ".join(f"{name} {value:.4g}" for name, value in metrics.items())
 
 
+EARLY_STOP_REASON = "validation loss did not improve"  # The reason of a job that `patience` ended begins with this.
+
+
 @dataclass(slots=True)
 class EarlyStopping:
     """Stops a training job after `epochs` epochs without a better validation loss.
@@ -65,9 +68,7 @@ class EarlyStopping:
     @property
     def reason(self) -> str:
         best = f"the best was {self.best:.4g}, in epoch {self.best_epoch}"
-        return (
-            f"validation loss did not improve for {self.epochs} {'evaluations' if self.by_steps else 'epochs'}: {best}"
-        )
+        return f"{EARLY_STOP_REASON} for {self.epochs} {'evaluations' if self.by_steps else 'epochs'}: {best}"
 
 
 class MetricsSink(Protocol):
