@@ -38,6 +38,7 @@ from .model_notes import eval_mode_notes, warn_of_incomplete_adapter, warn_of_tr
 from .order import order_of
 from .preview import Preview, preview_of
 from .quantization import with_quantization
+from .sentence_losses import with_sentence_loss
 from .shapes import warn_of_padded_validation, with_few_shapes
 from .verifiability import check_training
 
@@ -73,6 +74,7 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
         job = replace(job, tokenizer=tokenizer_of(job.tokenizer))
     check_materialized(job.model)
     warn_of_trainer_methods(job)
+    job = with_sentence_loss(job)
     tokens = job.data if isinstance(job.data, TokenData) else None
     if tokens is None:
         begin_phase("reading the data")

@@ -8,8 +8,9 @@ from __future__ import annotations
 import copy
 import operator
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -39,6 +40,17 @@ def with_batches(loader: Any, batches: Iterable[Sequence[Any]]) -> Any:
     # DataLoader forbids assigning `batch_sampler` as an attribute.
     vars(new_loader).update(batch_sampler=batches, in_order=True, _iterator=None)
     return new_loader
+
+
+def with_batch_transform(loader: Any, transform: Callable[[Any], Any]) -> Any:
+    """Return a copy of the loader that passes each collated batch through `transform`."""
+    new_loader = copy.copy(loader)
+    vars(new_loader).update(collate_fn=partial(_collate_and_transform, loader.collate_fn, transform), _iterator=None)
+    return new_loader
+
+
+def _collate_and_transform(collate: Callable[[Any], Any], transform: Callable[[Any], Any], examples: Any) -> Any:
+    return transform(collate(examples))
 
 
 def row_numbers(indices: Sequence[Any], length: int) -> Array | None:

@@ -8,7 +8,7 @@ weight zero.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import count, islice
@@ -27,6 +27,7 @@ from ...protocol.limits.compute import STEPS_MAX
 from ..datasets.joining import Spool, open_spool
 from ..readers.loaders import batch_columns
 from ..readers.padding import fill_padding, is_label_column
+from ..vision.batches import image_grouping
 
 STEP = "trainer_step"
 """A column whose rows hold the batch's weight (1 or 0), the step's number of batches, and its `num_items_in_batch`."""
@@ -67,7 +68,7 @@ def record_training(trainer: Any, loader: Any, steps: int) -> RecordedBatches:
     steps_per_epoch = _steps_per_epoch(trainer.args, loader)
     epoch_lengths = list[int]()
     with open_spool("train_dataset", ragged=True) as spool:
-        recorder = _Recorder(spool, accumulation)
+        recorder = _Recorder(spool, accumulation, image_grouping(trainer.model, [loader]))
         for epoch in range(math.ceil(steps / steps_per_epoch)) if steps_per_epoch else count():
             steps_before = recorder.steps
             limit = min(steps_per_epoch or steps, steps - steps_before)
@@ -80,10 +81,10 @@ def record_training(trainer: Any, loader: Any, steps: int) -> RecordedBatches:
         return recorder.finish(max(epoch_lengths, default=0) if are_equal else recorder.steps)
 
 
-def record_validation(loader: Any, training: RecordedBatches) -> RecordedBatches:
+def record_validation(trainer: Any, loader: Any, training: RecordedBatches) -> RecordedBatches:
     """Record one pass over a validation loader, with the columns of the training batches. Raises LocalError."""
     with open_spool("eval_dataset", ragged=True) as spool:
-        recorder = _Recorder(spool, 1, keeps_repeats=True)
+        recorder = _Recorder(spool, 1, image_grouping(trainer.model, [loader]), keeps_repeats=True)
         for batch in loader:
             recorder.add_batch(batch, (1, 1, 0) if STEP in training.columns else None)
         validation = recorder.finish(recorder.steps)
@@ -118,9 +119,12 @@ def _differing(first: Mapping[str, Any], second: Mapping[str, Any]) -> set[str]:
 class _Recorder:
     """Writes batches to a spool. Unless it `keeps_repeats`, an example that occurs again is stored once."""
 
-    def __init__(self, spool: Spool, accumulation: int, *, keeps_repeats: bool = False) -> None:
+    def __init__(
+        self, spool: Spool, accumulation: int, group_images: Callable[[Any], Any] | None, *, keeps_repeats: bool = False
+    ) -> None:
         self._spool = spool
         self._accumulation = accumulation
+        self._group_images = group_images
         self._keeps_repeats = keeps_repeats
         self._constants: dict[str, Any] = {}
         self._row_by_key: dict[bytes | int, int] = {}
@@ -142,6 +146,8 @@ class _Recorder:
             self._has_filler = True
 
     def add_batch(self, batch: Any, step_values: tuple[float, ...] | None) -> None:
+        if self._group_images is not None:
+            batch = self._group_images(batch)
         columns = batch_columns(self._tensors_of(batch))
         arrays = dict(sorted(columns.items(), key=lambda column: self._position_of(column[0])))
         if step_values is not None:

@@ -14,6 +14,7 @@ from ...protocol.errors import LocalError
 from ..capture.equivalence import train_alike
 from ..capture.placeholders import is_shapes_only
 from ..capture.step import Loss
+from ..vision.batches import with_listed_images
 from .batches import STEP, RecordedBatches
 from .methods import overridden_methods
 from .sft import with_traceable_loss
@@ -62,7 +63,12 @@ def _step(
         weight, batches, step_items = batch[STEP][0].unbind()
         if items is not None:  # A validation batch belongs to no step, and counts its own items.
             items = torch.where(step_items > 0, step_items, items)
-    with _loop_state(trainer, batches), _loop_state(original, batches), trainer.compute_loss_context_manager():
+    with (
+        _loop_state(trainer, batches),
+        _loop_state(original, batches),
+        trainer.compute_loss_context_manager(),
+        with_listed_images(module, inputs) as inputs,
+    ):
         loss = trainer.compute_loss(module, inputs, num_items_in_batch=items)
     if _is_share_of_step(trainer, counts_items=items is not None):
         loss = loss * batches

@@ -87,7 +87,7 @@ def _settings_of(original: Any, overrides: Mapping[str, Any]) -> dict[str, Any]:
     if train.has_filler and any(getattr(module, "track_running_stats", False) for module in trainer.model.modules()):
         warn("Trainer", ["batch norm's running statistics count an epoch's last batch repeatedly, to fill its step"])
     loader = validation_loader(trainer, settings)
-    validation = None if loader is None else record_validation(loader, train)
+    validation = None if loader is None else record_validation(trainer, loader, train)
     settings |= {
         "data": TrainerData(original, train, validation, notes),
         "loss": step_of(trainer, original, train),

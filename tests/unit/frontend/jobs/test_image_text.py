@@ -7,6 +7,7 @@ from safetensors.torch import load
 from torch.utils.data import DataLoader
 from transformers import AutoConfig, AutoModelForImageTextToText
 
+from chat_tokenizers import assistant, user
 from cyxnode.executor.judging.rule import can_be_judged
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
@@ -14,11 +15,12 @@ from cyxnode.frontend.jobs.job import prepare
 from cyxnode.protocol.errors import LocalError
 from data_jobs import job_from_settings
 from judged_orders import drive
+from trainer_jobs import ARGUMENTS, assert_trains_like_local, tokenizer
 from training_orders import CPU, finished
 
 IMAGE_TOKEN = 99
 LAYER = {"hidden_size": 16, "intermediate_size": 16, "num_hidden_layers": 1, "num_attention_heads": 2}
-TEXT = LAYER | {"vocab_size": 100, "num_key_value_heads": 2, "head_dim": 8, "sliding_window": 8}
+TEXT = LAYER | {"vocab_size": 320, "num_key_value_heads": 2, "head_dim": 8, "sliding_window": 8}
 VISION = LAYER | {"image_size": 8, "patch_size": 4}
 FAMILIES = {
     "gemma3": {"mm_tokens_per_image": 4},
@@ -28,10 +30,10 @@ FAMILIES = {
 }
 
 
-def lora_model(family):
+def lora_model(family, image_token=IMAGE_TOKEN):
     settings = {"text_config": dict(TEXT), "vision_config": dict(VISION)} | FAMILIES[family]
     config = AutoConfig.for_model(family, **settings)
-    config.image_token_id = IMAGE_TOKEN
+    config.image_token_id = image_token
     model = AutoModelForImageTextToText.from_config(config)
     for parameter in model.parameters():
         parameter.data += 0.2 * torch.randn_like(parameter)  # Gemma's image projection begins at zero.
@@ -102,3 +104,37 @@ def test_truncated_image_tokens_are_refused_in_any_batch(container):
 def test_another_vision_family_is_refused_by_name(family, container):
     with pytest.raises(LocalError, match=f"not supported for {family} models.*Gemma 3 or LLaVA"):
         prepared_job(lora_model(family), container([example(2) for _ in range(4)]))
+
+
+def llava_trainer(folder):
+    from datasets import Dataset
+    from PIL import Image
+    from transformers import CLIPImageProcessor, LlavaProcessor
+    from trl import SFTConfig, SFTTrainer
+
+    text_tokenizer = tokenizer()
+    text_tokenizer.add_tokens("<image>", special_tokens=True)
+    template = (
+        "{% for turn in messages %}{% for part in turn.content %}{{ part.text or '<image>' }}{% endfor %}{% endfor %}"
+    )
+    image_processor = CLIPImageProcessor(size={"shortest_edge": 8}, crop_size=8)
+    processor = LlavaProcessor(image_processor, text_tokenizer, patch_size=4, chat_template=template)
+    rows = [
+        {
+            "messages": [user("Which colours?"), assistant("Red. " * images + "No more.")],
+            "images": [Image.new("RGB", (12, 9), (40 * row, 200 * index, 0)) for index in range(images)],
+        }
+        for row, images in enumerate((1, 2, 1, 0, 1, 2))
+    ]
+    torch.manual_seed(0)
+    model = lora_model("llava", processor.image_token_id)
+    arguments = {"bf16": False, "num_train_epochs": 1, "gradient_accumulation_steps": 2, "eval_strategy": "epoch"}
+    options = SFTConfig(str(folder), max_length=None, **ARGUMENTS | arguments)
+    dataset = Dataset.from_list(rows)
+    return SFTTrainer(model, options, train_dataset=dataset, eval_dataset=dataset, processing_class=processor)
+
+
+@pytest.mark.long
+def test_an_sft_trainer_with_a_processor_trains_as_it_does_locally(tmp_path, monkeypatch):
+    monkeypatch.setattr("huggingface_hub.constants.HF_HUB_DISABLE_TELEMETRY", True)
+    assert_trains_like_local(lambda: llava_trainer(tmp_path))

@@ -1,0 +1,1 @@
+"""Support for language models that also read images."""
