@@ -1,6 +1,7 @@
 """Real tokenizers of transformers around the chat templates of real models, with a vocabulary of bytes."""
 
 import re
+import warnings
 from functools import cache
 from itertools import groupby
 from pathlib import Path
@@ -42,3 +43,17 @@ def user(content, **more):
 
 def assistant(content, **more):
     return {"role": "assistant", "content": content, **more}
+
+
+def tokens_and_notes(source, tokenizer=None, length=4096):
+    """Read a source as `finetune` does, and return each sequence's masked tokens and the warnings, one a line."""
+    from cyxnode.frontend.datasets.notes import DataWarning
+    from cyxnode.frontend.finetuning.objectives import ObjectiveChoice
+    from cyxnode.frontend.spec import FinetuneSpec
+    from cyxnode.frontend.readers.load import load_tokens
+
+    tokenizer = tokenizer_of("qwen2_5") if tokenizer is None else tokenizer
+    with warnings.catch_warnings(record=True, action="always", category=DataWarning) as caught:
+        stream = load_tokens(source, tokenizer, length, ObjectiveChoice(FinetuneSpec())).stream
+    tokens = [stream.sequence(number).tolist() for number in range(len(stream))]
+    return tokens, "\n".join(str(warning.message) for warning in caught)

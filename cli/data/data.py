@@ -41,7 +41,7 @@ json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON."
     show_default=True,
     help="Length of each example cut from a text file, in bytes.",
 )
-@click.option("--tokenizer", default=None, help="Folder of a transformers tokenizer, for chats in .jsonl.")
+@click.option("--tokenizer", default=None, help="Folder of a transformers tokenizer, for conversations and texts.")
 @click.option("--length", type=click.IntRange(1, 65_536), default=None, help="Truncate chats to this number of tokens.")
 @json_option
 def add(
@@ -56,8 +56,8 @@ def add(
     length: int | None,
     as_json: bool,
 ) -> None:
-    """Convert SOURCE and add it to the dataset store. SOURCE is a .csv, .parquet, .npz, .npy, .txt or .jsonl file, a
-    folder of images with one subfolder per class, or `digits`."""
+    """Convert SOURCE and add it to the dataset store. SOURCE is a .csv, .parquet, .arrow, .npz, .npy, .txt or .jsonl
+    file, a folder of images or from `save_to_disk`, OWNER/NAME on Hugging Face, or `digits`."""
     column_names = _split_names(columns)
     categorical_names = _split_names(categorical)
     reading = ReadOptions(

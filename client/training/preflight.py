@@ -26,8 +26,9 @@ def check_data(source: object) -> None:
     if not isinstance(source, str | os.PathLike) or source == "digits" or is_ipfs(source) or os.path.exists(source):
         return
     from ...frontend.datasets.store import names
+    from ...frontend.readers.sources import is_hub_dataset
 
-    if source not in names(default_home()):
+    if not is_hub_dataset(source) and source not in names(default_home()):
         fix = "check the path; `cyxnode data ls` shows the stored datasets"
         raise LocalError("does not exist", field=os.fspath(source) or "data", fix=fix)
 

@@ -110,9 +110,21 @@ def stack_columns(columns: Columns, names: list[str]) -> Array:
         if columns[name].ndim > 1:
             message = f"column {name!r} has examples of shape {list(columns[name].shape[1:])}, not scalars"
             raise columns.refusal(message, f"use it as the only input: inputs=[{name!r}]")
+        _warn_of_rounding(columns, name)
     return compute_in_chunks(
         columns.rows, lambda rows: np.stack([as_numeric(columns[name][rows]).astype(np.float32) for name in names], 1)
     )
+
+
+def _warn_of_rounding(columns: Columns, name: str) -> None:
+    """Warn of integers that float32 cannot hold, such as timestamps, of which neighbours become equal."""
+    if columns[name].dtype.kind not in "iu":
+        return
+    rows = rows_where(columns[name], lambda values: values.astype(np.float32) != values)
+    if len(rows):
+        places = ", ".join(columns.place(int(row)) for row in rows[:5]) + (", …" if len(rows) > 5 else "")
+        problem = f"column {name!r} has an integer that float32 rounds; subtract an offset, or scale it"
+        warn(columns.source, [f"{len(rows)} of {columns.rows} examples ({places}): {problem}"])
 
 
 def fit_targets(columns: Columns, output: Sequence[int], target_kind: TargetKind, ignored: int = IGNORED) -> Columns:

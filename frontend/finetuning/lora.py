@@ -17,6 +17,7 @@ from ...protocol.errors import LocalError
 from ...protocol.limits.compute import CONTEXT_MAX
 from ...protocol.precision import parse_precision
 from ...scheduler.buyer.terms import terms_of
+from ..datasets.notes import warn
 from ..datasets.store import source_of
 from ..datasets.token_examples import TokenExamples
 from ..jobs.aliases import resolve_aliases
@@ -29,6 +30,7 @@ from ..jobs.settings import JOB_NAMES, job_and_rest
 from ..readers.load import load_tokens
 from ..spec import UNSET, FinetuneSpec
 from ..spec.finetune import ALL_LINEAR, CLIP, EPOCHS, LEARNING_RATE, RANK
+from ..readers.model_columns import model_columns
 from .base_model import BaseModel
 from .batches import plan_batches
 from .inference_files import inference_files
@@ -140,7 +142,9 @@ def _max_length(max_length: int | None, context: int | None) -> int:
 
 
 def _tokenize(source: Any, tokenizer: Any, length: int, choice: ObjectiveChoice) -> TokenExamples | Columns:
-    columns = load_tokens(source_of(default_home(), source), tokenizer, length, choice)
+    source, notes = model_columns(source_of(default_home(), source), "input_ids", ("input_ids", "labels"), tokenizer)
+    warn("data", notes)
+    columns = load_tokens(source, tokenizer, length, choice)
     if isinstance(columns, TokenExamples):
         return replace(columns, notes=())
     if not {"input_ids", "labels"} <= columns.keys():

@@ -27,14 +27,17 @@ from ..datasets.encoding import are_pixels, encoded_like, text_columns
 from ..datasets.notes import summarize_names, warn
 from ..datasets.store import source_of
 from ..datasets.targets import select_columns
-from ..ipfs.uri import is_ipfs
+from ..readers.detection import is_chats
 from ..readers.epochs import EpochRecording, TrainingLength, record_loader
 from ..readers.load import ReadOptions, is_indexed_dataset, load, pieces, transformed_splits
 from ..readers.loaders import has_indices
+from ..readers.opening import is_indirect
 from ..readers.pictures import height_and_width
 from ..readers.redrawing import differs_when_read_again, random_state, record_dataset
 from ..readers.sampling import is_plain, origins_of, split_loader, with_batch_size
+from ..readers.sources import format_suffix
 from ..trainers.settings import TrainerData
+from .columns import validation_column_notes, with_model_columns
 from .definition import Job
 from .gpus import check_gpus, sharing_note
 from .preview import Preview
@@ -93,7 +96,7 @@ def training_encoding(job: Job) -> Columns | None:
     if job.target is not None:
         return with_pixels(load_job_data(job))
     source = source_of(default_home(), job.data)
-    is_gone = isinstance(source, str | Path) and not is_ipfs(source) and not Path(source).exists()
+    is_gone = isinstance(source, str | Path) and not is_indirect(source) and not Path(source).exists()
     if isinstance(source, DataLoader | Iterator) or is_gone:
         return None
     first = next(
@@ -140,6 +143,7 @@ def training_data(job: Job) -> TrainingData:
                 validation=validation_split if share and validation_split is not None else job.validation,
             )
         )
+    job, column_notes = with_model_columns(job)
     if isinstance(job.data, DataLoader) and (has_indices(job.data) or not share):
         recording, validation_set = _read_loader(job, share)
     else:
@@ -152,12 +156,13 @@ def training_data(job: Job) -> TrainingData:
     )
     if share is None:
         validation_set = load_like(job.validation, train, with_target=True, **text_options(job))
+        column_notes += validation_column_notes(job, train)
     validation_set = None if validation_set is None else encoded_like(validation_set, train)
     for part in filter(None, (train, validation_set)):
         check_finite(part)
     plan = recording.plan and recording.plan.following(recording.columns, train)
     batch_size = _batch_size_of(job, train.rows)
-    notes = [*_encoding_notes(train), *recording.notes]
+    notes = [*column_notes, *_encoding_notes(train), *recording.notes]
     if plan is None and (remainder := train.rows % (batch_size * training_length(job).accumulation)) not in (
         0,
         train.rows,
@@ -234,7 +239,7 @@ def _read_examples(job: Job, share: float | None) -> tuple[EpochRecording, Colum
             raise LocalError(message, field="validation", fix=_VALIDATION_FIX)
         problem = "a DataLoader over a stream is read once, split at random and shuffled into new batches"
         warn("data", [f"{problem}; to train on its own batches in each epoch, {_VALIDATION_FIX}"])
-    is_indexed = is_indexed_dataset(job.data)
+    is_indexed = is_indexed_dataset(job.data) and not is_chats(job.data, job.tokenizer)
     if is_indexed and hasattr(job.data, "set_epoch"):
         job.data.set_epoch(0)
     before = random_state()
@@ -250,7 +255,7 @@ def _read_examples(job: Job, share: float | None) -> tuple[EpochRecording, Colum
         train, validation_set = split(columns, share or 0)
     if columns.held_out and not share:
         notes.append(f"the source's own validation set of {columns.held_out:,} examples is not used")
-    if validation_set is not None and columns.source.lower().endswith(".txt"):
+    if validation_set is not None and job.tokenizer is None and format_suffix(columns.source) == ".txt":
         notes.append(
             "validation windows of a text overlap the training windows; for an unbiased loss, give a separate file"
         )

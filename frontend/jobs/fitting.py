@@ -109,6 +109,8 @@ def model_loss(module: nn.Module, batch: Mapping[str, Tensor]) -> Tensor:
     loss = getattr(module(**batch), "loss", None)
     if not isinstance(loss, Tensor):
         fix = "give loss=function, which takes (module, batch) and returns the loss"
+        if "label" in batch and "labels" not in batch:
+            fix = f"rename the column label to labels, or {fix}"
         raise LocalError("is not given, and the model returns none", field="loss", fix=fix)
     return loss
 

@@ -25,6 +25,7 @@ from ..capture.untouched import preserve_state
 from ..readers.chats import tokenizer_of
 from ..trainers.settings import TrainerData
 from .capturing import capture_training, is_objective, warn_of_untrained
+from .columns import unread_column_notes
 from .data import TokenData, load_job_data, training_data
 from .data import load_named as load_named
 from .definition import Job as Job
@@ -128,6 +129,8 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
         attach=attach,
     )
     warn_of_incomplete_adapter(job.model, captured)
+    if tokens is None:
+        notes += unread_column_notes(captured.document)
     captured = with_quantization(captured)
     begin_phase("packing and checking the job")
     datasets = fit if tokens is None else tokens

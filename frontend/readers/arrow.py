@@ -21,6 +21,7 @@ from ...executor.limits import CLASS_NAME_MAX_CHARS, CLASSES_MAX, COLUMNS_MAX, T
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ..datasets.class_checks import HEADER_FIX, date_note
+from .arrow_records import features_of
 from .labels import MISSING, PLAIN_NUMBER, are_quantities, not_a_number, spelling_note
 from .pictures import ImageReader
 from .reading import ReadOptions
@@ -48,6 +49,15 @@ def chosen_columns(schema: Any, keep: Sequence[str] | None, source: str) -> list
             message = shortened(f"column {name!r} holds {arrow_type}", 200)
             raise LocalError(message, field=source, fix=f"convert it to numbers or text, or {LEAVE_OUT}")
     return names
+
+
+def class_labels(schema: Any) -> dict[str, Classes]:
+    """Return each column's class names from the metadata that Hugging Face writes."""
+    return {
+        name: tuple(map(str, feature["names"]))
+        for name, feature in features_of(schema).items()
+        if isinstance(feature, dict) and isinstance(feature.get("names"), list)
+    }
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,13 +11,14 @@ from .chat_forms import ChatTranscript, ConversationError, is_text, parse_conver
 from .chat_masks import LabelColumn
 from .chat_records import ChatRecord
 from .chat_template import IGNORED, NO_END, ChatEncoder, Example
+from .record_decoding import SUSPICIOUS_IF_IN_ALL
 
 # Each tuple holds the sequences that a loss needs together, such as a preference pair.
 Examples = list[tuple[Example, ...]]
 RecordFormat = Callable[[ChatRecord, ChatEncoder, "Changes"], Examples]
 """A function that converts one record into training examples. It raises ConversationError for a bad record."""
 _PLACES_SHOWN = 5
-_UNUSED_COLUMNS_SHOWN = 12
+_FINDINGS_MAX = 48  # Further columns and keys are counted together.
 
 
 def supervised_examples(record: ChatRecord, encoder: ChatEncoder, changes: Changes) -> Examples:
@@ -25,7 +26,7 @@ def supervised_examples(record: ChatRecord, encoder: ChatEncoder, changes: Chang
     if is_text(record.value):
         return [(example,) for example in _text_windows(record, encoder, changes)]
     conversation = parse_conversation(record.value)
-    changes.count(record, "conversation", conversation.unused_columns)
+    changes.count(record, "conversation")
     changes.labels.add(conversation.label, [message["content"] for message in conversation.messages], record.place)
     return [
         (example,)
@@ -35,8 +36,8 @@ def supervised_examples(record: ChatRecord, encoder: ChatEncoder, changes: Chang
 
 def _text_windows(record: ChatRecord, encoder: ChatEncoder, changes: Changes) -> list[Example]:
     """Split a text into windows that overlap by one token, so that every token is predicted exactly once."""
-    text, unused = parse_text(record.value)
-    changes.count(record, "text", unused)
+    text = parse_text(record.value)
+    changes.count(record, "text")
     tokens = encoder.plain("", text).tokens if text.strip() else []
     length = changes.length or CONTEXT_MAX
     changes.add(_NO_TEXT, record, len(tokens) < 2)
@@ -44,6 +45,7 @@ def _text_windows(record: ChatRecord, encoder: ChatEncoder, changes: Changes) ->
     changes.add(NO_END, record, not encoder.has_end_token)
     changes.add(_WINDOWS, record, len(tokens) > length)
     changes.longest = max(changes.longest, len(tokens))
+    changes.uncut = [tokens] if len(tokens) > length else None
     windows = (tokens[first : first + length] for first in range(0, len(tokens) - 1, length - 1))
     return [Example(window, window) for window in windows]
 
@@ -61,12 +63,13 @@ def encode_conversation(
     is_formatted = encoder.special.is_formatted(original)
     examples = encoder.encode(conversation, alternatives)
     answers = [conversation.messages[index] for index in conversation.answers]
-    changes.add(_REPEATED, record, conversation.messages != original.messages)
+    changes.add(REPEATED, record, conversation.messages != original.messages)
     changes.add(_FORMATTED, record, is_formatted)
     changes.add(_SPECIAL, record, not is_formatted and encoder.special.found_in(conversation))
     changes.add(_CONVERTED, record, calls_converted)
     add_encoding_notes(examples, record, changes)
     changes.add(_PLAIN, record, not encoder.has_template)
+    changes.add(_TRAILING, record, conversation.messages[-1]["role"] != "assistant")
     changes.add(_SPLIT, record, len(examples) > 1)
     changes.add(
         _EMPTY, record, any("tool_calls" not in message and not message["content"].strip() for message in answers)
@@ -100,6 +103,7 @@ def truncate_examples(examples: list[Example], record: ChatRecord, changes: Chan
         if _is_trainable(example.labels[:length])
     ]
     changes.longest = max(changes.longest, longest)
+    changes.uncut = [example.tokens for example in examples]
     changes.add(SKIPPED, record, not trainable)
     changes.add(
         _TRUNCATED, record, bool(trainable) and any(_is_trainable(example.labels[length - 1 :]) for example in examples)
@@ -129,10 +133,11 @@ _SPLIT = (
 )
 _CONVERTED = "tool call arguments converted between JSON text and objects, to the kind that the chat template takes"
 _PLAIN = "prompt, completion and end-of-text token joined as plain text, because the tokenizer has no chat template"
+_TRAILING = "the messages after the last answer are not learnt"
 _EMPTY = "trained on an empty answer"
 _NO_PROMPT = "trained on an empty prompt"
 _MISSING = "trained on a prompt or answer that looks like a missing value, such as NA or nan"
-_REPEATED = "a begin or end token is removed from the text, because the chat template writes its own"
+REPEATED = "a begin or end token is removed from the text, because the chat template writes its own"
 _FORMATTED = "the prompt is already in the chat template's format, so the template is not applied again"
 _SPECIAL = "a message contains special tokens of the chat template, which the model reads as the border of a turn"
 
@@ -145,14 +150,15 @@ class Changes:
     longest: int = 0  # tokens of the longest conversation that was cut
     shortest_prompt: int | None = None  # The shortest prompt among the conversations that were dropped.
     labels: LabelColumn = field(default_factory=LabelColumn)
+    uncut: list[list[int]] | None = None  # The current record's whole sequences, if they were cut or split.
     _total: int = 0
     _first: tuple[str, str] = ("", "")  # the kind of the first record, and its place
-    _unused: dict[str, None] = field(default_factory=dict)
+    _findings: dict[str, tuple[str, str]] = field(default_factory=dict)
     _counts: dict[str, int] = field(default_factory=dict)
     _last: dict[str, int] = field(default_factory=dict)
     _places: dict[str, list[str]] = field(default_factory=dict)
 
-    def count(self, record: ChatRecord, kind: str, unused_columns: Sequence[str]) -> None:
+    def count(self, record: ChatRecord, kind: str) -> None:
         """Count a new record. Raises ConversationError if its kind differs from that of the first record."""
         if not self._total:
             self._first = (kind, record.place)
@@ -160,8 +166,7 @@ class Changes:
         if kind != first:
             raise ConversationError(f" is a {kind}, and {place} is a {first}", "train on one kind of record at a time")
         self._total += 1
-        if len(self._unused) < _UNUSED_COLUMNS_SHOWN:
-            self._unused |= dict.fromkeys(unused_columns[:_UNUSED_COLUMNS_SHOWN])
+        self.uncut = None
 
     def add(self, change: str, record: ChatRecord, applies: bool) -> None:
         """Record that `change` affects the current record, if `applies`. A record counts once per change."""
@@ -171,15 +176,30 @@ class Changes:
             if self._counts[change] <= _PLACES_SHOWN:
                 self._places.setdefault(change, []).append(record.place)
 
+    def affects_current(self, change: str) -> bool:
+        """Return whether `change` was added for the current record."""
+        return self._last.get(change) == self._total
+
     def places(self, change: str) -> str:
         return ", ".join(self._places[change]) + (", …" if self._counts[change] > _PLACES_SHOWN else "")
 
+    def add_finding(self, problem: str, name: str, record: ChatRecord) -> None:
+        """Record a problem of the current record. `name` is the column or key that has it, or "" for the record."""
+        if f"{problem}: {name}" not in self._findings and len(self._findings) >= _FINDINGS_MAX:
+            name = name and "others"
+        self._findings[f"{problem}: {name}"] = (problem, name)
+        self.add(f"{problem}: {name}", record, True)
+
     def notes(self) -> tuple[str, ...]:
-        notes = [
-            f"{count} of {self._total} {self._first[0]}s ({self.places(change)}): "
-            + change.format(length=self.length or CONTEXT_MAX, longest=self.longest)
-            for change, count in self._counts.items()
-        ]
-        if self._unused:
-            notes.append(f"columns that are not used: {', '.join(repr(name[:40]) for name in self._unused)}")
-        return tuple(notes)
+        """Return a sentence for each kind of change. Columns with one problem in the same records share a sentence."""
+        names_by_note = dict[str, list[str]]()
+        for change, count in self._counts.items():
+            problem, name = self._findings.get(change) or (self._describe(change), "")
+            if problem in SUSPICIOUS_IF_IN_ALL and count < self._total:
+                continue
+            note = f"{count} of {self._total} {self._first[0]}s ({self.places(change)}): {problem}"
+            names_by_note.setdefault(note, []).append(name)
+        return tuple(f"{note}: {', '.join(names)}" if any(names) else note for note, names in names_by_note.items())
+
+    def _describe(self, change: str) -> str:
+        return change.format(length=self.length or CONTEXT_MAX, longest=self.longest)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ast
 import json
 import re
 from collections.abc import Mapping
@@ -12,6 +11,7 @@ from typing import Any
 
 from ...protocol.causes import shortened
 from ..datasets.class_checks import HEADER_FIX, repeats_header
+from .cells import decode_cell
 from .chat_masks import ConversationError as ConversationError
 from .chat_masks import check_record_marks, take_weight
 
@@ -26,6 +26,10 @@ _PAIR_COLUMNS = (
     ("question", "answer"),
     ("input", "output"),
 )
+PREFERENCE_COLUMNS = (("chosen", "rejected"), ("preferred_output", "non_preferred_output"))  # TRL's, OpenAI's
+PROMPT_COLUMNS = tuple(dict.fromkeys(prompt for prompt, _ in _PAIR_COLUMNS))
+ANSWER_COLUMNS = (*dict.fromkeys(answer for _, answer in _PAIR_COLUMNS), *chain(*PREFERENCE_COLUMNS))
+RECORD_COLUMNS = frozenset((*MESSAGE_COLUMNS, *PROMPT_COLUMNS, *ANSWER_COLUMNS, "text"))
 _CONTEXT_COLUMNS = ("input", "context")
 _SYSTEM_COLUMNS = ("system", "system_prompt")
 _NOT_BESIDE_TEXT = frozenset(("label", "labels", "target", "summary", "system", *chain(*_PAIR_COLUMNS)))
@@ -38,7 +42,6 @@ _ROLES = {
 REASONING_KEYS = ("reasoning_content", "thinking", "reasoning")
 _TEXT_PARTS = ("text", "input_text", "output_text")
 _SURROGATE = re.compile(r"[\ud800-\udfff]")
-_LITERAL_MAX_CHARS = 1 << 20  # Python's parser takes about a hundred times the memory of its input
 _FORMAT_FIX = (
     'write {"messages": [{"role": "user", "content": "…"}, …]}, or name the columns prompt and completion, or text'
 )
@@ -53,7 +56,6 @@ class ChatTranscript:
     tools: list[dict[str, Any]]
     template_arguments: dict[str, Any]  # such as enable_thinking or documents
     is_completion: bool  # a plain prompt and completion, which a model without a chat template can learn too
-    unused_columns: list[str]
     label: Any = None  # The value of the `label` column, which may mark a bad answer.
 
 
@@ -83,22 +85,17 @@ def is_text(record: Any) -> bool:
     return "text" in names and names.isdisjoint(MESSAGE_COLUMNS) and not any(names >= {*pair} for pair in _PAIR_COLUMNS)
 
 
-def parse_text(record: Any) -> tuple[str, list[str]]:
-    """Return a plain-text record's text and the names of its unused columns. Raises ConversationError."""
+def parse_text(record: Any) -> str:
+    """Return a plain-text record's text. Raises ConversationError."""
     columns = columns_of(record)
     _refuse_other_tasks(columns)
     text = _cell_text(columns.pop("text"), "text")
-    unused = _unused_columns(columns)
-    if others := [name for name in unused if name in _NOT_BESIDE_TEXT]:
+    if others := [name for name, value in columns.items() if name in _NOT_BESIDE_TEXT and value not in ("", [])]:
         fix = "remove that column to learn the whole text, or name the two columns prompt and completion"
         raise ConversationError(f" is ambiguous: it has the columns text and {others[0]}", fix)
     if _SURROGATE.search(text):
         raise ConversationError(" has half of a surrogate pair, which is not a character", "remove it")
-    return text, unused
-
-
-def _unused_columns(columns: Mapping[str, Any]) -> list[str]:
-    return [name for name, value in columns.items() if not (isinstance(value, str | list) and not value)]
+    return text
 
 
 def parse_conversation(record: Any) -> ChatTranscript:
@@ -130,9 +127,7 @@ def parse_conversation(record: Any) -> ChatTranscript:
         arguments = {**arguments, "documents": documents}
     messages = [message for message, _ in parsed]
     is_completion = is_completion and len(messages) == 2
-    return ChatTranscript(
-        messages, answers, tools, dict(arguments), is_completion, _unused_columns(columns), columns.get("label")
-    )
+    return ChatTranscript(messages, answers, tools, dict(arguments), is_completion, columns.get("label"))
 
 
 def _refuse_other_tasks(columns: dict[str, Any]) -> None:
@@ -147,7 +142,9 @@ def _take_messages(columns: dict[str, Any]) -> tuple[list[Any], bool]:
     for name in MESSAGE_COLUMNS:
         if messages := _parse_list(columns.pop(name, None), f": {name}"):
             return messages, False
-    names = next((pair for pair in _PAIR_COLUMNS if all(name in columns for name in pair)), None)
+    pairs = [pair for pair in _PAIR_COLUMNS if all(name in columns for name in pair)]
+    # In a CSV file that mixes layouts, the columns of the other layouts are empty.
+    names = min(pairs, key=lambda pair: sum(columns[name] == "" for name in pair), default=None)
     if names is None:
         detail = f", only {shortened(', '.join(columns), 120)}" if columns else ""
         raise ConversationError(f" has no messages{detail}", _FORMAT_FIX)
@@ -156,8 +153,8 @@ def _take_messages(columns: dict[str, Any]) -> tuple[list[Any], bool]:
     answer_messages = as_messages(completion)
     is_completion = names == _PAIR_COLUMNS[0] and prompt_messages is None and answer_messages is None
     if prompt_messages is None:
-        context = [columns.pop(name) for name in _CONTEXT_COLUMNS if name in columns]
-        texts = [_cell_text(item, names[0]) for item in (prompt, *context)]
+        texts = [_cell_text(prompt, names[0])]
+        texts += [_cell_text(columns.pop(name), name) for name in _CONTEXT_COLUMNS if name in columns]
         prompt_messages = [{"role": "user", "content": "\n\n".join(filter(None, texts))}]
     if answer_messages is None:
         answer_messages = [{"role": "assistant", "content": _cell_text(completion, names[1])}]
@@ -170,8 +167,7 @@ def _take_messages(columns: dict[str, Any]) -> tuple[list[Any], bool]:
 
 
 def as_messages(value: Any) -> list[Mapping[str, Any]] | None:
-    """Parse a prompt or completion as messages. Returns None for plain text, including JSON of any other shape."""
-    value = decode_cell(value)
+    """Return a prompt or completion as a list of messages, or None if it is anything else, such as a text."""
     value = [value] if isinstance(value, Mapping) else value
     if not isinstance(value, list) or not value:
         return None
@@ -180,8 +176,22 @@ def as_messages(value: Any) -> list[Mapping[str, Any]] | None:
     return value if all(is_message) else None
 
 
+def begins_with_answer(messages: list[Mapping[str, Any]]) -> bool:
+    """Return whether the first message is the assistant's."""
+    return _ROLES.get(role_of(messages[0])) == "assistant"
+
+
+def check_messages(value: Any, name: str) -> None:
+    """Raise ConversationError for the first faulty message in the column `name`, if that holds any messages."""
+    items = value if isinstance(value, list) else [value]
+    if any(isinstance(item, Mapping) and item.keys() & {"role", "from", "content"} for item in items):
+        for number, item in enumerate(items, 1):
+            _parse_message(item, f": message {number} of {name}")
+
+
 def _cell_text(value: Any, name: str) -> str:
     if type(value) is not int and not isinstance(value, str):
+        check_messages(value, name)
         raise ConversationError(f": {name} is {type(value).__name__}", "write it as text")
     return str(value)
 
@@ -281,22 +291,3 @@ def _parse_list(value: Any, location: str) -> list[Any]:
     if not isinstance(value, list | tuple):
         raise ConversationError(f"{location} is not a list", "write it as a JSON array")
     return list(value)
-
-
-def decode_cell(value: Any, *, python_literals: bool = True) -> Any:
-    """Parse a cell that holds a list or object as JSON, or as a Python literal from pandas. Keep any other value."""
-    if not isinstance(value, str) or not value.lstrip().startswith(("[", "{")):
-        return value
-    try:
-        return json.loads(value)
-    except (ValueError, RecursionError):
-        if (
-            not python_literals
-            or len(value) > _LITERAL_MAX_CHARS
-            or not value.lstrip().startswith(("[{'", "{'", "[['"))
-        ):
-            return value
-    try:
-        return ast.literal_eval(value.strip())
-    except (ValueError, TypeError, SyntaxError, RecursionError, MemoryError):
-        return value

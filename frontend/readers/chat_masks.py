@@ -12,7 +12,7 @@ from typing import Any
 _TRAIN_KEYS = ("weight", "train", "training", "trainable", "learn", "loss", "loss_mask", "step_loss_mask", "loss_scale")
 _MASK_KEYS = ("masked", "mask")
 _SPAN_KEYS = ("train_detail", "training_detail")
-_PREFERENCE_KEYS = ("label", "kto_tag", "desirable")
+PREFERENCE_KEYS = ("label", "kto_tag", "desirable")
 _FLAG_LIKE_KEY = re.compile(r"(^|_)(train\w*|loss|mask\w*|weights?|learn\w*|ignored?|skip|exclude)(_|$)")
 _FLAGS = {"1": True, "1.0": True, "true": True, "0": False, "0.0": False, "false": False}
 _WHOLE_MESSAGES = 'put the text into a message of its own, with "weight": 0'
@@ -38,7 +38,7 @@ def check_record_marks(columns: dict[str, Any]) -> None:
     """Raise ConversationError for a loss mask or preference label that applies to a whole record."""
     if any(name == "rejected" or name.startswith(("rejected_response", "rejected_message")) for name in columns):
         raise ConversationError(" is preference data", PREFERENCE_FIX)
-    for name in _PREFERENCE_KEYS:
+    for name in PREFERENCE_KEYS:
         if str(columns.get(name)).strip().lower() == "false" or (
             name != "label" and flag_of(columns.get(name)) is False
         ):
@@ -88,7 +88,7 @@ def _take_flag(fields: dict[str, Any], location: str, is_answer: bool) -> bool |
         flags.append(flag != (key in _MASK_KEYS))
     for key, value in fields.items() if is_answer else ():
         if (key not in _SPAN_KEYS and _FLAG_LIKE_KEY.search(key)) or (
-            key in _PREFERENCE_KEYS and flag_of(value) is False
+            key in PREFERENCE_KEYS and flag_of(value) is False
         ):
             fix = 'remove it; "weight": 0 excludes a message'
             raise ConversationError(f"{location} has the key {key[:40]!r}, which is not applied", fix)

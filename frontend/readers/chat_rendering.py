@@ -14,7 +14,7 @@ Tokens = list[int]
 MARK = "zqxj{}jxqz"  # No template writes, escapes or trims this text.
 QUESTION: Message = {"role": "user", "content": "?"}
 PROBE_ANSWERS: tuple[Message, ...] = ({"role": "assistant", "content": "a"}, {"role": "assistant", "content": "7"})
-EMPTY_CONVERSATION = ChatTranscript([], [], [], {}, False, [])
+EMPTY_CONVERSATION = ChatTranscript([], [], [], {}, False)
 
 
 class ChatRenderer:

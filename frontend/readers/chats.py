@@ -1,14 +1,15 @@
 """Converts conversations to training data: `input_ids`, and `labels` that are -100 outside the assistant's answers.
 
-chat_records.py reads the source, chat_forms.py parses the common layouts, chat_template.py makes the tokens, and
-chat_examples.py truncates them and notes everything that it changes. This file joins them into one stream.
+chat_records.py reads the source, record_decoding.py undoes its storage, chat_forms.py parses the common layouts,
+chat_template.py makes the tokens, chat_examples.py truncates them, and audit.py checks that nothing was lost on the
+way. This file joins them into one stream.
 """
 
 from __future__ import annotations
 
 import tempfile
 from array import array
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path
 from typing import IO, Any
 
@@ -24,43 +25,16 @@ from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import CONTEXT_MAX
 from ..datasets.token_examples import TokenExamples
+from .audit import RecordAudit
 from .chat_examples import SKIPPED, Changes, RecordFormat, supervised_examples
-from .chat_forms import ConversationError, has_messages
+from .chat_forms import ConversationError
 from .chat_forms import Message as Message
 from .chat_masks import PREFERENCE_FIX
-from .chat_records import JSON_SUFFIXES, TABLE_SUFFIXES, is_instance, read_records
+from .chat_records import read_records
 from .chat_template import ChatEncoder, Example
 from .chat_template import ChatTokenizer as ChatTokenizer
-
-_TABLES = (("datasets", "Dataset"), ("datasets", "DatasetDict"), ("pandas", "DataFrame"), ("pyarrow", "Table"))
-
-
-def is_chats(source: Any, tokenizer: object) -> bool:
-    """Return whether a source holds conversations. With a tokenizer, any table of untokenized text does."""
-    if isinstance(source, str | Path):
-        suffix = Path(source).suffix.lower()
-        if suffix in JSON_SUFFIXES or tokenizer is None or suffix not in TABLE_SUFFIXES:
-            return suffix in JSON_SUFFIXES and not Path(source).is_dir()
-    elif isinstance(source, list) or (tokenizer is not None and is_instance(source, "datasets", "IterableDataset")):
-        first = next(iter(source), None)
-        has_text = isinstance(first, Mapping) and _has_text(first)
-        is_message_list = isinstance(first, list) and has_messages({"messages": first})
-        return has_messages(first) or (tokenizer is not None and (has_text or is_message_list))
-    elif isinstance(source, Iterator):
-        return tokenizer is not None
-    elif not any(is_instance(source, *kind) for kind in _TABLES):
-        return False
-    elif tokenizer is None:
-        return is_instance(source, "datasets", "Dataset") and "messages" in source.column_names
-    record = next(read_records(source), None)
-    return record is None or _has_text(record.value)
-
-
-def _has_text(row: Mapping[str, Any]) -> bool:
-    if "input_ids" in row:
-        return False
-    first_values = (value[0] if isinstance(value, list) and value else value for value in row.values())
-    return any(isinstance(value, str | Mapping) for value in first_values)
+from .record_decoding import decoded_record
+from .sources import format_suffix
 
 
 def chat_pieces(
@@ -94,17 +68,26 @@ def chat_tokens(
         raise LocalError("needs the model's tokenizer", field=name, fix=fix)
     if length is not None and (type(length) is not int or not 2 <= length <= CONTEXT_MAX):
         raise LocalError(f"{length!r} is not allowed", field="length", fix=f"a whole number from 2 to {CONTEXT_MAX}")
-    encoder = ChatEncoder(tokenizer_of(tokenizer))
+    tokenizer = tokenizer_of(tokenizer)
+    encoder = ChatEncoder(tokenizer)
     changes = Changes(length)
+    record_format = record_format or supervised_examples
+    audit = RecordAudit(tokenizer, record_format, changes)
+    source_notes = dict[str, None]()
     lengths = array("q")
     places = array("q")
     validation_rows = 0
     with tempfile.TemporaryFile(dir=folder(), buffering=0) as file:
-        for record in read_records(source):
+        for stored in read_records(source):
             try:
-                examples = (record_format or supervised_examples)(record, encoder, changes)
+                record = decoded_record(stored)
+                examples = record_format(record, encoder, changes)
+                audit.check(record, examples)
             except ConversationError as error:
-                raise LocalError(record.place + error.problem, field=name, fix=error.fix) from None
+                raise LocalError(stored.place + error.problem, field=name, fix=error.fix) from None
+            except RecursionError:
+                raise LocalError(f"{stored.place} is nested too deeply", field=name, fix="flatten it") from None
+            source_notes |= dict.fromkeys(record.source_notes)
             for example in examples:
                 for sequence in example:
                     _append(file, sequence)
@@ -121,14 +104,16 @@ def chat_tokens(
             tokens = np.asarray(np.memmap(file, np.int32, "r"))
         except OSError as error:
             raise no_space_error(error, file.tell()) from None
+    # The windows of a text file count as separate rows, so that some can be held out for validation.
+    is_document = format_suffix(name) == ".txt"
     return TokenExamples(
         stream=TokenStream(tokens, np.cumsum(lengths) - np.array(lengths), np.array(lengths)),
         sequences=len(lengths) // len(places),
         source=name,
-        places=np.array(places),
-        in_lines=record.in_lines,
+        places=np.arange(1, len(places) + 1) if is_document else np.array(places),
+        in_lines=record.in_lines and not is_document,
         held_out=validation_rows,
-        notes=changes.notes(),
+        notes=(*changes.notes(), *source_notes),
     )
 
 

@@ -8,15 +8,13 @@ import os
 import re
 import shutil
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
 from ...executor.data import scratch
-from ...executor.data.columns import Columns
 from ...executor.limits import DATASET_MAX_BYTES, IPFS_PARALLEL_REQUESTS
 from ...protocol.errors import LocalError
 from ..ipfs.download import DagReader, checked_name
@@ -25,13 +23,6 @@ from ..ipfs.uri import IpfsUri, parse_uri
 SNIFFED_BYTES = 256 * 1024
 _MAGIC = {b"PAR1": ".parquet", b"PK\x03\x04": ".npz", b"\x93NUMPY": ".npy"}
 _downloaded = dict[IpfsUri, Path]()
-
-
-def ipfs_pieces(uri: str, read: Callable[[Path], Iterator[Columns]]) -> Iterator[Columns]:
-    """Download `uri` and yield the pieces from `read`. Messages name the URI instead of the temporary path."""
-    with downloaded(uri) as path:
-        for piece in read(path):
-            yield replace(piece, source=uri, notes=tuple(note.replace(str(path), uri) for note in piece.notes))
 
 
 @contextmanager

@@ -5,7 +5,6 @@ Detection never imports optional packages. A user who passes a DataFrame has alr
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -20,25 +19,30 @@ from ..datasets.joining import join
 from ..datasets.notes import warn
 from ..datasets.targets import select_columns
 from ..datasets.token_examples import TokenExamples
-from ..ipfs.uri import is_ipfs
 from .arrays import bunch_columns, columns_of, digits
 from .chat_examples import RecordFormat
-from .chats import chat_pieces, chat_tokens, is_chats
+from .chats import chat_pieces, chat_tokens
 from .csv import csv_pieces
+from .detection import is_chats, with_lookahead
 from .examples import example_pieces
 from .folders import folder_pieces
-from .ipfs import downloaded, ipfs_pieces
 from .loaders import loader_columns
 from .npz import npy_pieces, npz_pieces
+from .opening import is_indirect, opened
 from .parquet import parquet_pieces
+from .parts import splits_of
 from .reading import ReadOptions as ReadOptions
-from .tables import arrow_pieces, has_transform, hugging_face_pieces, pandas_pieces, splits_of
+from .sources import ARROW_SUFFIXES, JSON_SUFFIXES, format_suffix, is_instance
+from .table_files import ipc_pieces, json_pieces
+from .tables import arrow_pieces, has_transform, hugging_face_pieces, pandas_pieces
 from .text import text_pieces
 
 _FILE_READERS: dict[str, Callable[[Path, ReadOptions], Iterator[Columns]]] = {
     ".csv": lambda path, reading: csv_pieces(path, reading.keep, reading.categorical, reading.target_column),
     ".tsv": lambda path, reading: csv_pieces(path, reading.keep, reading.categorical, reading.target_column),
     ".parquet": parquet_pieces,
+    **dict.fromkeys(ARROW_SUFFIXES, ipc_pieces),
+    **dict.fromkeys(JSON_SUFFIXES, json_pieces),
     ".npz": lambda path, _: npz_pieces(path),
     ".npy": lambda path, _: npy_pieces(path),
     ".txt": lambda path, reading: text_pieces(path, reading.window),
@@ -61,28 +65,25 @@ def load(source: Any, *, target: str | None = None, inputs: Sequence[str] | None
 
 def load_tokens(source: Any, tokenizer: Any, length: int, record_format: RecordFormat) -> TokenExamples | Columns:
     """Read a source as `load` does, but leave conversations and texts unpadded."""
-    if is_ipfs(source):
-        with downloaded(str(source)) as path:
-            is_text = is_chats(path, tokenizer)
-            examples = chat_tokens(path, tokenizer, length, record_format) if is_text else None
-    else:
-        examples = chat_tokens(source, tokenizer, length, record_format) if is_chats(source, tokenizer) else None
-    if examples is None:
-        return load(source)
+    with opened(source) as content:
+        content = with_lookahead(content)
+        if not is_chats(content, tokenizer):
+            return load(source if is_indirect(source) else content)
+        examples = chat_tokens(content, tokenizer, length, record_format)
     warn(_source_name(source), examples.notes)
     return replace(examples, source=_source_name(source))
 
 
 def is_indexed_dataset(source: Any) -> bool:
     """Return whether `source[i]` runs user code, and so may give a different example each time."""
-    if _is_instance(source, "datasets", "Dataset"):
+    if is_instance(source, "datasets", "Dataset"):
         return has_transform(source)
-    if isinstance(source, Sequence | Mapping | np.ndarray) or _is_instance(
+    if isinstance(source, Sequence | Mapping | np.ndarray) or is_instance(
         source, "torch.utils.data", "IterableDataset"
     ):
         return False
-    is_torch_dataset = _is_instance(source, "torch.utils.data", "Dataset")
-    is_table = _is_instance(source, "pyarrow", "Table")
+    is_torch_dataset = is_instance(source, "torch.utils.data", "Dataset")
+    is_table = is_instance(source, "pyarrow", "Table")
     return hasattr(source, "__len__") and (
         is_torch_dataset or (hasattr(source, "__getitem__") and not is_table and not hasattr(source, "__iter__"))
     )
@@ -90,7 +91,7 @@ def is_indexed_dataset(source: Any) -> bool:
 
 def transformed_splits(source: Any) -> tuple[Any, Any] | None:
     """Return the training and validation sets of a `DatasetDict` with a transform, or None for other sources."""
-    if not _is_instance(source, "datasets", "DatasetDict"):
+    if not is_instance(source, "datasets", "DatasetDict"):
         return None
     train, validation, notes = splits_of(source)
     if not has_transform(train):
@@ -107,8 +108,10 @@ def pieces(source: Any, reading: ReadOptions | None = None) -> Iterator[Columns]
         return iter([source.columns()])
     if isinstance(source, Columns):
         return iter([source])
-    if is_ipfs(source):
-        return ipfs_pieces(str(source), lambda path: pieces(path, reading))
+    if is_indirect(source):
+        return _indirect_pieces(source, reading)
+    if reading.tokenizer is not None:
+        source = with_lookahead(source)
     if is_chats(source, reading.tokenizer):
         return chat_pieces(
             source,
@@ -119,17 +122,17 @@ def pieces(source: Any, reading: ReadOptions | None = None) -> Iterator[Columns]
         )
     if isinstance(source, str | Path):
         return _path_pieces(source, reading)
-    if _is_instance(source, "sklearn.utils", "Bunch"):
+    if is_instance(source, "sklearn.utils", "Bunch"):
         return iter([bunch_columns(source)])
-    if _is_instance(source, "pandas", "DataFrame"):
+    if is_instance(source, "pandas", "DataFrame"):
         return pandas_pieces(source, reading)
-    if _is_instance(source, "pyarrow", "Table"):
+    if is_instance(source, "pyarrow", "Table"):
         return arrow_pieces(source, reading)
-    if _is_instance(source, "datasets", "Dataset") or _is_instance(source, "datasets", "DatasetDict"):
+    if is_instance(source, "datasets", "Dataset") or is_instance(source, "datasets", "DatasetDict"):
         return hugging_face_pieces(source, reading)
-    if isinstance(source, np.ndarray | tuple | Mapping) or _is_instance(source, "torch", "Tensor"):
+    if isinstance(source, np.ndarray | tuple | Mapping) or is_instance(source, "torch", "Tensor"):
         return iter([columns_of(source, categorical=reading.categorical)])
-    if _is_instance(source, "torch.utils.data", "DataLoader"):
+    if is_instance(source, "torch.utils.data", "DataLoader"):
         return iter([loader_columns(source)])
     if hasattr(source, "__iter__") or (hasattr(source, "__getitem__") and hasattr(source, "__len__")):
         return example_pieces(source)
@@ -144,9 +147,12 @@ def _is_pair(source: Any) -> bool:
     return first != second and first[:1] == second[:1] != ()
 
 
-def _is_instance(source: Any, module: str, name: str) -> bool:
-    kind = getattr(sys.modules.get(module), name, None)
-    return isinstance(kind, type) and isinstance(source, kind)
+def _indirect_pieces(source: str | Path, reading: ReadOptions) -> Iterator[Columns]:
+    """Yield the pieces of a source that must be downloaded or opened first, under the name that the user gave."""
+    name = str(source)
+    with opened(source) as content:
+        for piece in pieces(content, replace(reading, follows_image_paths=False)):
+            yield replace(piece, source=name, notes=tuple(note.replace(str(content), name) for note in piece.notes))
 
 
 def _source_name(source: Any) -> str:
@@ -161,9 +167,9 @@ def _path_pieces(source: str | Path, reading: ReadOptions) -> Iterator[Columns]:
         return iter([Dataset(path).columns()])
     if str(source) and path.is_dir():
         return folder_pieces(path, reading.size)
-    read = _FILE_READERS.get(path.suffix.lower())
+    read = _FILE_READERS.get(format_suffix(path))
     if read is None:
         suffixes = ", ".join(_FILE_READERS)
-        fix = f"digits, ipfs://CID, a folder of images, or a file that ends with {suffixes}, .jsonl, .json"
+        fix = f"digits, ipfs://CID, OWNER/NAME on Hugging Face, a folder, or a file that ends with {suffixes}"
         raise LocalError("is not a dataset", field=str(source)[:80] or "data", fix=fix)
     return read(path, reading)

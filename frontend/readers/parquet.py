@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -13,9 +12,9 @@ from ...executor.limits import CLASS_NAME_MAX_CHARS, DATASET_MAX_BYTES, EXAMPLE_
 from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
 from ..datasets.optional import import_arrow
-from .arrow import PAD_LISTS, ArrowSource, chosen_columns, is_text
+from .arrow import PAD_LISTS, ArrowSource, chosen_columns, class_labels, is_text
 from .reading import ReadOptions
-from .values import LEAVE_OUT, Classes
+from .values import LEAVE_OUT
 
 _ROWS_MAX = 65_536  # The maximum number of rows per piece.
 _ROW_MAX_BYTES = 64 * 1024**2  # decoding takes several times as much
@@ -41,7 +40,7 @@ def parquet_pieces(path: Path, reading: ReadOptions) -> Iterator[Columns]:
                 for group in range(metadata.num_row_groups):
                     yield from file.iter_batches(footer.rows_per_piece, [group], list(names), use_threads=False)
 
-            yield from ArrowSource(str(path), schema, read, _class_labels(schema.metadata or {})).pieces(reading)
+            yield from ArrowSource(str(path), schema, read, class_labels(schema)).pieces(reading)
     except FileNotFoundError:
         raise LocalError("does not exist", field=str(path), fix="check the path") from None
     except (arrow.ArrowException, OSError, UnicodeDecodeError, MemoryError) as error:
@@ -119,12 +118,3 @@ def _check_chunk(chunk: Any, rows: int, name: str, text: bool, source: str) -> N
     # A single row could hold nearly all of the values.
     if chunk.num_values % rows and _VALUE_BYTES * chunk.num_values > PIECE_MAX_BYTES:
         raise LocalError(f"column {name!r} has lists of different lengths", field=source, fix=PAD_LISTS)
-
-
-def _class_labels(metadata: Mapping[bytes, bytes]) -> dict[str, Classes]:
-    """Return each column's class names from the metadata that Hugging Face writes."""
-    try:
-        features = json.loads(metadata[b"huggingface"])["info"]["features"]
-        return {name: tuple(map(str, feature["names"])) for name, feature in features.items() if "names" in feature}
-    except (KeyError, TypeError, ValueError, AttributeError, RecursionError):
-        return {}

@@ -27,3 +27,4 @@ class ReadOptions:
     record_format: RecordFormat | None = None  # None for conversations and plain texts
     categorical: Sequence[str] = ()  # columns of a table that hold class names, even if those look like numbers
     target_column: str | None = None  # The name of the target column, if it is known.
+    follows_image_paths: bool = True  # False for a Hugging Face dataset that the user's own code has not opened.

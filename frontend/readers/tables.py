@@ -12,11 +12,10 @@ from ...executor.data.columns import Columns
 from ...executor.limits import PIECE_MAX_BYTES
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
-from ..datasets.notes import summarize_names
 from ..datasets.optional import import_arrow
-from .arrow import ArrowSource
+from .arrow import ArrowSource, class_labels
 from .examples import example_pieces
-from .parts import part_of
+from .parts import splits_of
 from .reading import ReadOptions
 
 _ROWS_MAX = 65_536  # The maximum number of rows per piece.
@@ -51,7 +50,10 @@ def pandas_pieces(frame: Any, reading: ReadOptions) -> Iterator[Columns]:
     def read(names: Sequence[str]) -> Iterator[Any]:
         return (piece(names, first) for first in range(0, len(frame), rows))
 
-    return ArrowSource("data", piece(list(columns), 0).schema, read).pieces(reading)
+    index_names = [name for name in frame.index.names if name is not None and name not in frame.columns]
+    notes = [f"the index {name!r} is not used; to make it a column, call reset_index()" for name in index_names]
+    parts = ArrowSource("data", piece(list(columns), 0).schema, read).pieces(reading)
+    return (replace(part, notes=(*part.notes, *notes)) for part in parts) if reading.keep is None else parts
 
 
 def _mixed_types_error(values: list[Any], name: str) -> LocalError:
@@ -68,7 +70,11 @@ def _rows_per_piece(table: Any) -> int:
 def arrow_pieces(table: Any, reading: ReadOptions) -> Iterator[Columns]:
     """Yield a pyarrow table in pieces."""
     rows = _rows_per_piece(table)
-    return ArrowSource("data", table.schema, lambda names: iter(table.select(names).to_batches(rows))).pieces(reading)
+
+    def read(names: Sequence[str]) -> Iterator[Any]:
+        return iter(table.select(names).to_batches(rows))
+
+    return ArrowSource("data", table.schema, read, class_labels(table.schema)).pieces(reading)
 
 
 def hugging_face_pieces(dataset: Any, reading: ReadOptions) -> Iterator[Columns]:
@@ -84,19 +90,6 @@ def hugging_face_pieces(dataset: Any, reading: ReadOptions) -> Iterator[Columns]
         text_names = [name for name in train_piece.classes if not _class_label(train.features.get(name))]
         for piece in _split_pieces(validation, replace(reading, categorical=text_names)):
             yield replace(piece, held_out=piece.rows)
-
-
-def splits_of(splits: Mapping[str, Any]) -> tuple[Any, Any, tuple[str, ...]]:
-    """Return the training set of a `DatasetDict`, its validation set or None, and a note on its other splits."""
-    names = {part_of(str(name))[0]: name for name in sorted(splits, key=lambda name: -len(str(name)))}
-    if "train" not in names:
-        fix = f"give one of them, as data[{next(iter(splits), 'train')!r}]"
-        raise LocalError(f"has the splits {', '.join(map(str, splits))}", field="data", fix=fix)
-    train = names["train"]
-    validation = names.get("validation", names.get("test"))
-    others = [repr(str(name)) for name in splits if name not in (train, validation)]
-    notes = (f"the split {str(train)!r} is the training set; left out: {summarize_names(others)}",) if others else ()
-    return splits[train], None if validation is None else splits[validation], notes
 
 
 def has_transform(dataset: Any) -> bool:
@@ -119,4 +112,6 @@ def _split_pieces(dataset: Any, reading: ReadOptions) -> Iterator[Columns]:
     def read(names: Sequence[str]) -> Iterator[Any]:
         return iter(dataset.select_columns(list(names)).with_format("arrow").iter(rows))
 
-    return ArrowSource("data", dataset.features.arrow_schema, read, labels, paths=True).pieces(reading)
+    return ArrowSource("data", dataset.features.arrow_schema, read, labels, paths=reading.follows_image_paths).pieces(
+        reading
+    )

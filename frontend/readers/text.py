@@ -1,13 +1,14 @@
 """Decodes text files, and converts a plain text into next-byte prediction examples.
 
-Files may be UTF-8 with or without a byte order mark, or UTF-16 with one. Inputs are windows over the text's bytes and a
-final end token, and targets are the same windows shifted by one. Windows overlap, so that the model sees each byte at
+Files may be compressed, and in UTF-8, or in UTF-16 with a byte order mark. Inputs are windows over the text's bytes and
+a final end token, and targets are the same windows shifted by one. Windows overlap, so that the model sees each byte at
 several positions. Validation windows therefore overlap training windows, and their loss measures memorization.
 """
 
 from __future__ import annotations
 
 import codecs
+import io
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -19,6 +20,7 @@ from ...executor.data.columns import Columns
 from ...executor.data.tokens import END
 from ...executor.limits import PIECE_MAX_BYTES, TEXT_MAX_BYTES
 from ...protocol.errors import LocalError
+from .compression import open_decompressed
 
 WINDOW = 64  # tokens of one example
 _OVERLAP = 8  # windows begin every window / _OVERLAP tokens
@@ -48,11 +50,11 @@ def text_pieces(path: Path, window: int = WINDOW) -> Iterator[Columns]:
 def open_text(path: Path) -> Iterator[TextIO]:
     """Open a text file without translating line endings. Read errors become a LocalError that names the file."""
     try:
-        with path.open("rb") as file:
-            head = file.read(3)
-        encoding = next((name for mark, name in _BOM_ENCODINGS.items() if head.startswith(mark)), "utf-8")
-        with path.open(encoding=encoding, newline="") as file:
-            yield file
+        with open_decompressed(path) as binary:
+            head = binary.peek(3)
+            encoding = next((name for mark, name in _BOM_ENCODINGS.items() if head.startswith(mark)), "utf-8")
+            with io.TextIOWrapper(binary, encoding=encoding, newline="") as file:
+                yield file
     except FileNotFoundError:
         raise LocalError("does not exist", field=str(path), fix="check the path") from None
     except UnicodeDecodeError as error:
@@ -65,7 +67,7 @@ def _undecodable(path: Path, error: UnicodeDecodeError) -> LocalError:
     """Return the error for a file that cannot be decoded, with the first bad line if it is UTF-8."""
     if error.encoding != "utf-8":
         return LocalError(f"is damaged: {error.reason}", field=str(path), fix="save it as UTF-8")
-    with path.open("rb") as file:
+    with open_decompressed(path) as file:
         for number, line in enumerate(file, 1):
             try:
                 line.decode()

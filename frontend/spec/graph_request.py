@@ -81,9 +81,11 @@ def read_request(path: Path) -> GraphSpec:
     data = str(request.dataset_uri)
     if not graph.lstrip().startswith("{"):
         graph = read_text(path.parent / graph, FIELD, GRAPH_MAX_BYTES)
-    if not is_ipfs(data) and re.match(r"\w+://", data):
-        raise LocalError("has an unsupported URI scheme", field="dataset_uri", fix="give ipfs://CID or a path")
-    if not is_ipfs(data) and data != "digits" and (Path(data).suffix or "/" in data or (path.parent / data).exists()):
+    is_remote = is_ipfs(data) or data.startswith("hf://")
+    if not is_remote and re.match(r"\w+://", data):
+        fix = "give hf://datasets/OWNER/NAME, ipfs://CID or a path"
+        raise LocalError("has an unsupported URI scheme", field="dataset_uri", fix=fix)
+    if not is_remote and data != "digits" and (Path(data).suffix or "/" in data or (path.parent / data).exists()):
         data = str(path.parent / data)
     for name in request.given().keys() & {"output", "tensorboard", "pin"}:
         raise LocalError(

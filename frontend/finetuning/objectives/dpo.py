@@ -14,14 +14,17 @@ from torch.nn import functional
 from ...datasets.class_checks import NOT_AVAILABLE
 from ...jobs.class_loss import ITEMS
 from ...readers.chat_examples import Changes, Examples, add_encoding_notes, encode_conversation, truncate_examples
+from ...readers.cells import decode_cell
 from ...readers.chat_forms import (
     MESSAGE_COLUMNS,
+    PREFERENCE_COLUMNS,
+    PROMPT_COLUMNS,
     ConversationError,
     as_messages,
+    begins_with_answer,
+    check_messages,
     columns_of,
-    decode_cell,
     parse_conversation,
-    role_of,
 )
 from ...readers.chat_records import ChatRecord
 from ...readers.chat_template import IGNORED, ChatEncoder, Example
@@ -30,8 +33,7 @@ from ..loss import ModelLoss
 from ..reference import as_policy, as_reference
 from .objective import Objective
 
-_ANSWER_COLUMNS = (("chosen", "rejected"), ("preferred_output", "non_preferred_output"))  # TRL's, OpenAI's
-_PROMPT_COLUMNS = ("prompt", "instruction", "question", "input", *MESSAGE_COLUMNS)
+_PROMPT_COLUMNS = (*PROMPT_COLUMNS, *MESSAGE_COLUMNS)
 _OTHER_ANSWERS = ("completion", "output", "response", "answer")
 _FORMAT_FIX = 'write {"prompt": …, "chosen": …, "rejected": …}'
 _EQUAL = "left out, because both answers are the same, as far as they are within the maximum length"
@@ -85,7 +87,7 @@ def _encode_pair(record: ChatRecord, encoder: ChatEncoder, changes: Changes) -> 
     has_prompt = any(columns.get(name) for name in _PROMPT_COLUMNS)
     shared, answers = _split(columns)
     conversations = [parse_conversation(shared | {"completion": answer}) for answer in answers]
-    changes.count(record, "preference pair", conversations[0].unused_columns)
+    changes.count(record, "preference pair")
     examples = list[Example]()
     for conversation in conversations:
         if conversation.is_completion and not conversation.tools:
@@ -123,9 +125,12 @@ def _align_label_starts(examples: list[Example]) -> list[Example]:
 
 def _split(columns: dict[str, Any]) -> tuple[dict[str, Any], list[Any]]:
     """Split a record into the columns that both answers share, including the prompt, and the two answers."""
-    answer_columns = [names for names in _ANSWER_COLUMNS if columns.keys() & names]
+    answer_columns = [names for names in PREFERENCE_COLUMNS if columns.keys() & names]
     if missing := [name for name in answer_columns[0] if name not in columns]:
         raise ConversationError(f" has no {missing[0]}", _FORMAT_FIX)
+    for column in (*_PROMPT_COLUMNS, *answer_columns[0]):
+        if as_messages(columns.get(column)) is None:
+            check_messages(columns.get(column), column)
     answers = [columns.pop(name) for name in answer_columns[0]]
     if others := [name for name in (*_OTHER_ANSWERS, *answer_columns[-1]) if columns.get(name)]:
         raise ConversationError(f" is ambiguous: it has {answer_columns[0][0]} and {others[0]}", "remove one of them")
@@ -136,11 +141,11 @@ def _split(columns: dict[str, Any]) -> tuple[dict[str, Any], list[Any]]:
     if (chosen is None) != (rejected is None):
         raise ConversationError(" has one answer as messages and the other as text", "write both alike")
     name = next((name for name in _PROMPT_COLUMNS if columns.get(name) not in (None, "", [])), None)
-    if chosen is not None and rejected is not None and not all(map(_begins_with_answer, (chosen, rejected))):
+    if chosen is not None and rejected is not None and not all(map(begins_with_answer, (chosen, rejected))):
         prefix_length = min(_common_prefix_length(chosen, rejected), len(chosen) - 1, len(rejected) - 1)
         prompt = chosen[:prefix_length]
         answers = [chosen[prefix_length:], rejected[prefix_length:]]
-        if not prefix_length or not all(map(_begins_with_answer, answers)):
+        if not prefix_length or not all(map(begins_with_answer, answers)):
             raise ConversationError(": its two conversations differ before the answer", "give both the same prompt")
         # A plain-text prompt only repeats the question, as in UltraFeedback.
         explicit_prompt = as_messages(columns.pop("prompt", None))
@@ -161,12 +166,8 @@ def _split(columns: dict[str, Any]) -> tuple[dict[str, Any], list[Any]]:
         answers = [answer[prefix_length:] for answer in answers]
     else:
         raise ConversationError(" has no prompt", _FORMAT_FIX)
-    # If there is a prompt, a messages column only repeats the chosen conversation.
+    # If there is a prompt, a messages column usually repeats the chosen conversation. The audit reports any other.
     return {key: value for key, value in columns.items() if key not in MESSAGE_COLUMNS} | {"prompt": prompt}, answers
-
-
-def _begins_with_answer(messages: list[Mapping[str, Any]]) -> bool:
-    return role_of(messages[0]) in ("assistant", "gpt", "model", "function_call")
 
 
 def _common_prefix_length(first: Any, second: Any) -> int:
@@ -176,7 +177,7 @@ def _common_prefix_length(first: Any, second: Any) -> int:
 DPO = Objective(
     title="direct preference optimization (DPO)",
     noun="preference pairs",
-    columns=frozenset(name for names in _ANSWER_COLUMNS for name in names),
+    columns=frozenset(name for names in PREFERENCE_COLUMNS for name in names),
     examples=_encode_pair,
     loss=lambda settings: PreferenceLoss(beta=settings.beta or BETA),
     learning_rate=DPO_LEARNING_RATE,

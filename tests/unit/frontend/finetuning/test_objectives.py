@@ -141,7 +141,7 @@ def test_the_tokens_of_pairs_are_those_of_trl(folder, tmp_path, records):
     assert sequences(records, tokenizer) == wanted
 
 
-@pytest.mark.filterwarnings("ignore:.*columns that are not used")
+@pytest.mark.filterwarnings("ignore:.*(not used. '(score_chosen|input.parallel_tool_calls)'$|'Prompt' is read as)")
 @pytest.mark.parametrize(
     "record",
     [

@@ -128,7 +128,9 @@ def test_arrow_does_not_add_one_calls_arguments_to_another(tmp_path):
     records = [
         {"messages": [user("Q"), assistant("", tool_calls=[{"name": "f", "arguments": {key: "x"}}])]} for key in "ab"
     ]
-    assert load(as_parquet(records, tmp_path), tokenizer=tokenizer) == load(records, tokenizer=tokenizer)
+    with pytest.warns(DataWarning, match="a null is removed"):  # Without schemas, it could have been an argument.
+        columns = load(as_parquet(records, tmp_path), tokenizer=tokenizer)
+    assert columns == load(records, tokenizer=tokenizer)
 
 
 def test_a_space_after_each_comma_is_not_part_of_the_text(tmp_path):

@@ -47,5 +47,7 @@ def test_a_conversation_of_many_turns_is_tokenized_once(monkeypatch):
         return encode(self, text, **options)
 
     monkeypatch.setattr(type(tokenizer), "__call__", recording)
-    chat_tokens([{"messages": [user("Where to?"), assistant("North.")] * 20}], tokenizer, None)
+    # The audit converts the first record of a kind several times.
+    records = [{"messages": [user("Where to?"), assistant(answer)] * 20} for answer in ("South.", "North.")]
+    chat_tokens(records, tokenizer, None)
     assert "".join(texts).count("North.") == 20

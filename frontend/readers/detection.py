@@ -1,0 +1,92 @@
+"""Tells records of text, which need a tokenizer, from other data by a source's first row."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sized
+from itertools import chain, islice
+from pathlib import Path
+from typing import Any
+
+from .chat_forms import ANSWER_COLUMNS, MESSAGE_COLUMNS, RECORD_COLUMNS, has_messages
+from .chat_records import has_splits, is_column_lists, is_map_style, read_records
+from .sources import JSON_SUFFIXES, RECORD_SUFFIXES, format_suffix, is_instance
+
+_CONTAINERS = (
+    ("datasets", "Dataset"),
+    ("datasets", "IterableDataset"),
+    ("datasets", "Column"),
+    ("pandas", "DataFrame"),
+    ("pandas", "Series"),
+    ("pyarrow", "Table"),
+    ("pyarrow", "RecordBatch"),
+)
+
+
+class _Lookahead:
+    """A stream whose first item can be inspected without losing it."""
+
+    def __init__(self, stream: Iterable[Any]) -> None:
+        self._rest = iter(stream)
+        self.head = list(islice(self._rest, 1))
+
+    def __iter__(self) -> Iterator[Any]:
+        return chain(self.head, self._rest)
+
+
+def with_lookahead(source: Any) -> Any:
+    """Wrap a stream that may be readable only once, so that `is_chats` can inspect it."""
+    if not isinstance(source, Iterable) or is_instance(source, "datasets", "IterableDataset"):
+        return source
+    is_stream = not isinstance(source, Sized) or is_instance(source, "torch.utils.data", "Dataset")
+    return _Lookahead(source) if is_stream else source
+
+
+def is_chats(source: Any, tokenizer: object) -> bool:
+    """Return whether a source holds conversations. With a tokenizer, any table of untokenized text does."""
+    if isinstance(source, _Lookahead):
+        source = source.head
+    if isinstance(source, str | Path):
+        suffixes = JSON_SUFFIXES if tokenizer is None else RECORD_SUFFIXES
+        if format_suffix(source) not in suffixes or Path(source).is_dir():
+            return False
+        if not Path(source).is_file():  # A pipe can be read only once.
+            return True
+    elif tokenizer is None:
+        dataset = next(iter(source.values()), None) if has_splits(source) else source
+        if is_instance(dataset, "datasets", "Dataset"):
+            return "messages" in dataset.column_names and "input_ids" not in dataset.column_names
+        first = next(iter(source), None) if isinstance(source, list) else None
+        return has_messages(first)
+    elif not is_row_container(source):
+        return False
+    record = next(read_records(source), None)
+    if record is None:
+        return True
+    row = record.value
+    if not isinstance(row, Mapping):
+        return isinstance(source, str | Path) or has_text([row])
+    if "input_ids" in row:
+        is_json = isinstance(source, str | Path) and format_suffix(source) in JSON_SUFFIXES
+        if not has_messages(row) and (not is_json or "label" in row):
+            return False
+        return tokenizer is not None and has_text(row[name] for name in row.keys() & RECORD_COLUMNS)
+    if tokenizer is None:
+        text_names = (*MESSAGE_COLUMNS, *ANSWER_COLUMNS, *(["text"] if len(row) == 1 else []))
+        return has_text(value for name, value in row.items() if name.lower() in text_names)
+    return has_text(row.values()) or not row.keys().isdisjoint((*MESSAGE_COLUMNS, *ANSWER_COLUMNS, "text"))
+
+
+def is_row_container(source: Any) -> bool:
+    """Return whether `read_records` can read a Python object more than once."""
+    if isinstance(source, list | tuple) or any(is_instance(source, *kind) for kind in _CONTAINERS):
+        return True
+    return has_splits(source) or is_column_lists(source) or is_map_style(source)
+
+
+def has_text(values: Iterable[Any]) -> bool:
+    """Return whether any value is a text or an object, or a list of those."""
+    for value in values:
+        is_list = isinstance(value, list) or (is_instance(value, "numpy", "ndarray") and value.ndim > 0)
+        if isinstance(value[0] if is_list and len(value) else value, str | Mapping):
+            return True
+    return False
