@@ -28,9 +28,9 @@ from ..jobs.quantization import mark_nf4
 from ..jobs.recipe import whole
 from ..jobs.settings import JOB_NAMES, job_and_rest
 from ..readers.load import load_tokens
+from ..readers.model_columns import model_columns
 from ..spec import UNSET, FinetuneSpec
 from ..spec.finetune import ALL_LINEAR, CLIP, EPOCHS, LEARNING_RATE, RANK
-from ..readers.model_columns import model_columns
 from .base_model import BaseModel
 from .batches import plan_batches
 from .inference_files import inference_files

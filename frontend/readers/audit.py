@@ -191,7 +191,7 @@ def _column_of(leaf: Leaf) -> str:
 
 def _replacements(value: str | float) -> tuple[Any, ...]:
     if isinstance(value, bool):
-        return (not value,)
+        return (not value, value)  # The second changes only the same flag of other messages.
     # A small vocabulary may drop the mark, and a limit may matter only if it is lowered.
     return (f"{_MARK} {value} {_MARK}", value + value) if isinstance(value, str) else (_NUMBER_MARK, 0)
 

@@ -9,6 +9,7 @@ from pathlib import Path
 from ...executor.limits import CHAT_RECORD_MAX_CHARS
 from ...protocol.errors import LocalError
 from .record import ChatRecord
+from .sources import format_suffix
 from .text import open_text
 
 _DELIMITERS = ",;\t|"
@@ -38,7 +39,8 @@ def csv_rows(path: Path) -> Iterator[ChatRecord]:
                 if not (header := file.readline(CHAT_RECORD_MAX_CHARS)):
                     return
                 line += 1
-            delimiter = max(_DELIMITERS, key=header.count)
+            default = "\t" if format_suffix(path) == ".tsv" else ","  # A header of one column shows no delimiter.
+            delimiter = max(default + _DELIMITERS, key=header.count)
             first_line = line
             names = [name.strip() for name in next(csv.reader([header], delimiter=delimiter, skipinitialspace=True))]
             if len(set(filter(None, names))) != len(list(filter(None, names))):

@@ -13,8 +13,8 @@ from torch.nn import functional
 
 from ...datasets.class_checks import NOT_AVAILABLE
 from ...jobs.class_loss import ITEMS
-from ...readers.chat_examples import Changes, Examples, add_encoding_notes, encode_conversation, truncate_examples
 from ...readers.cells import decode_cell
+from ...readers.chat_examples import Changes, Examples, add_encoding_notes, encode_conversation, truncate_examples
 from ...readers.chat_forms import (
     MESSAGE_COLUMNS,
     PREFERENCE_COLUMNS,
