@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from .adapter import adapter
 from .cancel import cancel
 from .checkpoint import checkpoint
 from .look import audit, explain, list_jobs, status, trace
@@ -17,5 +18,5 @@ def job() -> None:
     """List, inspect and cancel your jobs, download their results, or watch any job."""
 
 
-for command in (list_jobs, status, metrics, explain, trace, audit, result, checkpoint, cancel, watch):
+for command in (list_jobs, status, metrics, explain, trace, audit, result, checkpoint, adapter, cancel, watch):
     job.add_command(command)

@@ -15,8 +15,10 @@ from typing import Any
 import msgspec
 
 from ...common.files import read_or_map, write_atomically
+from ...frontend.datasets.notes import summarize_names
 from ...frontend.finetuning.adapter_files import DOCUMENTS_KEY, SOURCE_KEY, read_source, write_files
 from ...frontend.finetuning.settings import QUANTIZATION_FILE, QUANTIZATION_KEY, TEMPLATE_KEY
+from ...frontend.readers.prompting import PROMPTING_FILE
 from ...protocol.errors import LocalError
 from .results import ensure_writable
 from .saved_checkpoints import checkpoint_files
@@ -100,7 +102,10 @@ def _write_adapter(config: dict[str, Any], weights: bytes | memoryview, folder: 
 
 def write_adapter_config(config: dict[str, Any], folder: Path) -> None:
     """Write all files of an adapter except for its weights. Raises OSError."""
-    write_files(config_files(config), folder)
+    files = config_files(config)
+    for name in {QUANTIZATION_FILE, PROMPTING_FILE} - files.keys():  # They would describe an earlier adapter.
+        (folder / name).unlink(missing_ok=True)
+    write_files(files, folder)
 
 
 def config_files(config: dict[str, Any]) -> dict[str, bytes]:
@@ -130,6 +135,9 @@ def _peft_weights(weights: bytes | memoryview) -> bytes:
     from ...executor.data.tensors import read_tensors, write_tensors  # numpy takes 11 MB, and few programs fine-tune
 
     tensors = read_tensors(weights).items()
+    if others := [name for name, _ in tensors if not _ADAPTER_NAME.search(name) and not name.startswith("cyxnode:")]:
+        text = f"training also changed {summarize_names(others)}, which only the job's weights file holds"
+        warnings.warn_explicit(f"adapter: {text}", UserWarning, "cyxnode", 0)
     return write_tensors(
         {_ADAPTER_NAME.sub(r"\1", name): tensor for name, tensor in tensors if _ADAPTER_NAME.search(name)}
     )

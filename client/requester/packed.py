@@ -1,8 +1,8 @@
 """Stores a captured training job as one data file, which can be submitted without torch and without running code.
 
 The file holds the line `cyx/order/VERSION`, the header's length (four bytes, little-endian), the header in MessagePack,
-and the blobs. The header's work estimates are trusted here. As with any order, the winning node checks them before it
-signs a contract.
+the blobs, and for a fine-tuning the files of its adapter. The header's work estimates are trusted here. As with any
+order, the winning node checks them before it signs a contract.
 """
 
 from __future__ import annotations
@@ -29,8 +29,9 @@ from ...protocol.stored import refuse_newer
 from ...protocol.units import base58
 from ...scheduler.buyer.request import JobRequest
 from ..limits import PACKED_HEAD_MAX_BYTES
+from .packed_adapter import adapter_archive
 
-PACKED_VERSION = 3  # version 3 added token streams and the choice of workers
+PACKED_VERSION = 4  # Version 3 added token streams and the choice of workers, and version 4 an adapter.
 _MAGIC = b"cyx/order/%d\n"
 _ANY_MAGIC = re.compile(rb"cyx/order/([0-9]{1,9})\n")
 _FIELDS_OF_VERSION_1 = frozenset([
@@ -78,6 +79,7 @@ class _PackedHeader(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
     evaluation_mflop: UInt53 = 0
     checkpoint_bytes: Annotated[int, Meta(ge=0, le=STORED_MAX_BYTES)] = 0
     workers: _Workers | None = None
+    adapter_bytes: Annotated[int, Meta(ge=0)] = 0
 
 
 def write_packed(request: JobRequest, path: Path) -> None:
@@ -86,7 +88,10 @@ def write_packed(request: JobRequest, path: Path) -> None:
     flat = request.flat()
     terms = _Terms(*map(flat.__getitem__, _Terms.__struct_fields__))
     intervals = flat["evaluation_mflop"], flat["checkpoint_bytes"]
-    fields = _PackedHeader(encode_order(request.order), tuple(map(len, blobs)), terms, *intervals)
+    adapter = adapter_archive(request.adapter) if request.adapter else b""
+    fields = _PackedHeader(
+        encode_order(request.order), tuple(map(len, blobs)), terms, *intervals, adapter_bytes=len(adapter)
+    )
     nodes = tuple(sorted(map(base58, request.terms.sellers.only)))
     workers = _Workers(nodes or None, request.terms.no_jury or None, request.terms.replace_after_s or None)
     if workers != _Workers():
@@ -95,13 +100,15 @@ def write_packed(request: JobRequest, path: Path) -> None:
     header = codec.encode(fields)
     if field_names <= _FIELDS_OF_VERSION_1:
         version = 1
+    elif adapter:
+        version = 4
     elif fields.workers or "data_format" in field_names:
         version = 3
     else:
         version = 2
     try:
         with path.open("wb") as file:
-            file.writelines([_MAGIC % version, len(header).to_bytes(4, "little"), header, *blobs])
+            file.writelines([_MAGIC % version, len(header).to_bytes(4, "little"), header, *blobs, adapter])
     except OSError as error:
         raise LocalError(
             f"{path}: {error.strerror}", field="pack", fix="free some disk space, or choose another file"
@@ -114,6 +121,11 @@ def read_packed(path: Path) -> JobRequest:
     The blobs are memory-mapped, so the file may be deleted but must not be overwritten. Raises LocalError if the file
     is unreadable or invalid.
     """
+    return read_packed_with_adapter(path)[0]
+
+
+def read_packed_with_adapter(path: Path) -> tuple[JobRequest, memoryview]:
+    """Read a packed job as `read_packed` does, and also return its `adapter_archive`, which may be empty."""
     try:
         with path.open("rb") as file:
             first_line = file.readline(32)
@@ -129,7 +141,7 @@ def read_packed(path: Path) -> JobRequest:
         raise LocalError(f"is not a packed training job: {error}", field="file", fix=fix) from None
 
 
-def _unpack(data: memoryview) -> JobRequest:
+def _unpack(data: memoryview) -> tuple[JobRequest, memoryview]:
     end = 4 + min(int.from_bytes(data[:4], "little"), PACKED_HEAD_MAX_BYTES + 1)
     header = codec.decode(bytes(data[4:end]), _PackedHeader, max_bytes=PACKED_HEAD_MAX_BYTES)
     order = decode_order(header.order)
@@ -137,8 +149,9 @@ def _unpack(data: memoryview) -> JobRequest:
     if not isinstance(order, TrainOrder) or len(order.blobs) != len(header.sizes):
         raise RemoteError("it holds another kind of job")
     blobs = {cid: data[ends[index] : ends[index + 1]] for index, cid in enumerate(order.blobs)}
-    if ends[-1] != len(data) or any(cid_of(blob) != cid for cid, blob in blobs.items()):
+    if ends[-1] + header.adapter_bytes != len(data) or any(cid_of(blob) != cid for cid, blob in blobs.items()):
         raise RemoteError("it is truncated or damaged")
     intervals = {"evaluation_mflop": header.evaluation_mflop, "checkpoint_bytes": header.checkpoint_bytes}
     request = JobRequest.of_flat(order, blobs, **msgspec.structs.asdict(header.terms) | intervals)
-    return replace(request, terms=request.terms.updated(msgspec.structs.asdict(header.workers or _Workers())))
+    terms = request.terms.updated(msgspec.structs.asdict(header.workers or _Workers()))
+    return replace(request, terms=terms), data[ends[-1] :]

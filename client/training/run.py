@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import warnings
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from os import PathLike
@@ -15,7 +16,9 @@ from ...executor.data.columns import Columns
 from ...executor.data.tensors import read_tensors
 from ...executor.steps.frozen import shared_tensor
 from ...frontend.capture.placeholders import has_values
+from ...frontend.capture.step import LOSS_PREFIXES
 from ...frontend.datasets.encoding import encoding_of
+from ...frontend.datasets.notes import summarize_names
 from ...frontend.jobs.data import load_like, load_named
 from ...frontend.jobs.hub_weights import pin_base_revision
 from ...frontend.jobs.module import set_unsaved, unsaved_tensors, using_weights
@@ -41,12 +44,14 @@ class Run:
         jobs: Sequence[Result] = (),
         parameters: Mapping[str, nn.Parameter] | None = None,
         record: RunRecord | None = None,
+        loss_modules: Mapping[nn.Module, str] | None = None,
     ) -> None:
         """Wrap a job's result.
 
         Only `train` and `finetune` create a `Run`. `module` is the submitted module, which supplies the tensors that
         were not trained, and `learnt` is its training set. `jobs` lists all jobs of a multi-node run. `parameters`
-        holds the parameters of the module and the loss, by their names in the result.
+        holds the parameters of the module and the loss, by their names in the result, and `loss_modules` holds the
+        prefix of those names for each module of the loss.
         """
         self.job = result.job
         """The job's id, which `cyxnode job` and `Client` accept."""
@@ -89,6 +94,8 @@ class Run:
         self._submitted_state = module.state_dict(keep_vars=True)
         self._trained = read_tensors(result.weights)
         module_tensor_ids = set(map(id, self._submitted_state.values()))
+        self._loss_modules = loss_modules or {}
+        self._unloaded_names = {name for name in self._trained if name.startswith(LOSS_PREFIXES)}
         self._loss_parameters = {
             name: parameter
             for name, parameter in (parameters or {}).items()
@@ -111,13 +118,11 @@ class Run:
         return tensors
 
     def load_into(self, module: Module) -> Module:
-        """Load the trained weights into `module` and return it. It may also be a loss module that was trained too."""
-        names = {id(parameter): name for name, parameter in self._loss_parameters.items()}
-        loss_names = {
-            key: names[id(parameter)] for key, parameter in module.named_parameters() if id(parameter) in names
-        }
-        if loss_names:
-            module.load_state_dict({key: shared_tensor(self._trained[name]) for key, name in loss_names.items()}, False)
+        """Load the trained weights and buffers into `module` and return it. It may also be a module of the loss.
+
+        Load those first: loading the model warns of the result's tensors that have not been loaded anywhere.
+        """
+        if self._load_loss_module(module):
             return module
         # weights that stayed on a hub may be missing, but only from a module that has the same names
         module.load_state_dict(self._tensors(), strict=module.state_dict().keys() != self._submitted_state.keys())
@@ -126,7 +131,38 @@ class Run:
             module, unsaved | {name: shared_tensor(self._trained[name]) for name in unsaved.keys() & self._trained}
         )
         pin_base_revision(module, self._module)
+        loaded_names = {
+            name
+            for name, value in unsaved_tensors(module).items()
+            if name in unsaved and value.shape == unsaved[name].shape
+        }
+        if missing := sorted(self._unloaded_names | (unsaved.keys() & self._trained) - loaded_names):
+            text = (
+                f"the result also has {summarize_names(missing)}, which this module lacks; if the loss uses other "
+                "modules, call load_into on them first"
+            )
+            warnings.warn(text, stacklevel=2)
         return module
+
+    def _load_loss_module(self, module: nn.Module) -> bool:
+        """Load the tensors of a module that the loss uses, and return whether it is such a module."""
+        parameter_names = {id(parameter): name for name, parameter in self._loss_parameters.items()}
+        names = {}
+        for key, tensor in module.named_parameters():
+            if id(tensor) in parameter_names:
+                names[key] = parameter_names[id(tensor)]
+        for path, part in module.named_modules():
+            if (prefix := self._loss_modules.get(part)) is not None:
+                for attribute in (*part._buffers, *vars(part)):
+                    if prefix + attribute in self._trained:
+                        names[f"{path}.{attribute}".removeprefix(".")] = prefix + attribute
+        if not names:  # An unchanged copy of the model, such as a teacher, may still get the model's weights.
+            return module in self._loss_modules and module.state_dict().keys() != self._submitted_state.keys()
+        tensors = {key: shared_tensor(self._trained[name]) for key, name in names.items()}
+        module.load_state_dict(tensors, strict=False)
+        set_unsaved(module, tensors)
+        self._unloaded_names -= set(names.values())
+        return True
 
     @overload
     def predict(self, data: Any, *, size: int | None = None) -> Tensor: ...
@@ -163,12 +199,15 @@ class Run:
 
     def save(self, folder: str | PathLike[str]) -> Path:
         """Write `model.safetensors`, `metrics.json` and `receipt.json`, or one receipt for each job; returns the
-        folder."""
+        folder. Tensors of the loss that training has changed go into `loss.safetensors`."""
         from safetensors.torch import save_file
 
         target = Path(folder)
         target.mkdir(parents=True, exist_ok=True)
         save_file(self.state_dict(), target / "model.safetensors")
+        if loss_names := [name for name in self._trained if name.startswith(LOSS_PREFIXES)]:
+            loss_tensors = {name: shared_tensor(self._trained[name]).clone() for name in loss_names}
+            save_file(loss_tensors, target / "loss.safetensors")
         (target / "metrics.json").write_text(json.dumps(self.metrics, indent=1))
         for job, receipt in zip(self.jobs, self.receipts, strict=True):
             name = "receipt.json" if len(self.jobs) == 1 else f"receipt-{job}.json"

@@ -182,4 +182,5 @@ def run_training(
         outcome.jobs,
         prepared.captured.parameters,
         outcome.record,
+        loss_modules=prepared.captured.loss_modules,
     )

@@ -11,7 +11,7 @@ import torch
 
 from ...common.screen import print_notes
 from ...executor.data.tensors import read_tensors
-from ...executor.steps.frozen import shared_tensor
+from ...frontend.capture.step import LOSS_PREFIXES
 from ...frontend.jobs.job import PreparedJob
 from ...frontend.trainers.results import save_model, update_state
 from ...protocol.errors import LocalError
@@ -23,13 +23,9 @@ from .run import Run
 def load_into_trainer(prepared: PreparedJob, run: Run) -> Any:
     """Load a run into the Trainer's model, loss modules and state, and return what `trainer.train()` would return."""
     assert prepared.trainer is not None and prepared.plan is not None
+    if any(name.startswith(LOSS_PREFIXES) for name in read_tensors(run.weights)):
+        run.load_into(torch.nn.ModuleList(prepared.captured.loss_modules))
     run.load_into(prepared.model)
-    model_parameters = set(prepared.model.parameters())
-    with torch.no_grad():
-        for name, array in read_tensors(run.weights).items():
-            parameter = prepared.captured.parameters.get(name)
-            if parameter is not None and parameter not in model_parameters:
-                parameter.copy_(shared_tensor(array))
     return update_state(prepared.trainer, run.metrics, prepared.plan.batches_per_epoch // prepared.order.accumulation)
 
 
@@ -44,7 +40,9 @@ def continue_script(prepared: PreparedJob, result: Result, rows: Sequence[Mappin
     if result.weights is None or not (is_complete or result.reason.startswith(EARLY_STOP_REASON)):
         print_notes([f"the job is not complete, so {script.path} does not continue after trainer.train()"])
         return
-    output = load_into_trainer(prepared, Run(prepared.model, result, rows))
+    captured = prepared.captured
+    run = Run(prepared.model, result, rows, parameters=captured.parameters, loss_modules=captured.loss_modules)
+    output = load_into_trainer(prepared, run)
     with redirect_stdout(sys.stderr):  # Standard output has the command's result, which may be JSON.
         try:
             folder = save_model(prepared.trainer.trainer)

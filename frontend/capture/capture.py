@@ -30,7 +30,7 @@ from .folding import fold
 from .holding import TensorTable, check_materialized
 from .placeholders import has_values, is_shapes_only
 from .reference_run import evaluate, run_on_shapes, run_reference
-from .step import Batch, Loss, TrainingStep, columns, program_name, scalar_names
+from .step import LOSS_PREFIXES, Batch, Loss, TrainingStep, columns, program_name, scalar_names
 from .substitution import fake_batch, traceable
 from .traced import TracedStep
 from .tracing import trace
@@ -58,6 +58,8 @@ class CapturedTraining:
     precision: Precision = "float32"
     parameters: Mapping[str, nn.Parameter] = field(default_factory=dict)
     """The user's parameter objects, under the same names. For a placeholder, `tensors` holds a fake tensor."""
+    loss_modules: Mapping[nn.Module, str] = field(default_factory=dict)
+    """The modules that only the loss uses, each with the prefix of its tensors' names."""
 
 
 def capture(
@@ -159,9 +161,10 @@ def captured_of(
     """Build the result of a capture. Call this after the step's original tensors have been restored."""
     if is_shapes_only(step):
         warnings.warn_explicit(SHAPES_ONLY_WARNING, UserWarning, "cyxnode", 0)  # No source line is at fault.
-    return CapturedTraining(
-        document, tensors, precision, {program_name(path): parameter for path, parameter in step.named_parameters()}
-    )
+    parameters = {program_name(path): parameter for path, parameter in step.named_parameters()}
+    prefixes = {module: program_name(f"{path}.") for path, module in step.named_modules() if path}
+    loss_modules = {module: prefix for module, prefix in prefixes.items() if prefix.startswith(LOSS_PREFIXES)}
+    return CapturedTraining(document, tensors, precision, parameters, loss_modules)
 
 
 def begin_training(module: nn.Module) -> None:

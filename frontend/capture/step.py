@@ -16,6 +16,7 @@ from .places import is_user_file
 
 Loss = Callable[..., Any]
 Batch = Mapping[str, Tensor] | Sequence[Tensor]
+LOSS_PREFIXES = ("loss:", "others:")  # These begin the names of the tensors that only the loss uses.
 
 
 class TrainingStep(nn.Module):

@@ -39,7 +39,7 @@ from ...protocol.causes import cause_of
 from ..jobs.fused_layers import fuse_layers
 from ..jobs.hub_index import NoAccess, no_access, read_index
 from ..jobs.hub_model import from_hub, shapes_only
-from ..jobs.hub_names import StoredWeights, WrongCheckpoint
+from ..jobs.hub_names import StoredWeights, WrongCheckpoint, warn_of_unused
 
 _MODEL_FIX = "give OWNER/NAME of a model on Hugging Face, or a folder written by save_pretrained"
 _INCOMPLETE_FIX = "give a model that was saved as a causal language model"
@@ -136,6 +136,7 @@ class BaseModel:
             )
         if missing := sorted(report["missing_keys"]):
             raise _missing_weight_error(missing[0])
+        warn_of_unused(self.name, model, report["unexpected_keys"])
         return model
 
     def shapes(self, precision: Precision) -> Any:
@@ -177,11 +178,6 @@ class BaseModel:
         if missing_names := [name for name, parameter in model.named_parameters() if parameter.requires_grad]:
             raise _missing_weight_error(missing_names[0])
         return model
-
-
-def token_ids(setting: object) -> tuple[int, ...]:
-    """Return the ids in a setting such as `eos_token_id`, which is one id, a list of them, or None."""
-    return tuple(token for token in (setting if isinstance(setting, list) else [setting]) if isinstance(token, int))
 
 
 def bitsandbytes_type(model: str) -> str | None:

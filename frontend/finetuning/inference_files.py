@@ -8,9 +8,10 @@ from typing import Any
 
 import msgspec
 
+from ..jobs.end_token import token_ids
 from ..readers.prompting import PROMPTING_FILE, Prompting, with_defaults
 from .adapter_files import DOCUMENTS_KEY, GENERATION_CONFIG, SOURCE_KEY, read_source, store_tokenizer
-from .base_model import BaseModel, token_ids
+from .base_model import BaseModel
 from .saved_adapter import SavedAdapter
 from .settings import TEMPLATE, TEMPLATE_KEY
 
@@ -39,6 +40,27 @@ def inference_files(
     if prompting is not None:
         documents[PROMPTING_FILE] = msgspec.to_builtins(prompting, enc_hook=str)
     return entries | {DOCUMENTS_KEY: documents, SOURCE_KEY: str(store_tokenizer(files))}
+
+
+def inference_notes(base: BaseModel, tokenizer: Any, prompting: Prompting | None, is_custom: bool) -> list[str]:
+    """Return a note if `pipeline` needs arguments to use the adapter as it was trained.
+
+    It takes tokenizer and stop tokens from the base model, whatever an adapter's folder holds. `is_custom` means that
+    `tokenizer` may differ from the base model's.
+    """
+    arguments = []
+    if (prompting and prompting.template_arguments) or (is_custom and _traits(tokenizer) != _traits(base.tokenizer())):
+        arguments.append("tokenizer=ADAPTER")
+    base_stops = token_ids(base.generation_settings().get("eos_token_id"))
+    if prompting and not set(tokenizer.convert_tokens_to_ids(list(prompting.stop_tokens))) <= set(base_stops):
+        arguments.append("generation_config=GenerationConfig.from_pretrained(ADAPTER)")
+    if not arguments:
+        return []
+    return [f"pipeline() would use the base model's prompts and stop tokens, so give it {' and '.join(arguments)}"]
+
+
+def _traits(tokenizer: Any) -> tuple[object, ...]:
+    return tokenizer.chat_template, tokenizer.bos_token, tokenizer.eos_token, tokenizer.get_added_vocab()
 
 
 def _tokenizer_files(tokenizer: Any, template_arguments: dict[str, Any]) -> dict[str, bytes]:

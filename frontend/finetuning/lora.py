@@ -11,6 +11,7 @@ from typing import Any
 
 from ...common.files import default_home
 from ...common.phases import begin_phase
+from ...common.screen import print_notes
 from ...executor.data.columns import Columns
 from ...protocol.causes import cause_of, shortened
 from ...protocol.errors import LocalError
@@ -21,6 +22,8 @@ from ..datasets.notes import warn
 from ..datasets.store import source_of
 from ..datasets.token_examples import TokenExamples
 from ..jobs.aliases import resolve_aliases
+from ..jobs.data import TokenData
+from ..jobs.end_token import check_tokenized_answers
 from ..jobs.gpus import check_gpus, gpus_of
 from ..jobs.job import Job
 from ..jobs.job_file import OTHER_NAMES
@@ -33,7 +36,7 @@ from ..spec import UNSET, FinetuneSpec
 from ..spec.finetune import ALL_LINEAR, CLIP, EPOCHS, LEARNING_RATE, RANK
 from .base_model import BaseModel
 from .batches import plan_batches
-from .inference_files import inference_files
+from .inference_files import inference_files, inference_notes
 from .loss import with_chunked_loss
 from .objectives import SFT, Objective, ObjectiveChoice
 from .precision import GpuPrecision
@@ -88,6 +91,9 @@ def lora_job(
     job = _for_objective(job, objective, options)
     _check_form(train, objective)
     file_entries = inference_files(base, tokenizer, choice.prompting, start)
+    notes = inference_notes(base, tokenizer, choice.prompting, start is not None or bool(settings.chat_template))
+    if isinstance(train, Columns):
+        notes += check_tokenized_answers(train, base.generation_settings().get("eos_token_id"), tokenizer)
     if validation is None:
         validation = train.held_out / train.rows
     elif not isinstance(validation, int | float):
@@ -95,6 +101,10 @@ def lora_job(
         _check_form(validation, objective)
     job = replace(job, data=train, validation=validation, tokenizer=tokenizer)
     job = plan_batches(job, base.config, device, objective, settings, gpu_precision)
+    if isinstance(job.data, TokenData):
+        job = replace(job, data=replace(job.data, notes=(*job.data.notes, *notes)))
+    elif choice.prompting is not None:  # Otherwise `prepare` makes the same check.
+        print_notes(notes)
     begin_phase("building the model")
     precision = job.recipe.precision or "float32"
     base_module = None if settings.upload_base else base.with_hub_weights(precision)

@@ -12,9 +12,10 @@ import msgspec
 from ...executor.limits import MODEL_TEXTS_MAX_BYTES
 from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
+from ..jobs.end_token import token_ids
 from ..readers.prompting import PROMPTING_FILE, Prompting
 from .adapter_files import GENERATION_CONFIG, TOKENIZER_CONFIG, VOCABULARY_FILE, adapter_files
-from .base_model import BaseModel, token_ids
+from .base_model import BaseModel
 from .settings import CONFIG, QUANTIZATION_FILE, TEMPLATE, WEIGHTS, BaseQuantization
 
 _PICKLED_WEIGHTS = "adapter_model.bin"

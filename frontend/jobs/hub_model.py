@@ -8,18 +8,20 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from fnmatch import fnmatchcase
+from pathlib import PurePosixPath
 from typing import Any, TypeVar, cast
 
 import torch
 from torch import Tensor, nn
 from torch.nn.modules.module import register_module_parameter_registration_hook
 
-from ...protocol.errors import LocalError
+from ...protocol.causes import cause_of
+from ...protocol.errors import LocalError, TransientError
 from ...protocol.limits.data import STORED_MAX_BYTES
 from ..capture.placeholders import Placeholder
 from .fused_layers import fuse_layers
 from .hub_index import PARALLEL_REQUESTS, WEIGHTS, RemoteFile, RemoteTensor, read_index
-from .hub_names import StoredWeight, StoredWeights, WrongCheckpoint, is_pretrained
+from .hub_names import StoredWeight, StoredWeights, WrongCheckpoint, is_pretrained, warn_of_unused
 from .hub_weights import FLOAT_TYPES, LINK
 from .model_notes import LOADED
 
@@ -62,6 +64,8 @@ def from_hub(
         model = _without_weights(architecture)
     else:
         file = next(iter(index.values())).file
+        if "/" in weights and not config.get("subfolder"):
+            config["subfolder"] = _configuration_folder(file, weights)
         settings = _configuration(architecture, file, config)
         if weights == WEIGHTS and (weights_name := getattr(settings, "transformers_weights", None)):
             index = _index(repository, file.revision, folder + weights_name.removesuffix(".index.json"))
@@ -116,6 +120,19 @@ def link_to_hub(model: Module, repository: str, *, revision: str = "main", weigh
         fix = "give the repository that it was loaded from, before adding adapters"
         raise LocalError(f"has none of the weights of {repository}", field="model", fix=fix)
     return model
+
+
+def _configuration_folder(file: RemoteFile, weights: str) -> str:
+    """Return the folder of the `config.json` that is nearest to a weights file, or "" for the repository's root."""
+    from transformers.utils import has_file
+
+    for folder in PurePosixPath(weights).parents[:-1]:
+        try:
+            if has_file(file.repository, f"{folder}/config.json", revision=file.revision, token=file.gated):
+                return str(folder)
+        except OSError as error:
+            raise TransientError(f"{file.repository}: {cause_of(error)}") from None
+    return ""
 
 
 def _configuration(architecture: Any, file: RemoteFile, config: dict[str, Any]) -> Any:
@@ -223,6 +240,7 @@ def _fill_weights(
             buffer.data = values.to(
                 _planned_dtype(model, name, buffer, dtype) if is_pretrained(model) else buffer.dtype
             )
+    warn_of_unused(next(iter(index.values())).file.repository, model, checkpoint.unused(model))
     if missing_names:
         _initialise_head(model, missing_names, next(iter(index.values())).file.repository)
 

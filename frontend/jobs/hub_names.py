@@ -6,14 +6,17 @@ all. transformers keeps the table of those conversions.
 
 from __future__ import annotations
 
+import re
 import sys
-from collections.abc import Mapping, Sequence
+import warnings
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from torch import nn
 
 from ...protocol.errors import LocalError
+from ..datasets.notes import summarize_names
 from .hub_index import RemoteTensor
 
 
@@ -62,6 +65,18 @@ class StoredWeights:
         candidates = (*names, *(name.removeprefix(prefix) for name in names), *(prefix + name for name in names))
         return next((self._weights[name] for name in candidates if name in self._weights), None)
 
+    def unused(self, model: nn.Module) -> list[str]:
+        """Return the names of the stored tensors that have no place in `model`.
+
+        As in `from_pretrained`, this leaves out the obsolete tensors that a Transformers model is known to ignore.
+        """
+        used = {id(self.find([name])) for name in model.state_dict(keep_vars=True)}
+        obsolete = list(getattr(model, "_keys_to_ignore_on_load_unexpected", None) or ())
+        if is_pretrained(model):
+            obsolete += [r"rotary_emb\.inv_freq", r"(^|\.)position_ids$"]
+        names = [name for name, weight in self._weights.items() if id(weight) not in used]
+        return [name for name in names if not any(re.search(pattern, name) for pattern in obsolete)]
+
     def _convert(self, model: Any, index: Mapping[str, RemoteTensor]) -> None:
         from transformers import core_model_loading as loading
         from transformers.conversion_mapping import get_model_conversion_mapping
@@ -90,6 +105,13 @@ class StoredWeights:
                 self.rearranged.add(name)
             else:
                 self._weights[name] = stacked
+
+
+def warn_of_unused(checkpoint: str, model: nn.Module, names: Iterable[str]) -> None:
+    """Tell the user about the tensors of a checkpoint that are not loaded into `model`, if there are any."""
+    if unused := sorted(names):
+        text = f"{checkpoint}: not loaded, because {type(model).__name__} has no place for them: "
+        warnings.warn_explicit(text + summarize_names(unused), UserWarning, "cyxnode", 0)
 
 
 def _stacked(operations: Sequence[Any], groups: Sequence[Sequence[RemoteTensor]]) -> StackedTensor | None:

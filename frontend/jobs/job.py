@@ -29,7 +29,7 @@ from .columns import unread_column_notes
 from .data import TokenData, load_job_data, training_data
 from .data import load_named as load_named
 from .definition import Job as Job
-from .end_token import check_end_token
+from .end_token import check_end_token, check_tokenized_answers
 from .fitting import Step, build_step, tensors_of
 from .gpus import split_plan
 from .image_text import step_with_images, with_images_by_example
@@ -96,6 +96,9 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
     notes += eval_mode_notes(job.model)
     plan = data.plan and data.plan.following(data.train, train)
     trainer = job.data if isinstance(job.data, TrainerData) else None
+    if tokens is None and (generation := getattr(job.model, "generation_config", None)) is not None:
+        tokenizer = job.tokenizer if trainer is None else trainer.trainer.processing_class
+        notes += check_tokenized_answers(data.train, getattr(generation, "eos_token_id", None), tokenizer)
     if plan is not None:
         plan, shape_notes = with_few_shapes(job.model, fit.step, train, plan)
         notes += shape_notes

@@ -93,9 +93,29 @@ def test_the_weights_are_those_of_the_file_that_from_pretrained_takes(hub):
     assert_alike()
 
 
+def test_weights_in_a_folder_get_the_nearest_configuration(hub):
+    publish(hub, folder="run/checkpoint-5", settings=SMALL | {"num_hidden_layers": 3})
+    (publish(hub, folder="weights") / "config.json").unlink()
+    publish(hub)
+    for folder, layers in ("run/checkpoint-5", 3), ("weights", 1):
+        model = cyxnode.from_hub("me/model", transformers.AutoModelForCausalLM, weights=f"{folder}/model.safetensors")
+        assert len(model.model.layers) == layers
+
+
+def test_stored_tensors_that_are_not_loaded_are_named(hub):
+    from cyxnode.frontend.finetuning.base_model import BaseModel
+
+    path = publish(hub, settings=SMALL | {"num_hidden_layers": 2}, num_hidden_layers=1)
+    warning = r"not loaded, because LlamaForCausalLM has no place for them: model\.layers\.1\..* and 6 more"
+    with pytest.warns(UserWarning, match=warning):
+        cyxnode.from_hub("me/model", transformers.AutoModelForCausalLM)
+    with pytest.warns(UserWarning, match=warning):
+        BaseModel(str(path)).stored()
+
+
 def test_a_new_head_is_initialised_by_the_models_own_rule(hub):
     publish(hub, initializer_range=1e-4)
-    with pytest.warns(UserWarning, match="newly initialised"):
+    with pytest.warns(UserWarning, match="newly initialised"), pytest.warns(UserWarning, match="not loaded.*lm_head"):
         head = cyxnode.from_hub("me/model", transformers.AutoModelForSequenceClassification, num_labels=30).score
     assert head.weight.shape[0] == 30 and 0.8e-4 < head.weight.std() < 1.2e-4
 

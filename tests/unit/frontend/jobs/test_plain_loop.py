@@ -285,6 +285,30 @@ def test_a_loss_that_is_a_module(loss, y):
     assert_same(trained(checked), model)
 
 
+@pytest.mark.parametrize("affine", [False, True])
+def test_the_buffers_of_a_module_that_the_loss_uses_are_loaded_and_saved(tmp_path, affine):
+    from safetensors.torch import load_file
+
+    model = network()
+    norm = nn.Sequential(nn.BatchNorm1d(3, affine=affine))
+
+    def loss(output, y):
+        return functional.cross_entropy(norm(output), y)
+
+    optimizer = optim.SGD([*model.parameters(), *norm.parameters()], 0.1)
+    settings = {"model": model, "data": (X, Y), "batch_size": 6, "loss": loss, "optimizer": optimizer}
+    prepared = prepare(job_from_settings(settings))
+    checked = check_order(prepared.order, prepared.blobs)
+    result = Result("job", "settled", "", 0, bytes(finished(checked)[2].weights), (), None)
+    loop(checked, model, optimizer, loss=loss)
+    expected = copy.deepcopy(norm.state_dict())
+    norm[0].reset_parameters()
+    run = Run(model, result, [], parameters=prepared.captured.parameters, loss_modules=prepared.captured.loss_modules)
+    torch.testing.assert_close(run.load_into(norm).state_dict(), expected)
+    run.load_into(model)  # Nothing is left to warn of.
+    assert len(load_file(run.save(tmp_path) / "loss.safetensors")) == len(expected)
+
+
 def test_the_parameters_of_a_loss_are_trained_if_the_optimizer_has_them(tmp_path):
     model, loss = network(), Scaled()
     with pytest.warns(UserWarning, match="parameter scale is not trained"):
@@ -298,7 +322,9 @@ def test_the_parameters_of_a_loss_are_trained_if_the_optimizer_has_them(tmp_path
     expected = copy.deepcopy((model.state_dict(), loss.state_dict()))
     nn.init.zeros_(loss.scale), nn.init.zeros_(model[0].bias)
     run = Run(model, Result("job", "settled", "", 0, weights, (), None), [], parameters=prepared.captured.parameters)
-    found = run.load_into(model).state_dict(), run.load_into(loss).state_dict()
+    with pytest.warns(UserWarning, match="the result also has .*scale, which this module lacks"):
+        run.load_into(model)
+    found = model.state_dict(), run.load_into(loss).state_dict()
     torch.testing.assert_close(found, expected)
     (tmp_path / "weights").write_bytes(weights)
     load_weights(network(), tmp_path / "weights")
