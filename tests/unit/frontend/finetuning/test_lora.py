@@ -171,6 +171,7 @@ def test_a_job_is_checked_before_its_weights_are_downloaded_for_an_upload(
     assert hub.sent_bytes < (folder / "model.safetensors").stat().st_size / 10
 
 
+@pytest.mark.filterwarnings("ignore:me/tiny. not loaded")  # The test uses one of the two stored layers.
 def test_that_check_refuses_nothing_that_works_with_the_weights(hub, folder, monkeypatch):
     from cyxnode.frontend.finetuning.lora import lora_job
 

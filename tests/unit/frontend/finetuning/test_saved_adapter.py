@@ -128,9 +128,8 @@ def test_a_pipeline_prompts_as_training_did_with_the_arguments_that_are_named(ba
     generation.sequence_bias = [[[stop], 100.0]]
     generate = pipeline("text-generation", result, tokenizer=result, generation_config=generation, device="cpu")
     [output] = generate(CHAT[:1], return_tensors=True)
-    batch = job.data.train.batch(0)
-    prompt = batch["input_ids"][0, : (batch["labels"][0] != -100).argmax()].tolist()
-    assert output["generated_token_ids"] == [*prompt, stop]
+    [(prompt, _), (answer, _)] = job.data.preview.sequences[""]
+    assert (output["generated_token_ids"], answer) == ([*tokenizer.encode(prompt), stop], "High.<|im_end|>\n")
 
     prompting = Adapter(write_result(*job_of(result), tmp_path / "continued")).prompting
     assert (prompting.template_arguments, prompting.thinks) == ({"enable_thinking": False}, False)

@@ -103,6 +103,7 @@ def test_the_order_names_the_file_and_survives_packing(hub, tmp_path) -> None:
     assert read_packed(tmp_path / "order").order == wish.order
 
 
+@pytest.mark.filterwarnings("ignore:me/plain. not loaded")  # The job builds only a part of the stored model.
 def test_a_job_file_may_name_a_hub_and_a_dry_run_says_that_no_step_was_tried(hub, tmp_path) -> None:
     lines = (
         "import cyxnode, torch",
