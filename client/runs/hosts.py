@@ -89,7 +89,7 @@ class SessionHost:
 
     async def prepare(self, function: Callable[[], T]) -> T:
         with trio.CancelScope() as self._preparation:
-            return await trio.to_thread.run_sync(function, abandon_on_cancel=True)
+            return await trio.to_thread.run_sync(function, abandon_on_cancel=True)  # type: ignore[call-arg]
         raise RunCancelled
 
     def stop_preparing(self) -> None:
