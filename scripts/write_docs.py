@@ -14,6 +14,7 @@ from pathlib import Path
 import api_reference
 import cli_reference
 import message_tables
+import settings_reference
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "benchmarks"))
 from reporting import tables
@@ -25,6 +26,7 @@ WRITERS: dict[str, Callable[[], str]] = {
     "exit codes": cli_reference.exit_codes,
     "metrics": cli_reference.metrics_table,
     "python api": api_reference.api_reference,
+    "settings": settings_reference.settings_reference,
     **tables.WRITERS,
 }
 _PART = re.compile(r"(<!-- generated: (?P<name>[a-z ]+) -->\n).*?(<!-- end: (?P=name) -->)", re.DOTALL)

@@ -47,7 +47,7 @@ def extend_demo(command: click.Command) -> None:
 
 
 def _train(proceed: Callback, **parameters: Any) -> Any:
-    order = _old_order(parameters["job"])
+    order = None if parameters["job"] is None else _old_order(parameters["job"])
     if order is not None or is_given("allow_unsandboxed"):
         terms = (order or {}).get("job")
         _limit_cost(parameters, parameters["budget"] or (terms.get("budget_cyx") if isinstance(terms, dict) else None))
@@ -69,6 +69,7 @@ def _limit_cost(parameters: Json, budget: object) -> None:
     """Use the budget as the default of --max-cost, because in release 0.1.0 it included the jurors' fees."""
     if isinstance(budget, str | int | float) and parameters["max_cost"] is None:
         parameters["max_cost"] = str(budget)
+        click.get_current_context().set_parameter_source("max_cost", click.core.ParameterSource.DEFAULT_MAP)
         note(f"as in release {FIRST_RELEASE}, the budget also has to cover the jurors' fees; --max-cost overrides that")
 
 

@@ -80,7 +80,8 @@ def spec_options(kind: type[JobSpec]) -> Decorator:
                 group=Heading.JOB,
             ),
             _unset_option,
-            *(flag for name in settings if name not in required for flag in _flags(name, settings[name])),
+            *(setting_option(name, settings[name]) for name in settings if name not in required),
+            *_alias_options(settings),
         )(with_spec)
 
     return decorate
@@ -101,8 +102,8 @@ def override_options(*kinds: type[JobSpec]) -> Decorator:
             configured, flags = _take_values(settings, options)
             return command(**options, changes=configured | flags)
 
-        flags = (flag for name, setting in settings.items() for flag in _flags(name, setting, with_default=False))
-        return stacked(_unset_option, *flags)(with_changes)
+        flags = (setting_option(name, setting, with_default=False) for name, setting in settings.items())
+        return stacked(_unset_option, *flags, *_alias_options(settings))(with_changes)
 
     return decorate
 
@@ -125,14 +126,14 @@ def setting_option(name: str, setting: Setting, *, with_default: bool = True) ->
     return grouped(setting.group, click.option(*flags, name, show_default=False, **attributes))
 
 
-def _flags(name: str, setting: Setting, *, with_default: bool = True) -> Iterator[Decorator]:
-    """Yield the flag of a setting, and a hidden flag for each alias."""
-    yield setting_option(name, setting, with_default=with_default)
-    for alias in setting.aliases:
-        if alias in _SWITCH_ALIASES:
-            yield click.option(_flag(alias), is_flag=True, hidden=True)
-        elif alias != setting.flag_alias:
-            yield click.option(_flag(alias), hidden=True)
+def _alias_options(settings: Mapping[str, Setting]) -> Iterator[Decorator]:
+    """Yield a hidden flag for each alias."""
+    for setting in settings.values():
+        for alias in setting.aliases:
+            if alias in _SWITCH_ALIASES:
+                yield click.option(_flag(alias), is_flag=True, hidden=True)
+            elif alias != setting.flag_alias:
+                yield click.option(_flag(alias), hidden=True)
 
 
 def _flag(name: str) -> str:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from os import PathLike
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Unpack
 
 from torch import nn
@@ -29,6 +30,7 @@ from ...scheduler.buyer.request import JobUpdate
 from ...scheduler.buyer.terms import JobTerms, TermKeywords
 from ..requester.client import Client, check_reachable
 from ..requester.finishing import warn_of_errors
+from ..requester.results import ensure_writable
 from .following import follow, tracking
 from .preflight import check_data, check_settings
 from .reporters import open_reporters
@@ -79,6 +81,8 @@ class TrainOptions(TrainerNames, TermKeywords, total=False):
     """Number of nodes that train concurrently, each on its share of the examples, by DiLoCo."""
     rounds: int
     """How often the weights of the `nodes` are combined. The default is once per epoch."""
+    output: str | PathLike[str]
+    """Save the weights, the metrics and the receipt in this folder, as `Run.save` does."""
     pin: bool
     """Pin the weights in your own Kubo, under the CID that the receipt names."""
 
@@ -140,14 +144,17 @@ def train(
     with showing_phases():
         try:
             check_settings(resolve_aliases({**settings, **more}))
-            job, rest = job_and_rest({**settings, **more}, OTHER_NAMES)
+            job, rest = job_and_rest({**settings, **more}, (*OTHER_NAMES, "output"))
             check_data(data)
             terms = checked_terms(rest)
+            output = str(ensure_writable(Path(rest["output"]))) if rest.get("output") else ""
             check_reachable(client or Client())
             training = Training(prepare(job), terms)
         except LocalError as error:
             raise error.with_traceback(None) from None  # the message cites the user's line; our frames hide it
-        run = run_training(training, terms, watch, tensorboard, client, pin=rest.get("pin", False))
+        run = run_training(training, terms, watch, tensorboard, client, pin=rest.get("pin", False), output=output)
+    if output:
+        run.save(output)
     if training.prepared.trainer is not None:
         load_into_trainer(training.prepared, run)
     return run

@@ -14,5 +14,4 @@ class AdamW(Adam):
     """Adam with decoupled weight decay, which is applied to the weights instead of the gradient."""
 
     torch_class = torch.optim.AdamW
-    trainer_names = "adamw_torch", "adamw_torch_fused"
     decoupled = True

@@ -32,7 +32,6 @@ class GroupStep(ABC):
     torch_class: ClassVar[type[Optimizer]]
     torch_names: ClassVar[Mapping[str, str]] = {}  # PyTorch's names for settings, where they differ
     options: ClassVar[tuple[str, ...]]  # the `Recipe` fields used, besides learning rate and weight decay
-    trainer_names: ClassVar[tuple[str, ...]] = ()  # the matching values of `optim` in transformers
 
     step: int
     rate: float

@@ -28,7 +28,6 @@ class SGD(GroupStep):
     torch_class = torch.optim.SGD
     torch_names: ClassVar[Mapping[str, str]] = {"beta1": "momentum"}
     options = "momentum", "dampening", "nesterov"
-    trainer_names = ("sgd",)
 
     momentum: float
     dampening: float

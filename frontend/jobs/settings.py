@@ -9,7 +9,6 @@ from typing import Any
 from torch.optim import Optimizer
 
 from ...protocol.errors import LocalError
-from ..spec import JobSpec
 from ..spec.checks import nearest as nearest
 from ..spec.overrides import overlay
 from ..spec.setting import default as default
@@ -70,11 +69,3 @@ def overridden(settings: Mapping[str, Any], overrides: Mapping[str, Any]) -> dic
         kept_names = overlay(given, overrides, SYNONYMS).keys() - overrides.keys()
         result["recipe"] = Recipe(**{name: given[name] for name in kept_names}, explicit=frozenset(kept_names))
     return result
-
-
-def recipe_of(spec: JobSpec) -> Recipe:
-    """Return the hyperparameters of a spec, with the defaults of its kind. Raises LocalError."""
-    settings = {
-        name: value for name, value in resolve_aliases(spec.resolved().keywords()).items() if name in RECIPE_NAMES
-    }
-    return Recipe(**settings, explicit=RECIPE_NAMES.intersection(spec.given()))

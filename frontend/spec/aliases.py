@@ -79,6 +79,12 @@ def _optimizers(value: Any) -> Settings:
     return scheduler_settings | ({} if optimizer is None else {"optimizer": optimizer})
 
 
+def _scheduler_arguments(value: Any) -> Settings:
+    if isinstance(value, Mapping):
+        value = {name: item for name, item in value.items() if item is not None}
+    return {"lr_scheduler_kwargs": value} if value else {}
+
+
 def _strategy(name: str, value: Any) -> Settings:
     return {name: word(name, _enum_value(value), ("no", "steps", "epoch"))}
 
@@ -107,7 +113,7 @@ TRANSLATED: Mapping[str, Callable[[Any], Settings]] = {
     "adam_beta1": lambda value: {"beta1": value},
     "adam_beta2": lambda value: {"beta2": value},
     "lr_scheduler_type": lambda value: {"lr_scheduler_type": _enum_value(value)},
-    "lr_scheduler_kwargs": lambda value: {"lr_scheduler_kwargs": value} if value else {},
+    "lr_scheduler_kwargs": _scheduler_arguments,
 }
 
 

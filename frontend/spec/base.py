@@ -103,7 +103,7 @@ class Spec(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
             return cls.hints[key]
         if key in TABLES:
             return "move this table to the top level"
-        if suggestion := nearest(key[:60], cls.names() | {*TABLES}):
+        if suggestion := nearest(key[:60], cls.names() | {*TABLES}, cutoff=0.72):
             return f"rename it to {suggestion}"
         return "leave it out; docs/settings.md lists the settings"
 
@@ -118,9 +118,8 @@ class Spec(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
             objects = {name: value for name, value in settings.items() if with_objects and cls._is_object(name, value)}
             return cls(**{name: value for name, value in settings.items() if name not in objects}), objects
         except LocalError as error:
-            keys = (
-                [error.field] if error.field in values else [key for key in values if synonyms.get(key) == error.field]
-            )
+            name = synonyms.get(error.field, error.field)
+            keys = [error.field] if error.field in values else [key for key in values if synonyms.get(key) == name]
             path = paths.get(keys[0], keys[0]) if len(keys) == 1 else error.field
             raise LocalError(error.message, field=path, fix=error.fix) from None
 

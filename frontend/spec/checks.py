@@ -41,6 +41,6 @@ def flag(name: str, value: Any) -> bool:
     return value
 
 
-def nearest(name: str, candidates: Collection[str]) -> str:
+def nearest(name: str, candidates: Collection[str], cutoff: float = 0.8) -> str:
     """Return the closest match for a possibly misspelt name, or "" if nothing is close."""
-    return next(iter(difflib.get_close_matches(name.lower(), sorted(candidates), n=1, cutoff=0.8)), "")
+    return next(iter(difflib.get_close_matches(name.lower(), sorted(candidates), n=1, cutoff=cutoff)), "")

@@ -5,20 +5,13 @@ from __future__ import annotations
 import json
 import os
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from ...protocol.errors import LocalError
 from ..graphs.documents import parse_json, parse_toml, read_text
 from ..limits import JOB_DOCUMENT_MAX_BYTES
 from .base import Spec
 from .setting import TABLES, Setting
-
-AnySpec = TypeVar("AnySpec", bound=Spec)
-
-
-def read_config(kind: type[AnySpec], path: Path) -> AnySpec:
-    """Read a settings file. Its paths are relative to its folder. Raises LocalError."""
-    return kind.parse(config_values(kind, path))
 
 
 def config_values(kind: type[Spec], path: Path) -> dict[str, Any]:
@@ -31,7 +24,10 @@ def config_values(kind: type[Spec], path: Path) -> dict[str, Any]:
             name = kind.synonyms().get(key, key)
             if name == "chat_template" and value is not None and "{{" not in value and "{%" not in value:
                 values[key] = read_template(path.parent / os.path.expanduser(value))
-            elif isinstance(value, str) and name in kind.settings():
+            elif isinstance(value, str) and name in kind.settings() and kind.settings()[name].is_path:
+                if min(value) < " ":  # In double quotes, the backslash of a Windows path starts an escape.
+                    fix = "write the path with forward slashes, or in single quotes"
+                    raise LocalError(f"{value!r:.60} has a control character", field=key, fix=fix)
                 values[key] = _locate(kind.settings()[name], value, path.parent)
     except LocalError as error:
         raise LocalError(error.message, field=f"{path}: {error.field}", fix=error.fix) from None
@@ -61,7 +57,7 @@ def _read_document(path: Path) -> Any:
 
 def _locate(setting: Setting, value: str, folder: Path) -> str:
     """Return a value that is a path as seen from the working directory. URIs and names on a hub stay as they are."""
-    if not setting.is_path or "://" in value:
+    if "://" in value:
         return value
     path = folder / os.path.expanduser(value)
     # A name that exists only in the working directory is moved as well, so that it is not read by mistake.

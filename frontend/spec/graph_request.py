@@ -76,6 +76,8 @@ def read_request(path: Path) -> GraphSpec:
     if not isinstance(fields, dict) or isinstance(fields.get("nodes"), list | dict):
         fix = 'write {"model_definition": GRAPH, "dataset_uri": DATA}; see docs/graph.md'
         raise LocalError("is not a job", field="job", fix=fix)
+    if any(isinstance(fields.get(name), str) for name in ("job", "model")):
+        raise LocalError("is a settings file, not a job file", field="job", fix=f"give it as --config {path}")
     request = graph_spec(_from_tables(fields) if is_toml and FIELD not in fields else fields)
     graph = str(request.model_definition)
     data = str(request.dataset_uri)

@@ -39,7 +39,9 @@ def overlay(base: Mapping[str, Any], changes: Mapping[str, Any], synonyms: Mappi
         target = _target(key, value, synonyms)
         replaced.add(target)
         is_removal = target in ("epochs", "max_steps") and value in (None, UNSET, -1)
-        if not is_removal and not (isinstance(value, str) and old_texts.get(target) == value):
+        is_unchanged = isinstance(value, str) and old_texts.get(target) == value
+        is_first_model = target == "model" and target not in old_texts  # A file may leave it to the command.
+        if not (is_removal or is_unchanged or is_first_model):
             replaced.update(_ALSO_REPLACES.get(key) or _ALSO_REPLACES.get(target, ()))
     kept = {key: value for key, value in base.items() if _target(key, value, synonyms) not in replaced}
     return {key: value for key, value in {**kept, **changes}.items() if value is not UNSET}

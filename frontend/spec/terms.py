@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from decimal import Decimal
 from functools import partial
 from typing import Any
 
 from ...common.options import Heading
-from ...scheduler.buyer.terms import TERMS, Term
+from ...scheduler.buyer.terms import TERMS, Term, amount_text
 from .setting import Setting
 from .value_types import Choice, Integer, Names, Switch, ValueType
 
@@ -38,14 +37,14 @@ class TermValue(ValueType):
             self.schema = {"type": "string"}
 
     def canonical(self, value: Any) -> Any:
-        if self._term.name in _AMOUNTS and isinstance(value, float):
-            value = f"{Decimal(str(value)):f}"  # Amounts have no exponent, and `str(0.00001)` has one.
         parsed = self._term.parse(self._term.name, value)
         if isinstance(value, timedelta):
             return f"{parsed}s"
         if self.repeats:
             return Names("").canonical(value)
-        return str(value or 0) if self._term.name in _AMOUNTS else value
+        if isinstance(parsed, str):
+            return parsed
+        return amount_text(value) if self._term.name in _AMOUNTS else value
 
 
 def _similar_type(term: Term) -> ValueType | None:

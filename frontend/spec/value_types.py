@@ -46,7 +46,13 @@ class ValueType(ABC):
     def check(self, name: str, value: Any) -> Any:
         """Return the canonical form of `value`, or raise LocalError for the setting `name`."""
         if (result := self.canonical(value)) is None:
+            if isinstance(value, Mapping) and self.schema.get("type") == "string":
+                raise LocalError("cannot be a table", field=name, fix=f'write {name} = "…", with {self.description}')
             raise LocalError(f"{value!r:.60} is not allowed", field=name, fix=self.description)
+        try:
+            json.dumps(result, ensure_ascii=False).encode(errors="surrogateescape")
+        except UnicodeEncodeError:
+            raise LocalError("is not valid Unicode", field=name, fix="remove the unpaired surrogate") from None
         return result
 
     def from_text(self, text: str) -> Any:
@@ -212,7 +218,7 @@ class Arguments(ValueType):
         if not isinstance(value, Mapping) or not all(isinstance(name, str) for name in value):
             return None
         item_type = AnyOf(Number(-(2**53), 2**53), Text())
-        arguments = {name: item_type.canonical(item) for name, item in value.items() if item is not None}
+        arguments = {name: item_type.canonical(item) for name, item in value.items()}
         return None if None in arguments.values() else arguments
 
     def from_text(self, text: str) -> Any:

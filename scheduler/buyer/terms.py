@@ -6,6 +6,7 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from datetime import timedelta
+from decimal import Decimal
 from functools import partial
 from typing import Any, Literal, TypedDict
 
@@ -23,9 +24,14 @@ _DURATION = re.compile(r"([0-9]{1,9}(?:\.[0-9]{1,9})?) ?(s|m|min|h)")
 _UNIT_S = {"s": 1, "m": 60, "min": 60, "h": 3_600}
 
 
+def amount_text(value: Any) -> str:
+    """Write an amount without an exponent, which `str(0.00001)` has and amounts may not have."""
+    return f"{Decimal(str(value)):f}" if isinstance(value, float) else str(value or "0")
+
+
 def _parse_amount(name: str, value: Any) -> MicroCyx:
     """Parse an amount of CYX, given as 5, "5" or "5 CYX"."""
-    return parse_cyx(str(value or "0").removesuffix("CYX").strip(), field=name)
+    return parse_cyx(amount_text(value).removesuffix("CYX").strip(), field=name)
 
 
 def _parse_int(low: int, high: int, name: str, value: Any) -> int:

@@ -65,7 +65,7 @@ def test_the_python_reference_has_every_default_and_describes_every_parameter(wr
         - TrainerNames.__annotations__.keys()
         - {one.former for one in TERMS.values()}
     )
-    pages = "".join((ROOT / "docs" / f"{page}.md").read_text() for page in ("python", "training", "data"))
+    pages = "".join((ROOT / "docs" / f"{page}.md").read_text() for page in ("python", "training", "data", "settings"))
     described = re.findall(r"`(\w+)`", "".join(re.findall(r"^\| (`[^|]*) \|", pages, re.MULTILINE)))
     assert {"rank", "after", "gpus"} <= names
     assert not sorted(names - set(described))
