@@ -11,6 +11,7 @@ ESSENTIAL_OPTIONS = {
     "submit predict": f"--weights --data --precision --required-device --dry-run --json {_SUBMISSION}",
     "submit infer": f"--model --prompt --batch --system --temperature --num-predict --json {_SUBMISSION}",
     "job checkpoint": "--output --json --home --name",
+    "job rerun": f"--lr --epochs --rank --data --unset --allow-changed --json {_SUBMISSION}",
     "job result": "--pin --json --home --name",
     "chat": "--model --system --temperature --num-predict --budget --node --home",
     "gateway": "--local --from --no-key --listen --daily-budget --prefer --node --home",

@@ -9,3 +9,4 @@ PACKED_HEAD_MAX_BYTES = 1024**2  # the header of a packed job, which holds its o
 BUFFERED_EVENTS_MAX = 10_000  # events buffered per job for later readers
 FOLLOWED_MAX = 64  # finished jobs whose events stay in memory
 ACCOUNTS_READ_TIMEOUT_S = 15.0  # how long a command that shows costs waits for the chain
+COPIED_RECORDS_MAX_BYTES = 256 * 1024**2  # the largest dataset in memory that is copied for reruns

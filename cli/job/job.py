@@ -9,6 +9,7 @@ from .cancel import cancel
 from .checkpoint import checkpoint
 from .look import audit, explain, list_jobs, status, trace
 from .metrics import metrics
+from .rerun import rerun
 from .result import result
 from .watch import watch
 
@@ -18,5 +19,5 @@ def job() -> None:
     """List, inspect and cancel your jobs, download their results, or watch any job."""
 
 
-for command in (list_jobs, status, metrics, explain, trace, audit, result, checkpoint, adapter, cancel, watch):
+for command in (list_jobs, status, metrics, explain, trace, audit, result, rerun, checkpoint, adapter, cancel, watch):
     job.add_command(command)

@@ -18,10 +18,15 @@ def record_lines(record: RunRecord | None, job: str) -> list[str]:
     lines = [f"{kind:13} {path}" for kind, path in record.files().items() if kind in ("adapter", "config")]
     sources = settings.data | ({"script": settings.script} if settings.script else {})
     for name, source in sources.items():
-        lines.append(f"{name:13} {source.path or 'from memory'} ({source.hash or 'no hash'})")
+        lines.append(f"{name:13} {source.path or 'as captured'} ({source.hash or 'no hash'})")
     lines.append(f"curves        cyxnode job metrics {job}")
     for index, (name, value) in enumerate(settings.spec.items()):
-        text = json.dumps(value, ensure_ascii=False)
-        ellipsis = "..." if len(text) > VALUE_WIDTH else ""
-        lines.append(f"{'' if index else 'settings':13} {name} = {text[:VALUE_WIDTH]}{ellipsis}")
+        lines.append(f"{'' if index else 'settings':13} {name} = {_value_text(value)}")
+    for index, (name, description) in enumerate(settings.objects.items()):
+        lines.append(f"{'' if index else 'objects':13} {name} = {_value_text(description)}")
     return [plain(line) for line in lines]
+
+
+def _value_text(value: object) -> str:
+    text = json.dumps(value, ensure_ascii=False)
+    return text if len(text) <= VALUE_WIDTH else f"{text[:VALUE_WIDTH]}..."

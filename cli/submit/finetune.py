@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
 import click
 
 from ...client.training.preflight import check_finetuning, check_validation
@@ -10,6 +13,9 @@ from ...scheduler.buyer.terms import terms_of
 from ..options.spec import spec_options
 from .startup import collecting_rarely, importing, show_phases
 from .train import TrainOptions, submit_training, training_options
+
+if TYPE_CHECKING:
+    from ...frontend.jobs.job import PreparedJob
 
 
 @click.command()
@@ -22,7 +28,9 @@ def finetune(spec: FinetuneSpec, options: TrainOptions) -> int:
     return submit_finetuning(spec, options)
 
 
-def submit_finetuning(spec: FinetuneSpec, options: TrainOptions) -> int:
+def submit_finetuning(
+    spec: FinetuneSpec, options: TrainOptions, on_captured: Callable[[PreparedJob], PreparedJob] | None = None
+) -> int:
     """Capture a fine-tuning, pass it to `submit_training`, and return the exit code."""
     options = options.for_spec(spec)
     check_finetuning(spec)
@@ -38,5 +46,6 @@ def submit_finetuning(spec: FinetuneSpec, options: TrainOptions) -> int:
         finetuning = Finetuning(spec, None if options.is_offline else options.client(), as_flags=True)
     plan = AdapterPlan(finetuning.config, folder).encode()
     terms = terms_of(finetuning.terms)
+    prepared = finetuning.prepared if on_captured is None else on_captured(finetuning.prepared)
     with finetuning.advising():
-        return submit_training(options, spec.value("model"), finetuning.prepared, terms, plan, finetuning.advise)
+        return submit_training(options, spec.value("model"), prepared, terms, plan, finetuning.advise)

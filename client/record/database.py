@@ -48,7 +48,8 @@ class RecordDatabase:
 
     def create(self) -> None:
         with self._local_errors():
-            self._path.parent.mkdir(parents=True, mode=0o700)
+            for folder in reversed(self._path.parents[:3]):  # The identity's folder may be new as well.
+                folder.mkdir(parents=True, exist_ok=True, mode=0o700)
             with closing(sqlite3.connect(self._path, isolation_level=None)) as connection:
                 connection.executescript(_SCHEMA)
 

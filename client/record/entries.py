@@ -21,8 +21,6 @@ class DataSource(msgspec.Struct, frozen=True):
     """An absolute path or the name of a hub dataset. It is empty for a Python object."""
     hash: str = ""
     """`sha256:` of a file, a folder or records, `hf:` and a hub dataset's commit, or `cid:` of the captured tensors."""
-    copy: str = ""
-    """The name of the file in the record's folder that holds the records of a Python object."""
 
 
 class RunSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -33,10 +31,15 @@ class RunSettings(msgspec.Struct, frozen=True, kw_only=True):
     spec: dict[str, Any] = {}
     """All settings, with the defaults filled in."""
     given: dict[str, Any] = {}
-    """The settings that the user chose. A rerun derives the others again."""
+    """The settings that the user chose. In a rerun, the others follow the settings from which they derive."""
     data: dict[str, DataSource] = {}
+    objects: dict[str, dict[str, Any]] = {}
+    """The type and the numeric attributes of each setting that was a Python object."""
+    captured: dict[str, str] = {}
+    """The CIDs of the data and the weights, as they were sent to the nodes."""
     script: DataSource | None = None
-    """The Python file that built the objects. Its text is not stored, since it may contain credentials."""
+    """The job file, or the program that submitted the run. Its text is not stored, since it may contain credentials."""
+    script_seed: int | None = None  # the seed with which a job file was run
     directory: str = ""  # the working directory
     release: str = ""  # the version of cyxnode
 

@@ -14,6 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ...scheduler.buyer.request import JobRequest, JobUpdate, Stage
+from .config_copy import write_config
 from .database import RecordDatabase
 from .entries import Curve, Level, RunEvent, RunLink, RunSettings, metrics_row, validation_row
 
@@ -151,7 +152,13 @@ class RunRecord:
             connection.execute("DELETE FROM losses WHERE node = ? AND step > ?", (node, step))
 
     def finish(self, files: Mapping[str, str]) -> None:
-        """Store the paths of the run's files. Those inside the home are stored relative to it, so that it can move."""
+        """Store the paths of the run's files, and write its settings beside its adapter."""
+        self._put_files(files)
+        if "adapter" in files and (settings := self.settings()) is not None and settings.kind == "finetune":
+            self._put_files({"config": str(write_config(settings, self.id, Path(files["adapter"])))})
+
+    def _put_files(self, files: Mapping[str, str]) -> None:
+        """Store paths. Those inside the home are stored relative to it, so that it can move."""
         documents = {}
         for kind, location in files.items():
             path = Path(location).absolute()

@@ -11,12 +11,13 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterat
 from contextlib import nullcontext
 from datetime import timedelta
 from os import PathLike
+from pathlib import Path
 from typing import TYPE_CHECKING, Concatenate, ParamSpec, TypeVar
 
 import trio
 
 from ...common.phases import begin_phase
-from ...frontend.request import prepare_request
+from ...frontend.request import capture_request, prepare_request
 from ...scheduler.buyer.request import JobRequest, JobUpdate, Stage
 from ...scheduler.contract.watcher import NO_JOB
 from ...scheduler.wire.supervision import supervised
@@ -24,9 +25,10 @@ from ..account import find_account
 from ..compose import check_network
 from ..limits import JOBS_LISTED_MAX
 from ..loop import OpenContext, call, call_async, share
+from ..record.describing import prepared_settings
 from ..record.store import RunRecord
 from .estimate import Estimate
-from .finishing import warn_of_errors
+from .finishing import warn_if_worse, warn_of_errors
 from .job_index import open_job_index
 from .result import Result
 from .session import Balance, JobSession, open_session
@@ -39,12 +41,16 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-def _request_for(order: Orderable, **terms: object) -> JobRequest:
-    request = prepare_request(order, **terms)
+def _request_for(order: Orderable, identity: Path, **terms: object) -> JobRequest:
+    request, prepared = capture_request(order, **terms)
     if isinstance(order, str | PathLike) and request.terms.report_to not in (None, (), ("none",)):
         message = "report_to has no effect in Client.submit: use cyxnode job watch --report-to"
         warnings.warn_explicit(message, UserWarning, "cyxnode", 0)
-    return request
+    if prepared is None:
+        return request
+    record = RunRecord.create(identity)
+    record.set_settings(prepared_settings(prepared, request.terms))
+    return record.attach(request)
 
 
 async def _submit_and_wait_for_worker(session: JobSession, request: JobRequest) -> str:
@@ -148,7 +154,13 @@ class Client(BaseClient):
         """
         self._check_before_capture(order)
         request = _request_for(
-            order, budget=budget, max_cost=max_cost, instalment=instalment, node=node, no_jury=no_jury
+            order,
+            self.account.folder,
+            budget=budget,
+            max_cost=max_cost,
+            instalment=instalment,
+            node=node,
+            no_jury=no_jury,
         )
         return self._call_session(_submit_and_wait_for_worker if wait else JobSession.submit, request)
 
@@ -176,7 +188,7 @@ class Client(BaseClient):
         This also works for jobs that an earlier process submitted. For a fine-tuning, `result.files["adapter"]` is the
         adapter's folder.
         """
-        return warn_of_errors(self._call_session(JobSession.result, job))
+        return warn_if_worse(warn_of_errors(self._call_session(JobSession.result, job)))
 
     def balance(self) -> Balance:
         """Return the funds that this identity can spend."""
@@ -243,7 +255,13 @@ class AsyncClient(BaseClient):
         """Submit a job and return its id, like `Client.submit`. Capturing the model blocks the event loop."""
         await call_async(self._join)  # a missing network is reported before the capture
         request = _request_for(
-            order, budget=budget, max_cost=max_cost, instalment=instalment, node=node, no_jury=no_jury
+            order,
+            self.account.folder,
+            budget=budget,
+            max_cost=max_cost,
+            instalment=instalment,
+            node=node,
+            no_jury=no_jury,
         )
         return await self._call_session(_submit_and_wait_for_worker if wait else JobSession.submit, request)
 
@@ -265,7 +283,7 @@ class AsyncClient(BaseClient):
 
     async def result(self, job: str) -> Result:
         """Wait for a job to end and return its result, like `Client.result`."""
-        return warn_of_errors(await self._call_session(JobSession.result, job))
+        return warn_if_worse(warn_of_errors(await self._call_session(JobSession.result, job)))
 
     async def balance(self) -> Balance:
         """Return the funds that this identity can spend."""

@@ -83,12 +83,17 @@ async def keep_checkpoint(recorder: JobRecorder, results: Path, step: int, progr
 
 
 def warn_of_errors(result: Result) -> Result:
-    """Issue a warning for each error and for a result that is worse than the start. Return it without errors."""
+    """Issue a warning for each of the result's errors, and return the result without them."""
     for error in result.errors:
         warnings.warn_explicit(str(error), UserWarning, "cyxnode", 0)
+    return replace(result, errors=())
+
+
+def warn_if_worse(result: Result) -> Result:
+    """Issue a warning if the result is worse than the weights from which its training started, and return it."""
     if result.start_comparison is not None and result.start_comparison.is_worse:
         try:
             warnings.warn_explicit(result.start_comparison.warning, UserWarning, "cyxnode", 0)
         except UserWarning as warning:  # A program that turns warnings into errors still gets its paid result.
             print_notes([str(warning)])
-    return replace(result, errors=())
+    return result

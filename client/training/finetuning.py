@@ -5,6 +5,7 @@ from __future__ import annotations
 import warnings
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import cache
 from typing import Any
 
@@ -14,6 +15,7 @@ from ...frontend.finetuning.lora import lora_job
 from ...frontend.finetuning.precision import GpuPrecision
 from ...frontend.finetuning.resolving import resolved_spec
 from ...frontend.jobs.job import Job, PreparedJob, prepare
+from ...frontend.jobs.origin import Origin, describe_objects
 from ...frontend.request import training_request
 from ...frontend.spec import FinetuneSpec
 from ...protocol.errors import LocalError, first_error
@@ -58,6 +60,13 @@ class Finetuning:
         job, self.terms, self.config = self._job(spec)
         self.prepared = prepare(job)
         self.resolved = resolved_spec(spec, self.objects, job, self.config)
+        # `resolved` has the plain fields of a recipe.
+        objects = {name: value for name, value in self.objects.items() if name != "recipe" and value is not None}
+        if (recipe := self.objects.get("recipe")) is not None:
+            objects |= {"optimizer": recipe.optimizer, "scheduler": recipe.scheduler}
+        descriptions = describe_objects(objects)
+        records = {name: objects[name] for name in objects.keys() & {"data", "validation"}}
+        self.prepared = replace(self.prepared, origin=Origin(spec, self.resolved, descriptions, records))
 
     def training(self, folder: str = "") -> Training:
         """Return the run, which exports its adapter to `folder`, or by default beside its result."""

@@ -57,6 +57,15 @@ class Run:
         """The job's id, which `cyxnode job` and `Client` accept."""
         self.record = record
         """The stored settings, events and curves of the run."""
+        settings = None if record is None else record.settings()
+        self.settings = {} if settings is None else settings.spec
+        """The settings that applied, with their defaults. `record.settings()` also has the hashes of the data."""
+        self.curves = {} if record is None else record.curves()
+        """The `steps` and `values` of each metric: the loss of every step, and validation metrics from step 0 on."""
+        self.start_comparison = result.start_comparison
+        """The loss at step 0 and that of the result, or None if they cannot be compared."""
+        self.worse_than_start = result.worse_than_start
+        """Whether training has raised the loss, or None if that is unknown."""
         self.status = result.status
         """Either 'settled', or 'cancelled' if the weights are those of a partial run."""
         self.reason = result.reason

@@ -18,19 +18,20 @@ from torch.optim import Optimizer
 from ...common.screen import showing_phases
 from ...frontend.jobs.aliases import TrainerNames, resolve_aliases
 from ...frontend.jobs.fitting import Step
-from ...frontend.jobs.job import prepare
 from ...frontend.jobs.job_file import OTHER_NAMES
 from ...frontend.jobs.metrics import Measure
 from ...frontend.jobs.recipe import OptimizerName, Recipe, Scheduler
 from ...frontend.jobs.settings import default, job_and_rest, only_given
 from ...frontend.readers.chats import ChatTokenizer
+from ...frontend.request import capture_job
 from ...protocol.errors import LocalError
 from ...protocol.units import Precision
 from ...scheduler.buyer.request import JobUpdate
 from ...scheduler.buyer.terms import JobTerms, TermKeywords
 from ..requester.client import Client, check_reachable
-from ..requester.finishing import warn_of_errors
+from ..requester.finishing import warn_if_worse, warn_of_errors
 from ..requester.results import ensure_writable
+from ..runs.hosts import ClientHost
 from .following import follow, tracking
 from .preflight import check_data, check_settings
 from .reporters import open_reporters
@@ -149,7 +150,7 @@ def train(
             terms = checked_terms(rest)
             output = str(ensure_writable(Path(rest["output"]))) if rest.get("output") else ""
             check_reachable(client or Client())
-            training = Training(prepare(job), terms)
+            training = Training(capture_job(job), terms)
         except LocalError as error:
             raise error.with_traceback(None) from None  # the message cites the user's line; our frames hide it
         run = run_training(training, terms, watch, tensorboard, client, pin=rest.get("pin", False), output=output)
@@ -176,10 +177,12 @@ def run_training(
         record = stack.enter_context(open_reporters(terms.report_to, tensorboard, name=terms.name, output=output))
         network = client or stack.enter_context(Client())
         tracker = stack.enter_context(tracking(training.request, record, watch))
-        outcome = follow(network, training.plan, tracker, pin=pin)
+        outcome = follow(network, training.plan_for(ClientHost(network).folder), tracker, pin=pin)
     result = outcome.result
     if training.request.adapter and "adapter" not in result.files:
         raise result.errors[0]
+    if training.team is not None:  # `Client.result` has warned of a single job.
+        warn_if_worse(result)
     rows = (outcome.record and outcome.record.rows()) or tracker.rows  # a wrapped client may keep no record
     return Run(
         prepared.model,

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 from ...executor.steps.order import check_order
@@ -19,7 +20,7 @@ from ...frontend.jobs.recipe import flag, warn
 from ...frontend.request import training_request
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import JobTerms, terms_of
-from ..record.entries import RunSettings
+from ..record.describing import prepared_settings
 from ..requester.client import Client
 from ..requester.estimate import Estimate
 from ..requester.pinning import check_pin
@@ -46,26 +47,28 @@ class Training:
         adapter: str = "",
         *,
         quiet: bool = False,
-        describe: Callable[[], RunSettings] | None = None,
     ) -> None:
         """Build the request, or raise LocalError if no node would accept it. `adapter` is an encoded `AdapterPlan`."""
         if terms.rounds and not terms.nodes and not quiet:
             warn("rounds has no effect without nodes")
         self.prepared = prepared
-        self.describe = describe
         self.request = replace(training_request(prepared, terms, quiet=quiet), adapter=adapter)
         self.team = Team(prepared, terms) if terms.nodes else None
 
     @property
     def plan(self) -> RunPlan:
         """The run in the form that the driver starts."""
+        return self.plan_for(None)
+
+    def plan_for(self, identity: Path | None) -> RunPlan:
+        """Return the plan for the identity in this folder, which then keeps a copy of records that are in memory."""
         measure = partial(dataset_metrics, self.prepared)
         return RunPlan(
             self.request,
             measure=measure,
             rounds=self.team,
             with_upload=with_weights_uploaded,
-            describe=self.describe,
+            describe=partial(prepared_settings, self.prepared, self.request.terms, identity),
             shown_notes=self.prepared.notes,
         )
 

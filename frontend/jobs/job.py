@@ -37,6 +37,7 @@ from .loss import named_loss
 from .metrics import Measure
 from .model_notes import eval_mode_notes, warn_of_incomplete_adapter, warn_of_trainer_methods
 from .order import order_of
+from .origin import Origin
 from .preview import Preview, preview_of
 from .quantization import with_quantization
 from .sentence_losses import with_sentence_loss
@@ -62,6 +63,7 @@ class PreparedJob:
     tokens: TokenData | None = None
     """The complete data of a fine-tuning job. If it is set, `train` and `held_out` hold only the first batches."""
     trainer: TrainerData | None = None  # The Trainer that the job came from, which gets the result.
+    origin: Origin | None = None
 
 
 def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 import trio
 
-from cyxnode.client.requester.finishing import warn_of_errors
+from cyxnode.client.requester.finishing import warn_if_worse
 from cyxnode.client.requester.session import JobSession
 from cyxnode.executor.inprocess.simulated import SimulatedWork
 from cyxnode.protocol.envelope import codec
@@ -74,8 +74,8 @@ async def test_a_detached_job_gets_every_step_from_its_worker(autojump_clock, tm
     assert record.curves()["validation_loss"].values[:3] == [1, 2, 2]
     assert record.files() == result.files
     with pytest.warns(UserWarning, match="worse than the start: its validation loss is 2, and was 1 at step 0"):
-        warn_of_errors(result)
-    assert warn_of_errors(result) == result  # Warnings are errors in tests.
+        warn_if_worse(result)
+    assert warn_if_worse(result) == result  # Warnings are errors in tests.
     await retention.prune(worker.journal, lambda job, value: True)
     assert not list(worker.journal.items(retention.METRICS_PAGES))
 

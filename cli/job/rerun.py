@@ -1,0 +1,107 @@
+"""`cyxnode job rerun`: repeats a training run from its record, with changed settings."""
+
+from __future__ import annotations
+
+import json
+import os
+from contextlib import chdir, nullcontext
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+import click
+from click.core import ParameterSource
+
+from ...common.options import Heading, option
+from ...common.text import plain
+from ...frontend.spec import UNSET, FinetuneSpec, GraphSpec, TrainSpec
+from ...frontend.spec.terms import TERM_SETTINGS
+from ...protocol.errors import LocalError
+from ..options.spec import override_options
+from ..submit.finetune import submit_finetuning
+from ..submit.startup import importing, show_phases
+from ..submit.train import TrainOptions, submit_training, training_options
+
+if TYPE_CHECKING:
+    from ...client.record.repeating import Rerun
+    from ...frontend.jobs.job import PreparedJob
+    from ...scheduler.buyer.terms import JobTerms
+
+
+@click.command()
+@click.argument("job_id")
+@option(
+    "--allow-changed",
+    is_flag=True,
+    help="Run it even if the data or the job file has changed since.",
+    group=Heading.JOB,
+)
+@override_options(FinetuneSpec, TrainSpec)
+@training_options
+def rerun(job_id: str, allow_changed: bool, changes: dict[str, Any], options: TrainOptions) -> int:
+    """Repeat the training of JOB_ID as a new job. The flags of `finetune` and `submit train` change its settings. The
+    result goes to --output or to the home's results, and never replaces the earlier one."""
+    from ...client.record.repeating import Rerun
+    from ...client.requester.job_index import open_job_index
+
+    with open_job_index(options.profile.home, options.profile.name) as job_index:
+        job_log = job_index.find(job_id)
+    if job_log.placed is not None and job_log.placed.kind != "train":
+        raise LocalError("is not a training job", field="job_id", fix="repeat the command that submitted it")
+    record = job_index.record(job_log)
+    settings = None if record is None else record.settings()
+    # The home's config.toml replaces no setting of the run. It only adds terms, such as a new cost limit.
+    source_of = click.get_current_context().get_parameter_source
+    configured = {
+        name for name in changes if source_of(name) is ParameterSource.DEFAULT_MAP and changes[name] is not UNSET
+    }
+    plan = Rerun.of(settings, {name: value for name, value in changes.items() if name not in configured})
+    new_terms = configured.intersection(TERM_SETTINGS) - plan.earlier.spec.keys() - plan.changed
+    plan = replace(plan, spec=plan.spec.updated({name: changes[name] for name in new_terms}))
+    modified = plan.modified_sources()
+    for name, path in modified.items():
+        message = f"{path} has changed since that run"
+        if not allow_changed:
+            raise LocalError(message, field=name, fix="restore it, or add --allow-changed to use it as it is now")
+        click.echo(f"warning: {plain(message)}", err=True)
+    click.echo(plain(f"repeating {job_log.name} with {_changes_text(plan)}"), err=True)
+
+    def on_captured(prepared: PreparedJob) -> PreparedJob:
+        if not modified and (names := plan.differing_inputs(prepared.order)):
+            click.echo(f"warning: these inputs have changed since that run: {', '.join(names)}", err=True)
+        assert prepared.origin is not None
+        return replace(prepared, origin=replace(prepared.origin, given=plan.given))
+
+    if isinstance(plan.spec, FinetuneSpec):
+        return submit_finetuning(plan.spec, options, on_captured)
+    options = options.for_spec(plan.spec)
+    show_phases()
+    options.check()
+    prepared, terms = _capture_module(plan)
+    return submit_training(options, terms.name, on_captured(prepared), terms)
+
+
+def _capture_module(plan: Rerun) -> tuple[PreparedJob, JobTerms]:
+    """Capture a model graph, or run a job file with the seed and in the directory of the earlier run."""
+    with importing("PyTorch"):
+        from ...frontend.jobs import job_file  # noqa: F401 -- a capture imports it only when it is called
+        from ...frontend.request import capture_file, capture_graph
+
+    if isinstance(plan.spec, GraphSpec):
+        return capture_graph(plan.spec)
+    assert isinstance(plan.spec, TrainSpec)
+    spec = plan.spec.resolved()  # New paths are relative to the current directory.
+    directory = plan.earlier.directory
+    with chdir(directory) if os.path.isdir(directory) else nullcontext():
+        prepared, terms, _ = capture_file(spec, plan.earlier.script_seed)
+    if prepared.trainer is not None:
+        click.echo("note: the script stops at trainer.train(), so that it does not overwrite its output", err=True)
+    return replace(prepared, trainer=None), terms
+
+
+def _changes_text(plan: Rerun) -> str:
+    def text(settings: dict[str, Any], name: str) -> str:
+        return json.dumps(settings[name], ensure_ascii=False)[:200] if name in settings else "unset"
+
+    names = sorted(plan.changed - {"output"})
+    changes = [f"{name} {text(plan.earlier.spec, name)} -> {text(plan.spec.given(), name)}" for name in names]
+    return ", ".join(changes) or "the same settings"
