@@ -37,6 +37,7 @@ class _NamedTemplate(msgspec.Struct, frozen=True):
 
 class _TokenizerConfig(msgspec.Struct, frozen=True):
     tokenizer_class: str | None = None
+    model_max_length: int | float | None = None  # Transformers fails on another type only when it tokenizes.
     chat_template: str | list[_NamedTemplate] | dict[str, str] | None = None
     bos_token: str | _AddedToken | None = None
     eos_token: str | _AddedToken | None = None

@@ -123,7 +123,10 @@ def _is_trainable(labels: Sequence[int]) -> bool:
 
 
 SKIPPED = "left out, because no answer begins within the first {length} tokens; the longest has {longest}"
-_TRUNCATED = "cut after {length} tokens, which removes the end of an answer or later answers; the longest has {longest}"
+_TRUNCATED = (
+    "cut after {length} tokens, which removes later answers, or the end of an answer with its stop token; the longest "
+    "has {longest}"
+)
 _WINDOWS = "split into consecutive examples of up to {length} tokens; the longest has {longest}"
 _NO_TEXT = "left out, because the text is empty"
 _MISSING_TEXT = "trained on a text that looks like a missing value, such as NA or nan"

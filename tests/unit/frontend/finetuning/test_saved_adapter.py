@@ -115,6 +115,16 @@ def test_an_adapter_without_a_vocabulary_changes_the_tokenizer_of_its_base(base,
         job_of(start)
 
 
+@pytest.mark.parametrize(
+    ("name", "key"),
+    [("tokenizer_config", "model_max_length"), ("generation_config", "eos_token_id"), ("prompting", "thinks")],
+)
+def test_a_value_of_the_wrong_type_is_named_with_its_file(base, tmp_path, name, key):
+    (save_with_peft(base, tmp_path) / f"{name}.json").write_text(json.dumps({key: "7"}))
+    with pytest.raises(LocalError, match=f"{name}.json is invalid.*{key}"):
+        job_of(tmp_path)
+
+
 def test_a_pipeline_prompts_as_training_did_with_the_arguments_that_are_named(base, tmp_path):
     start = save_with_peft(base, tmp_path / "start")
     tokenizer = tokenizer_of("qwen3_5_think")
