@@ -17,6 +17,10 @@ _EMPTY_THOUGHT = (
     "the prompt opens a reasoning block and an answer has no reasoning, so the model learns to close the block at once"
 )
 _RESTORED = "the chat template omits the reasoning of an answer, so it is put back in the model's own format"
+_FOREIGN_TAGS = (
+    "a <think> block is trained as part of the visible answer, because this model marks its reasoning differently; "
+    "move it to the message's reasoning_content"
+)
 _STOP_ADDED = "the chat template writes no stop token after an answer, so {} is added"
 _UNCLOSED = "an answer ends without a stop token, and the tokenizer has none, so the model cannot learn to stop"
 _STOPS_EARLY = "an answer contains a stop token, so the model will never write the text after it"
@@ -121,7 +125,7 @@ class AnswerEncoder:
         rendered_tokens = renderer.encode(text)
         is_edited = text != prompt_text + turn or rendered_tokens[: len(prompt)] != prompt
         tokens = renderer.continued(prompt, prompt_text, turn) if is_edited else rendered_tokens
-        notes = []
+        notes = [_FOREIGN_TAGS] if self._reasoning.has_foreign_tags(message) else []
         if omitted_reasoning:
             notes.append(_RESTORED)
         elif self._reasoning.is_open(prompt_text) and not self._reasoning.of(message):

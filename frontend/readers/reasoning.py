@@ -44,6 +44,12 @@ class Reasoning:
         keyed = next((str(message[key]) for key in REASONING_KEYS if message.get(key)), "")
         return keyed.strip() or self._split(message["content"] or "")[0]
 
+    def has_foreign_tags(self, message: Message) -> bool:
+        """Return whether an answer begins with `<think>`, although the model writes its reasoning in another format."""
+        if "think>" in self._template or not (message["content"] or "").lstrip().startswith("<think>"):
+            return False
+        return self.has_blocks or bool(self._rendered_keys)
+
     def switch_for(self, conversations: Sequence[ChatTranscript]) -> dict[str, bool]:
         """Return the template argument that turns thinking on or off, if the default does not fit the answers."""
         if any(_USER_SWITCHES & conversation.template_arguments.keys() for conversation in conversations):

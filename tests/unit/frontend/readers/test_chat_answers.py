@@ -107,6 +107,7 @@ DEEPSEEK_END = "<｜end▁of▁sentence｜>"
             "put back",
         ),
         ("gemma4", assistant("A", reasoning="R"), "<|channel>thought\nR\n<channel|>A<turn|>\n", "enable_thinking=True"),
+        ("gemma4", assistant("<think>R</think>A"), "<think>R</think>A<turn|>\n", "part of the visible answer"),
         ("gemma4_v7", assistant("A"), "A<turn|>\n", "other tokens before an answer"),
         ("glm4moe", assistant("A"), "\n<think></think>\nA<|user|>", "<|user|> is added"),
         ("smollm2", assistant("A</s>B"), "A</s>B<|im_end|>\n", "contains a stop token"),
