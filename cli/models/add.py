@@ -13,12 +13,13 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 import trio
+from click.core import ParameterSource
 
 from ...common.options import Heading, option
 from ...common.platforms import is_linux, needs_linux
 from ...common.text import plain
 from ...executor.models.hub.location import FILES, QUANTISATIONS
-from ...frontend.exporting.export import servable_gguf
+from ...frontend.exporting.export import measurement_json, servable_model
 from ...protocol.errors import LocalError
 from ...protocol.limits.conversation import CONVERSATIONS_MAX
 from ...protocol.units import parse_cyx
@@ -135,10 +136,11 @@ def add(options: AddOptions) -> None:
     price = parse_price(options.price)
     folder = registry_folder(options.home, options.name)
     response_parts = list[str]()
+    measurement = dict[str, object]()
     _check_name_unused(folder, options.model)
 
     async def prepare() -> ModelDraft:
-        draft = await _make_draft(options, price)
+        draft = await _make_draft(options, price, measurement.update)
         if options.at_once is not None:
             draft = replace(draft, record=msgspec.structs.replace(draft.record, at_once=options.at_once))
             check_record(draft.record)
@@ -147,7 +149,7 @@ def add(options: AddOptions) -> None:
     draft = trio.run(prepare)
     registered = write_record(folder, draft.record, program=draft.program, weights=draft.weights)
     if options.as_json:
-        click.echo(json.dumps({**model_json(registered), "said": "".join(response_parts)}))
+        click.echo(json.dumps({**model_json(registered), **measurement, "said": "".join(response_parts)}))
         return
     manifest = draft.record.manifest
     click.echo(f"added {options.model}, with the model id {registered.id.hex()}")
@@ -176,7 +178,9 @@ def _check_name_unused(folder: Path, model: str) -> None:
         raise LocalError(f"{plain(model)} is already registered", field="model", fix=fix)
 
 
-async def _make_draft(options: AddOptions, price: int) -> ModelDraft:
+async def _make_draft(
+    options: AddOptions, price: int, on_measurement: Callable[[dict[str, object]], None]
+) -> ModelDraft:
     from ...executor.models.kinds.captured import draft_torch
     from ...executor.models.kinds.llama import draft_gguf
     from ...executor.models.kinds.ollama import draft_ollama
@@ -190,8 +194,12 @@ async def _make_draft(options: AddOptions, price: int) -> ModelDraft:
         return await draft(options.model, options.place, price, context=options.context)
     if options.place is not None:
         report = partial(click.echo, err=True)
-        path = servable_gguf(options.place, options.home / FILES, report, options.quantisation)
-        return draft_gguf(options.model, path, price, context=options.context)
+        is_default = click.get_current_context().get_parameter_source("quantisation") is ParameterSource.DEFAULT
+        model = servable_model(
+            options.place, options.home / FILES, report, None if is_default else options.quantisation
+        )
+        on_measurement(measurement_json(model))
+        return draft_gguf(options.model, model.path, price, context=options.context)
     assert options.ollama is not None
     return await draft_ollama(options.model, *options.ollama, price, context=options.context)
 

@@ -51,10 +51,11 @@ def export(
     model = exporting.export(adapter, output, format=kind, quantize=quantize, dtype=dtype, base=base)
     if as_json:
         files = {"path": str(model.path), "modelfile": model.modelfile and str(model.modelfile)}
-        click.echo(json.dumps(files | {"ollama_command": model.ollama_command, "notes": model.notes}))
+        click.echo(json.dumps(files | {"ollama_command": model.ollama_command} | exporting.measurement_json(model)))
         return
     for note in model.notes:
         click.echo(f"note: {plain(note)}", err=True)
     click.echo(f"wrote {model.path}" + (f" and {model.modelfile}" if model.modelfile else ""))
+    click.echo(exporting.measurement_text(model))
     if model.ollama_command:
         click.echo(f"add it to Ollama with: {model.ollama_command}")

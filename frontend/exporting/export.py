@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -11,21 +10,19 @@ from hashlib import file_digest
 from os import PathLike
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Literal
 
-from ...common.hints import extra_command
 from ...executor.models.hub.location import QUANTISATIONS, gguf_file
 from ...install import shell_line
 from ...protocol.errors import LocalError
-from .modelfile import is_plain, modelfile
+from .ollama.go_text import is_plain
 
 if TYPE_CHECKING:
-    from .adapter import Adapter
+    from .formats import WrittenWeights
 
 FORMATS = ("merged", "gguf")
 DTYPES = ("float32", "bfloat16", "float16")
 GGUF_TYPES = tuple(name.lower() for name in QUANTISATIONS)
-_PROCESSOR_FILES = ("preprocessor_config.json", "processor_config.json", "video_preprocessor_config.json")
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +33,12 @@ class ExportedModel:
     # Ollama's Modelfile. It is None for a merged folder, or for a reason given in `notes`.
     modelfile: Path | None = None
     notes: tuple[str, ...] = ()
+    # The type of the written weights, such as "bfloat16" or "q8_0".
+    weight_type: str | None = None
+    # The share of the adapter's update that the written weights hold. 1 is all of it.
+    update_kept: float | None = None
+    # The norm of the rounding error in the adapted weights, divided by the norm of the update.
+    rounding_noise: float | None = None
 
     @property
     def ollama_command(self) -> str | None:
@@ -58,14 +61,14 @@ def export(
     """Merge a LoRA adapter into its base model, and write a transformers folder, or a GGUF file and a Modelfile.
 
     `quantize` is the type of a GGUF file's weights (default `q8_0`), and `dtype` that of a folder's (default: the base
-    model's). `base` replaces the base model that the adapter names. Nothing is overwritten, and a failure leaves
-    nothing behind. Raises LocalError."""
+    model's). A default type that would keep less than 95 % of the adapter's update is replaced by a wider one. `base`
+    replaces the base model that the adapter names. Nothing is overwritten, and a failure leaves nothing behind. Raises
+    LocalError."""
     _check_choice("format", format, FORMATS)
     for name, value, required_format in (("quantize", quantize, "gguf"), ("dtype", dtype, "merged")):
         if value is not None and format != required_format:
             raise LocalError(f"applies only to the format {required_format}", field=name, fix="leave it out")
-    quantize = str(quantize or GGUF_TYPES[0]).lower()
-    _check_choice("quantize", quantize, GGUF_TYPES)
+    _check_choice("quantize", str(quantize or GGUF_TYPES[0]).lower(), GGUF_TYPES)
     _check_choice("dtype", dtype or DTYPES[0], DTYPES)
     target = Path(output).expanduser()
     if format == "gguf" and not (target.suffix == ".gguf" and is_plain(target.name)):
@@ -77,111 +80,89 @@ def export(
             raise _exists_error(path)
     with _staging(target.parent, "output") as staging:
         from .adapter import Adapter
+        from .formats import stop_tokens, write_folder, write_gguf_file
+        from .ollama.modelfile import modelfile_for
 
         loaded_adapter = Adapter(Path(adapter).expanduser(), base)
+        tokenizer = loaded_adapter.tokenizer()
         if format == "merged":
-            _write_folder(loaded_adapter, loaded_adapter.tokenizer(), staging / "merged", dtype)
-            for name in _PROCESSOR_FILES:
-                if (source_file := loaded_adapter.base.file(name)) is not None:
-                    shutil.copyfile(source_file, staging / "merged" / name)
+            written = write_folder(loaded_adapter, tokenizer, staging / "merged", dtype)
             _publish({staging / "merged": target})
-            return ExportedModel(target, notes=_notes(loaded_adapter))
-        text, notes = _write_gguf(loaded_adapter, staging / target.name, quantize.upper())
+            return _exported(target, written)
+        written = write_gguf_file(loaded_adapter, tokenizer, staging / target.name, quantize and quantize.upper())
+        text, notes = modelfile_for(
+            target.name,
+            tokenizer,
+            stop_tokens(loaded_adapter, tokenizer),
+            loaded_adapter.prompting,
+            loaded_adapter.base.config.model_type,
+        )
+        written.notes.extend(notes)
         if text is None:
             _publish({staging / target.name: target})
-            return ExportedModel(target, notes=notes)
+            return _exported(target, written)
         (staging / "Modelfile").write_text(text, encoding="utf-8")
         _publish({staging / target.name: target, staging / "Modelfile": extra_files[0]})
-        return ExportedModel(target, extra_files[0], notes)
+        return _exported(target, written, extra_files[0])
 
 
-def servable_gguf(
-    source: str, cache_folder: Path, on_progress: Callable[[str], None], quantisation: str = QUANTISATIONS[0]
-) -> Path:
-    """Return a GGUF file for a model, like `gguf_file`, but also accept an adapter folder and merge it first."""
+def servable_model(
+    source: str, cache_folder: Path, on_progress: Callable[[str], None], quantisation: str | None = None
+) -> ExportedModel:
+    """Provide a GGUF file for a model, like `gguf_file`, but also accept an adapter folder and merge it first."""
     folder = Path(source).expanduser()
     if not os.path.isfile(folder / "adapter_config.json") or os.path.exists(folder / "config.json"):
-        return gguf_file(source, cache_folder, on_progress, quantisation)
+        return ExportedModel(gguf_file(source, cache_folder, on_progress, quantisation or QUANTISATIONS[0]))
     from .adapter import Adapter
+    from .formats import write_gguf_file
 
     adapter = Adapter(folder)
     with _staging(cache_folder, "home", create=True) as staging:
         on_progress(f"merging {source} into {adapter.base.name}")
-        for note in _write_gguf(adapter, staging / "model.gguf", quantisation, for_ollama=False)[1]:
-            on_progress(f"note: {note}")
+        written = write_gguf_file(adapter, adapter.tokenizer(), staging / "model.gguf", quantisation)
         with (staging / "model.gguf").open("rb") as file:
             digest = file_digest(file, "sha256").hexdigest()[:12]
-        return (staging / "model.gguf").replace(
-            cache_folder / f"{folder.resolve().name[:80]}-{quantisation}-{digest}.gguf"
+        path = cache_folder / f"{folder.resolve().name[:80]}-{written.weight_type}-{digest}.gguf"
+        (staging / "model.gguf").replace(path)
+    if adapter.prompting is not None and adapter.prompting.calls_tools:
+        written.notes.append(
+            "a gateway describes tools in its own words, not as this adapter was trained; "
+            "for the trained prompt, run `cyxnode export --format gguf` and use Ollama directly"
         )
+    model = _exported(path, written)
+    for note in model.notes:
+        on_progress(f"note: {note}")
+    on_progress(measurement_text(model))
+    return model
 
 
-def _write_folder(adapter: Adapter, tokenizer: Any, folder: Path, dtype: str | None) -> None:
-    from .merging import save_merged
-    from .templates import end_tokens
-
-    tokenizer.save_pretrained(folder)
-    save_merged(adapter, folder, dtype, tokenizer.convert_tokens_to_ids(end_tokens(tokenizer)))
-
-
-def _write_gguf(
-    adapter: Adapter, path: Path, quantisation: str, *, for_ollama: bool = True
-) -> tuple[str | None, tuple[str, ...]]:
-    """Write a GGUF file, and return the text of its Modelfile (if any) and notes for the user.
-
-    The merged model is first saved in a folder next to `path`.
-    """
-    try:
-        from ...executor.models.hub.writing import check_convertible, write_gguf
-    except ImportError as error:
-        raise LocalError(f"gguf needs {error.name}", field="format", fix=extra_command("llama")) from None
-    from .templates import NoChatFormat, Template, end_tokens
-
-    folder = path.with_name("merged")
-    tokenizer = adapter.tokenizer()
-    config = adapter.base.config
-    config.get_text_config().vocab_size = adapter.vocabulary_size or config.get_text_config().vocab_size
-    config.save_pretrained(folder)
-    tokenizer.save_pretrained(folder)
-    template = Template(tokenizer)
-    notes = list(_notes(adapter))
-    chat = None
-    built_in = "nodes will apply llama.cpp's nearest built-in chat template, which may differ from the model's"
-    try:
-        chat = template.chat_format()
-    except NoChatFormat as reason:
-        if for_ollama:
-            notes.append(f"no Modelfile is written, because {reason}; Ollama needs a TEMPLATE from you")
-        if tokenizer.chat_template:
-            notes.append(f"{built_in}, because {reason}")
-    if for_ollama and config.model_type.startswith("gemma4"):
-        notes.append("Ollama ignores the TEMPLATE of a Gemma 4 model and applies its own, which turns thinking on")
-    is_served = chat is not None and template.is_servable(chat)
-    if chat is not None and not is_served:
-        notes.append(f"{built_in}, because the model's template adds more tokens than a buyer pays for")
-    tokens = template.chat_tokens(chat if is_served else None)
-    with _suggest_merged_on_error(adapter):
-        check_convertible(folder, tokens)
-    _write_folder(adapter, tokenizer, folder, "float32" if quantisation in ("F32", "F16") else None)
-    with _suggest_merged_on_error(adapter):
-        write_gguf(folder, path, quantisation, tokens)
-    return None if chat is None else modelfile(path.name, chat, end_tokens(tokenizer)), tuple(notes)
+def servable_gguf(
+    source: str, cache_folder: Path, on_progress: Callable[[str], None], quantisation: str | None = None
+) -> Path:
+    """Return the path of the file that `servable_model` provides."""
+    return servable_model(source, cache_folder, on_progress, quantisation).path
 
 
-def _notes(adapter: Adapter) -> tuple[str, ...]:
-    if adapter.quantization is None:
-        return ()
-    return ("the adapter was trained on an NF4 base model, so it is merged into those rounded weights",)
+def measurement_text(model: ExportedModel) -> str:
+    """Describe what rounding did to the update of a merged adapter."""
+    assert model.update_kept is not None
+    text = f"the {model.weight_type} weights keep {100 * model.update_kept:.1f} % of the adapter's update"
+    if not model.rounding_noise:
+        return text
+    return f"{text}; rounding adds noise of {model.rounding_noise:.3g} times the update's size"
 
 
-@contextmanager
-def _suggest_merged_on_error(adapter: Adapter) -> Iterator[None]:
-    try:
-        yield
-    except LocalError as error:
-        problem = f"{adapter.base.name} cannot be converted to GGUF: {error.message}"
-        fix = "use `cyxnode export --format merged`, which transformers and vLLM load"
-        raise LocalError(problem, field="format", fix=fix) from None
+def measurement_json(model: ExportedModel) -> dict[str, object]:
+    """Return the JSON keys that describe a merged adapter's weights, or none for another model."""
+    keys = () if model.update_kept is None else ("weight_type", "update_kept", "rounding_noise", "notes")
+    return {key: getattr(model, key) for key in keys}
+
+
+def _exported(path: Path, written: WrittenWeights, modelfile: Path | None = None) -> ExportedModel:
+    measurement = written.measurement
+    return ExportedModel(
+        path, modelfile, tuple(written.notes), written.weight_type.lower(), measurement.kept, measurement.noise
+    )
 
 
 @contextmanager

@@ -6,103 +6,205 @@ scratch file and mapped from there, so only one layer at a time needs memory tha
 
 from __future__ import annotations
 
+import ctypes
+import re
 import warnings
+from collections.abc import Iterator
+from dataclasses import dataclass
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Any
 
 import torch
 from torch import Tensor, nn
 
+from ...common.platforms import is_linux
 from ...executor.program.nf4 import quantize
 from ...protocol.errors import LocalError
-from ..finetuning.base_model import progress_if_watched
 from ..finetuning.targets import nf4_layers
 from .adapter import Adapter, adapter_error
+from .base_files import BaseFiles
 
-_SHARD_SIZE = "2GB"  # safetensors holds a whole shard while it writes
 _WRONG_BASE_FIX = "give the model that it was trained on with `cyxnode export --base`"
 
 
-def save_merged(adapter: Adapter, folder: Path, dtype: str | None, end_tokens: list[int]) -> None:
-    """Write weights and configuration into `folder`, in `dtype` or else the base model's. Generation stops at
-    `end_tokens` too. Raises LocalError and OSError."""
-    model = adapter.base.stored(multimodal=any(".language_model." in name for name in adapter.tensors))
-    target = model.dtype if dtype is None else getattr(torch, dtype)
+@dataclass(frozen=True, slots=True)
+class WeightChange:
+    """The exact values of a weight without and with the adapter."""
+
+    name: str  # Tied weights share it, so that they are rounded alike.
+    before: Tensor
+    after: Tensor
+
+
+@dataclass(frozen=True, slots=True)
+class MergedModel:
+    """A base model and what an adapter changes in it, before any rounding."""
+
+    base: BaseFiles
+    changes: dict[str, WeightChange]  # by the names in the base model's files
+    config_changes: dict[str, Any]
+
+
+@torch.no_grad()
+def merge(adapter: Adapter, folder: Path) -> MergedModel:
+    """Merge an adapter. The result is backed by files in the new `folder`. Raises LocalError and OSError."""
+    folder.mkdir()
+    scratch = _Scratch(folder)
+    multimodal = any(".language_model." in name for name in adapter.tensors)
+    base = BaseFiles(adapter.base, folder / "base", multimodal=multimodal)
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", ".*: not loaded, because")  # Such tensors are exported from the files.
+        model = adapter.base.stored(base.dtype, multimodal=multimodal)
+    stored_names = _stored_names(model, base)
+    for name, weight in model.named_parameters():
+        for stored_name in stored_names.get(name, ()):
+            weight.data = base.tensors[stored_name]  # Loading rounds a tensor that is stored in a wider type.
+    before = _weights(model)
+    config_changes: dict[str, Any] = {}
     if (rows := adapter.vocabulary_size) not in (None, len(model.get_input_embeddings().weight)):
-        model.resize_token_embeddings(rows, mean_resizing=False)
-    with TemporaryDirectory(dir=folder.parent, ignore_cleanup_errors=True) as scratch, torch.no_grad():
-        _merge(model, adapter, _Scratch(Path(scratch), model.dtype, target))
-        _untie_if_different(model)
-        stops = model.generation_config.eos_token_id
-        if stops is None:
-            stops = []
-        stops = [stops] if isinstance(stops, int) else list(stops)
-        if new_stops := [token for token in end_tokens if token not in stops]:
-            model.generation_config.eos_token_id = stops + new_stops
-        is_from_gguf = vars(model).pop("hf_quantizer", None) is not None  # loading has dequantized it
-        vars(model.config).pop("quantization_config", None)
-        with progress_if_watched():
-            model.save_pretrained(folder, max_shard_size=_SHARD_SIZE, save_original_format=not is_from_gguf)
+        with torch.random.fork_rng(devices=[]):  # New rows that the adapter lacks must be the same in every export.
+            torch.default_generator.manual_seed(0)
+            model.resize_token_embeddings(rows, mean_resizing=False)
+        config_changes["vocab_size"] = rows
+    was_tied = model.get_input_embeddings().weight is model.get_output_embeddings().weight
+    dequantized = _merge_layers(model, adapter, scratch)
+    after = _weights(model)
+    changed = {name for name in after if name not in before or not _is_same(before[name], after[name])}
+    if new_names := sorted(after.keys() - before.keys()):
+        raise LocalError(f"{adapter.base.name} has no {new_names[0]}", field="adapter", fix="load it with PEFT")
+    if was_tied:
+        embedding, head = _embedding_names(model)
+        if _is_same(after[embedding], after[head]):
+            stored_names[embedding] = stored_names.get(embedding, []) + stored_names.pop(head, [])
+            changed.discard(head)
+        else:  # Loading would overwrite one with the other.
+            config_changes["tie_word_embeddings"] = False
+            for name in {embedding, head} - stored_names.keys():
+                stored_names[name] = list(_in_stored_form(model, {name: after[name]}))
+                changed.add(name)
+    before |= dequantized
+    changes: dict[str, WeightChange] = {}
+    for name in sorted(changed & stored_names.keys()):
+        change = WeightChange(name, _with_rows_of(after[name], before[name], scratch), after[name])
+        changes |= dict.fromkeys(stored_names[name], change)
+    for change in _rearranged_changes(model, base, changed - stored_names.keys(), before, after):
+        if change.name not in changes:
+            changes[change.name] = WeightChange(
+                change.name, scratch.mapped(change.before), scratch.mapped(change.after)
+            )
+    return MergedModel(base, changes, config_changes)
 
 
 class _Scratch:
-    """Moves merged weights out of memory into memory-mapped files."""
+    """Moves tensors out of memory into memory-mapped files."""
 
-    def __init__(self, folder: Path, stored: torch.dtype, target: torch.dtype) -> None:
+    def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self._stored = stored
-        self._target = target
         self._count = 0
 
-    def dtype_for(self, weight: Tensor) -> torch.dtype:
-        """Return a weight's output dtype. Weights that Transformers keeps in float32 in a 16-bit model stay float32."""
-        return self._target if weight.dtype == self._stored or self._target == torch.float32 else weight.dtype
-
-    def offload(self, weight: nn.Parameter, dtype: torch.dtype) -> None:
-        """Convert `weight` to its final dtype, and replace its memory with a mapped file."""
-        values = weight.data.to(dtype).contiguous()
-        if not values.isfinite().all():
-            raise LocalError(f"the merged weights do not fit {dtype}", field="dtype", fix="choose float32")
+    def mapped(self, values: Tensor) -> Tensor:
+        """Return a copy of `values` that is backed by a file."""
         self._count += 1
         path = self._folder / str(self._count)
-        path.write_bytes(values.view(-1).view(torch.uint8).numpy().data)
-        weight.data = torch.from_file(str(path), shared=False, size=values.numel(), dtype=dtype).view(values.shape)
+        path.write_bytes(values.contiguous().view(-1).view(torch.uint8).numpy().data)
+        _release_freed_memory()
+        return torch.from_file(str(path), shared=False, size=values.numel(), dtype=values.dtype).view(values.shape)
 
 
-def _merge(model: Any, adapter: Adapter, scratch: _Scratch) -> None:
+def _release_freed_memory() -> None:
+    """Counter the fragmentation of glibc's heap, which otherwise retains about half of all merged layers."""
+    if is_linux() and (trim := getattr(ctypes.CDLL(None), "malloc_trim", None)):
+        trim(0)
+
+
+def _weights(model: nn.Module) -> dict[str, Tensor]:
+    return dict(model.state_dict())
+
+
+def _is_same(left: Tensor, right: Tensor) -> bool:
+    return left.shape == right.shape and (left.data_ptr() == right.data_ptr() or torch.equal(left, right))
+
+
+def _embedding_names(model: Any) -> tuple[str, str]:
+    names = {module: f"{name}.weight" for name, module in model.named_modules()}
+    return names[model.get_input_embeddings()], names[model.get_output_embeddings()]
+
+
+def _with_rows_of(after: Tensor, before: Tensor, scratch: _Scratch) -> Tensor:
+    """Resize `before` like `after`. The rows of new tokens do not count as an update, since they would dwarf it."""
+    if before.shape == after.shape:
+        return before
+    return scratch.mapped(torch.cat([before[: len(after)], after[len(before) :]]))
+
+
+def _stored_names(model: Any, base: BaseFiles) -> dict[str, list[str]]:
+    """Return the names in the base model's files for each weight that loading at most renames."""
+    from transformers import core_model_loading as loading
+    from transformers.conversion_mapping import get_model_conversion_mapping
+
+    rules = get_model_conversion_mapping(model)
+    renamings = [rule for rule in rules if isinstance(rule, loading.WeightRenaming)]
+    converters = [rule for rule in rules if isinstance(rule, loading.WeightConverter)]
+    weights = _weights(model)
+    names: dict[str, list[str]] = {}
+    for stored_name in base.tensors:
+        name, pattern = loading.rename_source_key(stored_name, renamings, converters, model.base_model_prefix, weights)
+        if name not in weights and stored_name in weights:
+            names.setdefault(stored_name, []).append(stored_name)
+        elif pattern is None:
+            names.setdefault(name, []).append(stored_name)
+    return names
+
+
+def _rearranged_changes(
+    model: Any, base: BaseFiles, names: set[str], before: dict[str, Tensor], after: dict[str, Tensor]
+) -> Iterator[WeightChange]:
+    """Yield the changes to tensors that loading stacks or splits, such as those of experts, one block at a time."""
+    for block in sorted({re.sub(r"(\.\d+\.).*", r"\1", name) for name in names}):
+        block_names = [name for name in after if name.startswith(block)]
+        stored_before = _in_stored_form(model, {name: before[name] for name in block_names})
+        for name, values in _in_stored_form(model, {name: after[name] for name in block_names}).items():
+            if name not in base.tensors:
+                fix = "load the base model, save it with save_pretrained, and give that folder with --base"
+                raise LocalError(f"its files have no tensor {name}", field="base", fix=fix)
+            if not _is_same(base.tensors[name], values):
+                yield WeightChange(name, stored_before[name], values)
+
+
+def _in_stored_form(model: Any, weights: dict[str, Tensor]) -> dict[str, Tensor]:
+    from transformers.core_model_loading import revert_weight_conversion
+
+    return dict(revert_weight_conversion(model, weights))
+
+
+def _merge_layers(model: Any, adapter: Adapter, scratch: _Scratch) -> dict[str, Tensor]:
+    """Merge the adapter into `model`. Returns the NF4 values that training used in place of the stored weights."""
     from peft.tuners.tuners_utils import BaseTunerLayer
 
     quantized = set(nf4_layers(model)) if adapter.quantization else set()
-    dtypes = {name: scratch.dtype_for(weight) for name, weight in model.named_parameters(remove_duplicate=False)}
+    paths = {module: path for path, module in model.named_modules()}
     peft_model = _with_adapter(model, adapter)
     tuners: dict[nn.Module, list[Any]] = {}
     for module in peft_model.modules():
         if isinstance(module, BaseTunerLayer):
             tuners.setdefault(module.get_base_layer(), []).append(module)
-    layers = {
-        submodule: name for name, submodule in model.named_modules() if submodule in tuners or submodule in quantized
-    }
-    merged_weights = set()
-    for layer, path in layers.items():
+    dequantized = {}
+    for layer in [module for module in model.modules() if module in tuners or module in quantized]:
         for name, weight in list(layer.named_parameters(recurse=False)):
             values = weight.data
             if adapter.quantization and layer in quantized and name == "weight":
                 compute_dtype = torch.bfloat16 if adapter.quantization.precision == "bf16" else torch.float32
                 values = quantize([values.reshape(-1)], values.shape, compute_dtype, values.device).dequantize()
+                dequantized[f"{paths[layer]}.weight"] = scratch.mapped(values)
             # Merge into a copy, so that a tied weight is not changed.
             setattr(layer, name, nn.Parameter(values.to(torch.float32, copy=True), requires_grad=False))
         for tuner in tuners.get(layer, ()):
             tuner.merge()
-        path = path.replace(".token_adapter", "").replace(".base_layer", "")
-        for name, weight in layer.named_parameters(recurse=False):
-            scratch.offload(weight, dtypes.get(f"{path}.{name}", weight.dtype))
-            merged_weights.add(weight)
+        for weight in layer.parameters(recurse=False):
+            weight.data = scratch.mapped(weight.data)
     with warnings.catch_warnings(action="ignore"):  # PEFT warns that the layers are already merged.
         peft_model.merge_and_unload()
-    for name, weight in model.named_parameters():
-        if weight not in merged_weights and weight.dtype != dtypes[name]:
-            scratch.offload(weight, dtypes[name])
+    return dequantized
 
 
 def _with_adapter(model: Any, adapter: Adapter) -> Any:
@@ -117,7 +219,8 @@ def _with_adapter(model: Any, adapter: Adapter) -> Any:
             peft_model = PeftModel(model, adapter.config)
             for name, weight in peft_model.named_parameters():
                 if name.replace(".modules_to_save.default", "") in adapter.tensors:
-                    weight.data = weight.data.float()  # Otherwise loading would round the trained values.
+                    # Loading must neither round the trained values nor overwrite the base model's.
+                    weight.data = weight.data.to(torch.float32, copy=True)
             key_mapping = getattr(model, "_checkpoint_conversion_mapping", None) or None
             load_result = peft_model.load_adapter(
                 str(adapter.folder), "default", torch_device="cpu", key_mapping=key_mapping
@@ -131,15 +234,3 @@ def _with_adapter(model: Any, adapter: Adapter) -> Any:
     if load_result.missing_keys:
         raise LocalError(f"it lacks {load_result.missing_keys[0]}", field="adapter", fix=_WRONG_BASE_FIX)
     return peft_model
-
-
-def _untie_if_different(model: Any) -> None:
-    """Untie the embedding and the head if merging made them differ, since loading would overwrite one of them."""
-    embedding = model.get_input_embeddings()
-    head = model.get_output_embeddings()
-    if not getattr(model.config, "tie_word_embeddings", False):
-        return
-    if torch.equal(embedding.weight, head.weight):
-        head.weight = embedding.weight
-    else:
-        model.config.tie_word_embeddings = model.config.get_text_config().tie_word_embeddings = False

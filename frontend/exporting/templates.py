@@ -80,7 +80,7 @@ class Template:
         sample = self._sample or "a"
         pieces = self.tokenizer.tokenize(sample)
         return ChatTokens(
-            adds_bos=bool(self._bos),
+            adds_bos=bool(self.bos),
             space_prefix="".join(pieces).count("▁") > sample.count(" ") + sample.count("▁"),
             end_of_turn=self.tokenizer.convert_tokens_to_ids(ends[0]) if ends else None,
             used=frozenset(self.tokenizer.convert_tokens_to_ids([*pieces, *ends])),
@@ -111,7 +111,7 @@ class Template:
             return ""
 
     @cached_property
-    def _bos(self) -> str:
+    def bos(self) -> str:
         """The token that llama.cpp should prepend to every prompt, or "".
 
         SmolLM2's BOS token does not qualify, because it begins every turn.
@@ -129,7 +129,7 @@ class Template:
         return _MARK.split(text)
 
     def _render(self, dialogue: list[Turn]) -> str:
-        return self._apply(dialogue).removeprefix(self._bos)
+        return self._apply(dialogue).removeprefix(self.bos)
 
     def _apply(self, dialogue: list[Turn]) -> str:
         messages = [{"role": turn.role, "content": turn.text} for turn in dialogue]

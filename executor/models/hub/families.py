@@ -51,6 +51,41 @@ class Ministral3(Architecture, frozen=True):
         writer.add_float32(f"{self.NAME}.rope.scaling_beta", self.rope.llama_4_scaling_beta)
 
 
+class SmolLm3(Architecture, frozen=True):
+    """Llama without RoPE in every fourth layer. llama.cpp has no setting for that interval."""
+
+    NAME = "smollm3"
+    DEFAULTS: ClassVar[dict[str, object]] = {"rope_theta": 2e6, "use_sliding_window": False, "num_key_value_heads": 4}
+
+    no_rope_layers: list[int] | None = None  # Despite its name, 1 marks a layer with RoPE.
+    no_rope_layer_interval: Count = 4
+
+    def check(self) -> None:
+        super().check()
+        numbers = range(1, self.num_hidden_layers + 1)
+        has_rope = self.no_rope_layers or [number % self.no_rope_layer_interval != 0 for number in numbers]
+        if has_rope != [number % 4 != 0 for number in numbers]:
+            raise unsupported("order of no_rope_layers")
+
+
+class Granite(Architecture, frozen=True):
+    """Granite 3, which is Llama with four constant factors."""
+
+    NAME = "granite"
+
+    attention_multiplier: float = 1.0
+    embedding_multiplier: float = 1.0
+    residual_multiplier: float = 1.0
+    logits_scaling: float = 1.0
+
+    def write_metadata(self, writer: GGUFWriter) -> None:
+        super().write_metadata(writer)
+        writer.add_attention_scale(self.attention_multiplier)
+        writer.add_embedding_scale(self.embedding_multiplier)
+        writer.add_residual_scale(self.residual_multiplier)
+        writer.add_logit_scale(self.logits_scaling)
+
+
 class _RotatesHalves(Architecture, frozen=True):
     """Base class of the models whose RoPE layout is the same in llama.cpp and transformers."""
 
@@ -58,6 +93,12 @@ class _RotatesHalves(Architecture, frozen=True):
 
     def convert_tensor(self, name: str, array: Array) -> Array:
         return array
+
+
+class Olmo2(_RotatesHalves, frozen=True):
+    """OLMo 2."""
+
+    NAME = "olmo2"
 
 
 class Qwen2(_RotatesHalves, frozen=True):
@@ -237,6 +278,39 @@ class _Gemma(_RotatesHalves, frozen=True):
             writer.add_final_logit_softcapping(self.final_logit_softcapping)
 
 
+class Gemma2(_Gemma, frozen=True):
+    """Gemma 2. llama.cpp and Ollama infer its layer pattern and attention scale, so they must be Google's."""
+
+    NAME = "gemma2"
+    ROPES = ("default",)
+    DEFAULTS: ClassVar[dict[str, object]] = {
+        "num_key_value_heads": 4, "head_dim": 256, "max_position_embeddings": 8_192, "sliding_window": 4_096,
+        "final_logit_softcapping": 30.0,
+    }  # fmt: skip
+
+    query_pre_attn_scalar: float = 256
+    attn_logit_softcapping: float | None = 50.0
+
+    def check(self) -> None:
+        super().check()
+        if self.layer_types not in (None, _layer_pattern(2, _SLIDING, self.num_hidden_layers)):
+            raise unsupported("order of layer_types")
+        if self.theta != self.local_rope.rope_theta:
+            raise unsupported("rope_theta")
+        if not (self.attn_logit_softcapping and self.final_logit_softcapping):
+            raise unsupported("lack of soft-capping")
+        is_27b = self.num_hidden_layers == 46
+        if self.query_pre_attn_scalar != (self.hidden_size // self.num_attention_heads if is_27b else self.head_size):
+            raise unsupported("query_pre_attn_scalar")
+
+    def write_metadata(self, writer: GGUFWriter) -> None:
+        super().write_metadata(writer)
+        writer.add_attn_logit_softcapping(self.attn_logit_softcapping)
+
+    def convert_tensor(self, name: str, array: Array) -> Array:
+        return array + 1 if name.endswith("norm.weight") else array  # transformers adds it at run time
+
+
 class Gemma3(_Gemma, frozen=True):
     """Gemma 3. llama.cpp and Ollama infer its layer pattern and attention scale, so they must be Google's."""
 
@@ -357,6 +431,10 @@ FAMILIES: dict[str, type[Architecture]] = {
     "qwen3_moe": Qwen3Moe,
     "qwen3_5_text": Qwen35,
     "phi3": Phi3,
+    "smollm3": SmolLm3,
+    "granite": Granite,
+    "olmo2": Olmo2,
+    "gemma2": Gemma2,
     "gemma3_text": Gemma3,
     "gemma4_text": Gemma4,
 }

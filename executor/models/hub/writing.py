@@ -29,7 +29,7 @@ from ....protocol.errors import LocalError
 from .encoder import POOLING_FOLDER, POSITIONS, TYPES, EncoderShape, write_pooling
 from .families import read_architecture
 from .vocabulary import ChatTokens, check_vocabulary, write_vocabulary
-from .weights import WEIGHTS, Weights
+from .weights import WEIGHTS, Weights, stored_tensors
 from .word_pieces import write_word_pieces
 
 CONVERTER_VERSION = b"1"  # increase it whenever the same folder converts to different bytes
@@ -88,11 +88,16 @@ def check_convertible(folder: Path, chat: ChatTokens | None = None) -> None:
         check_vocabulary(folder, architecture.vocab_size, chat)
 
 
-def write_gguf(folder: Path, target: Path, quantisation: str, chat: ChatTokens | None = None) -> None:
-    """Write a folder's model to `target`. Raises LocalError if it is unsupported, and OSError if writing fails."""
+def write_gguf(
+    folder: Path, target: Path, quantisation: str, chat: ChatTokens | None = None, weights: Weights | None = None
+) -> dict[str, int]:
+    """Write a folder's model to `target`, and return each tensor's offset in the file.
+
+    `weights` replaces the folder's own. Raises LocalError if the model is unsupported, and OSError if writing fails.
+    """
     architecture = read_architecture(folder)
     with _translate_writer_errors(), closing(GGUFWriter(None, architecture.NAME)) as writer:
-        weights = Weights(folder, architecture)
+        weights = weights or Weights(stored_tensors(folder), architecture)
         architecture.write_metadata(writer)
         if isinstance(architecture, EncoderShape):
             write_word_pieces(folder, architecture.vocab_size, writer)
@@ -103,14 +108,17 @@ def write_gguf(folder: Path, target: Path, quantisation: str, chat: ChatTokens |
         writer.add_quantization_version(GGML_QUANT_VERSION)
         target_type = GGMLQuantizationType[quantisation]
         for name, shape in weights.shapes.items():
-            tensor_type = _tensor_type(name, shape, target_type)
+            tensor_type = stored_type(name, shape, target_type)
             size = quant_shape_to_byte_shape(shape, tensor_type)
             writer.add_tensor_info(name, size, np.dtype(np.uint8), int(np.prod(size)), raw_dtype=tensor_type)
         writer.write_header_to_file(target)
         writer.write_kv_data_to_file()
         writer.write_ti_data_to_file()
-        for name, array in zip(weights.shapes, weights, strict=True):
-            writer.write_tensor_data(quants.quantize(array, _tensor_type(name, array.shape, target_type)))
+        offsets = {}
+        for name, shape in weights.shapes.items():
+            offsets[name] = writer.ggml_pad(writer.fout[0].tell(), writer.data_alignment)
+            writer.write_tensor_data(quants.quantize(weights.read(name), stored_type(name, shape, target_type)))
+        return offsets
 
 
 @contextmanager
@@ -122,7 +130,7 @@ def _translate_writer_errors() -> Iterator[None]:
         raise LocalError(message, field="from", fix="download or save all its files again") from None
 
 
-def _tensor_type(name: str, shape: tuple[int, ...], target_type: GGMLQuantizationType) -> GGMLQuantizationType:
+def stored_type(name: str, shape: tuple[int, ...], target_type: GGMLQuantizationType) -> GGMLQuantizationType:
     """Return the type in which a tensor is stored.
 
     Norms, biases and similar tensors are small but sensitive, so they stay float32. Rows that do not divide into whole

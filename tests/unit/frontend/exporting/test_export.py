@@ -1,7 +1,6 @@
 """An exported model is the model that PEFT loads, and a refused or failed export leaves nothing behind."""
 
 import json
-import warnings
 from pathlib import Path
 
 import pytest
@@ -11,6 +10,7 @@ import cyxnode
 from commands import assert_one_line, in_process
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import Turn
+from random_adapters import TOKENS, save_adapter
 from small_model import loaded_gguf, logits_of
 from tiny_model import TEMPLATE, save_tiny_model
 
@@ -18,7 +18,6 @@ peft = pytest.importorskip("peft", reason="needs the extra finetune")
 transformers = pytest.importorskip("transformers")
 pytest.importorskip("gguf", reason="needs the extra llama")
 pytestmark = pytest.mark.slow
-TOKENS = torch.arange(3, 90, 3)[None]
 load = transformers.AutoModelForCausalLM.from_pretrained
 
 
@@ -29,18 +28,6 @@ def base(tmp_path_factory):
     config = transformers.AutoConfig.from_pretrained(folder, tie_word_embeddings=True, initializer_range=0.1)
     transformers.AutoModelForCausalLM.from_config(config, dtype=torch.bfloat16).save_pretrained(folder)
     return folder
-
-
-def save_adapter(model, folder, **settings):
-    """With random weights. Returns its logits in PEFT."""
-    torch.manual_seed(1)
-    with warnings.catch_warnings(action="ignore"), torch.no_grad():
-        adapted = peft.get_peft_model(model, peft.LoraConfig(**{"r": 2, "target_modules": "all-linear"} | settings))
-        for weight in adapted.parameters():
-            if weight.requires_grad:
-                weight += 0.05 * torch.randn_like(weight)
-        adapted.save_pretrained(folder)
-        return adapted.eval()(TOKENS).logits
 
 
 @pytest.fixture
@@ -153,6 +140,7 @@ def test_an_empty_template_is_refused(adapter, tmp_path):
 
 def test_an_adapter_is_added_to_the_registry(adapter, tmp_path):
     ended = in_process(tmp_path / "home", "models", "add", "mine", "--from", str(adapter), "--skip-test")
+    assert "% of the adapter's update" in ended.stderr
     assert ended.returncode == 0 and "cyxnode chat --model mine" in ended.stdout, ended.stderr
     assert [one.suffix for one in (tmp_path / "home" / "gguf").iterdir()] == [".gguf"]
 
@@ -187,14 +175,14 @@ def test_an_adapter_that_does_not_fit_leaves_nothing(adapter, tmp_path, changes,
 @pytest.mark.parametrize("name", ["a.gguf", "a.Modelfile"])
 @pytest.mark.parametrize("meanwhile", [False, True])
 def test_no_file_is_overwritten(adapter, tmp_path, monkeypatch, name, meanwhile):
-    from cyxnode.frontend.exporting import export
+    from cyxnode.frontend.exporting.ollama import modelfile as module
 
     def modelfile(*_):
         (tmp_path / name).write_text("mine")
-        return "FROM a"
+        return "FROM a", []
 
     if meanwhile:
-        monkeypatch.setattr(export, "modelfile", modelfile)
+        monkeypatch.setattr(module, "modelfile_for", modelfile)
     else:
         modelfile()
     with pytest.raises(LocalError, match=f"{name} already exists"):

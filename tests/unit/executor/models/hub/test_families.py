@@ -152,6 +152,11 @@ QWEN3_5 = {
 }  # fmt: skip
 EXPERTS = {"num_experts": 12, "num_experts_per_tok": 2, "moe_intermediate_size": 32, "norm_topk_prob": True}
 PHI = {"original_max_position_embeddings": 256, "rope_parameters": LONGROPE}
+GRANITE = {"attention_multiplier": 0.1, "embedding_multiplier": 3.0, "residual_multiplier": 0.5, "logits_scaling": 2.0}
+GEMMA2 = {
+    "head_dim": 32, "query_pre_attn_scalar": 32, "sliding_window": 8, "final_logit_softcapping": 9.0,
+    "attn_logit_softcapping": 2.0, "attn_implementation": "eager",
+}  # fmt: skip
 FAMILIES = {
     "smollm": ("llama", smollm, {"tie_word_embeddings": True}),
     "llama3": ("llama", split_as("llama-bpe"), {"rope_parameters": LLAMA3, "head_dim": 32}),
@@ -164,6 +169,10 @@ FAMILIES = {
     "qwen3.5": ("qwen3_5", split_as("qwen35"), QWEN3_5),
     "phi3": ("phi3", stripping, {}),
     "phi4-mini": ("phi3", split_as("gpt-4o"), PHI | {"tie_word_embeddings": True}),
+    "smollm3": ("smollm3", split_as("llama-bpe"), {"num_hidden_layers": 5}),
+    "granite": ("granite", smollm, GRANITE | {"tie_word_embeddings": True}),
+    "olmo2": ("olmo2", split_as("llama-bpe"), {}),
+    "gemma2": ("gemma2", unprefixed, GEMMA2),
     "gemma3": ("gemma3", unprefixed, GEMMA3),
     "gemma3-text": ("gemma3_text", unprefixed, GEMMA3 | {"final_logit_softcapping": 9.0}),
     "gemma4": ("gemma4", unprefixed, GEMMA4 | SHARING),

@@ -1,0 +1,109 @@
+"""Writes a merged model as a GGUF file, quantising directly from float32."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+import numpy as np
+import torch
+from gguf import GGML_QUANT_SIZES, GGMLQuantizationType, quant_shape_to_byte_shape, quants
+from torch import Tensor
+
+from ...executor.models.hub.architecture import Array
+from ...executor.models.hub.families import read_architecture
+from ...executor.models.hub.vocabulary import ChatTokens
+from ...executor.models.hub.weights import StoredTensor, Weights
+from ...executor.models.hub.writing import stored_type, write_gguf
+from ...protocol.errors import LocalError
+from .merging import MergedModel
+from .rounding import FloatFormat, NumberFormat, UpdateMeasurement, values_to_write
+
+_FLOAT_TYPES = {"F32": torch.float32, "F16": torch.float16, "BF16": torch.bfloat16}
+
+
+def write_merged_gguf(
+    model: MergedModel, folder: Path, target: Path, chat: ChatTokens, quantisation: str
+) -> UpdateMeasurement:
+    """Write `model` with the configuration and tokenizer in `folder`, and measure the update in the written file."""
+    weights = _MergedWeights(model, folder, GGMLQuantizationType[quantisation])
+    with np.errstate(over="ignore", invalid="ignore"):  # `measure` refuses a file with an overflow.
+        offsets = write_gguf(folder, target, quantisation, chat, weights)
+        return weights.measure(target, offsets)
+
+
+@dataclass(frozen=True, slots=True)
+class _BlockFormat:
+    """A quantisation whose blocks begin with their step size as float16."""
+
+    tensor_type: GGMLQuantizationType
+
+    def nearest(self, values: Tensor) -> Tensor:
+        return torch.from_numpy(quants.dequantize(quants.quantize(values.numpy(), self.tensor_type), self.tensor_type))
+
+    def dithered(self, values: Tensor, uniform: Tensor) -> Tensor:
+        block_size, block_bytes = GGML_QUANT_SIZES[self.tensor_type]
+        encoded = quants.quantize(values.numpy(), self.tensor_type).reshape(-1, block_bytes)
+        steps = torch.from_numpy(encoded[:, :2].copy().view(np.float16)).float()
+        blocks = values.view(-1, block_size)
+        # A block's extremes determine its step size, so they must neither move nor be overtaken.
+        if self.tensor_type.name.endswith("_1"):
+            low, high = blocks.aminmax(dim=1, keepdim=True)
+        else:
+            high = blocks.abs().amax(dim=1, keepdim=True)
+            low = -high
+        dithered = blocks + steps * (uniform.view_as(blocks) - 0.5)
+        is_inside = (low < torch.minimum(blocks, dithered)) & (torch.maximum(blocks, dithered) < high)
+        return torch.where(is_inside, dithered, blocks).view(-1)
+
+
+class _MergedWeights(Weights):
+    """The tensors of a merged model, prepared so that quantising them keeps the update."""
+
+    def __init__(self, model: MergedModel, folder: Path, target_type: GGMLQuantizationType) -> None:
+        architecture = read_architecture(folder)
+        before = {name: change.before for name, change in model.changes.items()}
+        after = {name: change.after for name, change in model.changes.items()}
+        super().__init__(_stored(model.base.tensors | after), architecture)
+        self._before = Weights(_stored(model.base.tensors | before), architecture)
+        self._changed_types = {
+            name: stored_type(name, shape, target_type)
+            for name, shape in self.shapes.items()
+            if model.changes.keys() & self.stored_names(name)
+        }
+
+    def read(self, name: str) -> Array:
+        if name not in self._changed_types:
+            return super().read(name)
+        return values_to_write(*self._exact(name), _number_format(self._changed_types[name]), name).numpy()
+
+    def measure(self, path: Path, offsets: dict[str, int]) -> UpdateMeasurement:
+        """Read the changed tensors back from the file, and compare them with the exact merge."""
+        measurement = UpdateMeasurement()
+        for name, tensor_type in self._changed_types.items():
+            shape = quant_shape_to_byte_shape(self.shapes[name], tensor_type)
+            encoded = np.fromfile(path, np.uint8, int(np.prod(shape)), offset=offsets[name]).reshape(shape)
+            written = quants.dequantize(encoded, tensor_type)
+            if not np.isfinite(written).all():
+                raise LocalError(
+                    f"the merged weights do not fit {tensor_type.name}", field="quantize", fix="choose f32"
+                )
+            measurement.add(*self._exact(name), torch.from_numpy(written), _number_format(tensor_type))
+        return measurement
+
+    def _exact(self, name: str) -> tuple[Tensor, Tensor]:
+        return torch.from_numpy(self._before.read(name)), torch.from_numpy(super().read(name))
+
+
+def _number_format(tensor_type: GGMLQuantizationType) -> NumberFormat:
+    dtype = _FLOAT_TYPES.get(tensor_type.name)
+    return _BlockFormat(tensor_type) if dtype is None else FloatFormat(dtype)
+
+
+def _stored(tensors: dict[str, Tensor]) -> list[StoredTensor]:
+    return [StoredTensor(name, tuple(tensor.shape), partial(_as_array, tensor)) for name, tensor in tensors.items()]
+
+
+def _as_array(tensor: Tensor) -> Array:
+    return tensor.float().numpy()

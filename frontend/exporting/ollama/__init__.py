@@ -1,0 +1,1 @@
+"""Translates a chat template into a Modelfile, since Ollama runs Go templates and not Jinja."""
