@@ -89,7 +89,6 @@ def status(job_id: str, home: Path, name: str, as_json: bool, rpc: str | None, p
     ):
         running = job_index.running(job_log)
         files = job_index.results(job_log)
-    summary = summarise(job_log, running=running)
     record = job_index.record(job_log)
     try:
         run_fields = record_json(record)
@@ -97,6 +96,7 @@ def status(job_id: str, home: Path, name: str, as_json: bool, rpc: str | None, p
         click.echo(f"warning: {error}", err=True)
         record = None
         run_fields = record_json(None)
+    summary = summarise(job_log, running=running, record=record)
     if as_json:
         paths = {label: files.get(label, "") for label in RESULT_FILES}
         click.echo(json.dumps({**with_standard_keys(asdict(summary)), **paths, **run_fields}))

@@ -32,6 +32,7 @@ WITHOUT_RESULT = 7
 def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool, pin: bool = False) -> int:
     """Print the paths of the result and receipt of JOB_ID, and download them if needed. If the job is
     detached or its `submit` has exited, wait for it to end first; Ctrl-C leaves it running."""
+    from ...client.record.comparison import comparison_of
     from ...client.requester.finishing import finish
     from ...client.requester.integrity import set_aside_damaged
     from ...client.requester.pinning import check_pin
@@ -83,8 +84,8 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
     if outcome is None:  # No session was opened, so build the result from the local files.
         adapter = job_log.placed.adapter if job_log.placed is not None else ""
         outcome = Result(job_log.name, state, reason, None, None, (), None, money=job_log.account.money, files=files)
-        if "weights" in files and job_log.worked is not None:
-            outcome = replace(outcome, start_comparison=job_log.worked[1].metrics.start_comparison())
+        if "weights" in files:
+            outcome = replace(outcome, start_comparison=comparison_of(job_log))
         if adapter or pin:
             saved = replace(read_result(job_log, files, exact=False), status=state, reason=reason)
             outcome = finish(saved, adapter=adapter, folder=folder, pin=pin)

@@ -7,6 +7,7 @@ import json
 import click
 
 from ...client.json_keys import with_standard_keys
+from ...client.requester.progress import comparison_lines
 from ...client.requester.result import Result
 from ...client.requester.results import check_free_space, money_json, save_combined
 from ...client.training.chart import VALIDATION_PREFIX
@@ -17,6 +18,7 @@ from ...client.training.training import Training
 from ...common.text import plain
 from ...protocol.errors import LocalError
 from ...protocol.units import format_cyx
+from ...scheduler.contract.start_comparison import comparison_json
 from .options import SubmitOptions
 from .prices import estimate_json
 
@@ -58,7 +60,8 @@ def train_team(options: SubmitOptions, training: Training, record: Record) -> in
     weights, receipts = save_combined(result.job, result.weights, by_job, folder)
     if run.record is not None:
         run.record.finish({"weights": weights})
-    last_row = tracker.rows[-1] if tracker.rows else {}
+    metric_rows = [] if run.record is None else run.record.rows()
+    last_row = metric_rows[-1] if metric_rows else {}
     validation = {
         name.removeprefix(VALIDATION_PREFIX): value
         for name, value in last_row.items()
@@ -67,9 +70,16 @@ def train_team(options: SubmitOptions, training: Training, record: Record) -> in
     if options.as_json:
         outcome = {"job_id": result.job, "status": result.status, "reason": result.reason, "weights": weights}
         parts = {"jobs": [job.job for job in jobs], "receipts": receipts, **result.files}
-        metrics = {"held_out": validation, "training_metrics": end_metrics(tracker.rows)}
-        click.echo(json.dumps(with_standard_keys({**outcome, **parts, **money_json(result.money), **metrics})))
-        return _conclude(training, result, tracker.rows)
+        metrics = {"held_out": validation, "training_metrics": end_metrics(metric_rows)}
+        click.echo(
+            json.dumps(
+                with_standard_keys(
+                    {**outcome, **parts, **money_json(result.money), **metrics}
+                    | comparison_json(result.start_comparison)
+                )
+            )
+        )
+        return _conclude(training, result, metric_rows)
     rows = [
         ("jobs", f"{len(jobs)}; the last one is {result.job}"),
         ("status", result.status + (f": {plain(result.reason)}" if result.reason else "")),
@@ -80,7 +90,9 @@ def train_team(options: SubmitOptions, training: Training, record: Record) -> in
         *result.money.rows,
     ]
     click.echo("\n".join(f"{name:13} {text}" for name, text in rows if text))
-    return _conclude(training, result, tracker.rows)
+    for line in comparison_lines(result.start_comparison):
+        click.echo(line)
+    return _conclude(training, result, metric_rows)
 
 
 def _conclude(training: Training, result: Result, rows: list[dict[str, float]]) -> int:

@@ -15,6 +15,7 @@ from ...protocol.limits.shared import MICRO
 from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.contract.start_comparison import StartComparison
+from ..record.comparison import comparison_of
 from .pinning import ANSWERS_FIX, pin_result
 from .saved_checkpoints import checkpoint_files, read_index
 from .worker_figures import worker_figures
@@ -129,5 +130,5 @@ def read_result(job_log: JobLog, files: Mapping[str, str], *, exact: bool = True
         best_step=index.best_step,
         validation_metrics={name: micro / MICRO for name, micro in best_metrics.items()},
         training_loss={} if job_log.worked is None else job_log.worked[1].metrics.training_loss(),
-        start_comparison=None if job_log.worked is None else job_log.worked[1].metrics.start_comparison(),
+        start_comparison=comparison_of(job_log),
     )

@@ -16,6 +16,8 @@ from ...scheduler.buyer.log.phases import JobPhase
 from ...scheduler.contract.decline_text import counted, decline_text
 from ...scheduler.contract.start_comparison import StartComparison
 from ...scheduler.legacy.first_release import JobEvidence, OldJob
+from ..record.comparison import comparison_of
+from ..record.store import RunRecord
 
 ID_SHOWN = 10  # length of an abbreviated job id, which is still enough to look the job up
 PARTS = (("purse", "submitted"), ("sale", "named"), ("work", "started"), ("judging", "claimed"), ("payment", "carried"))
@@ -61,14 +63,14 @@ class JobSummary:
     worse_than_start: bool | None = None  # see `Result`
 
 
-def summarise(job_log: JobLog, *, running: bool) -> JobSummary:
-    """Summarise a job log. `running` is whether a process is following the job."""
+def summarise(job_log: JobLog, *, running: bool, record: RunRecord | None = None) -> JobSummary:
+    """Summarise a job log. `running` is whether a process is following the job. See `comparison_of` for `record`."""
     submission = job_log.placed
     contract = job_log.bound
     money = job_log.account.money
     is_detached = not job_log.ended and not running
     damaged_count = job_log.damaged + job_log.costs.damaged
-    comparison = job_log.worked[1].metrics.start_comparison() if job_log.ended and job_log.worked else None
+    comparison = comparison_of(job_log, record)
     summary = JobSummary(
         job_id=job_log.name,
         earlier_ids=tuple(base58(announcement.job) for announcement in job_log.jobs[:-1]),

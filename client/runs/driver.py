@@ -5,7 +5,7 @@ Python, the command line and the gateway all use it. It prints nothing, and repo
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from inspect import isawaitable
@@ -18,6 +18,7 @@ from ...protocol.errors import ExecutionFailed, LocalError
 from ...protocol.messages.trade import Reason
 from ...scheduler.buyer.recorder import EarlyStopping
 from ...scheduler.buyer.request import JobRequest, JobUpdate
+from ...scheduler.contract.start_comparison import StartComparison
 from ..record.store import RunRecord
 from ..requester.estimate import Estimate, scale_estimate
 from ..requester.finishing import finish
@@ -187,6 +188,8 @@ class Driver:
         requests = rounds.first_round
         jobs = list[Result]()
         reason = ""
+        initial: Mapping[str, float] = {}
+        comparison = None
         for index in range(rounds.rounds):
             if index:
                 requests = await self._host.compute(partial(rounds.next_round, index))
@@ -205,6 +208,10 @@ class Driver:
                     await self._emit(Note(f"round {index + 1} lacks the examples of job {result.job}: {cause}"))
             is_last = self._is_cancelled or index + 1 == rounds.rounds
             event = round_events.end(await self._host.compute(partial(rounds.combine, index, results, is_last)))
+            if event.validation:  # Otherwise there is no validation set, or the model is not on this machine.
+                initial = initial or await self._host.compute(rounds.initial_metrics)
+                self._recording.write(partial(RunRecord.add_validation, step=0, metrics=initial))
+                comparison = StartComparison.of_validation(initial["loss"], event.validation["loss"])
             self._recording.write(partial(RunRecord.add_validation, step=event.step, metrics=event.validation))
             await self._emit(event)
             if self._is_cancelled:
@@ -215,7 +222,8 @@ class Driver:
                 break
         # Read jobs with locked funds again, because refunds may have arrived since.
         jobs = [await self._host.result(job.job) if job.money.locked_micro_cyx else job for job in jobs]
-        return combined_result(jobs, await self._host.compute(rounds.weights), reason), jobs
+        result = combined_result(jobs, await self._host.compute(rounds.weights), reason)
+        return replace(result, start_comparison=comparison), jobs
 
     async def _run_round(self, requests: Sequence[JobRequest], events: RoundEvents, job_count: int) -> list[Result]:
         try:

@@ -22,6 +22,9 @@ class Rounds(Protocol):
     def combine(self, round_index: int, results: Sequence[Result], is_last: bool) -> Mapping[str, float]:
         """Combine a round's results, of which at least one has weights, and return the validation metrics."""
 
+    def initial_metrics(self) -> Mapping[str, float]:
+        """Return the validation metrics of the untrained weights. Call it only if `combine` has returned some."""
+
     def next_round(self, round_index: int) -> list[JobRequest]:
         """Return the requests of the round with this index, which continue from the combined weights."""
 

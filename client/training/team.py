@@ -97,6 +97,11 @@ class Team:
         self._weights = node_weights[0] if self._nodes == 1 else self._outer.step(node_weights, last=is_last)
         return validation_means(self._prepared, self._weights)
 
+    def initial_metrics(self) -> Mapping[str, float]:
+        """Return the validation metrics of the untrained weights."""
+        first_state = self._prepared.blobs[self._prepared.order.first_state]
+        return validation_means(self._prepared, first_weights(self._program.document, first_state))
+
     def next_round(self, round_index: int) -> list[JobRequest]:
         """Return requests that continue from the combined weights, each with its node's own optimizer state."""
         document = self._program.document

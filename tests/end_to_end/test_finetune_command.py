@@ -99,6 +99,19 @@ def test_the_best_checkpoint_is_the_adapter_and_has_the_reported_loss(network, t
     losses = {step: loss_of(adapter / f"checkpoint-{step}") for step in (2, 4, 6, 7)}
     assert job["best_step"] == min(losses, key=losses.get) != 7 and loss_of(adapter) == min(losses.values())
     assert detach or ordered["training_metrics"]["final_loss"] == pytest.approx(min(losses.values()), abs=1e-5)
+    curves = json.loads(in_process(network.home, "job", "metrics", job["job_id"], "--json").stdout)["curves"]
+    assert curves["validation_loss"]["steps"] == [0, *curves["loss"]["steps"]] == list(range(8))
+    initial_loss = AutoModelForCausalLM.from_pretrained(folder)(**batch).loss.item()
+    assert job["start_comparison"]["initial_loss"] == pytest.approx(initial_loss, abs=1e-5)
+    assert "learning_rate = 0.05" in (adapter / "run.toml").read_text()
+    if detach:
+        rerun_options = ("--lr", "0.01", "--rpc", network.rpc, "--json")
+        rerun = json.loads(in_process(network.home, "job", "rerun", job["job_id"], *rerun_options).stdout)
+        first, second = (
+            json.loads(in_process(network.home, "job", "status", run["job_id"], "--json").stdout)["settings"]
+            for run in (job, rerun)
+        )
+        assert second.items() >= (first | {"learning_rate": 0.01}).items() and rerun["adapter"] != str(adapter)
 
 
 def test_a_module_comes_back_from_python_with_its_best_weights(network):
@@ -110,6 +123,7 @@ def test_a_module_comes_back_from_python_with_its_best_weights(network):
         model, (x, (x[:, 0] > 0).long()), validation=held_out, batch_size=8, epochs=2, lr=0.1, eval_steps=3, best=True
     )
     assert [row["step"] for row in run.metrics if "validation_loss" in row] == list(run.checkpoints) == [3, 6, 8]
+    assert run.worse_than_start and run.settings["learning_rate"] == 0.1
     assert torch.equal(run.load_into(model).weight, load_file(run.checkpoints[3])["weight"])
     loss = torch.nn.functional.cross_entropy(model(x), held_out[1]).item()
     assert (run.final_metrics["best_step"], run.final_metrics["final_loss"]) == (3, pytest.approx(loss, abs=1e-5))

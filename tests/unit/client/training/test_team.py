@@ -130,6 +130,7 @@ def test_a_module_learns_from_all_shares() -> None:
     assert all(wish.terms.sellers.only == {bytes(32)} and wish.terms.no_jury for wish in market.wishes)
     losses = [row["validation_loss"] for row in diary.rows if "validation_loss" in row]
     assert len(losses) == EPOCHS and losses[-1] < losses[0] / 2
+    assert result.start_comparison.initial_loss > result.start_comparison.result_loss == losses[-1]
     assert [row["epoch"] for row in diary.rows] == list(range(EPOCHS))
     assert bar == sorted(bar) and result.status == "settled"
     assert result.weights is not None and set(read_tensors(result.weights)) >= {"0.weight", "1.running_mean"}

@@ -1,0 +1,24 @@
+"""Finds out how the result of a job, or of a run on several nodes, compares with step 0."""
+
+from __future__ import annotations
+
+from ...scheduler.buyer.log.job_log import JobLog
+from ...scheduler.contract.start_comparison import StartComparison
+from .entries import RunLink
+from .store import RunRecord
+
+
+def comparison_of(job_log: JobLog, record: RunRecord | None = None) -> StartComparison | None:
+    """Return the comparison for a job that has ended.
+
+    A job that is one round of one node says nothing about its run, whose comparison only `record` has.
+    """
+    if not job_log.ended or job_log.worked is None:
+        return None
+    link = "" if job_log.placed is None else job_log.placed.run
+    if not link or RunLink.decode(link).round_index is None:
+        return job_log.worked[1].metrics.start_comparison()
+    curve = None if record is None else record.curves().get("validation_loss")
+    if curve is None or curve.steps[0] != 0 or len(curve.steps) < 2:
+        return None
+    return StartComparison.of_validation(curve.values[0], curve.values[-1])
