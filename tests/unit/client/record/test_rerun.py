@@ -16,7 +16,7 @@ from cyxnode.frontend.jobs.job import Job
 from cyxnode.frontend.jobs.recipe import Recipe
 from cyxnode.frontend.request import capture_file, capture_job
 from cyxnode.frontend.spec import FinetuneSpec, TrainSpec
-from cyxnode.frontend.spec.files import read_config
+from cyxnode.frontend.spec.files import config_values
 from cyxnode.protocol.errors import LocalError
 from cyxnode.scheduler.buyer.terms import terms_of
 
@@ -71,7 +71,7 @@ def test_the_copy_beside_the_adapter_is_a_config_and_replaces_no_file(settings, 
     record.set_settings(settings)
     record.finish({"adapter": str(tmp_path)})
     assert (tmp_path / "run.toml").read_text() == "rank = 1"
-    assert read_config(FinetuneSpec, tmp_path / record.files()["config"]).given() == settings.spec
+    assert config_values(FinetuneSpec, tmp_path / record.files()["config"]) == settings.spec
 
 
 def test_records_in_memory_are_copied_up_to_a_limit(tmp_path, monkeypatch):
