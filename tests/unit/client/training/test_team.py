@@ -310,3 +310,19 @@ def test_the_command_prints_the_combined_result_as_json(tmp_path, monkeypatch):
     done = commands.in_process(tmp_path, "submit", "train", str(tmp_path / "job.py"), "--json")
     assert done.returncode == 0, done.stderr
     assert json.loads(done.stdout)["jobs"] == ["0", "1"]
+
+
+def test_step_zero_is_evaluated_and_a_worse_result_says_so(tmp_path):
+    torch.manual_seed(0)
+    model = nn.Linear(4, 1)
+    x = torch.randn(40, 4)
+    outputs = model(x).detach()
+    market = Market()
+    market.account = SimpleNamespace(folder=tmp_path)
+    settings = {"validation": (x, outputs - 1), "batch_size": 10, "epochs": 2, "lr": 0.1, "nodes": 2}
+    with pytest.warns(UserWarning, match=r"worse than the start.* was 1 at step 0"):
+        trained = cyxnode.train(model, (x, outputs + 5), client=market, **settings)
+    assert trained.record.curves()["validation_loss"].values[0] == pytest.approx(1)
+    links = [json.loads(request.run) for request in market.wishes]
+    assert {link["id"] for link in links} == {trained.record.id}
+    assert [(link.get("node", 0), link.get("steps_before", 0)) for link in links] == [(0, 0), (1, 0), (0, 2), (1, 2)]
