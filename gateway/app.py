@@ -35,7 +35,6 @@ from .dialects.reply import Answer, json_response
 from .files import serving as files
 from .files.files import Files
 from .jobs import looking
-from .jobs.graphs import GraphPacker
 from .jobs.receipts import keep_receipt, show_answer_receipt
 from .jobs.submitting import submit
 from .page.answers import ResponseHistory
@@ -47,8 +46,10 @@ from .refusals import Refused, status_of
 from .routing.market import Market
 from .routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream
 from .routing.router import Router
+from .runs import serving as runs
+from .runs.runner import Runner
 from .tuning import serving as tunings
-from .tuning.tuner import Tuner
+from .tuning.legacy import migrate_tunings
 
 LOCAL_ORIGINS = r"https?://(localhost|127\.0\.0\.1|\[::1\])(:\d+)?"
 GenerationEndpoint = Callable[[Answer, Request], Awaitable[ASGIApp]]
@@ -84,6 +85,7 @@ JOB_ROUTES: dict[tuple[str, str], JobEndpoint] = {
     ("GET", "/v1/jobs/{name}"): looking.show_job,
     ("DELETE", "/v1/jobs/{name}"): looking.cancel_job,
     ("GET", "/v1/jobs/{name}/events"): looking.watch_job,
+    ("GET", "/v1/jobs/{name}/curves"): looking.show_job_curves,
     ("GET", "/v1/jobs/{name}/result"): looking.fetch_result,
     ("GET", "/v1/jobs/{name}/receipt"): looking.show_receipt,
     ("GET", "/v1/answers/{name}/receipt"): show_answer_receipt,
@@ -103,8 +105,18 @@ BATCH_ROUTES: dict[tuple[str, str], BatchEndpoint] = {
     ("GET", "/v1/batches/{name}"): batches.show_batch,
     ("POST", "/v1/batches/{name}/cancel"): batches.cancel_batch,
 }
-TuningEndpoint = Callable[[Tuner, Request], Awaitable[Response]]
-TUNING_ROUTES: dict[tuple[str, str], TuningEndpoint] = {
+RunEndpoint = Callable[[Runner, Request], Awaitable[Response]]
+RUN_ROUTES: dict[tuple[str, str], RunEndpoint] = {
+    ("POST", "/v1/jobs"): submit,
+    ("POST", "/v1/runs"): runs.create_run,
+    ("GET", "/v1/runs"): runs.list_runs,
+    ("GET", "/v1/run_schemas"): runs.show_schemas,
+    ("GET", "/v1/runs/{name}"): runs.show_run,
+    ("DELETE", "/v1/runs/{name}"): runs.remove_run,
+    ("GET", "/v1/runs/{name}/events"): runs.list_run_events,
+    ("GET", "/v1/runs/{name}/curves"): runs.show_run_curves,
+    ("POST", "/v1/runs/{name}/cancel"): runs.cancel_run,
+    ("POST", "/v1/runs/{name}/rerun"): runs.rerun,
     ("POST", "/v1/fine_tuning/jobs"): tunings.create_tuning,
     ("GET", "/v1/fine_tuning/jobs"): tunings.list_tunings,
     ("GET", "/v1/fine_tuning/jobs/{name}"): tunings.show_tuning,
@@ -170,7 +182,7 @@ class GatewayContext:
 
 
 def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False) -> ASGIApp:
-    """Build the application, and resume unfinished batches, fine-tunings and job charges.
+    """Build the application, and resume unfinished batches, runs and job charges.
 
     With `local`, requests for other hosts and from other origins are refused. With `no_key`, no API key is required.
     """
@@ -183,7 +195,7 @@ def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False
 
     orders = Orders(context.session, context.budgets)
     own_nodes = OwnNodes(context.session)
-    tuner = Tuner(context.market, orders)
+    runner = Runner(context.market, orders)
     routes = [Route(path, bind_api_key(endpoint), methods=["POST"]) for path, endpoint in GENERATION_ROUTES.items()]
     routes += [
         Route(path, bind_api_key(partial(endpoint, context.market)), methods=["POST"])
@@ -202,9 +214,8 @@ def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False
         for (method, path), handler in FILE_ROUTES.items()
     ]
     routes += [
-        Route(path, partial(handler, tuner), methods=[method]) for (method, path), handler in TUNING_ROUTES.items()
+        Route(path, partial(handler, runner), methods=[method]) for (method, path), handler in RUN_ROUTES.items()
     ]
-    routes.append(Route("/v1/jobs", partial(submit, context.market, orders, GraphPacker()), methods=["POST"]))
     routes.append(Route("/v1/answers", context.answers.show))
     routes.append(Route("/v1/network", partial(network, context.market, own_nodes, context.budgets)))
     routes.append(Route("/openapi.json", _describe))
@@ -223,7 +234,8 @@ def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False
         for (method, path), handler in BATCH_ROUTES.items()
     )
     batch_runner.resume()
-    tuner.resume()
+    migrate_tunings(context.keys)
+    runner.resume()
     orders.resume()
     auth = AuthMiddleware(app, context.keys, error_response, PUBLIC_PATHS, local=local, open=no_key)
     caches: dict[str, Cache[Any, Any]]
@@ -273,11 +285,11 @@ async def _describe(_: Request) -> Response:
         JOB_ROUTES,
         FILE_ROUTES,
         BATCH_ROUTES,
-        TUNING_ROUTES,
+        RUN_ROUTES,
     )
     endpoints: list[tuple[str, str, Endpoint]] = [
         ("POST", path, endpoint) for path, endpoint in GENERATION_ROUTES.items()
     ]
     endpoints += [("POST", path, endpoint) for path, endpoint in MODEL_LOOKUP_ROUTES.items()]
     endpoints += [(method, path, endpoint) for table in tables for (method, path), endpoint in table.items()]
-    return json_response(build_openapi([*endpoints, ("POST", "/v1/jobs", submit)], PUBLIC_PATHS))
+    return json_response(build_openapi(endpoints, PUBLIC_PATHS))

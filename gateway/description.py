@@ -12,6 +12,7 @@ from typing import Any
 
 import msgspec
 
+from ..frontend.spec.graph_request import graph_request_schema
 from .batches.serving import BATCH, create_batch
 from .dialects import anthropic, ollama, openai
 from .dialects.anthropic.messages import COUNT_TOKENS, MESSAGE
@@ -27,8 +28,10 @@ from .dialects.openai.responses import RESPONSE
 from .files.files import UPLOAD_PURPOSES
 from .files.serving import read_file, upload
 from .jobs.looking import cancel_job, fetch_result, watch_job
-from .jobs.submitting import GRAPH, JOB, TRAINING, submit
-from .tuning.serving import TUNING, create_tuning
+from .jobs.submitting import IGNORED_FIELDS, JOB, TRAINING, submit
+from .runs.serving import create_run, rerun, run_schemas
+from .tuning.serving import create_tuning
+from .tuning.translation import METHOD, METHOD_OPTIONS, OBJECTIVES, TUNING
 
 Endpoint = Callable[..., Any]
 _BODIES: dict[Endpoint, Body[Any]] = {
@@ -73,8 +76,9 @@ _UPLOAD_FORM = {
 
 def build_openapi(endpoints: Iterable[tuple[str, str, Endpoint]], public_paths: Collection[str]) -> dict[str, Any]:
     """Build the OpenAPI document from (method, path, endpoint) triples. `public_paths` need no API key."""
-    parsers = [*_BODIES.values(), OPTIONS, TRAINING, GRAPH]
+    parsers = [*_BODIES.values(), OPTIONS, TRAINING, METHOD, METHOD_OPTIONS]
     references, schemas = msgspec.json.schema_components([parser.kind for parser in parsers], ref_template=_SCHEMAS)
+    _add_settings(schemas)
     for schema in schemas.values():  # every optional field also accepts null
         fields = schema["properties"]
         fields |= {
@@ -82,8 +86,11 @@ def build_openapi(endpoints: Iterable[tuple[str, str, Endpoint]], public_paths: 
         }
     for body, reference in zip(parsers, references, strict=True):
         _complete_schema(schemas[reference["$ref"].rpartition("/")[2]], body)
+    schemas["GraphJobRequest"]["properties"] |= {name: {} for name in IGNORED_FIELDS}
     bodies = dict(zip(_BODIES, references, strict=False))
-    bodies[submit] = {"anyOf": [bodies[submit], *(references[parsers.index(parser)] for parser in (TRAINING, GRAPH))]}
+    bodies[submit] = {"anyOf": [bodies[submit], _reference("TrainingFields"), _reference("GraphJobRequest")]}
+    bodies[create_run] = {"anyOf": [_reference("FinetuneSpec"), _reference("GraphSpec")]}
+    bodies[rerun] = _reference("RunChanges")
     paths = dict[str, dict[str, Any]]()
     for method, path, endpoint in endpoints:
         path = path.replace(":path}", "}")
@@ -111,6 +118,24 @@ def build_openapi(endpoints: Iterable[tuple[str, str, Endpoint]], public_paths: 
         "components": {"schemas": schemas, "securitySchemes": {"key": {"type": "http", "scheme": "bearer"}}},
         "security": [{"key": []}],
     }
+
+
+def _add_settings(schemas: dict[str, Any]) -> None:
+    """Add the schemas that follow from the job specification."""
+    schemas |= {schema["title"]: schema for schema in run_schemas().values()}
+    schemas["GraphJobRequest"] = graph_request_schema()
+    description = "The settings to change, from the schema of the run's kind."
+    schemas["RunChanges"] = {"type": "object", "description": description, "properties": {}, "required": []}
+    tuning_fields = schemas["TuningFields"]["properties"]
+    for name, setting in schemas["FinetuneSpec"]["properties"].items():
+        if name not in ("kind", "data"):
+            tuning_fields.setdefault(name, setting)
+    tuning_fields["method"] = _reference("MethodFields")
+    schemas["MethodFields"]["properties"] |= dict.fromkeys(OBJECTIVES, _reference("MethodOptions"))
+
+
+def _reference(name: str) -> dict[str, str]:
+    return {"$ref": _SCHEMAS.format(name=name)}
 
 
 def _complete_schema(schema: dict[str, Any], body: Body[Any]) -> None:

@@ -44,9 +44,12 @@ FILE_MAX_BYTES = 128 * 1024 * 1024  # per upload
 UPLOAD_TIMEOUT_S = 600.0
 FILES_MAX_BYTES = 1024 * 1024 * 1024  # storage quota per key
 assert FILES_MAX_BYTES > 2 * FILE_MAX_BYTES, "a result would not fit beside its input file"
-RECORDS_MAX = 2_000  # per key, for each of files, batches and fine-tuning jobs
+RECORDS_MAX = 2_000  # per key, for each of files, batches and runs
 PAGE_MAX = 10_000  # records that one request may list
-EVENTS_MAX = 1_000  # approximate number of metric events kept per fine-tuning job
+EVENTS_MAX = 1_000  # approximate number of training steps that OpenAI's API lists as events
+GRAPH_CAPTURE_TIMEOUT_S = 300.0  # for fetching the dataset and capturing the job
+FINETUNING_CAPTURE_TIMEOUT_S = 6 * 3_600.0  # It may download the base model.
+MULTI_NODE_RUNS_MAX = 2  # Each keeps its model in memory until it ends, so further ones wait.
 BATCH_LINES_MAX = 50_000  # requests of one batch
 BATCH_CONCURRENCY = 16  # concurrent requests per batch
 assert BATCH_CONCURRENCY < CONNECTIONS_MAX, "one batch would block all other requests"

@@ -32,8 +32,16 @@ class Orders:
     session: JobSession
     budgets: Budgets
 
-    async def place(self, key: Key, request: JobRequest) -> str:
-        """Submit a job, and return its id just before it is announced. Raises Refused if it could exceed the budget."""
+    async def check_affordable(self, key: Key, request: JobRequest, job_count: int) -> None:
+        """Raise Refused unless the key's budget covers this many such jobs, so that a run does not stop halfway."""
+        quote = await self.session.service.priced(request)
+        self._check_covered(key, job_count * quote.cost_limit)
+
+    async def place(self, key: Key, request: JobRequest, *, job_count: int = 1) -> str:
+        """Submit a job, and return its id just before it is announced. Raises Refused if it could exceed the budget.
+
+        `job_count` is the number of jobs in its run, which share the key's remaining budget.
+        """
         quote = await self.session.service.priced(request)
         max_cost = request.terms.max_cost
         reserved = quote.cost_limit
@@ -42,22 +50,23 @@ class Orders:
             preferred_limit = max_cost or max(
                 reserved, min(DEFAULT_BUDGET_PRICES * reserved, int(remaining) // FAILOVER_SHARE)
             )
-            max_cost = max(reserved, min(preferred_limit, int(remaining)))
+            max_cost = max(reserved, min(preferred_limit, int(remaining) // job_count))
         reserved = max_cost or reserved
         async with self.budgets.reserve(key, reserved):
-            remaining = self.budgets.remaining(key)
-            if reserved > remaining:
-                cost_text = format_cyx(MicroCyx(reserved))
-                remaining_text = format_cyx(MicroCyx(int(remaining)))
-                message = f"may cost {cost_text} CYX with fees, and {key.name} has {remaining_text} left"
-                raise Refused(
-                    402, message, field="budget", fix="give it a lower budget or max_cost, or use another key"
-                )
+            self._check_covered(key, reserved)
             job_id = await self.session.submit(quote.with_terms(max_cost=max_cost))
             self.budgets.owe(key, job_id, reserved)
         self.budgets.keys.record_job(key, job_id)
         self._follow(key, job_id)
         return job_id
+
+    def _check_covered(self, key: Key, cost: int) -> None:
+        remaining = self.budgets.remaining(key)
+        if cost > remaining:
+            cost_text = format_cyx(MicroCyx(cost))
+            remaining_text = format_cyx(MicroCyx(int(remaining)))
+            message = f"may cost {cost_text} CYX with fees, and {key.name} has {remaining_text} left"
+            raise Refused(402, message, field="budget", fix="give it a lower budget or max_cost, or use another key")
 
     def resume(self) -> None:
         """Resume watching the jobs that have not been charged yet."""

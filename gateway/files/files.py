@@ -50,6 +50,10 @@ class Files:
         """Return the path of a file's content."""
         return self.folder / "files" / f"{file.id}.data"
 
+    def readable_path(self, file: File, suffix: str = "") -> Path:
+        """Return where a file is linked with its format's suffix, or unpacked. That path is deleted with the file."""
+        return self.folder / "files" / file.id / f"{file.id}{suffix}"
+
     def add(self, name: str, purpose: Purpose, content: IO[bytes]) -> File:
         """Store `content` as a new file.
 
@@ -109,5 +113,6 @@ class Files:
 
     def remove(self, file: File) -> None:
         """Delete a file's metadata and content."""
-        (self.folder / "files" / f"{file.id}.json").unlink(missing_ok=True)
+        self.records.remove(file.id)
+        shutil.rmtree(self.readable_path(file).parent, ignore_errors=True)
         self.path(file).unlink(missing_ok=True)

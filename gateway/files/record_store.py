@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Generic, Protocol, TypeVar
@@ -46,10 +46,16 @@ class RecordStore(Generic[T]):
 
     def add(self, record: T) -> T:
         """Store a new record. Raises LocalError if the store is full."""
-        if sum(1 for _ in self.folder.glob("*.json")) >= RECORDS_MAX:
+        if self.count() >= RECORDS_MAX:
             raise LocalError(f"the limit of {RECORDS_MAX} is reached", field=self.id_field, fix="delete unused ones")
         self.put(record)
         return record
+
+    def count(self) -> int:
+        return sum(1 for _ in self.folder.glob("*.json"))
+
+    def remove(self, record_id: str) -> None:
+        (self.folder / f"{record_id}.json").unlink(missing_ok=True)
 
     def put(self, record: T) -> None:
         """Store a record, replacing its previous version."""
@@ -84,10 +90,16 @@ class RecordStore(Generic[T]):
             return None
 
 
-def paginate(records: Sequence[StoredRecord], request: Request, *, default_limit: int = 20) -> Response:
+def paginate(
+    records: Sequence[T],
+    request: Request,
+    *,
+    default_limit: int = 20,
+    view: Callable[[T], object] = lambda record: record,
+) -> Response:
     """Respond with one page of `records`, selected by the query parameters `limit`, `after` and `order`.
 
-    `records` must be sorted like the result of `RecordStore.all`.
+    `records` must be sorted like the result of `RecordStore.all`. `view` converts each for the response.
     """
     after = request.query_params.get("after", "")
     limit = request.query_params.get("limit", str(default_limit))
@@ -111,4 +123,5 @@ def paginate(records: Sequence[StoredRecord], request: Request, *, default_limit
     if page := remaining[: int(limit)]:
         _CURSORS[page[-1].id] = page[-1].created_at
     cursors = {"first_id": page[0].id, "last_id": page[-1].id} if page else {"first_id": None, "last_id": None}
-    return json_response({"object": "list", "data": page, "has_more": len(remaining) > len(page), **cursors})
+    data = list(map(view, page))
+    return json_response({"object": "list", "data": data, "has_more": len(remaining) > len(page), **cursors})

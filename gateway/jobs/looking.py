@@ -15,6 +15,7 @@ from starlette.types import Receive, Scope, Send
 
 from ...client.json_keys import with_standard_keys
 from ...client.limits import JOBS_LISTED_MAX
+from ...client.record.store import RunRecord
 from ...client.requester.job_index import RESULTS
 from ...client.requester.session import JobSession
 from ...client.requester.summary import JobSummary
@@ -26,6 +27,8 @@ from ...scheduler.wire.supervision import plain_nursery
 from ..auth.keys import Key, Keys
 from ..dialects.reply import encode_event, json_response
 from ..refusals import Refused
+from ..runs.serving import curves_response
+from ..runs.stored import KeyRuns
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +62,20 @@ class VisibleJobs:
             raise Refused(404, f"there is no job {name[:64]}", field="job_id", fix="see GET /v1/jobs")
         return summary
 
+    def record(self, summary: JobSummary) -> RunRecord | None:
+        """Return the record of a job's run, if it has one."""
+        return self.session.job_index.record(self.session.job_index.find(summary.job_id))
+
+    def settings(self, summary: JobSummary) -> dict[str, object]:
+        """Return a training job's settings and data hashes. The settings are None if they are not recorded."""
+        record = self.record(summary)
+        if record is None or (settings := record.settings()) is None:
+            return {"settings": None, "data_hashes": {}}
+        return {
+            "settings": KeyRuns(self.keys, self.key).public_settings(settings.spec),
+            "data_hashes": {name: source.hash for name, source in settings.data.items()},
+        }
+
 
 async def list_jobs(visible_jobs: VisibleJobs, _: Request) -> Response:
     """List jobs, newest first."""
@@ -69,6 +86,8 @@ async def show_job(visible_jobs: VisibleJobs, request: Request) -> Response:
     """Get the status and result of a job."""
     summary = await visible_jobs.find(request)
     body = _job_json(summary) | {"metrics": visible_jobs.session.metrics.get(summary.number)}
+    if summary.kind == "train":
+        body |= visible_jobs.settings(summary)
     if summary.status == JobPhase.SETTLED.value:
         files = visible_jobs.session.job_index.results(await visible_jobs.session.ended(summary.job_id))
         body["receipt_id"] = summary.job_id if "receipt" in files else None
@@ -76,6 +95,11 @@ async def show_job(visible_jobs: VisibleJobs, request: Request) -> Response:
         if "answers" in files:
             body["result"] = (await visible_jobs.session.result(summary.job_id)).answers
     return json_response(body)
+
+
+async def show_job_curves(visible_jobs: VisibleJobs, request: Request) -> Response:
+    """Get the whole curve of each metric of a training job's run."""
+    return await curves_response(visible_jobs.record(await visible_jobs.find(request)), request)
 
 
 async def fetch_result(visible_jobs: VisibleJobs, request: Request) -> Response:

@@ -13,21 +13,20 @@ from starlette.responses import Response
 
 from ...client.asking import inference_request
 from ...client.requester.packed import read_packed
-from ...frontend.graphs.request import GraphJobRequest
+from ...frontend.spec.graph_request import graph_spec
 from ...protocol.errors import LocalError
 from ...protocol.inference import InferTask
-from ...scheduler.buyer.auction.sellers import Sellers
 from ...scheduler.buyer.request import JobRequest
 from ...scheduler.buyer.terms import terms_of
-from ..auth.orders import Orders
+from ..auth.keys import Key
 from ..dialects.fields import Body, read_object
 from ..dialects.reply import json_response
 from ..dialects.sampling import SamplingFields, Temperature
 from ..dialects.tasks import Text, output_token_limit, parse_output_schema, validate_task
 from ..files.files import Files
 from ..routing.market import Market
+from ..runs.runner import Runner
 from ..terms import terms_given, with_terms
-from .graphs import GraphPacker
 
 IGNORED_FIELDS = frozenset(["client_key", "metadata", "timestamp"])
 
@@ -59,47 +58,49 @@ class TrainingFields(msgspec.Struct, kw_only=True):
 _CAPTURE_TERMS = ("memory_mb", "patience")  # they are checked against the captured job, and packed with it
 JOB = Body(with_terms(JobFields, (*_CAPTURE_TERMS, "instalment", "required_device")), ignored=IGNORED_FIELDS)
 TRAINING = Body(with_terms(TrainingFields, _CAPTURE_TERMS), ignored=IGNORED_FIELDS)
-# A graph job has `payment_amount` in place of `max_cost`.
-GRAPH = Body(with_terms(GraphJobRequest, (*_CAPTURE_TERMS, "max_cost")), ignored=IGNORED_FIELDS)
 
 
-async def submit(market: Market, orders: Orders, packer: GraphPacker, request: Request) -> Response:
+async def submit(runner: Runner, request: Request) -> Response:
     """Submit an inference or training job. Returns just before the job is announced."""
-    key = request.scope["key"]
+    key: Key = request.scope["key"]
     fields = await read_object(request)
-    files = Files(orders.budgets.keys.folder_of(key))
-    extra_fields = dict[str, list[str]]()
     if fields.keys() & {"model_definition", "dataset_uri"}:
-        if "type" in fields and "job_type" not in fields:
-            fields["job_type"] = fields.pop("type")
-        job, extra_fields["notes"] = await _graph_request(market, packer, files, GRAPH.parse(fields))
-    elif fields.get("type") == "training":
-        job = await _training_request(market, files, TRAINING.parse(fields))
+        return await _submit_graph(runner, key, fields)
+    if fields.get("type") == "training":
+        job = await _training_request(runner.market, runner.runs_of(key).files, TRAINING.parse(fields))
     else:
-        job = await _prompts_request(market, JOB.parse(fields))
-    job_id = await orders.place(key, job)
+        job = await _prompts_request(runner.market, JOB.parse(fields))
+    job_id = await runner.orders.place(key, job)
+    return _accepted(job_id, runner.market.service.starts_in_s(job) or 0)
+
+
+def _accepted(job_id: str, starts_in_s: float, **extra_fields: object) -> Response:
     now = datetime.now(UTC)
-    starts_at = now + timedelta(seconds=market.service.starts_in_s(job) or 0)
-    times = {"submitted_at": now.isoformat(), "estimated_start": starts_at.isoformat()}
+    times = {"submitted_at": now.isoformat(), "estimated_start": (now + timedelta(seconds=starts_in_s)).isoformat()}
     return json_response({"job_id": job_id, "status": "pending", **times, **extra_fields}, status=202)
 
 
-async def _graph_request(
-    market: Market, packer: GraphPacker, files: Files, body: GraphJobRequest
-) -> tuple[JobRequest, list[str]]:
-    values = msgspec.structs.asdict(body)
-    graph_request = GraphJobRequest(**{name: values.pop(name) for name in GraphJobRequest.__struct_fields__})
-    terms_of(values)  # before the data is fetched
-    job, notes = await packer.pack(graph_request, files)
-    return replace(job, terms=replace(job.terms.updated(values), sellers=Sellers(only=market.only))), notes
+async def _submit_graph(runner: Runner, key: Key, fields: dict[str, Any]) -> Response:
+    """Start a run, and wait until it has its job. A run that is refused before then is not kept."""
+    if "type" in fields and "job_type" not in fields:
+        fields["job_type"] = fields.pop("type")
+    spec = graph_spec({name: value for name, value in fields.items() if name not in IGNORED_FIELDS})
+    if spec.terms().nodes:
+        fix = "send the settings to POST /v1/runs"
+        raise LocalError("splits training into several jobs, but this route submits only one", field="nodes", fix=fix)
+    active_run = runner.create(key, spec, route="jobs")
+    await active_run.placed.wait()
+    run = active_run.run
+    if active_run.error is not None and not run.jobs:
+        runner.remove(key, run)
+        raise active_run.error
+    return _accepted(run.jobs[0], active_run.starts_in_s, notes=active_run.notes, run_id=run.id)
 
 
 async def _training_request(market: Market, files: Files, body: TrainingFields) -> JobRequest:
     job = await trio.to_thread.run_sync(read_packed, files.path(files.records.get(body.file)))
-    terms = job.terms.updated(terms_given(body))
-    return replace(
-        job, terms=replace(terms, budget=terms.budget or job.terms.budget, sellers=Sellers(only=market.only))
-    )
+    terms = job.terms.updated(terms_given(body)).restricted_to(market.only)
+    return replace(job, terms=replace(terms, budget=terms.budget or job.terms.budget))
 
 
 async def _prompts_request(market: Market, body: JobFields) -> JobRequest:
@@ -113,4 +114,6 @@ async def _prompts_request(market: Market, body: JobFields) -> JobRequest:
         **body.sampling,
     )
     providers = await market.find(body.model, vectors=False, judged=True)
-    return inference_request(providers, validate_task(task, "prompt"), terms_of(terms_given(body)))
+    terms = terms_of(terms_given(body)).restricted_to(providers.sellers.only)
+    providers = replace(providers, sellers=replace(providers.sellers, only=terms.sellers.only))
+    return inference_request(providers, validate_task(task, "prompt"), terms)

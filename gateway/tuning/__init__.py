@@ -1,1 +1,1 @@
-"""The OpenAI-compatible fine-tuning API, which trains LoRA adapters."""
+"""Translates between OpenAI's fine-tuning API and the gateway's runs."""

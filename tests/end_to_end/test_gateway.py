@@ -180,7 +180,7 @@ def test_a_model_is_fine_tuned_and_improved_by_dpo_by_openais_client(gateway: di
 
         def loss_of(file: str) -> float:
             with ZipFile(BytesIO(client.files.content(file).read())) as adapter:
-                assert set(adapter.namelist()) == {"adapter_config.json", "adapter_model.safetensors"}
+                assert {"adapter_model.safetensors", "tokenizer.json", "run.toml"} <= set(adapter.namelist())
                 adapter.extractall(tmp_path / file)
             model = PeftModel.from_pretrained(AutoModelForCausalLM.from_pretrained(base), tmp_path / file)
             return float(model(**batch).loss.item())

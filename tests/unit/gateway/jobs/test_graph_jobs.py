@@ -7,9 +7,10 @@ from io import BytesIO
 import httpx
 import pytest
 
-from cyxnode.frontend.graphs.request import GraphJobRequest
-from cyxnode.gateway.files.files import Files
-from cyxnode.gateway.jobs.graphs import GraphPacker
+from cyxnode.frontend.spec import GraphSpec
+from cyxnode.gateway.auth.keys import Keys
+from cyxnode.gateway.runs.planning import ModelSlots, Planner
+from cyxnode.gateway.runs.stored import KeyRuns
 from gateway_world import opened
 
 HEAD = {"id": "head", "op": "Linear", "in": ["input"], "args": {"in_features": 2, "out_features": 2}}
@@ -31,14 +32,17 @@ async def test_a_dataset_uri_names_no_path_no_host_and_no_other_keys_file(tmp_pa
         for graph, field in ((GRAPH | {"output": "tail"}, ".output"), (f"{tmp_path}/graph.json", "")):
             refused = await client.post("/v1/jobs", json=order | {"model_definition": graph})
             assert refused.json()["error"]["param"] == f"model_definition{field}"
+        for extra, field in (({"hyperparameters": {"epoks": 1}}, "hyperparameters.epoks"), ({"nodes": 2}, "nodes")):
+            assert (await client.post("/v1/jobs", json=order | extra)).json()["error"]["param"] == field
 
 
 @pytest.mark.long
-async def test_an_upload_is_packed_in_another_process(tmp_path):
-    files = Files(tmp_path)
-    file = files.add("rows.csv", "training", BytesIO(TABLE.encode()))
-    settings = {"target": "y", "batch_size": 8, "epochs": 2}
-    request = GraphJobRequest(model_definition=GRAPH, dataset_uri=file.id, hyperparameters=settings, payment_amount=9)
-    wish, notes = await GraphPacker().pack(request, files)
-    assert (wish.units, wish.terms.max_cost) == (8, 9_000_000)
+async def test_an_upload_is_captured_in_another_process(tmp_path):
+    keys = Keys(tmp_path)
+    runs = KeyRuns(keys, keys.authenticate(keys.add("test")))
+    file = runs.files.add("rows.csv", "training", BytesIO(TABLE.encode()))
+    spec = GraphSpec(model_definition=GRAPH, dataset_uri=file.id, target="y", batch_size=8, epochs=2, max_cost=9)
+    notes = []
+    plan, _ = await Planner(runs, "run", None, ModelSlots(), notes.append).plan(spec)
+    assert (plan.request.units, plan.request.terms.max_cost) == (8, 9_000_000)
     assert any("drops 1" in note for note in notes)

@@ -11,7 +11,7 @@ import trio
 from trio.testing import MockClock
 
 from cyxnode.protocol.evidence.receipt import verify_receipt
-from cyxnode.protocol.units import MicroCyx, NodeId
+from cyxnode.protocol.units import MicroCyx, NodeId, base58
 from gateway_world import opened
 
 pytestmark = pytest.mark.slow
@@ -188,3 +188,14 @@ async def test_replayed_stages_say_whether_the_claim_was_verified(
     for stream in (live, replayed):
         events = [json.loads(line[6:]) for line in stream.text.splitlines() if line.startswith("data: ")]
         assert [event["name"] for event in events if event.get("unverified")] == unverified_stages
+
+
+async def test_a_job_goes_to_the_node_that_it_names(tmp_path: Path, autojump_clock: MockClock) -> None:
+    async with opened(tmp_path, nodes=2, min_jurors=0) as gateway, gateway.client() as client:
+        first, second = map(base58, gateway.world.computes)
+        conflict = await client.post("/v1/jobs", json=ASKED | {"model": f"sim:{first}", "node": second})
+        assert conflict.json()["error"]["param"] == "node"
+        for node in (first, second):
+            job = (await client.post("/v1/jobs", json=ASKED | {"node": node})).json()["job_id"]
+            await client.get(f"/v1/jobs/{job}/events")
+            assert (await client.get(f"/v1/jobs/{job}")).json()["worker"] == node

@@ -1,8 +1,7 @@
-"""The records of the fine-tuning API: jobs, hyperparameters, checkpoints and events."""
+"""The response objects of the fine-tuning API. Earlier releases stored them, so a new field needs a default."""
 
 from __future__ import annotations
 
-import secrets
 from typing import Annotated, Any, Literal
 
 import msgspec
@@ -10,7 +9,6 @@ import msgspec
 from ...protocol.units import Precision
 
 Status = Literal["validating_files", "queued", "running", "succeeded", "failed", "cancelled"]
-ENDED = ("succeeded", "failed", "cancelled")
 Auto = Literal["auto"]
 Interval = Annotated[float, msgspec.Meta(gt=0)] | Literal["epoch"]  # steps; below 1, their share of all steps
 
@@ -48,12 +46,6 @@ class Method(msgspec.Struct, frozen=True):
     supervised: Supervised | None = None
     dpo: Dpo | None = None
 
-    @property
-    def beta(self) -> float | None:
-        """DPO's beta, or None for the default."""
-        beta = self.dpo.hyperparameters.beta if self.dpo else "auto"
-        return None if beta == "auto" else beta
-
 
 class Tuning(msgspec.Struct, frozen=True, kw_only=True):
     """OpenAI's fine-tuning job object. `contract` is the id of the training job, once that has been submitted."""
@@ -68,7 +60,7 @@ class Tuning(msgspec.Struct, frozen=True, kw_only=True):
     method: Method = Method()
     budget: str = "0"  # releases up to 0.3.0 stored these two, and no `terms`
     max_cost: str | None = None
-    terms: dict[str, Any] = {}  # for `JobTerms.updated`
+    terms: dict[str, Any] = {}
     eval_steps: Interval | None = None
     save_steps: Interval | None = None
     best: bool = False
@@ -86,6 +78,9 @@ class Tuning(msgspec.Struct, frozen=True, kw_only=True):
     metadata: dict[str, str] | None = None
     suffix: str | None = None
     precision: Precision | None = "float32"  # None until the model and the data have decided it
+    settings: dict[str, Any] | None = None  # all settings, once the capture has resolved them
+    data_hashes: dict[str, str] = {}
+    worse_than_start: bool | None = None
 
 
 class TuningCheckpoint(msgspec.Struct, frozen=True, kw_only=True):
@@ -110,4 +105,4 @@ class Event(msgspec.Struct, frozen=True, kw_only=True):
     type: Literal["message", "metrics"] = "message"
     data: dict[str, float] | None = None
     object: Literal["fine_tuning.job.event"] = "fine_tuning.job.event"
-    id: str = msgspec.field(default_factory=lambda: f"ftevent-{secrets.token_hex(12)}")
+    id: str

@@ -1,0 +1,155 @@
+"""The capture process, which is started as `python -m cyxnode.gateway.capture.child FOLDER`.
+
+For each line on standard input, it reads a call of a `ModelService` method from FOLDER, writes the reply there, and
+prints a line. It exits when standard input closes.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+import time
+import warnings
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import psutil
+
+from ...client.record.describing import spec_settings
+from ...client.requester.adapter import AdapterPlan
+from ...common.platforms import is_linux
+from ...frontend.ipfs.uri import is_ipfs
+from ...frontend.spec import FinetuneSpec, GraphSpec, JobSpec
+from ...protocol.errors import CyxError, ExecutionFailed, LocalError, TransientError
+from ...scheduler.buyer.capacity import NoNodeFits
+from ...scheduler.buyer.terms import terms_of
+from ..limits import FILE_MAX_BYTES
+from .messages import CapturedRun, CaptureTask, Reply, read_message, write_message
+
+GRAPH_JOB_MEMORY_BYTES = 8 * 1024**3
+GRAPH_JOB_FILE_MAX_BYTES = 2 * 1024**3  # per written file, since an upload may unpack to far more than its size
+MEMORY_POLL_S = 0.05
+
+
+class ModelService:
+    """Does all the work of one run that needs its model. `capture` is called first."""
+
+    def capture(self, task: CaptureTask) -> CapturedRun:
+        from ...client.training.training import Training
+        from ...frontend.jobs.graph_job import graph_job
+        from ...frontend.jobs.job import prepare
+        from ...frontend.jobs.recipe import warn
+
+        spec = task.spec
+        _download_from_ipfs(spec)
+        resolved: JobSpec
+        if isinstance(spec, GraphSpec):
+            job, terms = graph_job(spec)
+            prepared = prepare(job)
+            resolved = spec.resolved(precision=prepared.order.precision)
+            adapter = ""
+        else:
+            from ...client.training.finetuning import Finetuning
+            from .hub_access import check_hub_access
+
+            assert isinstance(spec, FinetuneSpec)
+            if not task.is_owner:
+                check_hub_access(spec)
+            self._finetuning = Finetuning(spec, None, gpu_precision=lambda: task.gpu_precision)
+            prepared = self._finetuning.prepared
+            terms = self._finetuning.terms
+            resolved = self._finetuning.resolved
+            adapter = AdapterPlan(self._finetuning.config).encode()
+        for note in prepared.notes:
+            warn(note)
+        self._plan = Training(prepared, terms_of(terms), adapter).plan
+        rounds = self._plan.rounds
+        return CapturedRun(
+            self._plan.request,
+            spec_settings(spec, resolved),
+            has_final_metrics=bool(prepared.dataset_metrics),
+            rounds=0 if rounds is None else rounds.rounds,
+            first_round=[] if rounds is None else rounds.first_round,
+        )
+
+    def advise(self, refusal: NoNodeFits) -> LocalError:
+        """Return the refusal of a fine-tuning together with the settings that would fit a node."""
+        return _plain_refusal(self._finetuning.advise(refusal))
+
+    def measure(self, weights: bytes | memoryview) -> Mapping[str, float]:
+        assert self._plan.measure is not None
+        return self._plan.measure(weights)
+
+    def call_rounds(self, method: str, *arguments: object) -> Any:
+        return getattr(self._plan.rounds, method)(*arguments)
+
+    def reply_to(self, method: str, *arguments: object) -> Reply:
+        """Call one of the other methods, and collect its warnings for the user."""
+        value = None
+        failure: CyxError | None = None
+        with warnings.catch_warnings(record=True) as caught_warnings:
+            warnings.filterwarnings("always", module=r"cyxnode\Z")
+            try:
+                value = getattr(self, method)(*arguments)
+            except CyxError as error:
+                failure = _plain_refusal(error) if isinstance(error, LocalError) else ExecutionFailed(str(error))
+        notes = [str(warning.message) for warning in caught_warnings if warning.filename in ("cyxnode", __file__)]
+        return Reply(value, failure, notes)
+
+
+def _plain_refusal(error: LocalError) -> LocalError:
+    """Drop an error's subclass, whose module could make the gateway import torch."""
+    return LocalError(error.message, field=error.field, fix=error.fix)
+
+
+def _download_from_ipfs(spec: JobSpec) -> None:
+    """Fetch data within the size limit of an upload. The readers then find these copies."""
+    from ...frontend.readers.ipfs import download
+
+    for name, value in spec.given().items():
+        if spec.settings()[name].is_path and is_ipfs(value):
+            try:
+                download(value, FILE_MAX_BYTES)
+            except TransientError as error:
+                raise LocalError(str(error), field=name, fix="try again later") from None
+
+
+def _limit_resources() -> None:
+    """Limit this process's memory and file sizes.
+
+    Only Linux enforces a memory limit, so elsewhere a thread watches the usage. Windows cannot limit file sizes.
+    """
+    if not is_linux():
+        threading.Thread(target=_watch_memory, daemon=True).start()
+    if sys.platform != "win32":
+        import resource
+
+        limits = {resource.RLIMIT_DATA: GRAPH_JOB_MEMORY_BYTES} if is_linux() else {}
+        for kind, limit in (limits | {resource.RLIMIT_FSIZE: GRAPH_JOB_FILE_MAX_BYTES}).items():
+            soft, hard = resource.getrlimit(kind)
+            resource.setrlimit(kind, (limit if soft == resource.RLIM_INFINITY else min(soft, limit), hard))
+
+
+def _watch_memory() -> None:
+    while psutil.Process().memory_info().rss <= GRAPH_JOB_MEMORY_BYTES:
+        time.sleep(MEMORY_POLL_S)
+    print(f"out of memory: the job needs more than {GRAPH_JOB_MEMORY_BYTES >> 30} GiB", file=sys.stderr, flush=True)
+    os._exit(1)
+
+
+def _main(folder: Path) -> None:
+    signals = os.dup(1)
+    os.dup2(2, 1)  # What a library prints must not be taken for a reply.
+    service = ModelService()
+    while sys.stdin.buffer.readline():
+        method, *arguments = read_message(folder)
+        if method == "capture" and isinstance(arguments[0].spec, GraphSpec):
+            _limit_resources()
+        write_message(service.reply_to(method, *arguments), folder)
+        os.write(signals, b"\n")
+
+
+if __name__ == "__main__":
+    _main(Path(sys.argv[1]))

@@ -1,0 +1,1 @@
+"""Training runs that are ordered by their specification, on behalf of API keys."""

@@ -1,0 +1,252 @@
+"""Connects one run's driver to its key: charges the key's budget, and keeps the run's state and files current."""
+
+from __future__ import annotations
+
+import dataclasses
+import shutil
+import time
+from collections.abc import Callable, Mapping
+from pathlib import Path
+
+import structlog
+import trio
+from msgspec.structs import replace
+
+from ...client.local.models import is_model_registered, register_model
+from ...client.record.store import RunRecord
+from ...client.requester.adapter import plan_of_folder
+from ...client.requester.finishing import SAVED
+from ...client.requester.result import Result
+from ...client.runs.driver import Driver, RunOutcome
+from ...client.runs.events import RunEvent, Submitted
+from ...client.runs.hosts import SessionHost
+from ...client.runs.plan import RunPlan
+from ...frontend.spec import SPECS, FinetuneSpec, JobSpec
+from ...protocol.errors import CyxError, ExecutionFailed, LocalError
+from ...scheduler.buyer.capacity import NoNodeFits
+from ...scheduler.buyer.request import JobRequest, Measured, Stage
+from ..auth.orders import Orders
+from ..refusals import Refused, status_of
+from ..routing.market import Market
+from .adapters import model_name
+from .planning import ModelSlots, Planner
+from .results import new_checkpoint, store_checkpoint, store_result
+from .stored import KeyRuns, StoredRun
+
+OFFER_TIMEOUT_S = 60  # for a local node to offer a newly registered model
+log = structlog.get_logger()
+
+
+class ActiveRun:
+    """A run that the gateway is working on. `placed` is set once it has a job, or has ended without one."""
+
+    def __init__(self, run: StoredRun, runs: KeyRuns, market: Market, orders: Orders, slots: ModelSlots) -> None:
+        self.run = run
+        self.placed = trio.Event()
+        self.notes = list[str]()
+        self.error: CyxError | None = None
+        self.starts_in_s = 0.0
+        self._runs = runs
+        self._market = market
+        self._orders = orders
+        self._slots = slots
+        self._session = orders.session
+        self._record = RunRecord.open(self._session.folder, run.record)
+        self._planner = Planner(runs, run.id, market, slots, self._warn)
+        self._host = SessionHost(self._session, place=self._place, capture_spec=self._capture)
+        self._driver = Driver(self._host, self._observe, self._record)
+        self._job_count = 1
+
+    async def execute(self) -> None:
+        """Start or resume the run, and lead it to its end. Cancelling the task leaves it to the next gateway."""
+        try:
+            await self._conclude(await (self._resume() if self.run.jobs else self._start()))
+        except CyxError as error:
+            self.fail(error)
+        except OSError as error:
+            self.fail(ExecutionFailed(f"the gateway cannot read or write the run's files: {error.strerror}"))
+        finally:
+            await self._planner.close()
+            self._record.close()
+        shutil.rmtree(self._runs.work_folder(self.run.id), ignore_errors=True)
+
+    async def cancel(self) -> None:
+        """Cancel the run. Completed work is paid, and its result is stored later."""
+        self._update(status="cancelled", finished_at=int(time.time()))
+        await self._driver.cancel()
+
+    def fail(self, error: CyxError) -> None:
+        """End the run with an error, which names the key's files by their ids."""
+        if isinstance(error, LocalError):
+            message, field, fix = map(self._runs.without_paths, (error.message, error.field, error.fix))
+            field = next((name for name, value in self.run.spec.items() if value == field != ""), field)
+            error = Refused(status_of(error), message, field=field, fix=fix)
+        self.error = error
+        if self.run.status != "cancelled":
+            self._write_record(lambda record: record.add_note(str(self.error), "error"))
+        self._end(
+            status="failed", error={"code": "failed", "message": str(error), "param": getattr(error, "field", None)}
+        )
+
+    @property
+    def _spec(self) -> JobSpec:
+        return SPECS[self.run.kind].parse(self.run.spec)
+
+    async def _start(self) -> RunOutcome:
+        if self.run.status == "cancelled":
+            await self._driver.cancel()
+        try:
+            return await self._driver.start(self._spec)
+        except NoNodeFits as refusal:
+            raise await self._planner.advise(self._spec, refusal) from None
+
+    async def _resume(self) -> RunOutcome:
+        if nodes := self.run.spec.get("nodes"):
+            for job in self.run.jobs[-nodes:]:
+                await self._session.cancel(job)
+            raise ExecutionFailed("the gateway was restarted, which ends a run on several nodes; rerun it")
+        folder = self._runs.work_folder(self.run.id)
+        if self.run.settings is None:  # An earlier release submitted the job, without adapter plan and run record.
+            self._host.adapter = plan_of_folder(folder).encode()
+        if self.run.status == "cancelled":
+            await self._driver.cancel()
+        outcome = await self._driver.resume(self.run.jobs[-1], None if self._host.adapter else self._spec)
+        result = outcome.result
+        if self.run.spec.get("metrics") and result.weights:
+            metrics = await self._planner.measure(self._spec, result.weights)
+            self._write_record(lambda record: record.add_validation(result.best_step or _steps(outcome), metrics))
+        return outcome
+
+    async def _capture(self, spec: JobSpec) -> RunPlan:
+        self._record.add_note("reading model and files")
+        plan, settings = await self._planner.plan(spec)
+        given = {name: value for name, value in settings.given.items() if name in self.run.given}
+        self._record.set_settings(replace(settings, given=given))
+        steps = plan.request.units
+        if plan.rounds is not None:
+            self._job_count = plan.rounds.jobs
+            steps = plan.rounds.rounds * plan.rounds.first_round[0].units
+        hashes = {name: source.hash for name, source in settings.data.items()}
+        for name, expected_hash in self.run.data_hashes.items():
+            if hashes.get(name, expected_hash) != expected_hash:
+                raise LocalError("has changed since the first run", field=name, fix="name it again to use it as it is")
+        self._update(settings=self._runs.public_settings(settings.spec), data_hashes=hashes, steps=steps)
+        return plan
+
+    async def _place(self, request: JobRequest) -> str:
+        request = dataclasses.replace(request, terms=request.terms.restricted_to(self._market.only))
+        if self._job_count > 1 and not self.run.jobs:
+            await self._orders.check_affordable(self._runs.key, request, self._job_count)
+        return await self._orders.place(self._runs.key, request, job_count=self._job_count)
+
+    async def _observe(self, event: RunEvent) -> None:
+        if isinstance(event, Stage | Measured) and self._host.adapter:
+            self._write_record(lambda record: record.add(event))
+        if isinstance(event, Submitted):
+            status = "queued" if self.run.status == "preparing" else self.run.status
+            self._update(jobs=[*self.run.jobs, event.job], status=status)
+            self.starts_in_s = self._market.service.starts_in_s(event.request) or 0
+            self.placed.set()
+        elif self.run.status == "queued" and (isinstance(event, Measured) or _is_stage(event, "started")):
+            self._update(status="running")
+        elif _is_stage(event, SAVED) and self._stores_files:
+            try:
+                await self._store_checkpoints(self._session.checkpoints(self.run.jobs[-1]))
+            except (OSError, CyxError) as error:  # It is tried again at the next checkpoint and at the end.
+                self._warn(f"a checkpoint is not listed yet: {error}")
+
+    @property
+    def _stores_files(self) -> bool:
+        """Whether results count as the key's files. The jobs API serves its own, outside of the key's quota."""
+        return self.run.route != "jobs"
+
+    async def _store_checkpoints(self, weights_by_step: Mapping[int, Path]) -> None:
+        placed = self._session.job_index.find(self.run.jobs[-1]).placed
+        plan = self._host.adapter or (placed.adapter if placed is not None else "")
+        for step in sorted(weights_by_step.keys() - {checkpoint.step_number for checkpoint in self.run.checkpoints}):
+            weights = weights_by_step[step]
+            checkpoint = await trio.to_thread.run_sync(store_checkpoint, self._runs, self.run, plan, step, weights)
+            self._update(checkpoints=[*self.run.checkpoints, checkpoint])
+
+    async def _conclude(self, outcome: RunOutcome) -> None:
+        await self._planner.close()
+        result = outcome.result
+        if not result.weights:
+            raise ExecutionFailed(f"the job produced no result: {result.reason or result.status}")
+        self._update(best_step=result.best_step, start_comparison=result.start_comparison)
+        if result.start_comparison is not None and result.start_comparison.is_worse:
+            self._warn(result.start_comparison.warning)
+        if self._host.adapter:
+            rows = [{"step": step, "validation_loss": loss} for step, loss in result.validation_loss.items()]
+            self._write_record(lambda record: record.add_rows(rows))
+        if self._stores_files and not self.run.result_files:  # They may have been stored before a restart.
+            await self._store_checkpoints(result.checkpoints)
+            file_id = await trio.to_thread.run_sync(store_result, self._runs, self.run, result)
+            checkpoints = self.run.checkpoints or [
+                new_checkpoint(_steps(outcome, self.run.spec.get("nodes", 1)), file_id)
+            ]
+            self._update(result_files=[file_id], checkpoints=checkpoints)
+        if result.status == "failed":
+            raise ExecutionFailed(f"the job failed: {result.reason}; result_files has the partial result")
+        if result.reason:
+            self._warn(f"the run ended early: {result.reason}")
+        is_served = self.run.route == "fine_tuning" and self._runs.key.sees_all and self.run.status != "cancelled"
+        self._end(status="succeeded", served_model=await self._serve(result) if is_served else None)
+
+    async def _serve(self, result: Result) -> str | None:
+        """Register the fine-tuned model for this home's nodes, and return its name once one of them serves it.
+
+        The adapter is already stored, so a failure only adds a warning and returns None.
+        """
+        name = model_name(self.run)
+        home = self._session.folder.parent
+        self._write_record(lambda record: record.add_note(f"adding {name} to the local model registry"))
+        try:
+            if not is_model_registered(home, name):  # It may have been registered before a restart.
+                async with self._slots.capturing[FinetuneSpec.kind]:
+                    await register_model(home, name, result.files["adapter"])
+            for _ in range(OFFER_TIMEOUT_S):
+                if any(model.name == name for model in await self._market.models()):
+                    return name
+                await trio.sleep(1)  # Nodes poll their registry.
+            self._warn(f"no local node serves {name} yet: start one with the same --home")
+        except CyxError as error:
+            self._warn(str(error))
+        return None
+
+    def _warn(self, text: str) -> None:
+        text = self._runs.without_paths(text)
+        if text not in self.notes:  # A second capture repeats the notes of the first.
+            self.notes.append(text)
+            self._write_record(lambda record: record.add_note(text, "warn"))
+
+    def _end(self, **changes: object) -> None:
+        if self.run.status == "cancelled":
+            self._update(is_active=False)
+        else:
+            self._update(is_active=False, finished_at=int(time.time()), **changes)
+        self.placed.set()
+
+    def _update(self, **changes: object) -> None:
+        """Change the run's state. A full disk or a removed key must not end a job that is being paid for."""
+        self.run = replace(self.run, **changes)
+        try:
+            self._runs.records.get(self.run.id)
+            self._runs.records.put(self.run)
+        except LocalError as error:
+            log.warning("a run's state is not stored", run=self.run.id, cause=str(error))
+
+    def _write_record(self, change: Callable[[RunRecord], None]) -> None:
+        try:
+            change(self._record)
+        except LocalError as error:
+            log.warning("the run record is incomplete", cause=str(error))
+
+
+def _is_stage(event: RunEvent, name: str) -> bool:
+    return isinstance(event, Stage) and event.name == name
+
+
+def _steps(outcome: RunOutcome, nodes: int = 1) -> int:
+    """Return the number of paid steps. On several nodes, those of the first one count."""
+    return sum(job.receipt["total"]["units"]["paid"] for job in outcome.jobs[::nodes] if job.receipt is not None)

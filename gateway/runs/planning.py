@@ -1,0 +1,101 @@
+"""Turns a key's specification into the driver's `RunPlan`, and limits how many models are in memory at once."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Any
+
+import trio
+
+from ...client.record.entries import RunSettings
+from ...client.runs.plan import RunPlan
+from ...frontend.spec import FinetuneSpec, JobSpec
+from ...protocol.errors import CyxError
+from ...scheduler.buyer.capacity import NoNodeFits
+from ..capture.messages import CaptureTask
+from ..capture.process import CaptureProcess, ForwardedRounds
+from ..limits import MULTI_NODE_RUNS_MAX
+from ..routing.market import Market
+from .sources import with_local_paths
+from .stored import KeyRuns
+
+
+@dataclass(frozen=True, slots=True)
+class ModelSlots:
+    """Lets one job of each kind be captured at a time, since each may need most of the memory."""
+
+    capturing: defaultdict[str, trio.Lock] = field(default_factory=lambda: defaultdict(trio.Lock))
+    multi_node: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(MULTI_NODE_RUNS_MAX))
+
+
+class Planner:
+    """Does the steps of one run that need its model.
+
+    A run on several nodes keeps its capture process until `close`. Any other run captures again in the rare case that
+    it needs the model later, so it takes no memory while nodes train.
+    """
+
+    def __init__(
+        self, runs: KeyRuns, run_id: str, market: Market, slots: ModelSlots, on_note: Callable[[str], None]
+    ) -> None:
+        self._runs = runs
+        self._market = market
+        self._slots = slots
+        self._on_note = on_note
+        self._process = CaptureProcess(runs.work_folder(run_id) / "capture", on_note)
+        self._has_multi_node_slot = False
+
+    async def plan(self, spec: JobSpec) -> tuple[RunPlan, RunSettings]:
+        """Capture a job, and return its plan and its resolved settings. Raises LocalError."""
+        if spec.terms().nodes and not self._has_multi_node_slot:
+            await self._slots.multi_node.acquire_on_behalf_of(self)
+            self._has_multi_node_slot = True
+        async with self._slots.capturing[spec.kind]:
+            captured = await self._process.capture(await self._task(spec))
+            if not captured.rounds:
+                await self._process.close()
+        plan = RunPlan(
+            captured.request,
+            rounds=ForwardedRounds(self._process, captured) if captured.rounds else None,
+            measure=partial(trio.from_thread.run, self.measure, spec) if captured.has_final_metrics else None,
+        )
+        return plan, captured.settings
+
+    async def measure(self, spec: JobSpec, weights: bytes | memoryview) -> Mapping[str, float]:
+        """Compute the metrics that nodes cannot compute. A failure only adds a note, since the result is paid."""
+        try:
+            return dict(await self._call(spec, "measure", weights))
+        except CyxError as error:
+            self._on_note(f"the final metrics could not be computed: {error}")
+            return {}
+
+    async def advise(self, spec: JobSpec, refusal: NoNodeFits) -> CyxError:
+        """Return the refusal of a job that fits no node. That of a fine-tuning names settings that would fit."""
+        return await self._call(spec, "advise", refusal) if isinstance(spec, FinetuneSpec) else refusal
+
+    async def close(self) -> None:
+        await self._process.close()
+        if self._has_multi_node_slot:
+            self._has_multi_node_slot = False
+            self._slots.multi_node.release_on_behalf_of(self)
+
+    async def _call(self, spec: JobSpec, method: str, argument: object) -> Any:
+        if self._has_multi_node_slot:
+            return await self._process.call(method, argument)
+        async with self._slots.capturing[spec.kind]:
+            try:
+                await self._process.capture(await self._task(spec))
+                return await self._process.call(method, argument)
+            finally:
+                await self._process.close()
+
+    async def _task(self, spec: JobSpec) -> CaptureTask:
+        local_spec = await trio.to_thread.run_sync(with_local_paths, spec, self._runs)
+        task = CaptureTask(local_spec, is_owner=self._runs.key.sees_all)
+        if not isinstance(spec, FinetuneSpec) or spec.precision:
+            return task
+        terms = spec.terms().restricted_to(self._market.only)
+        return replace(task, gpu_precision=await self._market.service.gpu_precision(terms))

@@ -1,0 +1,124 @@
+"""Stores which runs an API key has ordered, and their state. Events and curves are in each run's `RunRecord`."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Literal
+
+import msgspec
+from msgspec.structs import replace
+
+from ...scheduler.contract.start_comparison import StartComparison
+from ..auth.keys import Key, Keys
+from ..files.files import Files
+from ..files.record_store import RecordStore
+from ..limits import RECORDS_MAX
+
+Status = Literal["preparing", "queued", "running", "succeeded", "failed", "cancelled"]
+
+
+class Checkpoint(msgspec.Struct, frozen=True, kw_only=True):
+    """The adapter or the weights of one step, as one of the key's files."""
+
+    id: str
+    created_at: int
+    step_number: int
+    result_file: str
+    metrics: dict[str, float] = {}  # only from releases without run records
+
+
+class StoredRun(msgspec.Struct, frozen=True, kw_only=True):
+    """A run of one key. Its settings name files by their ids, as the key's holder does."""
+
+    id: str
+    created_at: int
+    kind: str
+    spec: dict[str, Any]
+    """The settings to capture. For a rerun, they include the defaults that the first run had."""
+    given: list[str]
+    """The names of the settings that the user chose."""
+    settings: dict[str, Any] | None = None
+    """All settings, once the capture has resolved them."""
+    data_hashes: dict[str, str] = {}
+    """The hash of each source of data. Until a rerun is captured, these are the hashes that it expects."""
+    route: Literal["runs", "jobs", "fine_tuning"] = "runs"  # the API that ordered it
+    record: str = ""  # the id of its `RunRecord`
+    rerun_of: str | None = None
+    metadata: dict[str, str] | None = None
+    suffix: str | None = None
+    written_terms: dict[str, Any] = {}  # OpenAI's job object repeats the terms exactly as they were sent.
+    starting_file: str | None = None  # the adapter that it continues from
+    status: Status = "preparing"
+    is_active: bool = True
+    """Whether the gateway still has work to do. A cancelled run is active until its partial result is stored."""
+    steps: int | None = None
+    jobs: list[str] = []
+    result_files: list[str] = []
+    checkpoints: list[Checkpoint] = []
+    best_step: int | None = None
+    start_comparison: StartComparison | None = None
+    served_model: str | None = None
+    error: dict[str, Any] | None = None
+    finished_at: int | None = None
+
+    @property
+    def given_settings(self) -> dict[str, Any]:
+        return {name: self.spec[name] for name in self.given}
+
+    @property
+    def worse_than_start(self) -> bool | None:
+        return None if self.start_comparison is None else self.start_comparison.is_worse
+
+
+@dataclass(frozen=True, slots=True)
+class KeyRuns:
+    """The runs and files of one key."""
+
+    keys: Keys
+    key: Key
+
+    @property
+    def folder(self) -> Path:
+        return self.keys.folder_of(self.key).absolute()
+
+    @property
+    def files(self) -> Files:
+        return Files(self.folder)
+
+    @property
+    def records(self) -> RecordStore[StoredRun]:
+        return RecordStore(self.folder / "runs", StoredRun, "run_id")
+
+    def add(self, run: StoredRun) -> None:
+        """Store a new run. The jobs API has no limit, so its oldest finished run makes room in a full store."""
+        if self.records.count() >= RECORDS_MAX:
+            finished_jobs = [other for other in self.records.all() if other.route == "jobs" and not other.is_active]
+            if finished_jobs:
+                self.records.remove(finished_jobs[-1].id)
+        self.records.add(run)
+
+    def update(self, run_id: str, **changes: object) -> StoredRun:
+        run = replace(self.records.get(run_id), **changes)
+        self.records.put(run)
+        return run
+
+    def work_folder(self, run_id: str) -> Path:
+        """Return the folder for an active run's temporary files. Earlier releases used the same one."""
+        return self.older_file(run_id, "order")
+
+    def older_file(self, run_id: str, suffix: str) -> Path:
+        """Return the path of a file that releases without run records kept for a fine-tuning."""
+        return self.folder / "tunings" / f"{run_id}.{suffix}"
+
+    def without_paths(self, text: str) -> str:
+        """Replace the path of each of the key's files in `text` with the file's id."""
+        path_pattern = re.escape(str(self.folder / "files")) + r"[/\\](file-[0-9a-f]+)[/\\]\1(\.\w+)*"
+        return re.sub(path_pattern, r"\1", text)
+
+    def public_settings(self, settings: dict[str, Any]) -> dict[str, Any]:
+        """Return settings in which the key's files are named by their ids."""
+        return {
+            name: self.without_paths(value) if isinstance(value, str) else value for name, value in settings.items()
+        }

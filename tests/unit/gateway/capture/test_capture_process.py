@@ -1,0 +1,66 @@
+"""Tests the messages of the capture process, its end, and its use of the operator's hub token."""
+
+import json
+import sys
+
+import pytest
+import trio
+
+from cyxnode.frontend.spec import FinetuneSpec
+from cyxnode.gateway.capture.messages import CaptureTask, read_message, write_message
+from cyxnode.gateway.capture.process import CaptureProcess
+from cyxnode.protocol.errors import LocalError
+from cyxnode.protocol.units import base58
+from cyxnode.scheduler.buyer.capacity import NoNodeFits
+from hub_server import COMMIT, serving, use_hub
+
+
+def test_a_message_keeps_errors_and_maps_a_large_buffer_once(tmp_path):
+    weights = bytes(range(256)) * 5_000
+    refusal = NoNodeFits("is too large", field="memory_mb", fix="quantize it")
+    refusal.offered = 7
+    write_message([weights, weights, memoryview(b"small"), refusal], tmp_path)
+    first, second, small, error = read_message(tmp_path)
+    assert isinstance(first, memoryview)
+    assert first is second
+    assert (first, small) == (weights, b"small")
+    assert (str(error), vars(error)) == (str(refusal), vars(refusal))
+
+
+@pytest.mark.parametrize(
+    ("code", "timeout_s", "cause"),
+    [
+        ("raise SystemExit('no memory left')", float("inf"), "no memory left"),
+        ("input(); input()", 0.1, "took more than"),
+    ],
+)
+async def test_a_process_that_dies_or_hangs_refuses_the_job(tmp_path, monkeypatch, code, timeout_s, cause):
+    open_process = trio.lowlevel.open_process
+    monkeypatch.setattr(
+        trio.lowlevel, "open_process", lambda _, **more: open_process([sys.executable, "-c", code], **more)
+    )
+    monkeypatch.setattr("cyxnode.gateway.capture.process.FINETUNING_CAPTURE_TIMEOUT_S", timeout_s)
+    with pytest.raises(LocalError, match=cause):
+        await CaptureProcess(tmp_path / "capture", print).capture(CaptureTask(FinetuneSpec()))
+    assert not (tmp_path / "capture").exists()
+
+
+def test_an_added_key_cannot_redirect_a_model_that_only_the_operator_reads(tmp_path, monkeypatch):
+    pytest.importorskip("transformers")
+    from cyxnode.gateway.capture.hub_access import check_hub_access
+
+    for name in ("public", "gated", "private"):
+        (tmp_path / "me" / name).mkdir(parents=True)
+        (tmp_path / "me" / name / "config.json").write_text("{}")
+    (tmp_path / "adapter_config.json").write_text(json.dumps({"base_model_name_or_path": "me/gated"}))
+    settings = {"upload_base": True, "node": base58(bytes(range(32))), "revision": "unreleased"}
+    with serving(tmp_path) as hub:
+        use_hub(hub, monkeypatch)
+        monkeypatch.setenv("HF_TOKEN", "hf_test")
+        hub.gated["me/gated"] = hub.private["me/private"] = "hf_test"
+        check_hub_access(FinetuneSpec(model="me/public", **settings))
+        for model in ("me/gated", "me/private", str(tmp_path)):
+            check_hub_access(FinetuneSpec(model=model, revision=COMMIT))
+            for name, value in settings.items():
+                with pytest.raises(LocalError, match=f"^{name}: needs the gateway owner's key"):
+                    check_hub_access(FinetuneSpec(model=model, **{name: value}))
