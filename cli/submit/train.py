@@ -135,8 +135,9 @@ def submit_train(spec: TrainSpec, options: TrainOptions) -> int:
     """Train a PyTorch module on the network.
 
     JOB is a Python file that defines `model`, `data` and the training settings; it is executed only on this machine. A
-    JSON or TOML file with a model graph also works. Flags override the job file. The worker and its jurors can read the
-    captured model and the data, and so can their replacements after a failover.
+    script that calls a Hugging Face `trainer.train()` also works, as does a JSON or TOML file with a model graph. Flags
+    override the job file. The worker and its jurors can read the captured model and the data, and so can their
+    replacements after a failover.
     """
     return submit_job_file(spec, options)
 
@@ -155,6 +156,8 @@ def submit_job_file(spec: TrainSpec, options: TrainOptions) -> int:
         from ...frontend.request import read_training
     begin_phase(f"reading {job}")
     prepared, terms = read_training(job, spec)
+    if options.detach and prepared.trainer is not None:
+        click.echo("with --detach, the lines after trainer.train() do not run, and output_dir gets no model", err=True)
     return submit_training(options, job.name, prepared, terms)
 
 

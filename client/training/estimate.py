@@ -18,6 +18,7 @@ from .preflight import check_data, check_finetuning, check_settings
 
 if TYPE_CHECKING:
     from torch import nn
+    from transformers import Trainer
 
     from .finetuning import Finetuning
     from .training import Training
@@ -26,7 +27,7 @@ _OUTPUT_SETTINGS = ("output", "pin", "report_to", "tensorboard", "watch")
 
 
 def estimate(
-    model: nn.Module | str | PathLike[str], data: Any, *, client: Client | None = None, **settings: Any
+    model: nn.Module | Trainer | str | PathLike[str], data: Any = None, *, client: Client | None = None, **settings: Any
 ) -> Estimate:
     """Return what live nodes would ask for a job and how long they would take, without ordering or paying anything. It
     takes the arguments of `train` with a module, and those of `finetune` with a model's name or folder.
@@ -69,8 +70,8 @@ def _prepare_module(module: nn.Module, data: Any, settings: dict[str, Any], clie
     from ...frontend.jobs.settings import job_and_rest
     from .training import Training
 
-    job, rest = job_and_rest({**settings, "model": module, "data": data}, OTHER_NAMES)
     check_settings(settings)
+    job, rest = job_and_rest({**settings, "model": module} | ({} if data is None else {"data": data}), OTHER_NAMES)
     check_data(data)
     check_reachable(client)
     return Training(prepare(job), terms_of(rest))

@@ -36,8 +36,10 @@ def read_job(path: Path, overrides: Mapping[str, Any] | None = None) -> tuple[Jo
     """
     overrides = overrides or {}
     changes = {name: value for name, value in overrides.items() if value is not None and name not in TERMS}
-    is_graph = path.suffix.lower() in SUFFIXES
-    job, terms = graph_job(read_request(path).updated(changes)) if is_graph else _python_job(path, changes)
+    if path.suffix.lower() in SUFFIXES:
+        job, terms = graph_job(read_request(path).updated(changes))
+    else:
+        job, terms = _python_job(path, changes, overrides.get("patience"))
     return job, terms_of({**terms, "run_name": terms.get("run_name") or path.stem}).updated(overrides)
 
 
@@ -55,11 +57,11 @@ def read_trained_job(path: Path, weights: Path, precision: Precision | None = No
     return job, terms
 
 
-def _python_job(path: Path, overrides: Mapping[str, Any]) -> tuple[Job, dict[str, Any]]:
+def _python_job(path: Path, overrides: Mapping[str, Any], patience: int | None) -> tuple[Job, dict[str, Any]]:
     _check_exists(path)
     script = run_file(path)
     if script.trainer is not None:
-        job, terms = job_and_rest({"model": script.trainer, **overrides}, TERMS)
+        job, terms = job_and_rest({"model": script.trainer, "patience": patience, **overrides}, TERMS)
         return replace(job, data=replace(job.data, script=script)), terms
     variables = script.variables
     if callable(variables.get("precision")):  # a function of that name is a metric

@@ -13,6 +13,7 @@ from ..spec.checks import nearest as nearest
 from ..spec.overrides import overlay
 from ..spec.setting import default as default
 from ..spec.setting import only_given as only_given
+from ..trainers.overrides import switched_off
 from ..trainers.settings import is_trainer, trainer_settings
 from .aliases import SYNONYMS, resolve_aliases
 from .job import Job
@@ -39,7 +40,7 @@ def job_and_rest(
                 fix=f"rename it to {suggestion}" if suggestion else "leave it out",
             )
     if is_trainer(settings.get("model")):
-        settings = trainer_settings(settings.pop("model"), settings)
+        settings = trainer_settings(settings.pop("model"), switched_off(options) | settings)
     other_settings = {name: settings.pop(name) for name in others if name in settings}
     for name in ("model", "data"):
         if name not in settings:

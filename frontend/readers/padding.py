@@ -36,7 +36,7 @@ def fill_padding(columns: Columns, plan: BatchPlan) -> None:
         value = _pad_value(name, column, _batches_of(plan, index))
         for rows, sizes in _batches_of(plan, index):
             for axis, size in enumerate(sizes):
-                column[rows, *[slice(None)] * axis, size:] = value
+                np.moveaxis(column, 1 + axis, 1)[rows, size:] = value
 
 
 def _batches_of(plan: BatchPlan, column_index: int) -> Iterator[tuple[Array, list[int]]]:

@@ -103,7 +103,7 @@ def _steps_per_epoch(arguments: Any, loader: Any) -> int | None:
 
 def _steps_of_epoch(trainer: Any, loader: Any, epoch: int) -> Iterator[tuple[list[Any], Any]]:
     """Yield the batches of each step, with the Trainer's count of their items."""
-    inner_sampler = getattr(getattr(loader, "batch_sampler", None), "batch_sampler", None)
+    inner_sampler: Any = getattr(getattr(loader, "batch_sampler", None), "batch_sampler", None)
     for listener in (loader, inner_sampler):
         if hasattr(listener, "set_epoch"):
             listener.set_epoch(epoch)
@@ -155,7 +155,7 @@ class _Recorder:
         columns = replace(columns, arrays=arrays)
         shape = tuple(array.shape for array in arrays.values())
         rows = []
-        new_examples = []
+        new_examples = list[int]()
         for index in range(columns.rows):
             key = len(self._row_by_key) if self._keeps_repeats else _digest(columns, index)
             # The spool must see each shape, since it makes its columns as wide as its widest example.

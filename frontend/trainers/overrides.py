@@ -29,6 +29,16 @@ _TRAINERS_OWN = (
 )  # fmt: skip
 
 
+def switched_off(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings for aliases such as `bf16=False`, which have no effect on a job without a Trainer."""
+    settings: dict[str, Any] = {}
+    if options.get("bf16") is False:
+        settings["precision"] = "float32"
+    if 0 in (options.get("warmup_steps"), options.get("warmup_ratio")):
+        settings["warmup"] = 0
+    return settings
+
+
 def copy_with(original: Any, overrides: Mapping[str, Any]) -> Any:
     """Return a Trainer that shares the model and data of `original`, with changed arguments. Raises LocalError."""
     trainer = copy.copy(original)

@@ -25,6 +25,7 @@ from .methods import check_methods
 from .overrides import APPLIED, copy_with
 from .script import Script
 
+_DISABLED_BY_NONE = ("clip", "save_steps")
 _TORCH_OPTIMIZERS = ("adamw_torch", "adamw_torch_fused", "sgd")
 
 
@@ -50,8 +51,9 @@ def trainer_settings(trainer: Any, overrides: Mapping[str, Any]) -> dict[str, An
 
     Warns of everything that is not applied. Raises LocalError for anything that would give other weights.
     """
+    changes = {name: value for name, value in overrides.items() if value is not None or name in _DISABLED_BY_NONE}
     try:
-        return _settings_of(trainer, {name: value for name, value in overrides.items() if value is not None})
+        return _settings_of(trainer, changes)
     except (LocalError, Warning):
         raise
     except Exception as error:  # The user's dataset, collator and methods can raise anything.

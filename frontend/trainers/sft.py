@@ -1,7 +1,7 @@
 """Gives TRL's `SFTTrainer` a loss that can be traced.
 
 Its own `compute_loss` reads tensor values for its log, and has a custom backward pass. The replacement is compared with
-it on a batch of every job, so a loss that it does not reproduce is refused.
+it on a batch whenever the weights are here, so a loss that it does not reproduce is refused.
 """
 
 from __future__ import annotations

@@ -54,13 +54,16 @@ def test_a_dry_run_saves_no_model_even_when_the_process_exits(tmp_path: Path) ->
 
 
 @pytest.mark.soak
-def test_verified_jobs_give_the_weights_of_local_runs(tmp_path: Path) -> None:
+def test_verified_jobs_give_the_weights_of_local_runs(tmp_path: Path, monkeypatch) -> None:
     from transformers import AutoModelForCausalLM
 
     arguments = {"gradient_accumulation_steps": 2}
     best = {"eval_strategy": "epoch", "save_strategy": "epoch", "load_best_model_at_end": True}
-    with cyxnode.local_network(2):
-        assert submit(tmp_path / "sft", "sft_trainer", arguments)["status"] == "settled"
+    with cyxnode.local_network(2) as network:
+        monkeypatch.setenv("CYXNODE_HOME", str(network.home))
+        assert (
+            submit(tmp_path / "sft", "sft_trainer", arguments, "--rpc", network.rpc, "--faucet")["status"] == "settled"
+        )
         trainer = t5_trainer(tmp_path / "t5", **arguments, **best)
         assert cyxnode.train(trainer).status == "settled"
     model = AutoModelForCausalLM.from_pretrained(tmp_path / "sft" / "final")

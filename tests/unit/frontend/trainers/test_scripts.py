@@ -91,6 +91,15 @@ def test_a_script_for_a_gpu_is_read_without_one(tmp_path) -> None:
     assert read_job(write_script(tmp_path, source))[0].recipe.precision == "bf16"
 
 
+def test_overrides_can_switch_off_what_the_trainer_sets(tmp_path) -> None:
+    arguments = "bf16=True, max_grad_norm=1.0, warmup_steps=2"
+    path = write_script(tmp_path, SCRIPT.replace('save_strategy="epoch"', arguments))
+    job, _ = read_job(path, {"bf16": False, "max_grad_norm": 0, "warmup_steps": 0, "patience": 2})
+    assert (job.recipe.precision, job.recipe.clip) == ("float32", None)
+    assert job.recipe.scheduler.get_last_lr() == [0.01, 0.01]
+    assert job.data.validation is not None
+
+
 def test_a_job_file_keeps_its_meaning(tmp_path) -> None:
     source = SCRIPT + "import torch\nmodel = torch.nn.Linear(1, 1)\ndata = 'digits'\n"
     with pytest.warns(UserWarning, match="its Trainer is not used"):
