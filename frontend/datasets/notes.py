@@ -24,3 +24,9 @@ def summarize_names(names: Sequence[str], limit: int = 3) -> str:
     """Format the first few names, followed by a count of the rest."""
     suffix = f" and {len(names) - limit:,} more" if len(names) > limit else ""
     return ", ".join(name[:60] for name in names[:limit]) + suffix
+
+
+def warn_of_joined_splits(source: str, validation_rows: int) -> None:
+    """Warn if a source that is given as the validation set has a training and a validation split of its own."""
+    if validation_rows:
+        warn(source, ["is the validation set with all its rows, including its training split; give only one split"])

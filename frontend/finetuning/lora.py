@@ -18,7 +18,7 @@ from ...protocol.errors import LocalError
 from ...protocol.limits.compute import CONTEXT_MAX
 from ...protocol.precision import parse_precision
 from ...scheduler.buyer.terms import terms_of
-from ..datasets.notes import warn
+from ..datasets.notes import warn, warn_of_joined_splits
 from ..datasets.store import source_of
 from ..datasets.token_examples import TokenExamples
 from ..jobs.aliases import resolve_aliases
@@ -99,6 +99,7 @@ def lora_job(
     elif not isinstance(validation, int | float):
         validation = _tokenize(validation, tokenizer, length, choice)
         _check_form(validation, objective)
+        warn_of_joined_splits(validation.source, validation.held_out)
     job = replace(job, data=train, validation=validation, tokenizer=tokenizer)
     job = plan_batches(job, base.config, device, objective, settings, gpu_precision)
     if isinstance(job.data, TokenData):

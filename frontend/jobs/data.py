@@ -24,7 +24,7 @@ from ...protocol.errors import LocalError
 from ...protocol.limits.compute import ACCUMULATION_MAX, STEPS_MAX
 from ...scheduler.buyer.terms import EPOCHS_MAX
 from ..datasets.encoding import are_pixels, encoded_like, text_columns
-from ..datasets.notes import summarize_names, warn
+from ..datasets.notes import summarize_names, warn, warn_of_joined_splits
 from ..datasets.store import source_of
 from ..datasets.targets import select_columns
 from ..readers.detection import is_chats
@@ -156,6 +156,7 @@ def training_data(job: Job) -> TrainingData:
     )
     if share is None:
         validation_set = load_like(job.validation, train, with_target=True, **text_options(job))
+        warn_of_joined_splits(validation_set.source, validation_set.held_out)
         column_notes += validation_column_notes(job, train)
     validation_set = None if validation_set is None else encoded_like(validation_set, train)
     for part in filter(None, (train, validation_set)):

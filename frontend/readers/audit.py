@@ -21,6 +21,7 @@ from .audit_leaves import Leaf, leaves_of, replaced
 from .audit_text import OMITTED, TokenText, contains
 from .cells import decode_cell, looks_encoded
 from .chat_examples import REPEATED, Changes, Examples, RecordFormat
+from .chat_forms import RECORD_COLUMNS
 from .chat_masks import ConversationError
 from .chat_template import ChatEncoder, ChatTokenizer
 from .record import ChatRecord
@@ -30,6 +31,7 @@ _UNUSED_KEYS = "keys that are not used"
 _MARK = "zqxjkv"
 _NUMBER_MARK = 790_193
 _EXPERIMENTS_MAX = 2_000  # After so many, values of new kinds are only looked for in the decoded tokens.
+_EXPERIMENTS_PER_COLUMN = 500
 _EXPERIMENTS_PER_KIND = 16
 _SETTING_MAX_CHARS = 32
 _CHANCE_MAX_CHARS = 32  # A longer text is not in the tokens by chance.
@@ -64,7 +66,6 @@ class RecordAudit:
         self._uses: dict[Hashable, _Use] = {}
         self._settings: set[Hashable] = set()
         self._experiments: Counter[Hashable] = Counter()
-        self._experiments_left = _EXPERIMENTS_MAX
 
     def check(self, record: ChatRecord, examples: Examples) -> None:
         """Audit the record that has just been converted to `examples`."""
@@ -74,7 +75,9 @@ class RecordAudit:
             return
         decoded = self._text.decode(self._changes.uncut or _sequences(examples))
         leaves = list(leaves_of(record.value))
-        subject = _Subject(record, leaves, decoded, frozenset(_column_of(leaf) for leaf in leaves))
+        # How a column is used can depend on which others a record has, but not on its sparse metadata.
+        columns = {str(leaf.address[0]).lower() for leaf in leaves}
+        subject = _Subject(record, leaves, decoded, RECORD_COLUMNS.intersection(columns))
         uses = [item for leaf in leaves for item in self._uses_in(leaf, subject)]
         for leaf, use in uses:
             if use is _Use.TEXT and (problem := self._problem_of(leaf, decoded)):
@@ -84,7 +87,7 @@ class RecordAudit:
 
     def _problem_of(self, leaf: Leaf, decoded: str) -> str | None:
         text = str(leaf.value)
-        if text in decoded:
+        if text in decoded or (leaf.address[-1] == "type" and text.upper() in decoded):  # Gemma writes STRING.
             return None
         if isinstance(leaf.value, bool):
             return None if text.lower() in decoded else OMITTED
@@ -134,16 +137,24 @@ class RecordAudit:
                 return use
             if len(str(value)) > _CHANCE_MAX_CHARS:
                 return _Use.TEXT
-        if not self._experiments_left or self._experiments[kind] >= _EXPERIMENTS_PER_KIND:
-            return _Use.TEXT if use is None or (use is _Use.SETTING and isinstance(value, str)) else use
-        self._experiments_left -= 1
-        self._experiments[kind] += 1
+        if not self._may_experiment(kind, _column_of(leaf)):
+            if use is _Use.UNUSED or (use is _Use.SETTING and not isinstance(value, str)):
+                return use
+            return _Use.TEXT if contains(subject.decoded, str(value)) else _Use.UNUSED
         use = self._experiment(leaf, subject)
         self._uses[kind] = use
         if use is _Use.SETTING:
             self._settings.add((kind, value))
         is_copy = use is _Use.UNUSED and len(str(value)) > _CHANCE_MAX_CHARS and contains(subject.decoded, str(value))
         return _Use.TEXT if is_copy else use
+
+    def _may_experiment(self, kind: Hashable, column: str) -> bool:
+        """Count an experiment, unless one of the limits is reached."""
+        limits = {kind: _EXPERIMENTS_PER_KIND, column: _EXPERIMENTS_PER_COLUMN, None: _EXPERIMENTS_MAX}
+        if any(self._experiments[scope] >= limit for scope, limit in limits.items()):
+            return False
+        self._experiments.update(limits.keys())
+        return True
 
     def _experiment(self, leaf: Leaf, subject: _Subject) -> _Use:
         """Change a value and its copies, and see what happens to the record's examples."""

@@ -15,9 +15,12 @@ OMITTED = "some text does not reach the tokens, because the chat template or the
 
 def contains(decoded: str, text: str) -> bool:
     """Return whether a text is in the decoded tokens, as it is or with the escapes of JSON or Python."""
-    if text in decoded or json.dumps(text, ensure_ascii=False)[1:-1] in decoded:
+    if text in decoded:
         return True
-    return json.dumps(text)[1:-1] in decoded or repr(text)[1:-1] in decoded
+    escaped = json.dumps(text, ensure_ascii=False)[1:-1]
+    # Some templates quote a tool's result although it is JSON already.
+    quoted_forms = (json.dumps(escaped, ensure_ascii=False), json.dumps(text), repr(text))
+    return escaped in decoded or any(form[1:-1] in decoded for form in quoted_forms)
 
 
 class TokenText:

@@ -55,3 +55,6 @@ def test_what_a_table_loses_is_reported():
         read(frame.assign(time=[1, 1_700_000_001]))
     with pytest.warns(DataWarning, match="the index 'wind' is not used"):
         read(frame.assign(wind=3).set_index("wind"))
+    split = datasets.Dataset.from_pandas(frame)
+    with pytest.warns(DataWarning, match="including its training split"):
+        read(frame, datasets.DatasetDict(train=split, test=split))

@@ -195,3 +195,9 @@ def test_messages_that_numpy_has_shortened_are_refused(tmp_path):
     datasets.Dataset.from_list([{"messages": CHAT["messages"] * 501}]).to_csv(tmp_path / "long.csv")
     with pytest.raises(LocalError, match="line 2: messages is not a list"):
         tokens_and_notes(tmp_path / "long.csv")
+
+
+def test_metadata_with_ever_new_keys_is_one_finding():
+    records = [{"text": "Tide", "meta": {f"key{number}": number}} for number in range(600)]
+    (note,) = audit_notes(records, tokenizer_with(None))
+    assert note.startswith("600 of 600 texts")
