@@ -52,7 +52,7 @@ def is_chats(source: Any, tokenizer: object) -> bool:
         if not Path(source).is_file():  # A pipe can be read only once.
             return True
     elif tokenizer is None:
-        dataset = next(iter(source.values()), None) if has_splits(source) else source
+        dataset: Any = next(iter(source.values()), None) if has_splits(source) else source
         if is_instance(dataset, "datasets", "Dataset"):
             return "messages" in dataset.column_names and "input_ids" not in dataset.column_names
         first = next(iter(source), None) if isinstance(source, list) else None
@@ -61,7 +61,7 @@ def is_chats(source: Any, tokenizer: object) -> bool:
         return False
     record = next(read_records(source), None)
     if record is None:
-        return True
+        return tokenizer is not None
     row = record.value
     if not isinstance(row, Mapping):
         return isinstance(source, str | Path) or has_text([row])

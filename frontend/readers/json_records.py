@@ -73,11 +73,11 @@ def _frame_rows(document: dict[str, Any], path: Path) -> Iterable[Any] | None:
     first = next(iter(document.values()), None)
     if not isinstance(first, dict) or not all(isinstance(item, dict) for item in document.values()):
         return None
-    is_rectangular = all(item.keys() == first.keys() for item in document.values())
-    has_numbered_rows = all(map(str.isdecimal, first))
+    indices = dict.fromkeys(chain(*document.values()))
+    has_numbered_rows = all(map(str.isdecimal, indices))
     has_known_columns = not RECORD_COLUMNS.isdisjoint(map(str.lower, document))
-    if is_rectangular and (has_numbered_rows or has_known_columns) and first.keys().isdisjoint(("role", "from")):
-        return ({name: column[index] for name, column in document.items()} for index in first)
+    if (has_numbered_rows or has_known_columns) and indices.keys().isdisjoint(("role", "from")):
+        return ({name: column.get(index) for name, column in document.items()} for index in indices)
     is_by_row = all(map(str.isdecimal, document)) or not RECORD_COLUMNS.isdisjoint(map(str.lower, first))
     return document.values() if is_by_row and not has_known_columns else None
 

@@ -47,7 +47,9 @@ def json_pieces(path: Path, reading: ReadOptions) -> Iterator[Columns]:
                 schema = arrow.table({name: [record.value.get(name) for record in records if is_kept]}).schema
                 schemas[name] = arrow.unify_schemas([schemas.get(name, schema), schema], promote_options="permissive")
             except (arrow.ArrowException, OverflowError, UnicodeError) as error:
-                message = f"column {name!r} mixes types, at the latest in {records[-1].place}: {cause_of(error)}"
+                first_type = type(records[0].value.get(name))
+                others = (record for record in records if type(record.value.get(name)) not in (first_type, type(None)))
+                message = f"column {name!r} changes its type near {next(others, records[0]).place}: {cause_of(error)}"
                 raise LocalError(message, field=str(path), fix="give a column values of one type") from None
             if len(schemas) > COLUMNS_MAX:
                 raise LocalError(f"has over {COLUMNS_MAX} columns", field=str(path), fix="store arrays as lists")

@@ -23,7 +23,7 @@ def text_sections(path: Path) -> Iterator[ChatRecord]:
         while text := file.read(SECTION_CHARS) + file.readline(SECTION_CHARS):
             if "\0" in text:
                 raise LocalError("has null bytes, so it is not a text", field=str(path), fix="save the file as UTF-8")
-            text = text.replace("\r\n", "\n")
+            text = text.replace("\r\n", "\n").replace("\r", "\n")
             yield ChatRecord({"text": text}, line, in_lines=True)
             line += text.count("\n")
 

@@ -101,6 +101,20 @@ def test_a_table_is_the_same_from_every_file(tmp_path):
     assert load(tmp_path / "rows.csv.gz") == load(dataset.remove_columns("pair"))
 
 
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [
+        ("", "has no examples"),
+        ('{"a": 1}\n{"a": "n/a"}\n{"a": 2}', "'a' changes its type near line 2"),
+        ('{"a": 1}\n3', "line 2 is not an object"),
+    ],
+)
+def test_a_faulty_json_table_is_refused(tmp_path, text, problem):
+    (tmp_path / "rows.jsonl").write_text(text)
+    with pytest.raises(LocalError, match=problem):
+        load(tmp_path / "rows.jsonl")
+
+
 def test_a_saved_dataset_keeps_its_splits_and_is_hashed_by_content(tmp_path):
     split = datasets.Dataset.from_list(RECORDS)
     datasets.DatasetDict(train=split, test=split.select([0]), extra=split).save_to_disk(tmp_path)
