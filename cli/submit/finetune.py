@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 @training_options
 def finetune(spec: FinetuneSpec, options: TrainOptions) -> int:
     """Fine-tune a language model with LoRA, and get a PEFT adapter. MODEL is OWNER/NAME on Hugging Face, a model's
-    folder, or an adapter's. DATA is a JSONL, JSON, Parquet or CSV file of conversations or texts (SFT), or of
+    folder, or an adapter's. DATA is a file, a saved dataset or a hub dataset of conversations or texts (SFT), or of
     preference pairs (DPO); the worker and the jurors can read them."""
     return submit_finetuning(spec, options)
 

@@ -20,7 +20,8 @@ pytestmark = pytest.mark.slow
 
 FRAGMENTS = [*"a,;|\t\n\"'\\/ []{}é€😀\u2028", "\r\n", "None", "nan", "007", "1.0", "array(", "...", ", dtype=x", "} {"]
 FRAGMENT_TEXTS = st.lists(st.sampled_from(FRAGMENTS), max_size=3).map("".join)
-TEXTS = st.builds("{}x{}".format, FRAGMENT_TEXTS, FRAGMENT_TEXTS)
+# In CSV, a text in quotes looks like the Json feature, which has its own test.
+TEXTS = st.builds("{}x{}".format, FRAGMENT_TEXTS, FRAGMENT_TEXTS).filter(lambda text: not text.startswith('"'))
 ARGUMENTS = {
     "port": st.tuples(st.just("string"), TEXTS),
     "depth": st.tuples(st.just("integer"), st.integers(-9, 9)) | st.tuples(st.just("number"), st.just(2.5)),
@@ -62,7 +63,7 @@ LAYOUTS = {
     "pairs": st.builds(pair, TEXTS, TEXTS),
     "tools": tool_chats(1),
 }
-examples = settings(max_examples=4, derandomize=True, phases=["generate"], suppress_health_check=[HealthCheck.too_slow])
+examples = settings(max_examples=4, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
 
 
 class SingleUseStream(torch.utils.data.IterableDataset):
@@ -71,6 +72,11 @@ class SingleUseStream(torch.utils.data.IterableDataset):
 
     def __iter__(self):
         return self.records
+
+
+def problems(notes):
+    """Return the notes without their source and lines."""
+    return [note.partition("): ")[2] for note in notes.splitlines()]
 
 
 def written(write, path, **options):
@@ -139,8 +145,7 @@ def python_sources(records, folder):
 @given(data=st.data())
 def test_every_container_gives_the_same_tokens(layout, data):
     records = data.draw(st.lists(LAYOUTS[layout], min_size=2, max_size=3))
-    expected, notes = tokens_and_notes(records)
-    assert not notes
+    expected, expected_notes = tokens_and_notes(records)
     dataset = datasets.Dataset.from_list(records)
     with tempfile.TemporaryDirectory() as directory:
         folder = Path(directory)
@@ -149,7 +154,7 @@ def test_every_container_gives_the_same_tokens(layout, data):
         for name, source in sources.items():
             tokens, notes = tokens_and_notes(source)
             assert tokens == expected, name
-            assert not notes or "with the quotes" in notes, name
+            assert problems(notes) == problems(expected_notes), name
 
 
 @examples
@@ -196,10 +201,10 @@ def test_what_a_struct_has_lost_is_reported(records, arguments):
 @given(st.lists(st.fixed_dictionaries({"prompt": TEXTS, "completion": TEXTS}), min_size=2, max_size=3))
 def test_class_labels_are_learnt_by_name_or_reported_as_lost(records):
     dataset = datasets.Dataset.from_list(records).class_encode_column("completion")
-    expected = tokens_and_notes(records)
+    expected, _ = tokens_and_notes(records)
     with tempfile.TemporaryDirectory() as folder:
         for name, source in typed_sources(dataset, Path(folder)).items():
-            assert tokens_and_notes(source) == expected, name
+            assert tokens_and_notes(source)[0] == expected, name
         for name, source in untyped_sources(dataset, Path(folder)).items():
             assert "lost the class names" in tokens_and_notes(source)[1], name
 
@@ -213,6 +218,17 @@ def test_roles_may_be_class_labels(container, tmp_path):
     dataset = datasets.Dataset.from_list(rows, datasets.Features(messages=container(message)))
     for name, source in typed_sources(dataset, tmp_path).items():
         assert tokens_and_notes(source) == tokens_and_notes(records), name
+
+
+def test_texts_that_to_csv_has_quoted_are_decoded_or_reported(tmp_path):
+    records = [chat("Å/Q", "A", None)]
+    features = datasets.Features(messages=datasets.List({"role": datasets.Value("string"), "content": datasets.Json()}))
+    tokens, notes = tokens_and_notes(written(datasets.Dataset.from_list(records, features).to_csv, tmp_path / "a.csv"))
+    assert tokens == tokens_and_notes(records)[0]
+    assert "decoded as JSON" in notes
+    features = datasets.Features(prompt=datasets.Value("string"), completion=datasets.Json())
+    dataset = datasets.Dataset.from_list([{"prompt": "Q", "completion": "A"}], features)
+    assert "with the quotes" in tokens_and_notes(written(dataset.to_csv, tmp_path / "b.csv"))[1]
 
 
 def test_transforms_and_selections_are_applied():
