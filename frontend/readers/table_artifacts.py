@@ -88,7 +88,7 @@ class _Repair:
             elif not self._was_in_table(value):
                 repaired[key] = None
                 self._note(_NULL_KEPT, True)
-        self._note(_KEY_ORDER, are_properties and 1 < len(repaired) < len(value))
+        self._note(_KEY_ORDER, are_properties and len(repaired) > 1 and self._was_in_table(value))
         return repaired
 
     def _data(self, value: Any, schema: Any, *, in_table: bool = False) -> Any:
@@ -120,7 +120,7 @@ class _Repair:
                 continue
             self._note(_NULL_KEPT, item is None and not _allows(item_schema, "null"))
             repaired[key] = self._data(item, item_schema, in_table=in_table)
-        self._note(_KEY_ORDER, 1 < len(repaired) < len(value))
+        self._note(_KEY_ORDER, in_table and len(repaired) > 1 and repaired.keys() != {"type", "text"})
         return repaired
 
     def _was_in_table(self, value: dict[str, Any]) -> bool:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 import torch
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from chat_tokenizers import assistant, tokens_and_notes, user
@@ -178,6 +178,10 @@ AMBIGUOUS_ARGUMENTS = [
 
 @examples
 @given(st.lists(tool_chats(4), max_size=2), st.sampled_from(AMBIGUOUS_ARGUMENTS))
+@example(
+    [tool_chat(dict.fromkeys(("hours", "port"), ("string", "x")) | {"depth": ("number", 0.5)})],
+    {"depth": ("number", 2)},
+)
 def test_what_a_struct_has_lost_is_reported(records, arguments):
     records = [
         tool_chat({"depth": ("number", 2.5)}),
