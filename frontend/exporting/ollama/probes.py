@@ -103,7 +103,7 @@ class ProbeRenderer:
 
     def render(self, probe: Probe, *, prompted: bool = True) -> str | None:
         """Return a conversation's text without the BOS token, or None if the template rejects the conversation."""
-        messages = self._encoder.adapt_calls(ChatTranscript(probe.messages, [], [], {}, False, []))[0].messages
+        messages = self._encoder.adapt_calls(ChatTranscript(probe.messages, [], [], {}, False))[0].messages
         if not self._has_system_role and [message["role"] for message in messages[:2]] == ["system", "user"]:
             # Like llama.cpp, put the system prompt at the start of the first user message.
             content = f"{messages[0]['content']}\n\n{messages[1]['content']}"

@@ -158,7 +158,7 @@ def template_named(name):
 
 
 def training_text(tokenizer, messages, tools, think, prompted=True):
-    transcript, _ = ChatEncoder(tokenizer).adapt_calls(ChatTranscript(messages, [], tools, {}, False, []))
+    transcript, _ = ChatEncoder(tokenizer).adapt_calls(ChatTranscript(messages, [], tools, {}, False))
     variables = {"tools": tools or None, "enable_thinking": think, "thinking": think}
     return tokenizer.apply_chat_template(
         transcript.messages, tokenize=False, add_generation_prompt=prompted, **variables
