@@ -48,7 +48,9 @@ class ValueType(ABC):
         if (result := self.canonical(value)) is None:
             if isinstance(value, Mapping) and self.schema.get("type") == "string":
                 raise LocalError("cannot be a table", field=name, fix=f'write {name} = "…", with {self.description}')
-            raise LocalError(f"{value!r:.60} is not allowed", field=name, fix=self.description)
+            is_quoted = isinstance(value, str) and self.canonical(number_or_text(value)) is not None
+            fix = "write the number without quotes" if is_quoted else self.description
+            raise LocalError(f"{value!r:.60} is not allowed", field=name, fix=fix)
         try:
             json.dumps(result, ensure_ascii=False).encode(errors="surrogateescape")
         except UnicodeEncodeError:

@@ -59,6 +59,7 @@ def read_config(path):
         ({"bf16": True, "precision": "float32"}, "precision: conflicts with bf16"),
         ({"schedule": "cosine", "lr_scheduler_type": "linear"}, "conflicts with schedule"),
         ({"lora": {"r": 0}}, "lora.r: 0 is not allowed (fix: a whole number from 1 to 4096)"),
+        ({"rank": "16"}, "without quotes"),
         ({"epochs": True}, "epochs: True is not allowed"),
         ({"best": "false"}, "best: 'false' is not allowed"),
         ({"node": []}, "node: [] is not allowed"),
