@@ -29,9 +29,9 @@ def recipe_settings(recipe: Recipe) -> dict[str, Any]:
         names -= {"schedule", "warmup", "warmup_from_zero"}
     if not isinstance(recipe.optimizer, str) or hasattr(recipe.scheduler, "optimizer"):
         names -= {"optimizer", *OPTIMIZER_SETTINGS}
-    given = {name: getattr(recipe, name) for name in names if recipe.gives(name)}
-    plain = _plain(given)
-    names -= given.keys() - plain.keys()
+    explicit_values = {name: getattr(recipe, name) for name in names if recipe.gives(name)}
+    plain = _plain(explicit_values)
+    names -= explicit_values.keys() - plain.keys()
     return {name: value for name, value in JobSpec(**plain).resolved().given().items() if name in names}
 
 

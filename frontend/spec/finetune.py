@@ -60,6 +60,7 @@ class FinetuneSpec(JobSpec, frozen=True, kw_only=True):
             "default_applies": lambda spec: spec.objective == "sft",
             "follows": _OBJECTIVE,
         },
+        "metrics": {"type": Names("perplexity", "perplexity")},
         "clip": {"default": CLIP},
         "precision": {"follows": ("model", "required_device")},
         "output": {"help": "Folder for the adapter, the job's weights and the receipt."},

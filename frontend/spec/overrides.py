@@ -43,8 +43,8 @@ def overlay(base: Mapping[str, Any], changes: Mapping[str, Any], synonyms: Mappi
         is_first_model = target == "model" and target not in old_texts  # A file may leave it to the command.
         if not (is_removal or is_unchanged or is_first_model):
             replaced.update(_ALSO_REPLACES.get(key) or _ALSO_REPLACES.get(target, ()))
-    kept = {key: value for key, value in base.items() if _target(key, value, synonyms) not in replaced}
-    return {key: value for key, value in {**kept, **changes}.items() if value is not UNSET}
+    remaining_entries = {key: value for key, value in base.items() if _target(key, value, synonyms) not in replaced}
+    return {key: value for key, value in {**remaining_entries, **changes}.items() if value is not UNSET}
 
 
 def _target(name: str, value: Any, synonyms: Mapping[str, str]) -> str:

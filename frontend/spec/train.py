@@ -75,6 +75,7 @@ class TrainSpec(ModuleSpec, frozen=True, kw_only=True):
 
     kind: ClassVar[str] = "train"
     python_names: ClassVar[tuple[str, ...]] = (*JobSpec.python_names, "model")
+    hints: ClassVar[Mapping[str, str]] = {"model": 'write job = "FILE", or use cyxnode finetune for a language model'}
 
     job: Annotated[
         str | UnsetType,
@@ -141,6 +142,7 @@ class GraphSpec(ModuleSpec, frozen=True, kw_only=True):
     """The settings for training a model graph. Requests may be untrusted, so only `dataset_uri` names data."""
 
     kind: ClassVar[str] = "graph"
+    unknown_message: ClassVar[str] = "is not a setting of a graph job"
     adjustments: ClassVar[Mapping[str, Mapping[str, Any]]] = {
         "validation": {"type": FRACTION, "help": "The fraction of the data to validate on.", "is_path": False},
         "max_cost": {"aliases": ("payment_amount",)},
