@@ -5,16 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal
 
-from ..spec import FinetuneSpec
-from ..spec.finetune import ALL_LINEAR as ALL_LINEAR
-from ..spec.finetune import BATCH_SIZE as BATCH_SIZE
-from ..spec.finetune import BETA as BETA
-from ..spec.finetune import CLIP as CLIP
-from ..spec.finetune import DPO_LEARNING_RATE as DPO_LEARNING_RATE
-from ..spec.finetune import EPOCHS as EPOCHS
-from ..spec.finetune import LEARNING_RATE as LEARNING_RATE
-from ..spec.finetune import RANK as RANK
-
 CONFIG = "adapter_config.json"
 WEIGHTS = "adapter_model.safetensors"
 TEMPLATE = "chat_template.jinja"
@@ -32,6 +22,3 @@ class BaseQuantization:
 
     quantize: Literal["nf4"]
     precision: Literal["float32", "bf16"]
-
-
-FinetuneSettings = FinetuneSpec

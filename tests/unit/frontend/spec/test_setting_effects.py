@@ -38,7 +38,7 @@ CHOSEN_BY_DATA = {
     "size": ("data = 'images'\nsize = 4", EXAMPLES["size"]),
     "max_length": ("data = 'chats.jsonl'\ntokenizer = 'tiny'", 10),
     "tokenizer": ("data = 'chats.jsonl'\ntokenizer = 'tiny'", "other"),
-    "trim_padding": ("data = 'tokens.npz'\nloss = lambda module, batch: 0", True),
+    "trim_padding": ("import numpy\ndata = dict(numpy.load('tokens.npz'))", True),
     "drawn_epochs": (
         "epochs = 2\ndata = torch.utils.data.DataLoader(range(8), 2, "
         "collate_fn=lambda _: torch.rand(2, 2, 2).unbind())",
