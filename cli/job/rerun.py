@@ -102,6 +102,8 @@ def _changes_text(plan: Rerun) -> str:
     def text(settings: dict[str, Any], name: str) -> str:
         return json.dumps(settings[name], ensure_ascii=False)[:200] if name in settings else "unset"
 
-    names = sorted(plan.changed - {"output"})
-    changes = [f"{name} {text(plan.earlier.spec, name)} -> {text(plan.spec.given(), name)}" for name in names]
+    changes = []
+    for name in sorted(plan.changed - {"output"}):
+        earlier = f" (was {text(plan.earlier.spec, name)})" if name in plan.earlier.spec else ""
+        changes.append(f"{name} {text(plan.spec.given(), name)}{earlier}")
     return ", ".join(changes) or "the same settings"

@@ -1,6 +1,7 @@
 """A recorded run is repeated with changes, or the reason against it is named."""
 
 import json
+from pathlib import Path
 
 import msgspec
 import pytest
@@ -17,6 +18,7 @@ from cyxnode.frontend.jobs.recipe import Recipe
 from cyxnode.frontend.request import capture_file, capture_job
 from cyxnode.frontend.spec import FinetuneSpec, TrainSpec
 from cyxnode.frontend.spec.files import config_values
+from cyxnode.frontend.spec.graph_request import read_request
 from cyxnode.protocol.errors import LocalError
 from cyxnode.scheduler.buyer.terms import terms_of
 
@@ -110,3 +112,11 @@ def test_objects_are_described_without_their_texts_and_cannot_be_repeated():
     assert b"hf_secret" not in msgspec.json.encode(recorded)
     with pytest.raises(LocalError, match=r"Python objects.*model \(Linear\)"):
         Rerun.of(recorded, {})
+
+
+@pytest.mark.slow
+def test_a_model_graph_is_built_again():
+    graph = read_request(Path(__file__).parents[4] / "examples" / "digits.json")
+    rerun = Rerun.of(spec_settings(graph, graph.resolved()), {"lr": 0.25, "max_steps": 2})
+    order = _capture_module(rerun)[0].order
+    assert (order.learning_rate_nano, order.steps, rerun.modified_sources()) == (250_000_000, 2, {})
