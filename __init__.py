@@ -39,13 +39,19 @@ _HOMES = {
 _RETURNED = {
     "Balance": "client.requester.session",
     "ContractMoney": "scheduler.buyer.log.account",
+    "Curve": "client.record.entries",
+    "DataSource": "client.record.entries",
     "Estimate": "client.requester.estimate",
     "JobSummary": "client.requester.summary",
     "LocalNetwork": "client.local.context",
     "Measured": "scheduler.buyer.request",
     "Money": "scheduler.buyer.log.account",
+    "RecordedRun": "client.record.reader",
     "Result": "client.requester.result",
+    "RunEvent": "client.record.entries",
+    "RunSettings": "client.record.entries",
     "Stage": "scheduler.buyer.request",
+    "StartComparison": "scheduler.contract.start_comparison",
 }
 _HOMES |= _RETURNED
 __all__ = sorted(_HOMES)

@@ -1,5 +1,10 @@
 from .client.local.context import LocalNetwork as LocalNetwork
 from .client.local.context import local_network as local_network
+from .client.record.entries import Curve as Curve
+from .client.record.entries import DataSource as DataSource
+from .client.record.entries import RunEvent as RunEvent
+from .client.record.entries import RunSettings as RunSettings
+from .client.record.reader import RecordedRun as RecordedRun
 from .client.requester.client import AsyncClient as AsyncClient
 from .client.requester.client import Client as Client
 from .client.requester.estimate import Estimate as Estimate
@@ -31,6 +36,7 @@ from .scheduler.buyer.log.account import ContractMoney as ContractMoney
 from .scheduler.buyer.log.account import Money as Money
 from .scheduler.buyer.request import Measured as Measured
 from .scheduler.buyer.request import Stage as Stage
+from .scheduler.contract.start_comparison import StartComparison as StartComparison
 
 __version__: str
 __all__ = [
@@ -40,7 +46,9 @@ __all__ = [
     "ChainUnreachable",
     "Client",
     "ContractMoney",
+    "Curve",
     "CyxError",
+    "DataSource",
     "DataWarning",
     "Estimate",
     "ExecutionFailed",
@@ -54,10 +62,14 @@ __all__ = [
     "PredictJob",
     "Predictions",
     "Recipe",
+    "RecordedRun",
     "RemoteError",
     "Result",
     "Run",
+    "RunEvent",
+    "RunSettings",
     "Stage",
+    "StartComparison",
     "TransientError",
     "estimate",
     "export",

@@ -10,7 +10,7 @@ from typing import Any
 import cyxnode
 
 # Users receive these and never construct them.
-RESULTS = {"LocalNetwork", "Run", "Predictions"}
+RESULTS = {"LocalNetwork", "Run", "Predictions", "RecordedRun"}
 # Plain records that users receive: each gets one line, with its fields.
 RECORDS = (
     "Result",
@@ -22,6 +22,11 @@ RECORDS = (
     "Stage",
     "Measured",
     "ExportedModel",
+    "RunSettings",
+    "DataSource",
+    "RunEvent",
+    "Curve",
+    "StartComparison",
 )
 # AsyncClient's methods are Client's, and those of the others are for internal use.
 WITHOUT_METHODS = {"AsyncClient", "Job", "PredictJob", "Recipe"}
@@ -75,7 +80,7 @@ def _members(cls: type) -> list[str]:
 def _record(name: str) -> str:
     cls = getattr(cyxnode, name)
     members = [member for member, value in vars(cls).items() if isinstance(value, property)]
-    fields = [field.name for field in dataclasses.fields(cls)]
+    fields = inspect.signature(cls).parameters
     return f"- `{name}`: " + ", ".join(f"`{attribute}`" for attribute in (*fields, *members))
 
 

@@ -6,7 +6,6 @@ import dataclasses
 import json
 import secrets
 import time
-from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
@@ -15,26 +14,14 @@ from msgspec.structs import replace
 
 from ...scheduler.buyer.request import JobRequest, JobUpdate, Stage
 from .config_copy import write_config
-from .database import RecordDatabase
-from .entries import Curve, Level, RunEvent, RunLink, RunSettings, metrics_row, validation_row
+from .entries import Level, RunEvent, RunLink, RunSettings, metrics_row, validation_row
+from .reader import RecordedRun, decode_event
 
 RUNS_FOLDER = "runs"
-DATABASE_FILE = "record.sqlite3"
-_NO_CURVES = ("step", "batch_loss", "batch_accuracy")  # The last two repeat loss and accuracy.
-_decode_event = msgspec.msgpack.Decoder(RunEvent).decode
 
 
-class RunRecord:
-    """The settings, events, metrics and files of a training run.
-
-    Any thread or process can read it while another writes. In a run on several nodes, `node` selects one of them, and
-    node 0 also has the validation metrics of the combined weights. Methods raise LocalError if the file is unusable.
-    """
-
-    def __init__(self, folder: Path) -> None:
-        self.id = folder.name
-        self.folder = folder.absolute()
-        self._database = RecordDatabase(self.folder / DATABASE_FILE)
+class RunRecord(RecordedRun):
+    """A run's record with the methods that write it."""
 
     @staticmethod
     def create(identity: Path) -> RunRecord:
@@ -50,51 +37,6 @@ class RunRecord:
     def close(self) -> None:
         """Release the open files early. The record stays usable."""
         self._database.close()
-
-    # reading --------------------------------------------------------------------------------------------------------
-
-    def settings(self) -> RunSettings | None:
-        """Return the run's settings and the hashes of its data, or None if they are not recorded."""
-        with self._database.transaction() as connection:
-            row = connection.execute("SELECT json FROM documents WHERE name = 'settings'").fetchone()
-            return None if row is None else msgspec.convert(json.loads(row[0]), RunSettings)
-
-    def files(self) -> dict[str, str]:
-        """Return the paths to which the run's files were written, by kind."""
-        with self._database.transaction() as connection:
-            rows = connection.execute("SELECT name, json FROM documents WHERE name LIKE 'file/%'")
-            return {name.removeprefix("file/"): str(self._home / json.loads(path)) for name, path in rows}
-
-    def events(self, after: int = 0, *, metrics: bool = True, node: int = 0) -> list[RunEvent]:
-        """Return the events whose number is above `after`, oldest first. A step has at most one metrics event."""
-        query = "SELECT number, entry FROM events WHERE number > ? AND +node = ? AND (? OR step IS NULL) ORDER BY 1"
-        with self._database.transaction() as connection:
-            rows = connection.execute(query, (after, node, metrics))
-            return [replace(_decode_event(entry), number=number) for number, entry in rows]
-
-    def rows(self, *, first_step: int = 1, node: int = 0) -> list[dict[str, float]]:
-        """Return the metrics of each reported step, as `Run.metrics` has them."""
-        query = "SELECT entry FROM events WHERE node = ? AND step >= ? ORDER BY step"
-        with self._database.transaction() as connection:
-            return [_decode_event(entry).metrics for (entry,) in connection.execute(query, (node, first_step))]
-
-    def curves(self, *, node: int = 0) -> dict[str, Curve]:
-        """Return each metric's whole curve. The loss has every step, and validation metrics begin at step 0."""
-        points = defaultdict[str, dict[int, float]](dict, loss={})
-        for row in self.rows(first_step=0, node=node):
-            step = int(row["step"])
-            for name, value in row.items():
-                points[name][step] = value
-        with self._database.transaction() as connection:
-            points["loss"].update(connection.execute("SELECT step, loss FROM losses WHERE node = ?", (node,)))
-        curves = {}
-        for name, values in points.items():
-            if values and name not in _NO_CURVES:
-                steps = sorted(values)
-                curves[name] = Curve(steps, [values[step] for step in steps])
-        return curves
-
-    # writing --------------------------------------------------------------------------------------------------------
 
     def attach(
         self, request: JobRequest, *, node: int = 0, round_index: int | None = None, steps_before: int = 0
@@ -134,7 +76,7 @@ class RunRecord:
             for row in rows:
                 step = int(row["step"])
                 stored = connection.execute(select, (node, step)).fetchone()
-                event = _decode_event(stored[0]) if stored else RunEvent(at_ms=_now_ms(), kind="metrics", step=step)
+                event = decode_event(stored[0]) if stored else RunEvent(at_ms=_now_ms(), kind="metrics", step=step)
                 metrics = {**event.metrics, **row} if overwrite else {**row, **event.metrics}
                 if metrics != event.metrics:
                     connection.execute(upsert, (node, step, msgspec.msgpack.encode(replace(event, metrics=metrics))))
@@ -167,10 +109,6 @@ class RunRecord:
                     path.relative_to(self._home) if path.is_relative_to(self._home) else path
                 )
         self._put_documents(documents)
-
-    @property
-    def _home(self) -> Path:
-        return self.folder.parent.parent.parent
 
     def _append(self, event: RunEvent, node: int) -> None:
         detail = event.detail.encode(errors="backslashreplace").decode()  # A file name need not be valid Unicode.

@@ -26,6 +26,7 @@ from ..compose import check_network
 from ..limits import JOBS_LISTED_MAX
 from ..loop import OpenContext, call, call_async, share
 from ..record.describing import prepared_settings
+from ..record.reader import RecordedRun
 from ..record.store import RunRecord
 from .estimate import Estimate
 from .finishing import warn_if_worse, warn_of_errors
@@ -85,7 +86,7 @@ class BaseClient:
         )
         self._session: OpenContext[JobSession] | None = None
 
-    def record(self, job: str) -> RunRecord | None:
+    def record(self, job: str) -> RecordedRun | None:
         """Return the settings, events and whole curves of a training job, also while it runs.
 
         This reads local files and does not connect. It returns None if the job's settings were not recorded.

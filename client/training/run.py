@@ -23,7 +23,7 @@ from ...frontend.jobs.data import load_like, load_named
 from ...frontend.jobs.hub_weights import pin_base_revision
 from ...frontend.jobs.module import set_unsaved, unsaved_tensors, using_weights
 from ...frontend.jobs.predictions import model_inputs
-from ..record.store import RunRecord
+from ..record.reader import RecordedRun
 from ..requester.result import Result
 from .chart import DERIVED, draw
 from .following import end_metrics
@@ -43,7 +43,7 @@ class Run:
         learnt: Columns | None = None,
         jobs: Sequence[Result] = (),
         parameters: Mapping[str, nn.Parameter] | None = None,
-        record: RunRecord | None = None,
+        record: RecordedRun | None = None,
         loss_modules: Mapping[nn.Module, str] | None = None,
     ) -> None:
         """Wrap a job's result.

@@ -9,7 +9,8 @@ from contextlib import closing
 import pytest
 
 from cyxnode.client.record.entries import RunLink, RunSettings
-from cyxnode.client.record.store import DATABASE_FILE, RunRecord
+from cyxnode.client.record.reader import DATABASE_FILE
+from cyxnode.client.record.store import RunRecord
 from cyxnode.client.record.writer import JobWriter
 from cyxnode.dashboard.curves import recorded_curve
 from cyxnode.protocol.errors import LocalError
