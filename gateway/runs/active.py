@@ -120,8 +120,8 @@ class ActiveRun:
     async def _capture(self, spec: JobSpec) -> RunPlan:
         self._record.add_note("reading model and files")
         plan, settings = await self._planner.plan(spec)
-        given = {name: value for name, value in settings.given.items() if name in self.run.given}
-        self._record.set_settings(replace(settings, given=given))
+        given_settings = {name: value for name, value in settings.given.items() if name in self.run.given}
+        self._record.set_settings(replace(settings, given=given_settings))
         steps = plan.request.units
         if plan.rounds is not None:
             self._job_count = plan.rounds.jobs
@@ -161,8 +161,8 @@ class ActiveRun:
         return self.run.route != "jobs"
 
     async def _store_checkpoints(self, weights_by_step: Mapping[int, Path]) -> None:
-        placed = self._session.job_index.find(self.run.jobs[-1]).placed
-        plan = self._host.adapter or (placed.adapter if placed is not None else "")
+        submission = self._session.job_index.find(self.run.jobs[-1]).placed
+        plan = self._host.adapter or (submission.adapter if submission is not None else "")
         for step in sorted(weights_by_step.keys() - {checkpoint.step_number for checkpoint in self.run.checkpoints}):
             weights = weights_by_step[step]
             checkpoint = await trio.to_thread.run_sync(store_checkpoint, self._runs, self.run, plan, step, weights)

@@ -27,7 +27,7 @@ MODEL_SETTINGS = ("model", "adapter")
 _DATA_SETTINGS = ("data", "validation", "dataset_uri")
 _FILE_ID = re.compile(r"file-[0-9a-f]+")
 _REVISION = re.compile(r"\w[\w.+-]*(/\w[\w.+-]*)*")
-_JSON_START = re.compile(r'\s*(\[\s*)?\{\s*"')
+_JSON_START = re.compile(r'(\s*(```|#|//).*\n)*\s*(\[\s*)?\{\s*"')  # Comments do not make records a plain text.
 _SNIFFED_BYTES = 4_096
 
 

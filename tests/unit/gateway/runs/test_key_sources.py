@@ -55,6 +55,8 @@ def test_other_settings_that_reach_the_gateways_machine_are_refused(runs):
         ("chats.JSONL.gz", gzip.compress(RECORD, mtime=0), ".jsonl.gz"),
         ("book.txt", b"Chapter {1}", ".txt"),
         ("../table.csv", b"text\na", ".csv"),
+        ("chats.txt", b"// exported\n```json\n" + RECORD, ".jsonl"),
+        ("book.txt", b"# Title\nText", ".txt"),
         ("upload", RECORD, ".jsonl"),
         ("chats.txt", RECORD, ".jsonl"),
         ("chats.txt", RECORD.decode().encode("utf-16"), ".jsonl"),

@@ -25,6 +25,7 @@ async def test_a_run_keeps_its_settings_and_is_repeated_with_changes(tmp_path, m
         settings = run["settings"]
         assert (settings["rank"], settings["learning_rate"], settings["data"]) == (4, 2e-4, run["given"]["data"])
         assert run["data_hashes"]["data"] == "sha256:" + hashlib.sha256(b'{"text": "a"}').hexdigest()
+        await trio.sleep(60)  # of virtual time, in which the key is charged
         job = (await http.get(f"/jobs/{run['jobs'][0]}")).json()
         assert job["settings"] == settings
         assert Budgets(world.keys).spent(world.keys.authenticate(world.secret)).total == job["cost_micro_cyx"] > 0
