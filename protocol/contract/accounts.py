@@ -96,7 +96,7 @@ class Terms:
     instalment: int  # maximum units per claim; 0 for a conversation, which is paid by the buyer's signatures
     memory_mb: int  # the memory that a juror needs
     min_jury: int  # minimum jury size; with 0, claims are paid unverified
-    quorum: int = 0  # approvals that suffice even if they are no majority of the jury; 0: a majority is needed
+    quorum: int = 0  # approvals that suffice without a majority; nonzero only in contracts that release 0.4.0 started
     judging_slots: int  # time after a claim until the buyer may close the contract
     last_slot: int  # the last slot in which the contract can start
 
@@ -109,15 +109,16 @@ class Terms:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OpenClaim:
-    """A claim that is neither paid nor replaced. `seed` and `jury` are empty until its jury is selected."""
+    """A claim that awaits payment. `jury` is empty until it is selected, and so is `seed` unless it is a repeat."""
 
     number: int  # position among the contract's claims, from 1
     units: int  # the units claimed in addition to those already paid
     digest: bytes  # sha256 of its ClaimFile
     slot: int  # the slot of the claim, whose hash selects the jury
     roll_length: int  # the length of the juror registry at that slot
-    seed: bytes = b""
+    seed: bytes = b""  # selects the units to verify
     jury: tuple[NodeId, ...] = ()
+    reserved: tuple[int, ...] = ()  # until a jury is selected: registry entries that stay eligible even if they change
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -139,6 +140,7 @@ class Contract:
     notice_slot: int = 0  # 0 before the buyer has given notice
     late_claims: int = 0  # the number of claims after the notice
     closed: bool = False
+    unpaid_claim: bytes = b""  # the digest of the claim that was still open when the contract closed
 
 
 @dataclass(frozen=True, slots=True)
