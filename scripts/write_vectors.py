@@ -1,6 +1,6 @@
 """Rewrites the test vectors of the protocol version in development: `python scripts/write_vectors.py`.
 
-It refuses a version that a release in tests/releases/ speaks: raise PROTOCOL_VERSION instead (docs/versions.md).
+A version that a release in tests/releases/ speaks can only gain new kinds of messages (docs/versions.md).
 """
 
 from __future__ import annotations
@@ -12,15 +12,20 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests"))
 
 from cyxnode.protocol.envelope.envelope import PROTOCOL_VERSION
-from protocol_vectors import current_vectors, released_vectors, vectors_path
+from protocol_vectors import ADDITIONS_PATH, current_vectors, recorded_vectors, released_vectors, vectors_path
 
 
 def main() -> int:
-    if PROTOCOL_VERSION in released_vectors():
-        sys.stderr.write(f"protocol version {PROTOCOL_VERSION} is released: raise PROTOCOL_VERSION first\n")
-        return 1
     path = vectors_path(PROTOCOL_VERSION)
-    path.write_text(json.dumps(current_vectors(), indent=2, sort_keys=True) + "\n")
+    vectors = current_vectors()
+    if PROTOCOL_VERSION in released_vectors():
+        released = recorded_vectors(PROTOCOL_VERSION)
+        if not released.items() <= vectors.items():
+            sys.stderr.write(f"protocol version {PROTOCOL_VERSION} is released: raise PROTOCOL_VERSION first\n")
+            return 1
+        path = ADDITIONS_PATH
+        vectors = {name: value for name, value in vectors.items() if name not in released}
+    path.write_text(json.dumps(vectors, indent=2, sort_keys=True) + "\n")
     sys.stdout.write(f"written: {path}\n")
     return 0
 

@@ -7,13 +7,17 @@ from pathlib import Path
 import msgspec
 
 from cyxnode.protocol.envelope import codec
-from cyxnode.protocol.envelope.envelope import kind_of, seal
+from cyxnode.protocol.envelope.envelope import PROTOCOL_VERSION, kind_of, seal
 from cyxnode.protocol.envelope.gossip import pack
 from fuzz.sample_receipt import receipt
 from sample_messages import GENESIS, INNER, KEY, MESSAGES
 
 TESTS = Path(__file__).parent
 PRESENCE = ("Capability", "Heartbeat")
+ADDITIONS_PATH = TESTS / "vectors" / "additions.json"
+"""The vectors of kinds that were added to a released protocol version, under protocol ids that its release lacks."""
+ADDED_FIELDS = {("ApprovedClaim", "acceptance")}
+"""Optional fields that were added to a released protocol version. Nodes of its release are never sent them."""
 
 
 def vectors_path(version):
@@ -24,6 +28,11 @@ def recorded_vectors(version):
     return json.loads(vectors_path(version).read_text())
 
 
+def all_recorded_vectors():
+    """Return the vectors of the current protocol version, with its additions."""
+    return json.loads(ADDITIONS_PATH.read_text()) | recorded_vectors(PROTOCOL_VERSION)
+
+
 def released_vectors():
     """The sha256 of the vectors file of each protocol version that a release speaks."""
     releases = [json.loads(path.read_text()) for path in TESTS.glob("releases/*/release.json")]
@@ -31,9 +40,12 @@ def released_vectors():
 
 
 def message_types_digest():
-    """Covers the fields of all messages with their types, bounds, allowed values and defaults."""
+    """Hash the types, bounds, allowed values and defaults of all messages, without the additions."""
 
     def described(value):
+        if isinstance(value, msgspec.inspect.StructType):
+            fields = tuple(field for field in value.fields if (value.cls.__name__, field.name) not in ADDED_FIELDS)
+            value = msgspec.structs.replace(value, fields=fields)
         if isinstance(value, msgspec.Struct):
             return {name: described(one) for name, one in msgspec.structs.asdict(value).items() if name != "cls"} | {
                 "is": type(value).__name__,
@@ -41,7 +53,9 @@ def message_types_digest():
             }
         return list(map(described, value)) if isinstance(value, tuple) else repr(value)
 
-    types = msgspec.inspect.multi_type_info([type(message) for message in (*MESSAGES, *INNER)])
+    vectors = recorded_vectors(PROTOCOL_VERSION)
+    kinds = [kind for kind in map(type, (*MESSAGES, *INNER)) if f"body.{kind.__name__}" in vectors]
+    types = msgspec.inspect.multi_type_info(kinds)
     return sha256(json.dumps(described(types)).encode()).hexdigest()
 
 

@@ -38,6 +38,7 @@ METRICS_ENTRIES_PER_STEP = 16  # losses, samples and pages that a buyer reads pe
 REPORT_S = 5.0  # timeout for delivering a report; the next report repeats its contents
 FAILED_CLAIMS_MAX = 2  # consecutive failed claims after which a worker closes the contract
 CLAIM_LAMPORTS = 100_000  # the wallet balance that a worker needs for `claim`, `seat` and `judge`
+UNPAID_MAX = 256  # computed instalments that may wait for jurors
 CLAIM_RETRY_S = 10.0  # interval between checks whether the jurors and the funds allow a claim
 RECHECKED_FROM_S = 60.0  # claims with less bid time are not rechecked, since the delay outweighs the risk
 STEPS_RECHECKED = 2  # maximum steps that a worker rechecks before it claims

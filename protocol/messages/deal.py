@@ -12,7 +12,7 @@ from msgspec import UNSET, Meta, UnsetType
 
 from ..limits.compute import EVALUATIONS_MAX, LEARNING_RATE_NANO_MAX, METRICS_MAX, SAVED_MAX
 from ..limits.data import RANGE_CHUNKS, STORED_MAX_BYTES
-from ..limits.deal import CLAIM_MAX_BYTES, LOSSES_MAX, MOMENTS_MAX, PROOF_MAX, WORK_REPORT_MAX_BYTES
+from ..limits.deal import CLAIM_MAX_BYTES, LOSSES_MAX, MOMENTS_MAX, PROOF_MAX, UNPAID_MAX, WORK_REPORT_MAX_BYTES
 from ..limits.shared import SPEC_MAX_BYTES
 from ..limits.trade import UNITS_MAX
 from ..limits.verification import SLICES_MAX
@@ -23,6 +23,7 @@ from .fields import Count, Evidence, JobMessage, Message, Micro, Ppm, Sig, Text,
 Leaf = Annotated[int, Meta(ge=0, le=UNITS_MAX)]  # 0 is the first state; unit n leads from leaf n - 1 to leaf n
 PartName = Literal["w", "m", "v", "b", "g", "s"]
 """The values of `tree.Part`. In an inference job, the part 'w' holds the response and the others are empty."""
+PaymentState = Literal["working", "no jurors", "no funds", "refused"]
 Metrics = Annotated[tuple[Micro, ...], Meta(max_length=METRICS_MAX)]
 Evaluation = Annotated[tuple[Micro, ...], Meta(min_length=2, max_length=1 + METRICS_MAX)]  # a step, then its Metrics
 
@@ -124,6 +125,8 @@ class ApprovedClaim(Message, frozen=True):
     file: Annotated[bytes, Meta(max_length=CLAIM_MAX_BYTES)]  # an encoded ClaimFile
     number: Count
     approvals: Annotated[tuple[Approval, ...], Meta(max_length=7)]  # none where the work is sold unverified
+    acceptance: Sig | UnsetType = UNSET
+    """The buyer's signature in place of approvals. It covers the units charged up to and including this claim."""
 
 
 class Update(JobMessage, frozen=True):
@@ -131,6 +134,41 @@ class Update(JobMessage, frozen=True):
 
     reason: Text = ""
     opinions: Annotated[tuple[Evidence, ...], Meta(max_length=7)] = ()  # the jurors' envelopes, of a failed claim
+
+
+class UnpaidRequest(JobMessage, frozen=True):
+    """The buyer asks its worker which instalments are computed but not paid, and why. The answer is an Unpaid."""
+
+
+class UnpaidInstalment(Message, frozen=True):
+    """An instalment that is computed but not paid."""
+
+    units: Count  # the contract's paid units after this instalment
+    digest: Bytes32
+    accepted: bool  # whether the worker has the buyer's signature for it
+
+
+class Unpaid(JobMessage, frozen=True):
+    """A contract's unpaid instalments, the oldest first, and what keeps the oldest from being paid."""
+
+    state: PaymentState
+    reason: Text = ""
+    instalments: Annotated[tuple[UnpaidInstalment, ...], Meta(max_length=UNPAID_MAX)] = ()
+    opinions: Annotated[tuple[Evidence, ...], Meta(max_length=7)] = ()  # the jurors' envelopes, of a refused claim
+    closes_at_ms: UInt53 = 0  # when the worker gives up a refused claim
+
+
+class Acceptance(Message, frozen=True):
+    """The buyer's signature over `statements.acceptance_message` for the `units` of an UnpaidInstalment."""
+
+    units: Count
+    signature: Sig
+
+
+class AcceptRequest(JobMessage, frozen=True):
+    """The buyer agrees to pay for instalments without verification. The answer is an Unpaid."""
+
+    acceptances: Annotated[tuple[Acceptance, ...], Meta(min_length=1, max_length=UNPAID_MAX)]
 
 
 class ClaimRequest(JobMessage, frozen=True):

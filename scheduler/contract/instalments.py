@@ -12,7 +12,7 @@ from ...protocol.causes import cause_of
 from ...protocol.contract.accounts import NO_DIGEST, Contract, Terms
 from ...protocol.contract.money import closing_charge
 from ...protocol.contract.pools import pool_for
-from ...protocol.contract.statements import approval_message, model_pool
+from ...protocol.contract.statements import acceptance_message, approval_message, model_pool
 from ...protocol.envelope import codec
 from ...protocol.envelope.identity import verify
 from ...protocol.errors import RemoteError
@@ -117,6 +117,12 @@ def valid_approvals(network: tuple[bytes, bytes], contract: Contract, claim: App
             if verify(approval.juror, message, approval.signature)
         }.values()
     )
+
+
+def is_accepted(network: tuple[bytes, bytes], contract: Contract, claim: ApprovedClaim, units: int) -> bool:
+    """Return whether a claim has the buyer's signature for `units`, the units charged up to and including it."""
+    message = acceptance_message(*network, contract, units)
+    return claim.acceptance is not UNSET and verify(contract.requester, message, claim.acceptance)
 
 
 def encode_history(claims: Sequence[ApprovedClaim]) -> bytes:

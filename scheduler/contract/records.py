@@ -58,6 +58,7 @@ class StoredClaim(msgspec.Struct, frozen=True, kw_only=True):
     approvals: tuple[Approval, ...] = ()
     probes: tuple[bytes, ...] = ()
     """A juror stores its own probe. The worker stores the expected probe of each juror, in jury order."""
+    acceptance: bytes = b""  # The buyer's signature, if it pays the claim in place of approvals.
 
     @property
     def digest(self) -> bytes:
@@ -69,7 +70,7 @@ class StoredClaim(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def approved(self) -> ApprovedClaim:
-        return ApprovedClaim(self.file, self.number, self.approvals)
+        return ApprovedClaim(self.file, self.number, self.approvals, self.acceptance or UNSET)
 
     @property
     def blobs(self) -> tuple[str, ...]:

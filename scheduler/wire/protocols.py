@@ -9,6 +9,8 @@ UPDATE = "/cyx/1/update"
 # Served by the worker.
 SHOW = "/cyx/1/show"
 CANCEL = "/cyx/1/cancel"
+UNPAID = "/cyx/1/unpaid"
+ACCEPT = "/cyx/1/accept"
 METRICS = "/cyx/1/metrics"
 CONVERSATION = "/cyx/1/conversation"
 # Buyer and worker serve the order to jurors. Nodes that store a paid claim serve it to the buyer.

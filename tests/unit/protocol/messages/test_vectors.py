@@ -6,7 +6,6 @@ version that is not released yet; those of a released version are pinned by thei
 
 from __future__ import annotations
 
-import json
 from hashlib import sha256
 
 import pytest
@@ -19,16 +18,23 @@ from cyxnode.protocol.limits.shared import RESPONSE_MAX_BYTES
 from cyxnode.protocol.messages.deal import ClaimFile
 from cyxnode.protocol.messages.fields import Message
 from cyxnode.protocol.ports.transport import GossipVerdict
-from protocol_vectors import PRESENCE, current_vectors, recorded_vectors, released_vectors, vectors_path
+from protocol_vectors import (
+    PRESENCE,
+    all_recorded_vectors,
+    current_vectors,
+    recorded_vectors,
+    released_vectors,
+    vectors_path,
+)
 from sample_messages import GENESIS, INNER, KEY, MESSAGES, NOW_MS
 
-VECTORS = vectors_path(PROTOCOL_VERSION)
+VECTORS = all_recorded_vectors()
 
 
 def test_no_byte_of_any_message_has_changed() -> None:
     released = PROTOCOL_VERSION in released_vectors()
     fix = f"{'raise PROTOCOL_VERSION, then ' if released else ''}run python scripts/write_vectors.py"
-    assert current_vectors() == recorded_vectors(PROTOCOL_VERSION), fix
+    assert current_vectors() == VECTORS, fix
 
 
 def test_the_vectors_of_released_versions_are_never_rewritten() -> None:
@@ -57,18 +63,18 @@ def test_every_kind_is_frozen() -> None:
 
 @pytest.mark.parametrize("message", [*MESSAGES, *INNER], ids=lambda message: type(message).__name__)
 def test_frozen_bytes_still_mean_the_same(message: Message) -> None:
-    frozen = bytes.fromhex(json.loads(VECTORS.read_text())[f"body.{type(message).__name__}"])
+    frozen = bytes.fromhex(VECTORS[f"body.{type(message).__name__}"])
     assert codec.decode(frozen, type(message), max_bytes=RESPONSE_MAX_BYTES) == message
 
 
 @pytest.mark.parametrize("message", MESSAGES, ids=kind_of)
 def test_frozen_envelopes_still_open(message: Message) -> None:
-    frozen = bytes.fromhex(json.loads(VECTORS.read_text())[f"envelope.{kind_of(message)}"])
+    frozen = bytes.fromhex(VECTORS[f"envelope.{kind_of(message)}"])
     opened = open_as(frozen, GENESIS, type(message))
     assert (opened.sender, opened.message, opened.raw) == (KEY.node_id, message, frozen)
 
 
 def test_a_frozen_gossip_message_still_opens() -> None:
-    frozen = bytes.fromhex(json.loads(VECTORS.read_text())["gossip.two records"])
+    frozen = bytes.fromhex(VECTORS["gossip.two records"])
     verdict, opened, _ = check_gossip(frozen, GENESIS, PRESENCE_KINDS, NOW_MS)
     assert verdict is GossipVerdict.ACCEPT and [kind_of(one.message) for one in opened] == [*PRESENCE]
