@@ -12,6 +12,7 @@ from ...protocol.limits.presence import CELL_LINGER_S
 from ...protocol.ports.hub import WeightHub
 from ...protocol.ports.ledger import Faucet, Ledger
 from ...protocol.ports.machine import Clock, Journal, Randomness, Store
+from ...protocol.ports.members import PUBLIC, Members
 from ...protocol.ports.programs import Programs, SingleProgram
 from ...protocol.ports.transport import Transport
 from ...protocol.units import NodeId
@@ -38,11 +39,13 @@ class Ports:
     hubs: tuple[WeightHub, ...] = ()  # The allowed sources of frozen weights, in order of preference.
     programs: Programs = field(default_factory=SingleProgram)
     faucet: Faucet | None = field(default=None, kw_only=True)  # Only on a network with test money.
+    members: Members = field(default=PUBLIC, kw_only=True)
 
     async def open_contracts(self, nursery: trio.Nursery, on_event: EventCallback = log_event) -> ContractStore:
         """Connect to the chain, and return a contract store with its chain watcher and data service."""
         await self.ledger.resume(self.journal)
-        wire = Wire(self.transport, self.key, (await self.ledger.config()).genesis, self.clock, self.opener)
+        genesis = (await self.ledger.config()).genesis
+        wire = Wire(self.transport, self.key, genesis, self.clock, self.opener, members=self.members)
         party = Party(wire, self.ledger, self.journal, self.randomness, nursery, programs=self.programs)
         return ContractStore(await open_watcher(party, on_event), DataService(wire, self.store, HubFetcher(self.hubs)))
 

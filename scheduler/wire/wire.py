@@ -30,6 +30,7 @@ from ...protocol.limits.shared import (
 )
 from ...protocol.messages.fields import Message
 from ...protocol.ports.machine import Clock
+from ...protocol.ports.members import PUBLIC, Members
 from ...protocol.ports.transport import GossipMessage, GossipVerdict, Stream, Transport
 from ...protocol.units import NodeId, base58
 from .supervision import contained
@@ -57,6 +58,7 @@ class Wire:
     opener: Opener = open_any
     locate: Callable[[NodeId], Awaitable[None]] | None = None
     """Looks up a node's addresses. None if there is no peer exchange to query."""
+    members: Members = field(default=PUBLIC, kw_only=True)
     _pending: dict[str, list[bytes]] = field(default_factory=dict)  # Records waiting to be batched, by topic.
 
     @property

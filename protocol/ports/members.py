@@ -1,0 +1,48 @@
+"""The interface through which services ask who belongs to their network."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from ..units import NodeId
+
+
+class Members(Protocol):
+    """The current members. The answers change while a process runs, so do not cache them."""
+
+    @property
+    def has_list(self) -> bool:
+        """Whether this is a members' network, open or closed. A network without a member list is public."""
+
+    def admits(self, node: NodeId) -> bool:
+        """Return whether `node` may take part. Only a closed list refuses any key."""
+
+    def home_of(self, node: NodeId) -> str | None:
+        """Return the unique name of the home to which `node` belongs, or None if it is unknown."""
+
+    def keys_of(self, name: str) -> frozenset[NodeId]:
+        """Return the keys of the home with this name. An unknown name has none."""
+
+    def names(self) -> tuple[str, ...]:
+        """Return the names of all homes."""
+
+
+class PublicNetwork:
+    """A network without a member list, in which every key may take part."""
+
+    has_list = False
+
+    def admits(self, node: NodeId) -> bool:
+        return True
+
+    def home_of(self, node: NodeId) -> str | None:
+        return None
+
+    def keys_of(self, name: str) -> frozenset[NodeId]:
+        return frozenset()
+
+    def names(self) -> tuple[str, ...]:
+        return ()
+
+
+PUBLIC: Members = PublicNetwork()
