@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Iterator
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
@@ -18,13 +19,12 @@ from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ...protocol.evidence.receipt import (
     RECEIPT_MAX_BYTES,
-    contract_receipts,
-    guarantee_of,
     is_version_1,
     load_receipt,
-    open_receipt,
     verify_receipt,
 )
+from ...protocol.evidence.verdict import assess, named_failures
+from ...protocol.evidence.verification import VERIFIED, FailedClaim
 from ...protocol.units import format_cyx
 from ..options.settings import home_option, program_option
 
@@ -54,37 +54,54 @@ def read_receipt(path: Path) -> bytes:
     help="Also check the receipt against the chain at this Solana RPC URL.",
 )
 @click.option("--on-chain", is_flag=True, help="Also check the receipt against the chain that other commands use.")
+@click.option(
+    "--result",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="The result file to hash. By default, the job's result beside the receipt.",
+)
 @home_option
 @program_option
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
-def verify(file: Path, rpc: str | None, on_chain: bool, home: Path, program: str | None, as_json: bool) -> None:
-    """Verify every hash and signature of the receipt FILE offline. With --on-chain or --rpc, also ask the chain."""
+def verify(
+    file: Path, rpc: str | None, on_chain: bool, result: Path | None, home: Path, program: str | None, as_json: bool
+) -> None:
+    """Check the receipt FILE and its result, and print a verdict for the whole job and what was not checked."""
+    from .receipt_result import check_result
+
     document = load_receipt(read_receipt(file))
     checks = verify_receipt(document)
+    result_check = check_result(document, file, result)
+    checks += result_check.checked
     if on_chain and rpc is None:
         rpc = os.environ.get("CYXNODE_RPC") or load_config(home).get(("receipt", "verify"), "rpc") or DEFAULT_RPC
-    if rpc is not None:
-        checks += trio.run(_compare_with_chain, document, rpc, program)
-    if is_version_1(document):
-        from ...client.legacy.receipts import GUARANTEE
-
-        precision = "float32"
-        guarantee = GUARANTEE
-    else:
-        contents = open_receipt(document)
-        precision = contents.precision
-        guarantee = guarantee_of(contents)
+    chain_lines, failures = ([], []) if rpc is None else trio.run(_compare_with_chain, document, rpc, program)
+    checks += chain_lines
+    assessment = assess(document, on_chain=rpc is not None, failures=failures)
+    verification = assessment.verification
+    not_checked = [*result_check.not_checked, *assessment.not_checked]
     if as_json:
-        click.echo(json.dumps({"valid": True, "checked": checks, "precision": precision, "guarantee": guarantee}))
-    else:
-        click.echo("\n".join(f"ok  {line}" for line in checks))
-        click.echo(f"precision {precision}: {guarantee}")
-        click.echo("the receipt is valid")
+        fields = {"valid": True, "checked": checks, **asdict(assessment), "not_checked": not_checked}
+        click.echo(json.dumps(fields | {"on_chain": rpc is not None, "result_checked": bool(result_check.checked)}))
+        return
+    lines = [f"ok  {line}" for line in checks]
+    lines += [f"failed claim  {_failure_text(failure)}" for failure in verification.failed_claims]
+    lines += [f"not checked  {line}" for line in not_checked]
+    lines += [f"precision {assessment.precision}: {assessment.guarantee}", "the receipt is valid"]
+    condition = ", if the chain confirms it" if rpc is None and verification.verdict == VERIFIED else ""
+    lines.append(f"verdict{condition}: {verification}")
+    click.echo("\n".join(map(plain, lines)))
 
 
-async def _compare_with_chain(document: dict[str, Any], rpc: str, program: str | None) -> list[str]:
-    """Check a receipt against the chain, and return a line for each check that passed."""
-    from ...ledger.wallet.receipts import check_on_chain
+def _failure_text(failure: FailedClaim) -> str:
+    return f"number {failure.number} of contract {failure.job_id}, by worker {failure.worker}"
+
+
+async def _compare_with_chain(
+    document: dict[str, Any], rpc: str, program: str | None
+) -> tuple[list[str], list[FailedClaim]]:
+    """Check a receipt against the chain, and return a line for each check that passed, and the failed claims."""
+    from ...ledger.wallet.receipts import chain_findings
     from ...protocol.envelope.identity import KeyPair
     from ..chain.session import open_wallet
 
@@ -92,12 +109,9 @@ async def _compare_with_chain(document: dict[str, Any], rpc: str, program: str |
         if is_version_1(document):
             from ...client.legacy import receipts
 
-            return await receipts.check_on_chain(document, reader.rpc, reader.ledger.program)
-        return [
-            line
-            for part in contract_receipts(document)
-            for line in await check_on_chain(part, reader.ledger, reader.rpc)
-        ]
+            return await receipts.check_on_chain(document, reader.rpc, reader.ledger.program), []
+        findings = await chain_findings(document, reader.ledger, reader.rpc)
+        return findings.lines, findings.failures
 
 
 @receipt.command()
@@ -133,7 +147,10 @@ def _receipt_lines(fields: dict[str, Any]) -> Iterator[str]:
     for number, instalment in enumerate(fields.get("instalments", ()), 1):
         cost = f"{format_cyx(int(instalment['price_micro_cyx']))} CYX"
         approvals = len(instalment["verified_by"])
-        yield f"{f'instalment {number}':16} {instalment['units']} units for {cost}, {approvals} approvals"
+        suffix = "" if approvals else ", not verified"
+        yield f"{f'instalment {number}':16} {instalment['units']} units for {cost}, {approvals} approvals{suffix}"
+    for failure in named_failures(fields):
+        yield f"{'failed claim':16} {_failure_text(failure)}"
     if len(fields.get("stages", ())) < 2:
         return
     for number, stage in enumerate(fields["stages"], 1):

@@ -9,13 +9,9 @@ from ...ledger.contracts.layout import LOCAL_PROGRAM_ID
 from ...ledger.legacy import first_program
 from ...protocol.errors import LocalError
 from ...protocol.evidence.frozen.receipt1 import prove
-from ...protocol.stored import FIRST_RELEASE
 from .escrow_history import read_history
 from .jobs import audit_json
 
-GUARANTEE = (
-    f"A committee of release {FIRST_RELEASE} signed the settlement. Its members checked samples of a paid result."
-)
 _MEMBERS_FROM = 4  # The index of the first committee member among the accounts of the `seat` instruction.
 
 

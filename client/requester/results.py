@@ -79,7 +79,9 @@ def save_result(result: JobResult, folder: Path) -> dict[str, str]:
             kind = RESULT_KINDS[result.kind]
             path = folder / f"{result.name}.{RESULT_FILES[kind]}"
             if kind == "answers":
-                _write_json(path, {"answers": replies_of(result)})
+                # With the token ids, `receipt verify` can rebuild the bytes that the receipt's hash covers.
+                token_ids = [reply.token_ids for reply in open_replies(bytes(result.result))]
+                _write_json(path, {"answers": replies_of(result), "token_ids": token_ids})
                 staging_path.unlink(missing_ok=True)
             else:
                 data = result.result

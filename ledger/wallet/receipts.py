@@ -6,6 +6,8 @@ The file alone proves who signed. Only the chain knows who was on the jury.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass, field
+from itertools import pairwise
 from typing import Any
 
 from solders.pubkey import Pubkey
@@ -13,8 +15,10 @@ from solders.pubkey import Pubkey
 from ...protocol.contract.statements import terms_bytes
 from ...protocol.errors import LocalError
 from ...protocol.evidence.frozen import protocol3, receipt2, receipt5
-from ...protocol.evidence.receipt import open_receipt
-from ...protocol.units import base58
+from ...protocol.evidence.receipt import contract_receipts, open_receipt
+from ...protocol.evidence.verdict import named_failures
+from ...protocol.evidence.verification import FailedClaim
+from ...protocol.units import base58, parse_id
 from ..client.contract_calls import ContractCalls
 from ..client.ledger import LedgerClient
 from ..client.replay import ReplayedInstruction, replay
@@ -26,12 +30,63 @@ from ..runtime.calls import ProgramCall
 _OPEN = "was started and is open: its worker is paid when it ends"
 
 
+@dataclass(slots=True)
+class ChainFindings:
+    """One line per fact that the chain confirms, and the claims that failed there."""
+
+    lines: list[str] = field(default_factory=list)
+    failures: list[FailedClaim] = field(default_factory=list)
+
+
 async def check_on_chain(receipt: dict[str, Any], ledger: LedgerClient, rpc: HistoryRpc) -> list[str]:
-    """Check a receipt that has passed `verify_receipt` against the chain, and return one line per confirmed fact.
+    """Return the lines of `chain_findings`."""
+    return (await chain_findings(receipt, ledger, rpc)).lines
+
+
+async def chain_findings(receipt: dict[str, Any], ledger: LedgerClient, rpc: HistoryRpc) -> ChainFindings:
+    """Check every contract and failed claim of a receipt that has passed `verify_receipt` against the chain.
 
     Raises LocalError if the chain contradicts a field, or if the server lacks the necessary history.
     """
-    settlement = open_receipt(receipt)
+    findings = ChainFindings()
+    for part in contract_receipts(receipt):
+        await _check_contract(open_receipt(part), ledger, rpc, findings)
+    for failure in named_failures(receipt):
+        if failure in findings.failures:
+            continue
+        job = parse_id(failure.job_id, field="receipt.failed_claims")
+        if not (steps := replay(await _calls_of(job, ledger, rpc), await ledger.config())):
+            raise _missing_history_error(f"contract {failure.job_id}")
+        _follow_claims(steps, findings)
+        if failure not in findings.failures or base58(steps[0].contract.requester) != receipt["requester"]:
+            text = f"claim {failure.number} of contract {failure.job_id} is no failed claim of this buyer and worker"
+            raise _mismatch_error("failed_claims", text)
+    return findings
+
+
+async def _calls_of(job: bytes, ledger: LedgerClient, rpc: HistoryRpc) -> list[ProgramCall]:
+    account = bytes(contract_address(Pubkey.from_bytes(ledger.program), job))
+    return await ContractCalls(rpc, ledger.program, account).all()
+
+
+def _follow_claims(steps: Sequence[ReplayedInstruction], findings: ChainFindings) -> None:
+    """Add a contract's repeated and failed claims. Before release 0.5.0, other work could replace a failed claim."""
+    for before, after in pairwise(step.contract for step in steps):
+        claim = before.claim
+        if claim is None or (after.claims == before.claims and not after.closed):
+            continue
+        name = f"chain: claim {claim.number} of contract {base58(before.job)}"
+        if after.claim is not None and (after.claim.digest, after.claim.units) == (claim.digest, claim.units):
+            findings.lines.append(f"{name} was repeated unchanged as claim {after.claim.number}")
+        else:
+            cause = "it was unpaid when the contract closed" if after.closed else "other work replaced it"
+            findings.lines.append(f"{name} failed: {cause}")
+            findings.failures.append(FailedClaim(base58(before.job), base58(before.worker), claim.number))
+
+
+async def _check_contract(
+    settlement: receipt2.Settled, ledger: LedgerClient, rpc: HistoryRpc, findings: ChainFindings
+) -> None:
     network = settlement.network
     if ledger.program != network.program:
         raise LocalError(
@@ -44,14 +99,15 @@ async def check_on_chain(receipt: dict[str, Any], ledger: LedgerClient, rpc: His
         )
     if config.treasury != network.treasury:
         raise _mismatch_error("network.treasury", "is not the treasury of this network")
-    account = bytes(contract_address(Pubkey.from_bytes(network.program), settlement.contract.job))
-    calls = await ContractCalls(rpc, network.program, account).all()
+    calls = await _calls_of(settlement.contract.job, ledger, rpc)
     if isinstance(settlement, receipt5.Settled):
-        state, jurors = _check_instalments(settlement, replay(calls, config))
+        steps = replay(calls, config)
+        state, jurors = _check_instalments(settlement, steps)
+        _follow_claims(steps, findings)
     else:
         state, jurors = _check_former(settlement, calls)
     jury_lines = [f"chain: these {jurors} jurors were selected and paid"] if jurors else []
-    return [f"chain: contract {base58(settlement.contract.job)} {state}", *jury_lines]
+    findings.lines += [f"chain: contract {base58(settlement.contract.job)} {state}", *jury_lines]
 
 
 def _check_instalments(settlement: receipt5.Settled, steps: Sequence[ReplayedInstruction]) -> tuple[str, int]:
@@ -64,12 +120,20 @@ def _check_instalments(settlement: receipt5.Settled, steps: Sequence[ReplayedIns
     assert isinstance(terms, protocol3.Terms)
     if first.worker != settlement.contract.worker or terms_bytes(first.terms) != terms.packed():
         raise _mismatch_error("evidence.award", "is not the award that started this contract on the chain")
-    signers_by_claim = {
-        (step.contract.claims, step.contract.result): step.contract.signers for step in steps if step.paid
+    payments = {
+        after.result: after
+        for before, after in pairwise(step.contract for step in steps)
+        if after.result != before.result
     }
+    unlisted_fees = 0
     for instalment in settlement.instalments:
-        if (signers := signers_by_claim.get((instalment.evidence.number, instalment.digest))) is None:
+        if (payment := payments.get(instalment.digest)) is None:
+            if last.closed:
+                text = f"the chain has no payment for claim {instalment.evidence.number} with this result"
+                raise _mismatch_error("instalments", text)
             raise _missing_history_error(f"payment for claim {instalment.evidence.number}")
+        signers = payment.signers
+        unlisted_fees += len(set(signers) - set(instalment.signers))
         for juror in set(instalment.signers) - set(signers):
             raise _unpaid_juror_error(juror)
     if settlement.instalments and last.paid_units != settlement.contract.units:
@@ -78,6 +142,8 @@ def _check_instalments(settlement: receipt5.Settled, steps: Sequence[ReplayedIns
     if not settlement.instalments and not last.closed:
         return _OPEN, 0
     state = "was started and finished" if last.closed else "was started, and its claims were paid"
+    if unlisted_fees:
+        state += f", with more jurors' fees than the receipt lists: {unlisted_fees}"
     return state, len(settlement.contract.right)
 
 

@@ -3,31 +3,35 @@
 The readable fields are derived from signed evidence: awards with their bids, the worker's claims, and the signatures of
 jurors and buyer. `verify_receipt` recomputes them. Fields that nobody else signs, such as the timeline, are covered by
 the buyer's signature over one digest per field, so a changed field can be named. Only the chain can confirm that the
-jurors were randomly selected, which `cyxnode receipt verify --rpc` checks.
+jurors were randomly selected, which `cyxnode receipt verify --on-chain` checks.
 
 A response in a conversation has no claim and no jurors. Its receipt describes the contract as if it had ended there,
 and its result is the worker's signed summary of that response.
 
 Each receipt version has its own verifier in `frozen/`. This module picks the verifier and describes its findings.
+`verdict.py` says what they mean for the whole job.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict
 from typing import Any
 
 from ..causes import shortened
 from ..envelope.codec import read_json
 from ..envelope.identity import KeyPair
 from ..errors import CyxError, LocalError
-from ..precision import guarantee
 from ..units import format_cyx
-from .frozen import receipt1, receipt2, receipt3, receipt4, receipt5
+from .frozen import receipt1, receipt2, receipt3, receipt4, receipt5, receipt6
 from .frozen.receipt2 import Evidence, ReceiptFormat, Settled
+from .frozen.receipt4 import ProvenStage
+from .verification import FailedClaim
 
 RECEIPT_MAX_BYTES = 64 * 1024 * 1024  # a training of a million steps in 1,024 instalments takes about 12 MB
-NEWEST = receipt5.ReceiptFormat()
-_RELEASED = receipt2.ReceiptFormat(), receipt3.ReceiptFormat(), receipt4.ReceiptFormat()
+NEWEST = receipt6.ReceiptFormat()
+VERSION_5 = receipt5.ReceiptFormat()
+_RELEASED = receipt2.ReceiptFormat(), receipt3.ReceiptFormat(), receipt4.ReceiptFormat(), VERSION_5
 FORMATS: dict[int, ReceiptFormat] = {receipt_format.version: receipt_format for receipt_format in (*_RELEASED, NEWEST)}
 
 
@@ -40,6 +44,18 @@ def format_for(evidence: Evidence) -> ReceiptFormat:
     envelopes = (evidence.award, *evidence.opinions, evidence.answered)
     protocol_version = max((NEWEST.rules_of(raw).version for raw in envelopes if raw), default=0)
     return next(candidate for candidate in FORMATS.values() if candidate.protocols[-1].version >= protocol_version)
+
+
+def job_fields(stages: Sequence[ProvenStage], failed_claims: Sequence[FailedClaim] = ()) -> dict[str, Any]:
+    """Return the fields that follow from a job's contracts. Raises RemoteError if they do not continue each other.
+
+    Version 5 is used where it says the same as version 6, so that release 0.4.0 can verify the receipt.
+    """
+    fields = NEWEST.derive_job(stages)
+    has_acceptance = any(receipt6.accepted_instalments(stage.found) for stage in stages)
+    if failed_claims or has_acceptance or fields["stages"][0]["first_unit"]:
+        return fields | {"failed_claims": [asdict(claim) for claim in failed_claims]}
+    return {"version": VERSION_5.version, **VERSION_5.derive_job(stages)}
 
 
 def is_version_1(receipt: Mapping[str, Any]) -> bool:
@@ -116,22 +132,13 @@ def open_receipt(receipt: dict[str, Any]) -> Settled:
 def contract_receipts(receipt: dict[str, Any]) -> list[dict[str, Any]]:
     """Return each contract of a verified receipt, in a form that `open_receipt` takes."""
     version_3_fields = {"version": receipt3.ReceiptFormat.version, "network": receipt["network"]}
-    if receipt["version"] < NEWEST.version:
+    if receipt["version"] < VERSION_5.version:
         return [stage | version_3_fields for stage in receipt["stages"]] if "stages" in receipt else [receipt]
     earlier = [
         evidence | version_3_fields if "draw" in evidence else receipt | stage | {"evidence": evidence}
         for stage, evidence in zip(receipt["stages"], receipt["evidence"]["earlier"], strict=False)
     ]
     return [*earlier, receipt]
-
-
-def guarantee_of(settlement: Settled) -> str:
-    """Describe what a job's verification guarantees. For training and prediction, this depends on the precision."""
-    if not settlement.contract.right:
-        return "This result is not verified: no jurors checked it. The receipt shows only who sold it and what it cost."
-    if settlement.award.announce.kind == "infer":
-        return "Jurors checked randomly selected responses against the same model file, which determines the precision."
-    return guarantee(settlement.precision)
 
 
 def _findings(receipt: dict[str, Any], settlement: Settled) -> list[str]:
@@ -158,12 +165,13 @@ def _findings(receipt: dict[str, Any], settlement: Settled) -> list[str]:
     at_most = "at most " if award.announce.kind in ("infer", "converse") else ""
     units = f"{contract.units} of {at_most}{contract.terms.units} units"
     if instalments:
-        approved = (
-            f"{len(jurors)} juror{'s' * (len(jurors) > 1)} signed their approval"
-            if jurors
-            else "not verified: the job was sold without a jury"
+        signatures = [f"{len(jurors)} key{'s' * (len(jurors) > 1)} signed an approval"] if jurors else []
+        if accepted := len(receipt6.accepted_instalments(settlement)):
+            signatures.append(f"not verified: the buyer accepted {accepted} claim{'s' * (accepted > 1)}")
+        approved = "; ".join(signatures) or "not verified: the job was sold without a jury"
+        lines.append(
+            f"{approved}; {units} were claimed" + f" in {len(instalments)} instalments" * (len(instalments) > 1)
         )
-        lines.append(f"{approved}; {units} were paid" + f" in {len(instalments)} instalments" * (len(instalments) > 1))
     else:
         lines += [f"{len(jurors)} jurors signed {'RIGHT' if contract.right else contract.status}"] if jurors else []
         lines += [f"the buyer accepted {units}"] if contract.status == "PAID" else []
@@ -182,7 +190,10 @@ def _stage_findings(receipt: dict[str, Any]) -> list[str]:
         origin = "started from the final checkpoint of the previous stage" if number > 1 else "started the job"
         if not stage["chained"]:
             origin = "only the buyer attests its initial checkpoint"
-        lines.append(f"stage {number}: {units}, award and {len(stage['verified_by'])} jurors' signatures; {origin}")
+        signatures = f"award and {len(stage['verified_by'])} jurors' signatures"
+        if not stage["verified_by"] or stage.get("verification") == receipt5.NOT_VERIFIED:
+            signatures += ", not verified"
+        lines.append(f"stage {number}: {units}, {signatures}; {origin}")
     cost = f"{format_cyx(total['paid_micro_cyx'])} CYX"
     return [*lines, f"{len(lines)} stages: {total['units']['paid']} of {total['units']['all']} units for {cost} in all"]
 

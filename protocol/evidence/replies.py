@@ -41,6 +41,10 @@ class Reply(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
             raise ValueError("the token ids are truncated")
 
     @property
+    def token_ids(self) -> tuple[int, ...]:
+        return struct.unpack(f"<{len(self.tokens) // 4}I", self.tokens)
+
+    @property
     def weighed(self) -> int:
         """The billable tokens, computed from the input and output counts that the reply states."""
         return self.prompt_tokens * PROMPT_TOKEN_UNITS + len(self.tokens) // 4 * GENERATED_TOKEN_UNITS
@@ -54,7 +58,7 @@ class Replies(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
 
 def claimed_response(reply: Reply, prompt_index: int) -> Generated:
     """Convert a reply to the form that a juror's model checks."""
-    tokens = struct.unpack(f"<{len(reply.tokens) // 4}I", reply.tokens)
+    tokens = reply.token_ids
     return Generated(
         prompt_index, reply.text, tokens, reply.prompt_tokens, len(tokens), reply.stop_reason, compute_ms=0, trace=b""
     )

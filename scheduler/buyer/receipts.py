@@ -10,16 +10,18 @@ from typing import TYPE_CHECKING, Any
 from ...protocol.contract.draw import SIGNERS_MAX
 from ...protocol.envelope.identity import KeyPair, verify
 from ...protocol.errors import RemoteError
-from ...protocol.evidence.frozen import receipt3, receipt5
+from ...protocol.evidence.frozen import receipt3, receipt5, receipt6
 from ...protocol.evidence.frozen.protocol1 import Answered, AuditedAward
 from ...protocol.evidence.frozen.receipt2 import Evidence, Network, Settled
 from ...protocol.evidence.frozen.receipt4 import ProvenStage, is_leaf
 from ...protocol.evidence.frozen.receipt5 import VERSION_4, ClaimEvidence
-from ...protocol.evidence.receipt import NEWEST, format_for
+from ...protocol.evidence.receipt import NEWEST, VERSION_5, format_for, job_fields, sign_receipt
+from ...protocol.evidence.verification import FailedClaim
 from ...protocol.messages.deal import Approval, ApprovedClaim
 from ...protocol.order import TrainOrder, decode_order
 from ...protocol.ports.machine import Store
-from ...protocol.units import Buffer, JobId, NodeId
+from ...protocol.units import Buffer, JobId, NodeId, base58
+from ..contract.instalments import read_claim
 from ..legacy.receipts import prove_former_stage
 from .log.job_log import JobLog
 from .plan import read_stages, write_stage
@@ -73,11 +75,10 @@ class ReceiptLog:
             return None
         job_log = self.recorder.job_log
         buyer_fields = _buyer_fields(job_log, job_log.stages, job_log.ended_at_ms)
-        if earlier := self.before(decode_order(work.order).before):
-            return self._chained_receipt(earlier, buyer_fields, stage) or _single_receipt(
-                stage, buyer_fields, self.chain.party.wire.key
-            )
-        return _single_receipt(stage, buyer_fields, self.chain.party.wire.key)
+        earlier = self.before(decode_order(work.order).before)
+        if earlier and (receipt := self._chained_receipt(earlier, buyer_fields, stage)):
+            return receipt
+        return _single_receipt(stage, buyer_fields, self.chain.party.wire.key, self._failed_claims())
 
     async def last_result(self, unit: int) -> tuple[Buffer, Receipt | None] | None:
         """Return the result and receipt of the contracts before `unit`, or None if no result is stored."""
@@ -87,20 +88,32 @@ class ReceiptLog:
         buyer_fields = {name: stored[-1][name] for name in BUYER_FIELDS}
         return None if result is None else (result, self._chained_receipt(stored, buyer_fields))
 
+    def _failed_claims(self) -> list[FailedClaim]:
+        contracts = (record.contract for record in self.recorder.job_log.account.contracts)
+        return [
+            FailedClaim(base58(contract.job), base58(contract.worker), contract.claims)
+            for contract in contracts
+            if contract is not None and contract.unpaid_claim
+        ]
+
     def _prove_stage(self, work: PaidWork) -> ProvenStage | None:
         network = _network(self.chain)
         job_log = self.recorder.job_log
         award = job_log.evidence.get("award", b"")
         try:
-            if format_for(Evidence(award)) is not NEWEST:
+            if format_for(Evidence(award)) is not VERSION_5:
                 file = work.claims[-1].file if work.claims else job_log.evidence.get("claim", b"")
                 opinions = (*work.former_opinions, *job_log.opinions.values())
                 evidence = Evidence(job_log.evidence["award"], file, opinions=opinions)
                 return prove_former_stage(work.contract, work.stored, evidence, network, self.chain.party.wire.key)
             audited = receipt5.audit_award(network, award)
-            claims = [_claim_evidence(claim, network, audited) for claim in work.claims[:-1]]
-            claims += [_claim_evidence(claim, network, audited, work.contract.signers) for claim in work.claims[-1:]]
-            settled = receipt5.prove_claims(network, award, work.order, claims)
+            claims = []
+            paid_units = 0
+            for claim in work.claims:
+                paid_units += read_claim(claim.file).charged
+                signers = work.contract.signers if claim is work.claims[-1] else None
+                claims.append(_claim_evidence(claim, network, audited, paid_units, signers))
+            settled = receipt6.prove_claims(network, award, work.order, claims)
             if (settled.contract.digest, settled.contract.units) != (work.contract.result, work.contract.paid_units):
                 raise RemoteError("the claims are not those that the chain has paid")
             return ProvenStage(settled, work.order)
@@ -112,7 +125,8 @@ class ReceiptLog:
         self, stored: Sequence[dict[str, Any]], buyer_fields: Receipt, *last: ProvenStage
     ) -> Receipt | None:
         try:
-            return _staged_receipt([*map(_decode_stage, stored), *last], buyer_fields, self.chain.party.wire.key)
+            stages = [*map(_decode_stage, stored), *last]
+            return _staged_receipt(stages, buyer_fields, self.chain.party.wire.key, self._failed_claims())
         except RemoteError as error:
             self.recorder.warn(f"the receipt does not cover the earlier contracts: {error}")
             return None
@@ -131,7 +145,7 @@ def answer_receipt(job_log: JobLog, chain: ContractWatcher, answered: bytes, at_
     writer = format_for(evidence)
     units = writer.open_envelope(answered, network.genesis, Answered).message.units
     settled: Settled
-    if writer is NEWEST:
+    if writer is VERSION_5:
         accepted = key.sign(receipt5.acceptance(network, receipt5.audit_award(network, evidence.award), units))
         settled = receipt5.prove_answer(network, replace(evidence, acceptance=accepted))
     else:
@@ -153,12 +167,15 @@ def _buyer_fields(job_log: JobLog, reached_ms: Mapping[str, int], ended_ms: int)
 
 
 def _claim_evidence(
-    claim: ApprovedClaim, network: Network, award: AuditedAward, signers: Sequence[bytes] | None = None
+    claim: ApprovedClaim, network: Network, award: AuditedAward, paid_units: int, signers: Sequence[bytes] | None
 ) -> ClaimEvidence:
     """Return a claim's evidence with only its valid approvals, so that a worker cannot spoil it with others.
 
-    For the last claim, the chain provides the `signers`.
+    `paid_units` include the claim's own. For the last claim, the chain provides the `signers`.
     """
+    acceptance = receipt5.acceptance(network, award, paid_units)
+    if claim.acceptance and not signers and verify(award.requester, acceptance, claim.acceptance):
+        return receipt6.AcceptedClaim(claim.file, claim.number, (), claim.acceptance)
     message = receipt5.approval(network, award, claim.number, claim.file)
     parties = (award.requester, award.worker)
     valid = {
@@ -183,14 +200,18 @@ def _decode_stage(entry: dict[str, Any]) -> ProvenStage:
     return NEWEST.open_stage(entry["network"], entry)
 
 
-def _single_receipt(stage: ProvenStage, buyer_fields: Receipt, key: KeyPair) -> Receipt:
+def _single_receipt(
+    stage: ProvenStage, buyer_fields: Receipt, key: KeyPair, failed_claims: Sequence[FailedClaim] = ()
+) -> Receipt:
     if isinstance(stage.found, receipt5.Settled):
-        return _staged_receipt([stage], buyer_fields, key)
+        return _staged_receipt([stage], buyer_fields, key, failed_claims)
     writer = format_for(stage.found.evidence)
     return writer.sign({"version": writer.version, **buyer_fields, **writer.derive(stage.found)}, key)
 
 
-def _staged_receipt(stages: list[ProvenStage], buyer_fields: Receipt, key: KeyPair) -> Receipt:
+def _staged_receipt(
+    stages: list[ProvenStage], buyer_fields: Receipt, key: KeyPair, failed_claims: Sequence[FailedClaim]
+) -> Receipt:
     """Return the signed receipt for a sequence of contracts.
 
     If all of them are from older releases, the receipt has the format of release 0.3.0. Raises RemoteError if a
@@ -202,7 +223,8 @@ def _staged_receipt(stages: list[ProvenStage], buyer_fields: Receipt, key: KeyPa
         if claim is None or not is_leaf(claim.root, claim.charged + 1, 0, first, stage.first_proof):
             stages[index] = replace(stage, first_proof=())  # a worker must not spoil the receipt with a false proof
     if isinstance(stages[-1].found, receipt5.Settled):
-        return NEWEST.sign({"version": NEWEST.version, **buyer_fields, **NEWEST.derive_job(stages)}, key)
+        fields = job_fields(stages, failed_claims)
+        return sign_receipt({"version": fields["version"], **buyer_fields, **fields}, key)
     writer = VERSION_4 if len(stages) > 1 else receipt3.ReceiptFormat()
     staged = VERSION_4.derive_stages(stages) if len(stages) > 1 else {}
     return writer.sign({"version": writer.version, **buyer_fields, **writer.derive(stages[-1].found), **staged}, key)

@@ -10,15 +10,18 @@ from msgspec import UNSET, structs
 
 from cyxnode.protocol.contract.accounts import Contract
 from cyxnode.protocol.contract.pools import is_large
-from cyxnode.protocol.contract.statements import FLOAT32, approval_message, award_message, job_id
+from cyxnode.protocol.contract.statements import FLOAT32, acceptance_message, approval_message, award_message, job_id
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.envelope.envelope import seal
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.evidence.frozen.receipt2 import Network
+from cyxnode.protocol.evidence.frozen.receipt3 import report_statement
 from cyxnode.protocol.evidence.frozen.receipt4 import ProvenStage
-from cyxnode.protocol.evidence.frozen.receipt5 import ClaimEvidence, prove_claims
+from cyxnode.protocol.evidence.frozen.receipt5 import ClaimEvidence
+from cyxnode.protocol.evidence.frozen.receipt6 import AcceptedClaim, prove_claims
 from cyxnode.protocol.evidence.ranking import terms_of
-from cyxnode.protocol.evidence.receipt import NEWEST, sign_receipt
+from cyxnode.protocol.evidence.receipt import job_fields, sign_receipt
+from cyxnode.protocol.evidence.verification import FailedClaim
 from cyxnode.protocol.messages.deal import Approval, ApprovedClaim, ClaimFile
 from cyxnode.protocol.messages.trade import Announce, Award, Bid
 from cyxnode.protocol.order import AnyOrder, TrainOrder, encode_order, order_hash
@@ -59,12 +62,23 @@ class SampleContract:
         approved = ApprovedClaim(file=file, number=number, approvals=approvals)
         return replace(self, contract=contract, claims=(*self.claims, approved))
 
+    def delivered(self, result: str = CID, **changes: Any) -> SampleContract:
+        """Return the contract after one more paid claim, whose result the worker has signed."""
+        signature = WORKER.sign(report_statement(GENESIS, self.contract.job, result, b""))
+        return self.paid(result=result, report=b"", report_signature=signature, **changes)
+
+    def accepted(self, key: KeyPair = KEY, extra_units: int = 0, **changes: Any) -> SampleContract:
+        """Return the contract after one more claim, which was paid on the signature of `key`."""
+        sample = self.delivered(**{"jurors": []} | changes)
+        message = acceptance_message(*WHERE, sample.contract, sample.contract.paid_units + extra_units)
+        return replace(sample, claims=(*self.claims, structs.replace(sample.claims[-1], acceptance=key.sign(message))))
+
     def stage(self) -> ProvenStage:
         """Raises RemoteError unless the evidence holds."""
-        claims = [
-            ClaimEvidence(one.file, one.number, tuple((vote.juror, vote.signature) for vote in one.approvals))
-            for one in self.claims
-        ]
+        claims = []
+        for claim in self.claims:
+            fields = claim.file, claim.number, tuple((vote.juror, vote.signature) for vote in claim.approvals)
+            claims.append(AcceptedClaim(*fields, claim.acceptance) if claim.acceptance else ClaimEvidence(*fields))
         return ProvenStage(prove_claims(NETWORK, self.award, self.order, claims), self.order)
 
 
@@ -89,13 +103,12 @@ def awarded(
     return SampleContract(contract, seal(key, GENESIS, award), encoded)
 
 
-def receipt(*contracts: SampleContract, **changes: Any) -> dict[str, Any]:
+def receipt(*contracts: SampleContract, failures: tuple[FailedClaim, ...] = (), **changes: Any) -> dict[str, Any]:
     """As the buyer signs it, or one in which the buyer lies. By default of one contract in two instalments."""
     honest = {
-        "version": NEWEST.version,
         "transactions": {"started": "5" * 88},
         "timeline_ms": {"submitted": 0, "completed": 9_000},
         "completed_in_ms": 9_000,
-        **NEWEST.derive_job([one.stage() for one in contracts or [awarded(instalments=2).paid(state=CID).paid()]]),
+        **job_fields([one.stage() for one in contracts or [awarded(instalments=2).paid(state=CID).paid()]], failures),
     }
     return sign_receipt({**honest, **changes}, KEY)

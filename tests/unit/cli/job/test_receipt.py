@@ -11,6 +11,7 @@ import pytest
 from commands import in_process
 from cyxnode.protocol.contract.statements import pool_id
 from cyxnode.protocol.evidence.receipt import NEWEST
+from cyxnode.protocol.evidence.verdict import assess
 from cyxnode.protocol.precision import guarantee
 from fuzz.sample_receipt import awarded, receipt
 
@@ -46,11 +47,13 @@ def test_what_is_no_receipt_is_one_line(tmp_path: Path, change: dict[str, Any]) 
 @pytest.mark.parametrize("pool", ["float32-large", "bf16", "bf16-large"])
 def test_verify_states_the_precision_and_its_guarantee(tmp_path, pool):
     path, precision = tmp_path / "receipt.json", pool.removesuffix("-large")
-    path.write_text(json.dumps(receipt(awarded(pool=pool_id(pool)).paid())))
-    told = json.loads(in_process(tmp_path, "receipt", "verify", str(path), "--json").stdout)
-    assert (told["valid"], told["precision"], told["guarantee"]) == (True, precision, guarantee(precision))
+    document = receipt(awarded(pool=pool_id(pool)).delivered())
+    path.write_text(json.dumps(document))
+    report = json.loads(in_process(tmp_path, "receipt", "verify", str(path), "--json").stdout)
+    assert (report["valid"], report["precision"]) == (True, precision)
     printed = in_process(tmp_path, "receipt", "verify", str(path)).stdout
-    assert f"precision {precision}: {guarantee(precision)}" in printed
+    assert f"precision {precision}: {report['guarantee']}" in printed
+    assert assess(document, on_chain=True).guarantee == guarantee(precision) != report["guarantee"]
     path.write_text(
         json.dumps(
             receipt(awarded(pool=pool_id(pool)).paid(), precision="bf16" if precision == "float32" else "float32")

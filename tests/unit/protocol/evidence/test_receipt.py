@@ -15,12 +15,12 @@ from cyxnode.protocol.evidence.frozen.receipt4 import is_leaf
 from cyxnode.protocol.evidence.receipt import (
     RECEIPT_MAX_BYTES,
     contract_receipts,
-    guarantee_of,
     load_receipt,
     open_receipt,
     sign_receipt,
     verify_receipt,
 )
+from cyxnode.protocol.evidence.verdict import assess
 from cyxnode.protocol.limits.compute import STEPS_MAX
 from cyxnode.protocol.limits.deal import WORK_REPORT_MAX_BYTES
 from cyxnode.protocol.limits.trade import INSTALMENTS_MAX
@@ -48,7 +48,7 @@ def test_it_covers_all_instalments_of_all_contracts():
     assert (loaded["status"], loaded["verification"]) == ("PAID", "approved by jurors")
     assert [one["units"] for one in loaded["instalments"]] == [250, 250]
     assert loaded["stages"][0]["verified_by"] == [base58(key.node_id) for key in MORE_JURORS[:4]]
-    assert "3 jurors signed their approval; 500 of 500 units were paid in 2 instalments" in lines
+    assert "3 keys signed an approval; 500 of 500 units were claimed in 2 instalments" in lines
     assert "1000 of 1000 units" in lines[-1]
     opened = [(one["job"], open_receipt(one).contract.digest) for one in contract_receipts(loaded)]
     assert opened == [(base58(one.contract.job), one.contract.result) for one in (FIRST, SECOND)]
@@ -62,7 +62,7 @@ def test_work_without_a_jury_is_called_not_verified():
         0,
     )
     assert any(line.startswith("not verified") for line in verify_receipt(unverified))
-    assert "not verified" in guarantee_of(open_receipt(unverified))
+    assert "not verified" in assess(unverified).guarantee
     unverified_start = awarded(instalments=2, min_jury=0).paid(jurors=[], state=STATE)
     assert receipt(unverified_start, SECOND)["verification"] == "not verified"
     with pytest.raises(LocalError, match=r"receipt\.verification: does not follow"):

@@ -1,0 +1,105 @@
+"""Hashes a job's result file, and compares it with the receipt."""
+
+from __future__ import annotations
+
+import struct
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from ...client.requester.job_index import RESULTS
+from ...client.requester.saved_checkpoints import checkpoint_files, read_index
+from ...common.files import read_or_map
+from ...protocol.envelope import codec
+from ...protocol.envelope.cid import cid_of
+from ...protocol.errors import LocalError
+from ...protocol.evidence.receipt import RECEIPT_MAX_BYTES
+from ...protocol.evidence.replies import Replies, Reply
+
+_FIX = "give this job's own result with --result; its buyer gets it with cyxnode job result JOB"
+
+
+@dataclass(frozen=True, slots=True)
+class ResultCheck:
+    """One line for each file that matches the receipt, and one for each thing that could not be compared."""
+
+    checked: tuple[str, ...] = ()
+    not_checked: tuple[str, ...] = ()
+
+
+def check_result(receipt: dict[str, Any], receipt_path: Path, result_path: Path | None) -> ResultCheck:
+    """Hash `result_path`, or else the result beside a valid receipt. Raises LocalError if it is another result."""
+    uri = receipt["result"].get("uri")
+    if uri is None:
+        if result_path is not None:
+            raise LocalError("this receipt names no result file", field="result", fix="leave out --result")
+        return ResultCheck(not_checked=("the response's text",) if receipt["result"] else ())
+    if result_path is None:
+        paths, not_checked = _files_beside(receipt_path, receipt["job"])
+    else:
+        paths, not_checked = [result_path], []
+    checked = []
+    for path in paths:
+        if _compare(path, uri):
+            checked.append(f"result: {path.name} has the hash that the receipt names")
+            continue
+        problem = f"{path.name} lacks the token ids that the hash covers, which are saved since release 0.5.0"
+        if result_path is not None:
+            raise LocalError(problem, field="result", fix="leave out --result")
+        not_checked.append(f"the result: {problem}")
+    return ResultCheck(tuple(checked), tuple(not_checked))
+
+
+def _files_beside(receipt_path: Path, job: str) -> tuple[list[Path], list[str]]:
+    """Return the result files in a receipt's folder, and a line for each thing there that its hash does not cover."""
+    folder = receipt_path.parent
+    paths = []
+    not_checked = []
+    for name in dict.fromkeys((receipt_path.name.removesuffix(".receipt.json"), job)):
+        index = read_index(folder, name)
+        for path in filter(Path.exists, (folder / f"{name}.{suffix}" for suffix in RESULTS.values())):
+            if index.steps and index.best_step not in (None, index.steps[-1]):
+                not_checked.append(f"{path.name}: it is the best checkpoint, and a receipt covers the last one")
+                paths += [file for step, file in checkpoint_files(folder, name).items() if step == index.steps[-1]]
+            else:
+                paths.append(path)
+        others = (f"{name}.{suffix}" for suffix in ("adapter", "checkpoints", "combined.safetensors"))
+        not_checked += [f"{other}, which has no hash in the receipt" for other in others if (folder / other).exists()]
+    if not paths:
+        not_checked.insert(0, "the result: its file is not beside the receipt (use --result FILE)")
+    return paths, not_checked
+
+
+def _compare(path: Path, uri: str) -> bool:
+    """Return whether a file could be compared with `uri`. Raises LocalError if it differs or cannot be read."""
+    try:
+        if not path.is_file():
+            raise LocalError(f"{path} is not a file", field="result", fix=_FIX)
+        data = read_or_map(path)
+    except OSError as error:
+        raise LocalError(f"{path}: {error.strerror}", field="result", fix=_FIX) from None
+    if path.suffix == ".json" and len(data) <= RECEIPT_MAX_BYTES:
+        try:
+            document = codec.read_json(bytes(data))
+            if "answers" in document and "token_ids" not in document:
+                return False
+            data = _delivered_replies(document)
+        except (ValueError, TypeError, LookupError, OverflowError, RecursionError, struct.error):
+            raise LocalError(f"{path} is not a complete file of answers", field="result", fix=_FIX) from None
+    if f"ipfs://{cid_of(data)}" != uri:
+        raise LocalError(f"{path} does not have the hash that the receipt names", field="result", fix=_FIX)
+    return True
+
+
+def _delivered_replies(document: dict[str, Any]) -> bytes:
+    """Rebuild the bytes that the worker delivered from a file of answers."""
+    replies = tuple(
+        Reply(
+            text=answer["text"],
+            tokens=struct.pack(f"<{answer['tokens_generated']:d}I", *token_ids),
+            prompt_tokens=answer["prompt_tokens"],
+            stop_reason=answer["stop_reason"],
+        )
+        for answer, token_ids in zip(document["answers"], document["token_ids"], strict=True)
+    )
+    return codec.encode(Replies(replies=replies))
