@@ -165,13 +165,12 @@ def _findings(receipt: dict[str, Any], settlement: Settled) -> list[str]:
     at_most = "at most " if award.announce.kind in ("infer", "converse") else ""
     units = f"{contract.units} of {at_most}{contract.terms.units} units"
     if instalments:
-        signatures = [f"{len(jurors)} key{'s' * (len(jurors) > 1)} signed an approval"] if jurors else []
+        signatures = [f"{len(jurors)} juror{'s' * (len(jurors) > 1)} signed their approval"] if jurors else []
         if accepted := len(receipt6.accepted_instalments(settlement)):
             signatures.append(f"not verified: the buyer accepted {accepted} claim{'s' * (accepted > 1)}")
         approved = "; ".join(signatures) or "not verified: the job was sold without a jury"
-        lines.append(
-            f"{approved}; {units} were claimed" + f" in {len(instalments)} instalments" * (len(instalments) > 1)
-        )
+        paid = f"{units} were paid" + f" in {len(instalments)} instalments" * (len(instalments) > 1)
+        lines.append(f"{approved}; {paid}, according to the file")
     else:
         lines += [f"{len(jurors)} jurors signed {'RIGHT' if contract.right else contract.status}"] if jurors else []
         lines += [f"the buyer accepted {units}"] if contract.status == "PAID" else []

@@ -139,13 +139,14 @@ def _claim_evidence(entry: dict[str, Any]) -> ClaimEvidence:
 
 def _check_failed_claims(entries: object) -> None:
     field = "receipt.failed_claims"
+    fix = "do not rely on this receipt"
     if not isinstance(entries, list) or len(entries) > FAILED_CLAIMS_MAX:
-        raise LocalError(f"is not a list of at most {FAILED_CLAIMS_MAX} claims", field=field)
+        raise LocalError(f"is not a list of at most {FAILED_CLAIMS_MAX} claims", field=field, fix=fix)
     for entry in entries:
         types = {name: type(value) for name, value in entry.items()} if isinstance(entry, dict) else {}
         if types != {"job_id": str, "worker": str, "number": int} or not 0 < entry["number"] < 2**32:
-            raise LocalError("needs a job_id, a worker and a claim's number in each entry", field=field)
+            raise LocalError("needs a job_id, a worker and a claim's number in each entry", field=field, fix=fix)
         parse_id(entry["job_id"], field=field)
         parse_id(entry["worker"], field=field)
     if len({entry["job_id"] for entry in entries}) < len(entries):
-        raise LocalError("names a contract twice", field=field)
+        raise LocalError("names a contract twice", field=field, fix=fix)

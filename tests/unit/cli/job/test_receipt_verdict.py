@@ -140,4 +140,5 @@ def test_the_receipts_of_every_release_get_a_verdict_and_match_their_weights(rel
         expected = "approved by jurors" if document["verified_by"] else "not verified"
         assert report["verification"]["verdict"] == (expected if document["paid"]["worker"] else "nothing paid")
         hashed_results += report["result_checked"]
-    assert hashed_results == len(list(tmp_path.glob("*.safetensors"))) > 0
+    delivered_files = [path for path in tmp_path.glob("*.safetensors") if ".combined" not in path.name]
+    assert hashed_results == len(delivered_files) > 0

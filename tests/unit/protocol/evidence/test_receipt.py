@@ -48,7 +48,7 @@ def test_it_covers_all_instalments_of_all_contracts():
     assert (loaded["status"], loaded["verification"]) == ("PAID", "approved by jurors")
     assert [one["units"] for one in loaded["instalments"]] == [250, 250]
     assert loaded["stages"][0]["verified_by"] == [base58(key.node_id) for key in MORE_JURORS[:4]]
-    assert "3 keys signed an approval; 500 of 500 units were claimed in 2 instalments" in lines
+    assert "3 jurors signed their approval; 500 of 500 units were paid in 2 instalments, according to the file" in lines
     assert "1000 of 1000 units" in lines[-1]
     opened = [(one["job"], open_receipt(one).contract.digest) for one in contract_receipts(loaded)]
     assert opened == [(base58(one.contract.job), one.contract.result) for one in (FIRST, SECOND)]
