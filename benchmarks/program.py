@@ -147,7 +147,7 @@ async def _send_contract_transactions(scenario: Scenario) -> None:
 async def measure() -> dict[str, Any]:
     """Return the cost of each transaction, and the total fees of a job with one instalment."""
     cluster = LocalChain(random.Random(1).randbytes, now_unix_s=1_800_000_000)
-    await ensure_genesis(cluster)
+    await ensure_genesis(cluster, seats_claims=False)
     scenario = Scenario(cluster)
     await _send_funding_transactions(scenario)
     await _send_contract_transactions(scenario)

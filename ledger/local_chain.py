@@ -61,12 +61,15 @@ async def serve_chain(
     path = data_dir / "chain" if data_dir is not None else None
     cluster = _load(path, behavior)
     try:
-        await ensure_genesis(cluster, bare=bare, waits=waits and rescale_waits(waits, cluster.slot_ms))
+        await ensure_genesis(
+            cluster, bare=bare, waits=waits and rescale_waits(waits, cluster.slot_ms), seats_claims=behavior is None
+        )
         first_config = bytes(config_address(Pubkey.from_bytes(FIRST_LOCAL_PROGRAM_ID)))
         if cluster.store is not None and not bare and (account := cluster.account(first_config)) and account.data:
             migrate_chain(cluster, cluster.store)
             cluster.close()
             cluster = _load(path, behavior)
+            await ensure_genesis(cluster, seats_claims=behavior is None)
         if not bare and (account := cluster.account(FIRST_LOCAL_PROGRAM_ID)) and account.executable:
             on_first_program()
         (listeners, bound_port), (socket_listeners, _) = await open_port_pair(host, port)

@@ -5,10 +5,12 @@ Every step goes through `InstructionEncoder` of `ledger/contracts/instructions.p
 
 from __future__ import annotations
 
+import lzma
 import struct
 from collections.abc import Sequence
 from dataclasses import replace
 from hashlib import sha256
+from pathlib import Path
 
 from solders.account import Account
 from solders.instruction import Instruction
@@ -31,6 +33,7 @@ __all__ = ["CYX", "HOUR", "POOL", "PROGRAM", "SOL", "Rejected", "World", "keys",
 
 CYX, SOL, HOUR = 10**6, 10**9, 9_000
 PROGRAM = Pubkey.from_string("CyxContracts1111111111111111111111111111111")
+PROGRAM_0_4_0 = lzma.decompress((Path(__file__).parent / "chain" / "program-0.4.0.so.xz").read_bytes())
 POOL = pool_id("float32")
 MEMORY_MB = 8_000
 CLAIM_DEPOSIT = 6_866_666  # of an instalment under `World.terms`: four fees and a third of 20 CYX
@@ -67,6 +70,11 @@ class World(Cluster):
         self.buyer = self.add("buyer")
         self.worker = self.add("worker", stake=2_000 * CYX)
         self.jurors = [self.add(f"juror {at}", stake=300 * CYX, pools=(POOL,)) for at in range(jurors)]
+        self.advance()
+
+    def upgrade(self) -> None:
+        """Replace an earlier release's program with the current one."""
+        self.svm.add_program(PROGRAM, layout.PROGRAM_PATH.read_bytes())
         self.advance()
 
     def initialisation(self) -> Instruction:
@@ -159,9 +167,11 @@ class World(Cluster):
         return self.contract(terms.number)
 
     def claim(self, contract: Contract, units: int = 4) -> ix.Claim:
-        """The next claim of a contract as it stands now."""
-        number = self.again(contract).claims + 1
-        return ix.Claim(contract.job, number, units, sha256(f"claim {number}".encode()).digest())
+        """The next claim of a contract as it stands now, with the digest of any open claim."""
+        contract = self.again(contract)
+        number = contract.claims + 1
+        digest = contract.claim.digest if contract.claim else sha256(f"claim {number}".encode()).digest()
+        return ix.Claim(contract.job, number, units, digest)
 
     def claimed(self, contract: Contract | None = None, units: int = 4) -> Contract:
         contract = contract or self.started()

@@ -54,10 +54,6 @@ class FormerWorld(World):
         data = struct.pack("<8x32s32sQ6I", config.genesis, config.treasury, config.place_stake, *WAITS)
         return Instruction(PROGRAM, data, initialise(PROGRAM, self.admin.pubkey(), config).accounts)
 
-    def upgrade(self) -> None:
-        self.svm.add_program(PROGRAM, layout.PROGRAM_PATH.read_bytes())
-        self.advance()
-
     @property
     def raw(self) -> bytes:
         """The contract's account."""

@@ -47,8 +47,10 @@ class Town:
         return await self.buyer.contract(job_id(BUYER.node_id, number))
 
     async def claim(self, job, units=4, *, seat=True):
-        number = (await self.buyer.contract(job)).claims + 1
-        await self.worker.submit(ix.Claim(job, number, units, bytes([number]) * 32))
+        contract = await self.buyer.contract(job)
+        number = contract.claims + 1
+        digest = contract.claim.digest if contract.claim else bytes([number]) * 32
+        await self.worker.submit(ix.Claim(job, number, units, digest))
         self.pass_slot()
         if seat:
             await self.worker.submit(ix.Seat(job))

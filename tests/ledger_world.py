@@ -38,9 +38,9 @@ def make_cluster(path: Path | None = None, *, seed: int = 1) -> LocalChain:
 
 
 async def founded(path: Path | None = None, *, seed: int = 1, waits: Waits | None = None) -> LocalChain:
-    """A chain with the program on it. Slots pass with `cluster.advance(cluster.unix_s)`."""
+    """A chain with the program, which seats no claim itself. Slots pass with `cluster.advance(cluster.unix_s)`."""
     cluster = make_cluster(path, seed=seed)
-    await ensure_genesis(cluster, waits=waits)
+    await ensure_genesis(cluster, waits=waits, seats_claims=False)
     return cluster
 
 

@@ -69,6 +69,7 @@ from ..runtime.addresses import (
 from ..runtime.sysvars import find_slot_hash
 from ..runtime.token import read_token_account
 from .chain_memory import ChainMemory
+from .compute_budget import LAMPORTS_PER_SIGNATURE
 from .contract_calls import ContractCalls
 from .finality import wait_until_final
 from .past_transaction import read_transaction
@@ -138,7 +139,7 @@ class LedgerClient:
         await wait_until_final(self._rpc, waiting=waiting)
 
     async def config(self) -> Config:
-        """Return the immutable Config account, cached. Raises LocalError if the program is not initialised."""
+        """Return the Config account, which is read once. Raises LocalError if the program is not initialised."""
         if self._config is None:
             account = await self._rpc.get_account(bytes(config_address(self._program)))
             if account is None:
@@ -271,6 +272,10 @@ class LedgerClient:
     async def slot_hash(self, slot: int) -> bytes | None:
         account = await self._rpc.get_account(bytes(SLOT_HASHES_SYSVAR))
         return find_slot_hash(account.data, slot) if account else None
+
+    async def lamports_needed(self, transactions: int, signatures: int) -> int:
+        fees = transactions * self._rpc.policy.priority_fee_max_lamports + signatures * LAMPORTS_PER_SIGNATURE
+        return await self._rpc.rent(0) + fees
 
     async def wallet(self, owner: bytes, *, finalized: bool = False) -> Wallet:
         """Return the owner's lamports, and the micro-CYX in its associated token account."""

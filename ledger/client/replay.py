@@ -84,7 +84,8 @@ def _step(contract: Contract, call: ProgramCall, config: Config) -> ReplayedInst
     if call.tag == opcodes.NOTICE:
         return ReplayedInstruction(replace(contract, notice_slot=call.slot))
     if call.tag == opcodes.CLOSE:
-        return ReplayedInstruction(replace(contract, claim=None, closed=True), lost_deposit=_deposit(contract, config))
+        closed = replace(contract, claim=None, closed=True, unpaid_claim=claim.digest if claim else b"")
+        return ReplayedInstruction(closed, lost_deposit=_deposit(contract, config))
     return ReplayedInstruction(contract)
 
 

@@ -97,9 +97,7 @@ class InstructionEncoder:
             case ix.Accept():
                 return self._accept(action)
             case ix.Seat():
-                job = self._contract(action.job)
-                registry = self._registry(action.job)
-                return [self._instruction(bytes([SEAT]), job, registry, meta(SLOT_HASHES_SYSVAR))]
+                return [seat(self.program, self.contracts[action.job])]
             case ix.Notice():
                 return [self._instruction(bytes([NOTICE]), self._signer_account(), self._contract(action.job))]
             case ix.Close():
@@ -160,7 +158,9 @@ class InstructionEncoder:
 
     def _check_in(self, action: ix.CheckIn) -> Instruction:
         pool = key_bytes(action.pool, "pool")
-        data = pack("<B3xII32s", CHECK_IN, self.places.get(pool, NEW_PLACE), action.memory_mb, pool)
+        # Ask for the lifetime by which this client renews. With 0, the program uses the network's longest.
+        slots = self.config.waits.check_in if self.config.waits.check_in < 2**16 else 0
+        data = pack("<BxHII32s", CHECK_IN, slots, self.places.get(pool, NEW_PLACE), action.memory_mb, pool)
         registry = meta(registry_address(self.program, pool), writable=True)
         return self._instruction(
             data, self._signer_account(), self._purse(self.signer), registry, self._config(), meta(SYSTEM_PROGRAM)
@@ -213,6 +213,16 @@ class InstructionEncoder:
             signature_check,
             self._instruction(data, *self._settlement_accounts(action.job), meta(INSTRUCTIONS_SYSVAR)),
         ]
+
+
+def seat(program: Pubkey, contract: Contract) -> Instruction:
+    """Build the instruction that selects the jury of a contract's open claim. Any key may send it."""
+    accounts = [
+        meta(contract_address(program, contract.job), writable=True),
+        meta(registry_address(program, contract.terms.pool)),
+        meta(SLOT_HASHES_SYSVAR),
+    ]
+    return Instruction(program, bytes([SEAT]), accounts)
 
 
 def deposit(program: Pubkey, payer: NodeId, owner: bytes, mint: bytes, action: ix.Deposit) -> Instruction:

@@ -47,11 +47,12 @@ SEED_BYTES = 16  # prefix of the slot hash that a claim stores when its jury is 
 FORMER_DIVISOR = 3
 FORMER_CHECK_INS = 24
 
-_CONFIG = struct.Struct("<3xB4x32s32s32s32sQII4x3I")
+_CONFIG = struct.Struct("<3xBH2x32s32s32s32sQII4x3I")
 _PURSE = struct.Struct("<8x32s5QQQ8Q")
 _ROLL = struct.Struct("<4xI32s")
 _PLACE = struct.Struct("<32sQQI4x")
 _CONTRACT = struct.Struct("<2x4BH32s32s32s140sI4QIIQ32s16s224s128s")
+_PENDING_DRAW = struct.Struct("<32s?B7H")
 CONFIG_BYTES = _CONFIG.size
 PURSE_BYTES = _PURSE.size
 CONTRACT_BYTES = _CONTRACT.size
@@ -112,12 +113,18 @@ def decode_config(data: bytes) -> Config:
         fix = "deploy with a new --program-key and the same --mint; withdraw from the old program with release 0.1.0"
         raise LocalError(text, field="program", fix=fix)
     check_header("Config", data, CONFIG_BYTES, CONFIG_TAG)
-    divisor, genesis, mint, _, treasury, place_stake, notice, verdict, *slots = _CONFIG.unpack(data)
+    divisor, short_check_in, genesis, mint, _, treasury, place_stake, notice, verdict, *slots = _CONFIG.unpack(data)
     waits = Waits(notice, *slots)
     if not divisor:
         divisor = FORMER_DIVISOR
         waits = replace(waits, check_in=waits.check_in // FORMER_CHECK_INS)
+    waits = replace(waits, check_in=min(waits.check_in, short_check_in or waits.check_in))
     return Config(mint, NodeId(treasury), genesis, MicroCyx(place_stake), waits, divisor, verdict)
+
+
+def with_short_check_in(data: bytes, slots: int) -> bytes:
+    """Return a Config account that tells jurors to register for `slots`. Release 0.4.0 skips these bytes."""
+    return data[:4] + slots.to_bytes(2, "little") + data[6:]
 
 
 def decode_purse(data: bytes, config: Config, *, slot: int, lamports: int) -> Purse:
@@ -188,14 +195,18 @@ def decode_contract(data: bytes) -> Contract:
         raise RemoteError(f"Contract account has {paid_units} paid and {units} claimed of {terms.units} units")
     if spent > terms.price:
         raise RemoteError(f"Contract account has spent {spent} of a price of {terms.price}")
+    keeps_seed, reserved = _decode_pending_draw(jury, worker)
+    # A payment clears the claim's slot. The program of release 0.4.0 left it, but jurors paid in a later slot.
+    is_unpaid = closed and slot > 0 and slot >= paid_slot and paid_units < terms.units
     claim = OpenClaim(
         number=claims,
         units=units,
         digest=digest,
         slot=slot,
         roll_length=roll_length,
-        seed=seed if jurors else b"",
+        seed=seed if jurors or keeps_seed else b"",
         jury=first_keys(jury, jurors),
+        reserved=reserved,
     )
     return Contract(
         job=job_id(requester, terms.number),
@@ -213,4 +224,15 @@ def decode_contract(data: bytes) -> Contract:
         notice_slot=notice_slot,
         late_claims=late_claims,
         closed=bool(closed),
+        unpaid_claim=digest if is_unpaid else b"",
     )
+
+
+def _decode_pending_draw(jury: bytes, worker: bytes) -> tuple[bool, tuple[int, ...]]:
+    """Return whether a claim without a jury keeps an earlier seed, and the registry entries that it has reserved."""
+    marker, keeps_seed, count, *indices = _PENDING_DRAW.unpack_from(jury)
+    if marker != worker:
+        return False, ()
+    if count > JURORS_MAX:
+        raise RemoteError(f"Contract account has reserved {count} jurors")
+    return keeps_seed, tuple(indices[:count])

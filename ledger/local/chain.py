@@ -183,6 +183,15 @@ class LocalChain:
         accounts = self._svm.get_program_accounts(Pubkey.from_bytes(program))
         return [(address, account) for address, account in accounts if account.lamports]
 
+    def migrate_account(self, address: Pubkey, data: bytes, *, backup: bytes) -> None:
+        """Replace an account's data without a transaction. The store keeps the old record under the prefix `backup`."""
+        old = self._svm.get_account(address)
+        assert old is not None and len(old.data) == len(data), "the account keeps its rent"
+        account = Account(old.lamports, data, old.owner, old.executable, old.rent_epoch)
+        if self.store is not None:
+            self.store.replace_accounts({address: account}, backup=backup)
+        self._svm.set_account(address, account)
+
     def rent(self, size: int) -> int:
         """Return the lamports that make an account of `size` bytes rent-exempt."""
         return self._svm.minimum_balance_for_rent_exemption(size)

@@ -18,8 +18,10 @@ from ...common.http_server import serve_asgi
 from ..deployment.deploy import program_data
 from ..deployment.network import DeploymentPlan, deploy_network
 from ..identity_journal import open_node_journal
+from ..legacy.registration_migration import shorten_registrations
 from ..local.chain import LocalChain
 from ..local.group_commit import GroupCommit
+from ..local.seating import seat_claims
 from ..local_chain import tick
 from ..server.direct import DirectRpc
 from .endpoint import HTTP_LIMITS, PrivateEndpoint
@@ -28,10 +30,10 @@ from .quotas import FaucetQuota, JurorQuota, MemberLimits
 
 CHAIN_FOLDER = "chain"
 QUOTAS_FOLDER = "quotas"
-REGISTRATION_S = 1_200
-"""How long a juror's registration lasts on a new chain.
+REGISTRATION_S = 120
+"""How long a juror's registration lasts, unless the founder chose another time.
 
-An absent juror can be selected until it expires, so it is shorter than a usual instalment.
+An absent juror can be selected until it expires, so it is short.
 """
 _log = structlog.get_logger()
 
@@ -61,6 +63,8 @@ async def open_private_chain(
             nursery.start_soon(tick, cluster, _now_s)
             mint = await _deploy(cluster, plan)
             await commit.durable()
+            if plan.terms is not None and "check_in" not in plan.terms.waits_s:
+                shorten_registrations(cluster, plan.program.pubkey(), REGISTRATION_S)
             quotas = FaucetQuota(journal, limits), JurorQuota(journal, limits.jurors_per_address)
             methods = PrivateMethods(cluster, plan.program.pubkey(), mint, *quotas)
             endpoint = PrivateEndpoint(methods.call, token, commit.durable, plain_http=plain_http)
@@ -72,6 +76,7 @@ async def open_private_chain(
 async def _deploy(cluster: LocalChain, plan: DeploymentPlan) -> Pubkey:
     """Deploy or upgrade the program as `plan` says, and return the mint's address."""
     rpc = DirectRpc(cluster)
+    seat_claims(cluster, plan.program.pubkey())
     deployment = await program_data(rpc, plan.program.pubkey())
     if deployment is not None:
         is_immutable = deployment.authority != bytes(plan.payer.pubkey())

@@ -24,7 +24,7 @@ def majority(jurors: int) -> int:
 
 
 def approvals_needed(jurors: int, quorum: int) -> int:
-    """Return the approvals that pay a claim: a majority of its jury, unless the buyer has signed a smaller `quorum`."""
+    """Return the approvals that pay a claim: a majority of its jury, or the smaller `quorum` of an older contract."""
     return min(majority(jurors), quorum or SIGNERS_MAX)
 
 
@@ -53,7 +53,7 @@ def jury(slot_hash: bytes, contract: Contract, registry: JurorRegistry) -> tuple
     number = int.from_bytes(sha256(slot_hash + contract.job).digest()[:8], "little")
     for index, entry in enumerate(registry.places[: claim.roll_length]):
         is_eligible = entry.since < claim.slot <= entry.until and entry.memory_mb >= terms.memory_mb
-        if is_eligible and entry.key not in (contract.requester, contract.worker):
+        if (is_eligible or index in claim.reserved) and entry.key not in (contract.requester, contract.worker):
             score = _mix(number ^ index)
             scores[entry.key] = min(score, scores.get(entry.key, score))
     jurors = sorted(scores, key=scores.__getitem__)[:JURORS_MAX]

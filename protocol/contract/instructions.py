@@ -38,7 +38,7 @@ class Stake:
 
 @dataclass(frozen=True, slots=True)
 class CheckIn:
-    """Registers the signer as a juror of a pool for the next hour. A `memory_mb` of 0 ends the registration."""
+    """Registers the signer as a juror of a pool for `Waits.check_in`. A `memory_mb` of 0 ends the registration."""
 
     pool: bytes
     memory_mb: int
@@ -62,8 +62,11 @@ class CancelAwards:
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """The worker commits to the next `units` and locks a deposit. It replaces any open claim, whose deposit is lost.
-    `number` must be the contract's next, so that a transaction that is sent again cannot replace its own claim."""
+    """The worker commits to the next `units` and locks a deposit.
+
+    An open claim that has a jury may be repeated with the same `units` and `digest`. It then loses its deposit, keeps
+    its drawn units, and gets a new jury. `number` must be the contract's next, so that no transaction counts twice.
+    """
 
     job: JobId
     number: int
@@ -88,7 +91,10 @@ class Judge:
 
 @dataclass(frozen=True, slots=True)
 class Accept:
-    """The worker submits the buyer's signature, which pays for the contract's first `units`."""
+    """The worker submits the buyer's signature, which pays for the contract's first `units`.
+
+    If an open claim ends at that unit, its digest becomes the result. The claim may be in the same transaction.
+    """
 
     job: JobId
     units: int

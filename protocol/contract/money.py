@@ -91,7 +91,12 @@ def closing_charge(terms: Terms, paid_units: int, units: int) -> int:
 
 
 def may_claim(contract: Contract) -> bool:
-    """Return whether the program accepts another claim. After a notice it accepts one, and one replacement."""
+    """Return whether the program accepts another claim.
+
+    An open claim can only be repeated, and only once it has a jury. A notice leaves one claim and one repeat.
+    """
+    if contract.claim is not None and not contract.claim.jury:
+        return False
     max_late_claims = 1 if contract.claim is None else 2
     has_units = contract.terms.instalment > 0 and contract.paid_units < contract.terms.units
     return not contract.closed and has_units and contract.late_claims < max_late_claims

@@ -73,6 +73,12 @@ class Ledger(Protocol):
     async def slot_hash(self, slot: int) -> bytes | None:
         """Return the hash of `slot` from SlotHashes; None when it is too old or still to come."""
 
+    async def lamports_needed(self, transactions: int, signatures: int) -> int:
+        """Return the wallet balance that pays for `transactions` with `signatures` in total, at any priority fee.
+
+        It includes the rent-exempt minimum, which a wallet cannot spend on fees.
+        """
+
     async def wallet(self, owner: bytes) -> Wallet: ...
     async def submit(self, *actions: instructions.Instruction) -> str:
         """Sign, send and confirm one atomic transaction, and return its base58 signature.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from ...protocol.contract.accounts import Contract
 from ...protocol.contract.instructions import Instruction, Stake
 from ...protocol.contract.money import claim_price, deposit
-from ...protocol.limits.deal import CLAIM_LAMPORTS
+from ...protocol.limits.deal import CLAIM_SIGNATURES, CLAIM_TRANSACTIONS
 from ...protocol.units import base58, format_cyx
 from ..contract.stake import FreeStake
 from ..contract.watcher import ContractWatcher
@@ -33,7 +33,8 @@ async def funding(
     me = chain.party.me
     job = contract.job
     terms = contract.terms
-    if (await chain.ask(ledger.wallet, me, job=job)).lamports < CLAIM_LAMPORTS:
+    lamports = await chain.ask(ledger.lamports_needed, CLAIM_TRANSACTIONS, CLAIM_SIGNATURES, job=job)
+    if (await chain.ask(ledger.wallet, me, job=job)).lamports < lamports:
         return [], f"the wallet has too little SOL for the transactions (fix: send SOL to {base58(me)})"
     purse = await chain.ask(ledger.purse, me, job=job)
     needed = deposit(terms, claim_price(terms, contract.paid_units, units), chain.config)

@@ -44,6 +44,6 @@ async def deploy_chain(plan: Plan, cluster: LocalChain, waits: Waits) -> Simulat
         await ensure_genesis(cluster, waits=waits)
         return None
     behavior = parse_behavior(plan.endpoint_behavior)
-    await ensure_genesis(cluster, waits=rescale_waits(waits, behavior.slot_ms or cluster.slot_ms))
+    await ensure_genesis(cluster, waits=rescale_waits(waits, behavior.slot_ms or cluster.slot_ms), seats_claims=False)
     restarts = math.ceil(behavior.restarts / plan.haste) if plan.haste else 0
     return SimulatedRpc(PublicEndpoint(cluster, replace(behavior, restarts=restarts), plan.seed))

@@ -177,7 +177,7 @@ def test_lamports_sent_beforehand_block_nobody() -> None:
     contract = world.started()
     world.submit(world.worker, world.acceptance(contract), ix.Close(contract.job))
     world.submit(world.buyer, ix.Release(contract.job))
-    assert world.purse(world.buyer).lamports == before + 1_000_000 - 60_000, "the gift stays with the buyer"
+    assert world.purse(world.buyer).lamports == before + 1_000_000, "the gift stays with the buyer"
 
 
 def test_lamports_sent_to_a_contract_that_ends_revive_nothing() -> None:

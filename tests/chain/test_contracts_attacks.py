@@ -62,16 +62,6 @@ def test_a_place_kept_in_reserve_does_not_help() -> None:
     assert set(world.jury(world.contract())) == set(world.jurors[2:])
 
 
-def test_a_check_out_does_not_make_a_pending_seat_fail() -> None:
-    world = World(3)
-    contract = world.claimed()
-    for juror in world.jurors:
-        world.submit(juror, ix.CheckIn(POOL, 0))
-        world.advance()
-    world.submit(world.worker, ix.Seat(contract.job))
-    assert set(world.jury(world.contract())) == set(world.jurors)
-
-
 def test_the_parties_are_never_jurors() -> None:
     world = World(3)
     for party in world.buyer, world.worker:
@@ -101,7 +91,7 @@ def test_a_key_with_two_registrations_of_an_earlier_release_has_one_seat() -> No
         assert world.jury(contract) == _drawn(world, contract)
 
 
-def test_approvals_of_a_replaced_claim_are_void() -> None:
+def test_approvals_of_a_claim_are_void_for_its_repeat() -> None:
     """Even for the same units and digest, and with the same jury."""
     world = World(3)
     contract = world.seated()
@@ -130,17 +120,17 @@ def test_strangers_write_nothing_on_a_record() -> None:
 
 @pytest.mark.parametrize("paid", [True, False])
 def test_nobody_keeps_the_rent(paid: bool) -> None:
-    """It comes out of the buyer's purse and returns there; a worker that is paid gets what its transactions cost."""
+    """It comes out of the buyer's purse and returns there."""
     world = World()
     before, worker = world.purse(world.buyer).lamports, world.purse(world.worker).lamports
-    contract, tip = world.started(), 60_000 * paid
+    contract = world.started()
     if paid:
         world.submit(world.worker, world.acceptance(contract, 1))
     world.closed(contract)
     rent = world.svm.minimum_balance_for_rent_exemption(layout.CONTRACT_BYTES)
-    assert world.purse(world.buyer).lamports == before - rent - tip
+    assert world.purse(world.buyer).lamports == before - rent
     world.submit(world.buyer, ix.Release(contract.job))
-    assert (world.purse(world.buyer).lamports, world.purse(world.worker).lamports) == (before - tip, worker + tip)
+    assert (world.purse(world.buyer).lamports, world.purse(world.worker).lamports) == (before, worker)
 
 
 def test_an_award_counts_once_for_ever() -> None:

@@ -10,7 +10,7 @@ from solders.instruction import AccountMeta, Instruction
 from solders.pubkey import Pubkey
 from solders.rent import Rent
 
-from contract_world import CLAIM_DEPOSIT, CYX, HOUR, MEMORY_MB, POOL, PROGRAM, SOL, World, refused, signs
+from contract_world import CLAIM_DEPOSIT, CYX, HOUR, MEMORY_MB, POOL, PROGRAM, PROGRAM_0_4_0, SOL, World, refused, signs
 from cyxnode.ledger.contracts import layout
 from cyxnode.ledger.contracts.instructions import initialise
 from cyxnode.ledger.runtime.addresses import LOADER_PROGRAM, program_data_address
@@ -112,7 +112,7 @@ def test_a_cluster_whose_rent_is_for_two_years() -> None:
     contract = world.started()
     account = world.svm.get_account(layout.contract_address(PROGRAM, contract.job))
     assert account is not None
-    assert account.lamports == world.svm.minimum_balance_for_rent_exemption(layout.CONTRACT_BYTES) + 60_000
+    assert account.lamports == world.svm.minimum_balance_for_rent_exemption(layout.CONTRACT_BYTES)
 
 
 def test_a_rise_in_rent_blocks_only_the_withdrawal_of_lamports() -> None:
@@ -131,7 +131,7 @@ def test_terms_at_their_bounds() -> None:
     terms = world.terms(
         judging_slots=6_480_000, price=1_000 * CYX, fee=AMOUNT_MAX, instalment=10, min_jury=7, last_slot=world.slot
     )
-    needed = world.svm.minimum_balance_for_rent_exemption(layout.CONTRACT_BYTES) + 60_000
+    needed = world.svm.minimum_balance_for_rent_exemption(layout.CONTRACT_BYTES)
     world.submit(world.buyer, ix.Withdraw(MicroCyx(0), Lamports(SOL // 10 - needed)))
     world.submit(world.worker, world.award(terms))
     assert (world.purse(world.buyer).balance, world.purse(world.buyer).lamports) == (0, 0)
@@ -183,7 +183,7 @@ def test_a_registration_counts_from_the_slot_after_it_to_its_last() -> None:
     assert set(world.jury(world.seated(first))) == {renewed, grown, *others}
 
 
-def test_a_claim_can_be_seated_for_512_slots_and_then_only_replaced() -> None:
+def test_a_claim_can_be_seated_for_512_slots_and_then_only_closed() -> None:
     world = World(3)
     late = world.claimed()
     world.advance()
@@ -192,7 +192,9 @@ def test_a_claim_can_be_seated_for_512_slots_and_then_only_replaced() -> None:
     world.submit(world.worker, ix.Seat(in_time.job))
     with refused(242):
         world.submit(world.worker, ix.Seat(late.job))
-    assert world.paid(late).paid_units == 4
+    with refused(249):
+        world.claimed(late)
+    assert world.closed(late).unpaid_claim == late.claim.digest
     assert world.purse(world.worker).stake == 2_000 * CYX - CLAIM_DEPOSIT
 
 
@@ -247,9 +249,11 @@ def test_further_locks_of_an_earlier_release_run_out() -> None:
 @pytest.mark.parametrize(
     ("jurors", "min_jury", "quorum", "needed"), [(2, 1, 1, 1), (7, 3, 2, 2), (7, 3, 3, 3), (3, 1, 3, 2), (7, 1, 0, 4)]
 )
-def test_a_signed_quorum_lowers_the_approvals_and_never_raises_them(jurors, min_jury, quorum, needed) -> None:
-    world = World(jurors)
-    contract = world.seated(world.started(min_jury=min_jury, quorum=quorum))
+def test_an_old_quorum_lowers_the_approvals_and_never_raises_them(jurors, min_jury, quorum, needed) -> None:
+    world = World(jurors, program=PROGRAM_0_4_0)
+    contract = world.started(min_jury=min_jury, quorum=quorum)
+    world.upgrade()
+    contract = world.seated(contract)
     for count in {needed - 1, needed + 1} - {0, 5}:
         with refused(268):
             world.submit(world.worker, world.approval(contract, world.jury(contract)[:count]))

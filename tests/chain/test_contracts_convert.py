@@ -106,8 +106,7 @@ def converted(name: str, steps: Steps, fee: int = 50_000) -> W:
     assert closed.result == (DIGEST if former.approved and former.claimed else bytes(32))
     assert world.purse(world.worker).failed == 0
     world.submit(world.buyer, ix.Release(world.job))
-    tip = 60_000 * former.approved
-    assert (world.purse(world.buyer).lamports, world.purse(world.worker).lamports) == (10**8 - tip, 10**8 + tip)
+    assert (world.purse(world.buyer).lamports, world.purse(world.worker).lamports) == (10**8, 10**8)
     return world
 
 

@@ -76,14 +76,14 @@ def test_what_was_signed_elsewhere_or_means_something_else(world: World) -> None
 
 
 def test_terms_changed_after_the_award(world: World) -> None:
-    terms = world.terms(quorum=3)
+    terms = world.terms()
     award = world.award(terms)
     message = award_message(world.config.genesis, bytes(PROGRAM), world.buyer.node_id, world.worker.node_id, terms)
     signed = ed25519([SignedMessage(world.buyer.node_id, award.award, message)])
     for name, value in asdict(terms).items():
         changed = replace(terms, **{name: bytes(32) if isinstance(value, bytes) else value + 1})
         *_, start = world.encode(world.worker, replace(award, terms=changed))
-        with refused(264):
+        with refused(213 if name == "quorum" else 264):
             world.send([signed, start], [signs(world.worker)])
 
 

@@ -71,6 +71,7 @@ def test_numbers_agree_with_the_protocol() -> None:
         (instructions, "START CLAIM SEAT JUDGE ACCEPT NOTICE CLOSE RELEASE"),
         (draw, "JURORS_MAX SIGNERS_MAX"),
         (trade, "SLOTS_MAX"),
+        (shared, "SLOT_HASHES_MAX"),
     ):
         for name in names.split():
             assert c[name] == getattr(module, name), name
@@ -89,7 +90,7 @@ def test_offsets_in_comments_are_true() -> None:
     """Field by field: /* offset */ type names; against the sizes of the types."""
     text = (OWN / "layout.h").read_text()
     blocks = re.findall(r"typedef struct \{[^\n]*\n(.*?)\}[^;]* (\w+); /\* (\d+)", text, re.S)
-    assert len(blocks) == 15
+    assert len(blocks) == 16
     constants = _constants("layout.h")
     for block, name, end in blocks:
         at = 0
@@ -167,7 +168,7 @@ def test_check_notices_a_changed_source(tmp_path: Path) -> None:
     shutil.copytree(FOLDER, copy, ignore=shutil.ignore_patterns("__pycache__"))
     assert _build(tmp_path, "--check").returncode == 0, "the bytes do not depend on the folder"
     header = copy / "contracts" / "layout.h"
-    header.write_text(header.read_text().replace("WORKER_LAMPORTS 60000", "WORKER_LAMPORTS 6"))
+    header.write_text(header.read_text().replace("ROLL_MAX 4096", "ROLL_MAX 6"))
     done = _build(tmp_path, "--check")
     assert done.returncode == 1
     assert "contracts.so is not what its sources give" in done.stderr

@@ -97,6 +97,9 @@ class ModelLedger:
         now = await self.slot()
         return slot_hash(slot) if now - SLOT_HASHES <= slot < now else None
 
+    async def lamports_needed(self, transactions: int, signatures: int) -> int:
+        return 5_000 * signatures
+
     async def wallet(self, owner: bytes) -> Wallet:
         await self.slot()
         return Wallet(10**9, MicroCyx(0))

@@ -53,7 +53,7 @@ class Game:
             min_jury=dice.choice((0, 1, 1, 2, 3, 3, 3, 7, 8)), judging_slots=dice.choice((1, 30, HOUR // 2)),
             last_slot=self.program.now + dice.choice((99, 99, 99, 0, -1)), work_price=MicroCyx(price // 2),
             work_slots=dice.getrandbits(32), judged_mflop=dice.getrandbits(64), fetch_mb=dice.getrandbits(32),
-            quorum=dice.choice((0, 0, 0, 0, 1, 2, 3)),
+            quorum=dice.choice((*[0] * 12, 1, 2)),
         )  # fmt: skip
         award = buyer.sign(award_message(*self.network, buyer.node_id, worker.node_id, terms))
         return worker, ix.Start(buyer.node_id, terms, award)
@@ -70,7 +70,9 @@ class Game:
         move: ix.Instruction
         match kind:
             case "claim":
-                move = ix.Claim(job, contract.claims + dice.choice((*[1] * 12, 0, 2)), units, dice.randbytes(32))
+                digest = claim.digest if claim and dice.random() < 0.8 else dice.randbytes(32)
+                units = claim.units if claim and dice.random() < 0.8 else units
+                move = ix.Claim(job, contract.claims + dice.choice((*[1] * 12, 0, 2)), units, digest)
             case "judge":
                 move = self.approval(contract)
             case "accept":
@@ -149,7 +151,7 @@ class Game:
         if isinstance(move, ix.Close) and sender.node_id == contract.requester and not contract.closed:
             first = money.closable_from(contract, self.program.config.waits)
             return first is not None and self.program.now >= first
-        if isinstance(move, ix.Claim) and refusal in ("", "last claim"):
+        if isinstance(move, ix.Claim) and refusal in ("", "last claim", "not seated"):
             return money.may_claim(contract)
         if isinstance(move, ix.Seat) and contract.claim is not None and refusal != "jurors":
             return can_seat(contract.claim, self.program.now)

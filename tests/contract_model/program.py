@@ -156,7 +156,7 @@ class Program:
         need(self.now <= terms.last_slot and 0 < terms.judging_slots <= SLOTS_MAX, "time")
         need(terms.units > 0 and terms.memory_mb > 0 and terms.number > 0, "terms")
         need(terms.instalment <= terms.units and terms.min_jury <= JURORS_MAX, "terms")
-        need(terms.quorum == 0 or 2 * terms.quorum > terms.min_jury, "terms")
+        need(terms.quorum == 0, "terms")
         need(max(terms.price, terms.fee) <= AMOUNT_MAX and terms.price <= buyer.balance, "money")
         message = award_message(self.config.genesis, self.program, one.requester, signer, terms)
         need(self.verify(one.requester, message, one.award), "award")
@@ -191,16 +191,32 @@ class Program:
         need(one.number == contract.claims + 1, "claim number")
         need(1 <= one.units <= terms.instalment and contract.paid_units + one.units <= terms.units, "units")
         need(late == 0 or (late == 1 and contract.claim is not None), "last claim")
+        seed = b""
+        if contract.claim is not None:
+            need(contract.claim.jury, "not seated")
+            need((one.units, one.digest) == (contract.claim.units, contract.claim.digest), "another claim")
+            seed = contract.claim.seed
         contract = replace(self._forfeit(contract), claims=one.number, late_claims=late + (contract.notice_slot > 0))
         if terms.min_jury == 0:
             contract = replace(self._pay(contract, one.units, ()), result=one.digest, signers=(), paid_slot=self.now)
         else:
             length = len(self.roll(terms.pool).places)
             made = OpenClaim(number=one.number, units=one.units, digest=one.digest, slot=self.now, roll_length=length)
-            contract = replace(contract, claim=made)
+            contract = replace(contract, claim=replace(made, seed=seed, reserved=self._reserve(contract)))
             need(self.free_stake(signer) >= self.deposit(contract), "stake")
             self.purses[signer].at_risk += self.deposit(contract)
         self.contracts[one.job] = contract
+
+    def _reserve(self, contract: Contract) -> tuple[int, ...]:
+        """Return the first seven eligible entries, unless another key could take one over before the seat."""
+        indices = [
+            index
+            for index, entry in enumerate(self.roll(contract.terms.pool).places)
+            if entry.since < self.now <= entry.until
+            and entry.memory_mb >= contract.terms.memory_mb
+            and entry.key not in (contract.requester, contract.worker)
+        ]
+        return tuple(indices[:JURORS_MAX]) if self.config.waits.place_kept >= SLOT_HASHES else ()
 
     def seat(self, job: JobId) -> None:
         contract, claim = self._claimed(job)
@@ -208,7 +224,7 @@ class Program:
         need(claim.slot < self.now <= claim.slot + SLOT_HASHES, "no slot hash")
         drawn = jury(slot_hash(claim.slot), contract, self.roll(contract.terms.pool))
         need(drawn, "jurors")
-        seated = replace(claim, jury=drawn, seed=slot_hash(claim.slot)[:SEED_BYTES])
+        seated = replace(claim, jury=drawn, seed=claim.seed or slot_hash(claim.slot)[:SEED_BYTES], reserved=())
         self.contracts[job] = replace(contract, claim=seated)
 
     def judge(self, signer: NodeId, one: ix.Judge) -> None:
@@ -252,7 +268,8 @@ class Program:
                 need(self.now - contract.notice_slot >= self.config.waits.notice, "too early")
                 need(self.now - contract.paid_slot >= self.config.waits.notice, "too early")
         self.purses[contract.requester].balance += contract.terms.price - contract.spent
-        self.contracts[job] = replace(self._forfeit(contract), closed=True)
+        unpaid_claim = contract.claim.digest if contract.claim else b""
+        self.contracts[job] = replace(self._forfeit(contract), closed=True, unpaid_claim=unpaid_claim)
 
     def release(self, signer: NodeId, job: JobId) -> None:
         need(job in self.contracts and self.contracts[job].closed, "not closed")

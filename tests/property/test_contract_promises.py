@@ -1,4 +1,4 @@
-"""Every order of events for a small contract keeps the three promises of docs/limits.md.
+"""Every order of events for a small contract keeps the promises about money, and draws each claim's units once.
 
 The events are played on the model, which the random games hold equal to the program. Time passes in ticks of one notice
 period, and a judging time is three ticks. Money is checked for each event, so it is no part of a state.
@@ -41,7 +41,12 @@ class State:
     def key(self) -> tuple[object, ...]:
         """All that decides what can happen next."""
         one, now = self.contract, self.program.now
-        claim = one.claim and (one.claim.units, min(now - one.claim.slot, JUDGING_TICKS * TICK))
+        claim = one.claim and (
+            one.claim.units,
+            bool(one.claim.seed),
+            bool(one.claim.jury),
+            min(now - one.claim.slot, JUDGING_TICKS * TICK),
+        )
         rested = bool(one.notice_slot) and now - max(one.notice_slot, one.paid_slot) >= TICK
         return one.paid_units, claim, one.late_claims, one.closed, rested, self.done, self.noticed, self.waited
 
@@ -52,12 +57,12 @@ class State:
         """The next state, unless the program refuses."""
         purses = defaultdict(None, {key: copy(own) for key, own in self.program.purses.items()})
         program = replace(self.program, purses=purses, contracts=dict(self.program.contracts))
+        program.now += event == "seat"  # A seat needs the next slot, which counts as no time here.
         try:
             program.execute(signer, moves)
         except Refused:
             return
-        if event == "claim" and program.contracts[JOB].claim:
-            replace(program, now=program.now + 1).seat(JOB)
+        program.now -= event == "seat"
         program.now += TICK * (event == "tick")
         yield replace(self, program=program, history=(*self.history, event), **changes)
 
@@ -87,8 +92,10 @@ def events(state: State, worker: str) -> Iterator[State]:
         yield from state.after("work", WORKER, done=state.done + 1)
     most = UNITS - paid if worker == "any" else min(INSTALMENT, state.done - paid)
     sizes = [] if prompt and claimed else range(most if prompt else 1, most + 1)
-    claims = [new for n in sizes for new in state.after("claim", WORKER, ix.Claim(JOB, one.claims + 1, n, b""))]
+    moves = [ix.Claim(JOB, one.claims + 1, size, digest) for size in sizes for digest in (b"a", b"b")]
+    claims = [new for move in moves for new in state.after("claim", WORKER, move)]
     yield from claims
+    yield from state.after("seat", JUROR, ix.Seat(JOB))
     yield from state.after("judge", WORKER, ix.Judge(JOB, ((JUROR, b""),)))
     for end in range(paid + 1, paid + most + 1):
         noticed = None if state.noticed is None else end
@@ -110,7 +117,12 @@ def broken(old: State, new: State, worker: str) -> list[str]:
     deposit = 4 * FEE + before.claim.units * UNIT_PRICE // 3 if failed else 0
     unpaid = new.done - after.paid_units if after.closed else 0
     newly_paid = after.paid_units - before.paid_units
+    first, second = before.claim, after.claim
+    is_same_claim = not (first and second) or (first.units, first.digest) == (second.units, second.digest)
+    is_same_draw = not (first and second) or (second.seed == first.seed if first.seed else second.slot == first.slot)
     promises = {
+        "an open claim keeps its work and its drawn units": is_same_claim and is_same_draw,
+        "a closed contract shows an unpaid claim": bool(after.unpaid_claim) == (failed and after.closed),
         "money is conserved": new.program.total() == old.program.total(),
         "worker: at most two instalments are unpaid": unpaid <= 2 * INSTALMENT,
         "worker: loses one deposit for a failed claim, and nothing else": min(0, gain[WORKER]) == -deposit,

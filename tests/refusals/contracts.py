@@ -66,7 +66,7 @@ def _(world: World) -> None:
 
 @refuses(209)
 def _(world: World) -> None:
-    needed = world.svm.minimum_balance_for_rent_exemption(layout.CONTRACT_BYTES) + 60_000
+    needed = world.svm.minimum_balance_for_rent_exemption(layout.CONTRACT_BYTES)
     world.submit(world.buyer, ix.Withdraw(MicroCyx(0), Lamports(SOL // 10 - needed + 1)))
     world.submit(world.worker, world.award(world.terms()))
 
@@ -144,9 +144,9 @@ def _(world: World) -> None:
     world.claimed(world.paid(_noticed(world, world.started())))
 
 
-@refuses(231)
+@refuses(231, 3)
 def _(world: World) -> None:
-    world.claimed(world.claimed(world.claimed(_noticed(world, world.started()))))
+    world.claimed(world.seated(world.seated(_noticed(world, world.started()))))
 
 
 @refuses(232)

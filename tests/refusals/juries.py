@@ -18,6 +18,21 @@ def _(world: World) -> None:
     world.submit(world.worker, ix.Seat(world.seated().job))
 
 
+@refuses(248, 3)
+def _(world: World) -> None:
+    world.claimed(world.seated(), units=3)
+
+
+@refuses(248, 3)
+def _(world: World) -> None:
+    world.submit(world.worker, ix.Claim(world.seated().job, 2, 4, b"x" * 32))
+
+
+@refuses(249, 3)
+def _(world: World) -> None:
+    world.claimed(world.claimed())
+
+
 @refuses(241, 7)
 def _(world: World) -> None:
     contract = world.claimed()

@@ -14,12 +14,14 @@ from solders.pubkey import Pubkey
 
 from archives import DATA_ONLY
 from commands import in_process
+from contract_world import PROGRAM_0_4_0
 from cyxnode.cli.chain.chain import QUICK
 from cyxnode.cli.network.deploying import deployment_plan
 from cyxnode.cli.network.state import NetworkFolder
 from cyxnode.ledger.client.ledger import LedgerClient
-from cyxnode.ledger.contracts.layout import CONTRACT_TAG, LOCAL_PROGRAM_ID, PURSE_TAG, purse_address
-from cyxnode.ledger.deployment.founding import program_elf
+from cyxnode.ledger.contracts.layout import CONTRACT_TAG, LOCAL_PROGRAM_ID, PURSE_TAG, config_address, purse_address
+from cyxnode.ledger.deployment.deploy import program_data
+from cyxnode.ledger.deployment.founding import program_elf, read_config
 from cyxnode.ledger.deployment.genesis import ensure_genesis
 from cyxnode.ledger.deployment.network import DeploymentPlan, deploy_network
 from cyxnode.ledger.legacy.former import is_former
@@ -35,7 +37,6 @@ from cyxnode.protocol.contract.accounts import Waits
 from cyxnode.protocol.contract.instructions import Release
 from cyxnode.protocol.contract.statements import job_id
 from cyxnode.protocol.errors import LocalError
-from cyxnode.protocol.limits.job import WORKER_LAMPORTS
 from endpoint_world import connect, public_chain
 from ledger_town import BUYER, WORKER
 
@@ -122,7 +123,7 @@ async def test_releasing_converted_contracts_costs_their_buyer_no_sol(endings, t
         await ensure_genesis(cluster)
         for contract in await buyer.contracts(BUYER.node_id):
             await buyer.submit(Release(contract.job))
-        assert before - lamports() == len(CONVERTED_COSTS) * WORKER_LAMPORTS
+        assert lamports() == before
 
 
 async def test_every_ending_is_rebuilt_and_explained_from_the_history(endings, tmp_path):
@@ -174,16 +175,39 @@ async def test_a_private_chain_pays_its_approved_contract_when_it_restarts(tmp_p
     assert sum(after[key].balance - one.balance for key, one in before.items()) == before[worker].at_risk
 
 
-async def test_the_command_upgrades_only_when_asked_to(tmp_path):
+async def test_a_private_chain_of_0_4_0_keeps_its_accounts_and_shortens_registrations(tmp_path, autojump_clock):
+    unpack("a2ee86f7/stored.tar.gz", tmp_path)
+    folder = NetworkFolder.of(tmp_path / "home")
+    program = folder.key("program").node_id
+    with open_chain(folder.path) as cluster:
+        assert (await program_data(DirectRpc(cluster), Pubkey(program))).holds(PROGRAM_0_4_0)
+        assert (await read_config(DirectRpc(cluster), Pubkey(program))).waits.check_in == 3_000
+        before = dict(cluster.program_accounts(program))
+    listeners, _ = await open_rpc_listeners("127.0.0.1", 0)
+    async with open_private_chain(folder.path, deployment_plan(folder), MemberLimits(), "token", listeners) as cluster:
+        after = dict(cluster.program_accounts(program))
+    listeners, _ = await open_rpc_listeners("127.0.0.1", 0)
+    async with open_private_chain(folder.path, deployment_plan(folder), MemberLimits(), "token", listeners) as cluster:
+        assert dict(cluster.program_accounts(program)) == after
+        assert (await program_data(DirectRpc(cluster), Pubkey(program))).holds(program_elf())
+        assert (await read_config(DirectRpc(cluster), Pubkey(program))).waits.check_in == 300
+    config = config_address(Pubkey(program))
+    assert after.pop(config).data[8:] == before.pop(config).data[8:], "release 0.4.0 reads the same settings"
+    assert after == before
+
+
+@pytest.mark.parametrize(("release", "former_contracts"), [("156f1690", 1), ("a2ee86f7", 0)])
+async def test_the_command_upgrades_only_when_asked_to(tmp_path, release, former_contracts):
     for name in ("faucet", "contracts"):
         (tmp_path / f"{name}.json").write_text(local_keypair(name).to_json())
         (tmp_path / f"{name}.json").chmod(0o600)
-    unpack("156f1690/open-contracts.tar.xz", tmp_path)
+    unpack(f"{release}/open-contracts.tar.xz", tmp_path)
     listeners, port = await open_rpc_listeners("127.0.0.1", 0)
     keys = ("--payer", str(tmp_path / "faucet.json"), "--program-key", str(tmp_path / "contracts.json"))
     command = partial(in_process, tmp_path, "chain", "deploy", "--rpc", f"http://127.0.0.1:{port}", *keys, "--json")
     with open_chain(tmp_path / "claimed") as cluster:
-        assert former_count(cluster) == 1
+        assert former_count(cluster) == former_contracts
+        before = dict(cluster.program_accounts(LOCAL_PROGRAM_ID))
         async with public_chain("commitment,slot-ms=50", cluster) as endpoint, trio.open_nursery() as nursery:
             nursery.start_soon(serve_http, endpoint.post, listeners, None, trio.lowlevel.checkpoint)
             refused = await trio.to_thread.run_sync(command)
@@ -192,4 +216,6 @@ async def test_the_command_upgrades_only_when_asked_to(tmp_path):
         assert (refused.returncode, upgraded.returncode) == (2, 0), upgraded.stderr
         assert "add --upgrade" in refused.stderr
         assert json.loads(upgraded.stdout)["initialised"] == "before"
+        assert (await program_data(DirectRpc(cluster), PROGRAM)).holds(program_elf())
+        assert former_contracts or dict(cluster.program_accounts(LOCAL_PROGRAM_ID)) == before
         assert former_count(cluster) == 0

@@ -24,13 +24,8 @@ INLINE u64 closable_from(const Contract *k, const Config *c) {
   return (k->notice_slot > k->paid_slot ? k->notice_slot : k->paid_slot) + c->notice;
 }
 
-/* Move the lamports that the contract holds for transaction fees to a purse. */
-INLINE void hand_over_lamports(const Account *contract, const Account *purse) {
-  *contract->lamports -= WORKER_LAMPORTS;
-  *purse->lamports += WORKER_LAMPORTS;
-}
-
-/* Accounts: those of load_deal, signed by either party, then the buyer's purse. */
+/* It moves no lamports, because that would fail after a rise in rent.
+ * Accounts: those of load_deal, signed by either party, then the buyer's purse. */
 NOINLINE u64 close(const Input *in) {
   const Key *signer = in->accounts[0].key;
   Deal deal;
@@ -47,7 +42,6 @@ NOINLINE u64 close(const Input *in) {
   forfeit(&deal);
   buyer->balance += k->terms.price - k->spent;
   k->closed = 1;
-  hand_over_lamports(&in->accounts[1], &in->accounts[k->paid_units ? 3 : 5]);
   return 0;
 }
 

@@ -2,7 +2,7 @@
  * work is paid as it was then, and everything else is refunded. Bonds and penalties go back, and nobody is slashed.
  */
 #pragma once
-#include "close.h"
+#include "money.h"
 
 #define FORMER_FEES 5      /* juror fees that the buyer locked on top of the price; the worker locked equal stake */
 #define FORMER_QUORUM 3    /* approvals that paid a claim */
@@ -104,6 +104,5 @@ NOINLINE u64 convert(const Input *in) {
   deal.worker->at_risk -= deal.k->terms.price;
   buyer->balance += deal.k->terms.price - deal.k->spent;
   (old->state == WAS_WITHDRAWN ? deal.worker : buyer)->balance += old->bond;
-  hand_over_lamports(contract, &in->accounts[approved ? 3 : 2]);
   return 0;
 }

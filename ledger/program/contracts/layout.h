@@ -22,7 +22,7 @@ enum { SAYS_AWARD = 1, SAYS_APPROVAL = 2, SAYS_ACCEPTANCE = 3 };
 #define JURORS_MAX 7
 #define SIGNERS_MAX 4          /* the majority of a full jury */
 #define SLOTS_MAX 6480000      /* the longest judging time: 30 days */
-#define WORKER_LAMPORTS 60000  /* reimburses a paid worker for its transaction fees */
+#define SLOT_HASHES_MAX 512    /* the slots within which a claim can be seated */
 #define FORMER_DIVISOR 3       /* the deposit divisor for a Config of an earlier release */
 #define FORMER_CHECK_INS 24    /* divides such a Config's `check_in` of a day into an hour */
 #define AMOUNT_MAX ((1UL << 63) / 10000) /* no sum or product here overflows 64 bits */
@@ -32,7 +32,9 @@ enum { SAYS_AWARD = 1, SAYS_APPROVAL = 2, SAYS_ACCEPTANCE = 3 };
 
 typedef struct {
   /*   0 */ u8 tag, version, bump;
-  /*   3 */ u8 deposit_divisor, pad[4]; /* 0: an earlier release made this Config */
+  /*   3 */ u8 deposit_divisor; /* 0: an earlier release made this Config */
+  /*   4 */ u16 short_check_in; /* if nonzero, the `slots` that jurors ask for; a migrated private chain sets it */
+  /*   6 */ u8 pad[2];
   /*   8 */ Key genesis; /* the cluster's genesis hash, which a program cannot query */
   /*  40 */ Key mint;
   /*  72 */ Key vault;    /* the token account that backs all purses and contracts */
@@ -68,7 +70,7 @@ typedef struct { /* the award signs a hash of exactly these bytes */
   /*   8 */ Key pool, spec_hash;
   /*  72 */ u64 price, fee;
   /*  88 */ u32 units, instalment, memory_mb;
-  /* 100 */ u16 min_jury, quorum; /* a nonzero `quorum` of approvals suffices even without a majority */
+  /* 100 */ u16 min_jury, quorum; /* `quorum` must be 0; in a contract of release 0.4.0, so many approvals suffice */
   /* 104 */ u32 judging_slots;
   /* 108 */ u64 last_slot;
   /* 116 */ u64 work_price; /* the program only stores the fields from here on */
@@ -92,12 +94,18 @@ typedef struct {
   /* 256 */ u64 started_slot, paid_slot, notice_slot;
   /* 280 */ u32 claims;      /* number of claims so far, which is also the last claim's number */
   /* 284 */ u32 claim_units; /* 0: no claim is open */
-  /* 288 */ u64 claim_slot;
+  /* 288 */ u64 claim_slot; /* if nonzero and not before `paid_slot`, the last claim is unpaid */
   /* 296 */ Key digest;
-  /* 328 */ u64 seed[2]; /* the first half of the hash of `claim_slot`, once the jury is selected */
-  /* 344 */ Key jury[JURORS_MAX];
+  /* 328 */ u64 seed[2]; /* selects the units to verify: half of the slot hash of the claim's first jury */
+  /* 344 */ Key jury[JURORS_MAX]; /* holds a PendingDraw while the open claim has no jury */
   /* 568 */ Key signers[SIGNERS_MAX]; /* the jurors who approved `result` */
 } Contract; /* 696 bytes, PDA ["contract", job]; the job's id follows from requester and number */
+
+typedef struct { /* what `claim` leaves for `seat` */
+  /*   0 */ Key worker; /* never a juror, so it tells this record from the stale jury that release 0.4.0 left */
+  /*  32 */ u8 keeps_seed, count;
+  /*  34 */ u16 reserved[JURORS_MAX]; /* `count` Roll indices that stay eligible even if their entries change */
+} PendingDraw; /* 48 bytes */
 
 _Static_assert(sizeof(Config) == 168 && sizeof(Purse) == 160 && sizeof(Contract) == 696, "layout");
 _Static_assert(sizeof(Place) == 56 && sizeof(Roll) == 40 && sizeof(Terms) == 140, "layout");
@@ -127,7 +135,8 @@ typedef struct {
 } StakeData; /* 16 */
 
 typedef struct {
-  /*   0 */ u8 tag, pad[3];
+  /*   0 */ u8 tag, pad[1];
+  /*   2 */ u16 slots; /* if nonzero, the registration lasts at most this long */
   /*   4 */ u32 place; /* the Roll index for a key without an entry; an index past the end appends */
   /*   8 */ u32 memory_mb;
   /*  12 */ Key pool;

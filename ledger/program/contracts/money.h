@@ -41,7 +41,7 @@ NOINLINE u64 deposit_of(const Deal *deal) {
   return SIGNERS_MAX * deal->k->terms.fee + price_of(deal->k, deal->k->claim_units) / divisor;
 }
 
-/* Return the approvals that pay the open claim: a majority of its jury, or the buyer's quorum if that is lower. */
+/* Return the approvals that pay the open claim: a majority of its jury, or an older contract's lower quorum. */
 INLINE u64 approvals_needed(const Contract *k) {
   u64 majority = k->jurors / 2 + 1;
   return k->terms.quorum && k->terms.quorum < majority ? k->terms.quorum : majority;
@@ -80,6 +80,7 @@ NOINLINE void pay(const Deal *deal, u64 units, u64 fees) {
   grow(&deal->worker->done, price);
   deal->k->paid_units += units;
   deal->k->spent += price;
+  deal->k->claim_slot = 0;
 }
 
 /* Store the last claim's digest as the contract's result, and clear the list of signers. */

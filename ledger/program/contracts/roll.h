@@ -77,7 +77,8 @@ NOINLINE u64 check_in(const Input *in) {
   if (!is_mine || place->until < now() || d->memory_mb > place->memory_mb) place->since = now();
   copy_key(&place->key, owner->key);
   place->memory_mb = d->memory_mb;
-  *lock = place->until = now() + (c->deposit_divisor ? c->check_in : c->check_in / FORMER_CHECK_INS);
+  u64 longest = c->deposit_divisor ? c->check_in : c->check_in / FORMER_CHECK_INS;
+  *lock = place->until = now() + (d->slots && d->slots < longest ? d->slots : longest);
   REQUIRE(has_free_stake(p, c, 0), E_FREE_STAKE);
   return 0;
 }

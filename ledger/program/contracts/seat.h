@@ -51,6 +51,7 @@ NOINLINE void add_juror(Contract *k, u64 *lots, const Key *key, u64 lot) {
 /* Accounts: contract, Roll, SlotHashes. Anyone may send it. */
 NOINLINE u64 seat(const Input *in) {
   u64 lots[JURORS_MAX];
+  PendingDraw *draw = (PendingDraw *)(WORK + 1); /* a copy on the heap, because the jury overwrites it */
   const Key *seed;
   Contract *k;
   Roll *r;
@@ -65,6 +66,10 @@ NOINLINE u64 seat(const Input *in) {
   WORK->slices[0] = (Slice){seed, sizeof(Key)};
   WORK->slices[1] = (Slice){job, sizeof(Key)};
   sol_sha256(WORK->slices, 2, &WORK->hash);
+  copy_words(draw, k->jury, sizeof(PendingDraw));
+  if (!same(&draw->worker, &k->worker)) clear_words(draw, sizeof(PendingDraw)); /* a claim of release 0.4.0 */
+  for (u64 i = 0; i < draw->count; i++)
+    add_juror(k, lots, &places(r)[draw->reserved[i]].key, lot_of(WORK->hash.w[0], draw->reserved[i]));
   /* Each entry's lot depends only on its index, so changes to other entries cannot affect it. */
   const Place *place = places(r);
   for (u64 i = 0; i < k->roll_length; i++, place++) {
@@ -74,6 +79,6 @@ NOINLINE u64 seat(const Input *in) {
     if (!is_party(k, &place->key)) add_juror(k, lots, &place->key, lot);
   }
   REQUIRE(k->jurors >= k->terms.min_jury, E_JURORS);
-  copy_words(k->seed, seed, sizeof(k->seed));
+  if (!draw->keeps_seed) copy_words(k->seed, seed, sizeof(k->seed));
   return 0;
 }

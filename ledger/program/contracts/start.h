@@ -10,7 +10,7 @@ NOINLINE u64 check_terms(const Terms *t) {
   REQUIRE(t->memory_mb, E_MEMORY_ZERO);
   REQUIRE(t->instalment <= t->units, E_INSTALMENT);
   REQUIRE(t->min_jury <= JURORS_MAX, E_MIN_JURY);
-  REQUIRE(!t->quorum || t->quorum > t->min_jury / 2, E_QUORUM);
+  REQUIRE(!t->quorum, E_QUORUM);
   REQUIRE(t->judging_slots && t->judging_slots <= SLOTS_MAX, E_JUDGING_SLOTS);
   REQUIRE(t->price <= AMOUNT_MAX && t->fee <= AMOUNT_MAX, E_AMOUNT);
   REQUIRE(now() <= t->last_slot, E_LAST_SLOT);
@@ -50,10 +50,10 @@ NOINLINE u64 create_contract(const Account *a, const Account *purse, const Input
   TRY(require_canonical(a, in, &WORK->bump[0], E_CONTRACT_ADDRESS));
   TRY(rent_minimum(sizeof(Contract), &rent));
   TRY(rent_minimum(sizeof(Purse), &kept));
-  REQUIRE(*purse->lamports >= kept + rent + WORKER_LAMPORTS, E_PURSE_LAMPORTS);
+  REQUIRE(*purse->lamports >= kept + rent, E_PURSE_LAMPORTS);
   TRY(create_funded(0, a, 0, sizeof(Contract), in->program));
-  *purse->lamports -= rent + WORKER_LAMPORTS; /* only after the calls, at which the runtime checks balances */
-  *a->lamports += rent + WORKER_LAMPORTS;
+  *purse->lamports -= rent; /* only after the calls, at which the runtime checks balances */
+  *a->lamports += rent;
   return 0;
 }
 

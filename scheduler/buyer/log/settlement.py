@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from ....protocol.contract.accounts import Contract
-from ....protocol.limits.job import WORKER_LAMPORTS
 from ...contract.events import ending
 from .costs import Settlement
 
@@ -22,5 +21,4 @@ def settlement(contract: Contract) -> Settlement:
         price=price,
         fees=contract.spent - price,
         returned=contract.terms.price - contract.spent,
-        lamports=WORKER_LAMPORTS if contract.paid_units else 0,
     )

@@ -147,7 +147,7 @@ async def test_no_claim_is_made_without_sol_and_earnings_stand_in_for_stake(auto
         purse = world.chain.program.purses[world["worker"].me]
         purse.balance, purse.stake = purse.balance + purse.stake, 0
         with monkeypatch.context() as patch:
-            patch.setattr("cyxnode.scheduler.worker.readiness.CLAIM_LAMPORTS", 10**10)
+            patch.setattr("cyxnode.scheduler.worker.readiness.CLAIM_SIGNATURES", 10**10)
             deal = await world.start()
             await trio.sleep(60)
             assert not deal.contract.claims and "too little SOL" in world["worker"].reached("waiting to claim")[0]
