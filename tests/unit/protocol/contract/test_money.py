@@ -14,7 +14,7 @@ from fuzz.sample_receipt import awarded
 
 TERMS = replace(awarded().contract.terms, price=1_000, fee=10, units=7, instalment=2, judging_slots=5_000)
 CONTRACT = replace(awarded().contract, terms=TERMS)
-CLAIM = OpenClaim(number=1, units=2, digest=bytes(32), slot=900, roll_length=0)
+CLAIM = OpenClaim(number=1, units=2, digest=bytes(32), slot=900, roll_length=1, jury=(bytes(32),))
 CONFIG = Config(mint=bytes(32), treasury=b"treasury", genesis=bytes(32), place_stake=1, waits=Waits())
 
 
@@ -52,9 +52,10 @@ def test_a_deposit_is_four_fees_and_a_third_of_the_price_where_jurors_judge():
         ({"notice_slot": 800, "late_claims": 1}, False),
         ({"notice_slot": 800, "late_claims": 1, "claim": CLAIM}, True),
         ({"notice_slot": 800, "late_claims": 2, "claim": CLAIM}, False),
+        ({"claim": replace(CLAIM, jury=())}, False),
     ],
 )
-def test_a_notice_leaves_one_claim_that_may_be_replaced_once(changes, allowed):
+def test_a_notice_leaves_one_claim_that_may_be_repeated_once(changes, allowed):
     assert money.may_claim(replace(CONTRACT, **changes)) is allowed
 
 
