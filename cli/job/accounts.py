@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 import click
 import trio
@@ -22,9 +22,10 @@ from ..options.settings import Command, program_option
 
 if TYPE_CHECKING:
     from ...client.requester.job_index import JobIndex
-    from ...client.requester.result import Result
     from ...client.requester.session import JobSession
     from ...scheduler.buyer.log.job_log import JobLog
+
+T = TypeVar("T")
 
 
 def endpoint_options(command: Command) -> Command:
@@ -93,13 +94,15 @@ def account_for(profile: Profile, bootstrap: SeedSources, job_log: JobLog) -> Ac
     return Account(replace(profile, program=program), bootstrap, policy=send_policy())
 
 
-def show_session(account: Account, work: Callable[[JobSession], Awaitable[Result]]) -> Result:
+def show_session(account: Account, work: Callable[[JobSession], Awaitable[T]], job_log: JobLog) -> T:
     """Run `work` in a job session and show its events on the terminal. Ctrl-C leaves the job running."""
     from ...client.requester.session import open_session
+    from ...client.requester.summary import ID_SHOWN
     from ..submit.render import JobView
 
-    async def run_with_view() -> Result:
+    async def run_with_view() -> T:
         view = JobView()
+        view.progress.job = job_log.name[:ID_SHOWN]
         async with view.live_display(), open_session(account, view.observe) as session:
             return await work(session)
 

@@ -53,7 +53,7 @@ def cancel(job_id: str, profile: Profile, bootstrap: SeedSources) -> None:
             await session.cancel(job_log.name)
             return await session.result(job_log.name)
 
-        result = show_session(account_for(profile, bootstrap, job_log), cancel_and_wait)
+        result = show_session(account_for(profile, bootstrap, job_log), cancel_and_wait, job_log)
         files = "".join(f"\n{label:13} {path}" for label, path in result.files.items())
         click.echo(f"{result.job} is {result.status}; it cost {result.money}{files}")
         if result.errors:

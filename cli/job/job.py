@@ -7,6 +7,7 @@ import click
 from .adapter import adapter
 from .cancel import cancel
 from .checkpoint import checkpoint
+from .decide import accept, retry
 from .look import audit, explain, list_jobs, status, trace
 from .metrics import metrics
 from .rerun import rerun
@@ -19,5 +20,20 @@ def job() -> None:
     """List, inspect and cancel your jobs, download their results, or watch any job."""
 
 
-for command in (list_jobs, status, metrics, explain, trace, audit, result, rerun, checkpoint, adapter, cancel, watch):
+for command in (
+    list_jobs,
+    status,
+    metrics,
+    explain,
+    trace,
+    audit,
+    result,
+    rerun,
+    checkpoint,
+    adapter,
+    cancel,
+    accept,
+    retry,
+    watch,
+):
     job.add_command(command)

@@ -14,17 +14,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
-import trio
 
 from ...client.json_keys import with_standard_keys
 from ...client.limits import JOBS_LISTED_MAX
 from ...protocol.errors import LocalError
 from ..options.settings import Command, home_option, name_option, program_option, rpc_option
 from .accounts import endpoint_options, given_rpc, updated_job_index
+from .detached import read_detached_state
 
 if TYPE_CHECKING:
-    from ...client.requester.explanation import OnChain
-    from ...scheduler.buyer.log.job_log import JobLog
+    pass
 
 JOBS_LISTED = 20
 
@@ -89,6 +88,8 @@ def status(job_id: str, home: Path, name: str, as_json: bool, rpc: str | None, p
     ):
         running = job_index.running(job_log)
         files = job_index.results(job_log)
+        if not running and job_log.verification.jury:
+            read_detached_state(job_index, job_log, rpc, program)
     record = job_index.record(job_log)
     try:
         run_fields = record_json(record)
@@ -101,7 +102,7 @@ def status(job_id: str, home: Path, name: str, as_json: bool, rpc: str | None, p
         paths = {label: files.get(label, "") for label in RESULT_FILES}
         click.echo(json.dumps({**with_standard_keys(asdict(summary)), **paths, **run_fields}))
     else:
-        lines = status_lines(summary, files, unverified=job_log.unverified)
+        lines = status_lines(summary, files)
         if summary.kind == "train":
             lines += record_lines(record, summary.job_id)
         click.echo("\n".join(lines))
@@ -123,7 +124,7 @@ def explain(job_id: str, home: Path, name: str, as_json: bool, rpc: str, program
     ) as selection:
         job_index, (job_log,) = selection
         running = job_index.running(job_log)
-    chain = _read_detached_state(job_log, running, rpc, program)
+    chain = None if running else read_detached_state(job_index, job_log, rpc, program)
     now_ms = now_unix_ms()
     if job_log.archived is not None:
         from ...client.legacy import jobs
@@ -135,13 +136,6 @@ def explain(job_id: str, home: Path, name: str, as_json: bool, rpc: str, program
         click.echo(json.dumps(explanation_json(job_log.name, explanation)))
     else:
         click.echo("\n".join(explanation_lines(job_log.name, explanation, now_ms)))
-
-
-def _read_detached_state(job_log: JobLog, running: bool, rpc: str, program: str | None) -> OnChain | None:
-    """Return the on-chain state of an unfinished job whose `submit` has exited, and None for other jobs."""
-    from ...client.requester.job_index import ask_chain
-
-    return None if job_log.ended or running else trio.run(ask_chain, rpc, program, job_log)
 
 
 @click.command()

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from dataclasses import replace
+from collections.abc import Mapping
+from dataclasses import asdict, replace
 from typing import TYPE_CHECKING
 
 import click
@@ -39,7 +40,6 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
     from ...client.requester.progress import comparison_lines, loss_lines
     from ...client.requester.result import Result, read_result
     from ...client.requester.saved_checkpoints import read_index
-    from ...protocol.evidence.frozen.receipt5 import NOT_VERIFIED
     from ...scheduler.buyer.log.phases import JobPhase
 
     check_pin(pin)
@@ -74,16 +74,31 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
         else:
             state = JobPhase.SETTLED.value
             reason = ""
+    elif running and job_log.wait is not None:
+        reason = job_log.wait.text(job_log.name)
     elif running:
         reason = f"its `submit` is still running and will write it: see cyxnode job explain {job_log.name}"
     elif job_log.job is None:
         reason = reason if job_log.ended else "its `submit` ended before it was announced: submit it again"
     elif not job_log.ended or job_log.phase is JobPhase.SETTLED or damage or "receipt" in files:
         account = account_for(profile, bootstrap, job_log)
-        outcome = show_session(account, lambda session: session.result(job_log.name, pin=pin, fetch_again=True))
+        outcome = show_session(
+            account, lambda session: session.result(job_log.name, pin=pin, fetch_again=True), job_log
+        )
     if outcome is None:  # No session was opened, so build the result from the local files.
         adapter = job_log.placed.adapter if job_log.placed is not None else ""
-        outcome = Result(job_log.name, state, reason, None, None, (), None, money=job_log.account.money, files=files)
+        outcome = Result(
+            job_log.name,
+            state,
+            reason,
+            None,
+            None,
+            (),
+            None,
+            money=job_log.account.money,
+            files=files,
+            verification=job_log.verification,
+        )
         if "weights" in files:
             outcome = replace(outcome, start_comparison=comparison_of(job_log))
         if adapter or pin:
@@ -91,11 +106,7 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
             outcome = finish(saved, adapter=adapter, folder=folder, pin=pin)
         if (writer := job_index.record_writer(job_log)) is not None:
             writer.finish(outcome.files)
-    if outcome.errors:
-        raise outcome.errors[0]
-    code = _print_result(outcome, as_json=as_json)
-    if not as_json and (job_log.unverified or (outcome.receipt or {}).get("verification") == NOT_VERIFIED):
-        click.echo("not verified  work was paid without a juror's approval")
+    code = print_result(outcome, as_json=as_json)
     if not as_json and "adapter" in outcome.files:
         for label, text in loss_lines(outcome.training_loss):
             click.echo(f"{label:13} {text}")
@@ -105,7 +116,7 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
     return code
 
 
-def _print_result(outcome: Result, *, as_json: bool) -> int:
+def print_result(outcome: Result, *, as_json: bool, more_json: Mapping[str, object] | None = None) -> int:
     """Print a job's status, files and costs, and return the exit code."""
     from ...client.requester.job_index import RESULT_FILES, RESULTS
     from ...client.requester.results import money_json
@@ -113,6 +124,8 @@ def _print_result(outcome: Result, *, as_json: bool) -> int:
     from ...client.requester.worker_figures import saved_worker_figures
     from ...scheduler.contract.start_comparison import comparison_json
 
+    if outcome.errors:
+        raise outcome.errors[0]
     name = outcome.job
     state = outcome.status
     reason = outcome.reason
@@ -124,6 +137,7 @@ def _print_result(outcome: Result, *, as_json: bool) -> int:
         paths = {label: files.get(label, "") for label in file_labels}
         figures = money_json(money) | saved_worker_figures(files) | checkpoints_json(files, name)
         figures |= comparison_json(outcome.start_comparison)
+        figures |= {"verification": asdict(outcome.verification), **(more_json or {})}
         click.echo(json.dumps({"job_id": name, "status": state, "reason": reason, **paths, **figures}))
     else:
         reason_suffix = f": {plain(reason)}" if reason else ""
@@ -131,6 +145,7 @@ def _print_result(outcome: Result, *, as_json: bool) -> int:
         lines += [f"{label:13} {files[label]}" for label in file_labels if label in files]
         lines += [f"{label:13} {value}" for label, value in checkpoints_json(files, name).items()]
         lines += [f"{label:13} {text}" for label, text in money.rows]
+        lines.append(f"verification  {outcome.verification}")
         if "adapter" in files:
             from ..submit.render import adapter_hints
 

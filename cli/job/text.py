@@ -81,7 +81,7 @@ def _cost_cell(summary: JobSummary) -> str:
     return "unknown" if upper_bound is None else f"unknown, at most {format_cyx(upper_bound)}"
 
 
-def status_lines(summary: JobSummary, files: dict[str, str], *, unverified: bool) -> list[str]:
+def status_lines(summary: JobSummary, files: dict[str, str]) -> list[str]:
     """Return the output of `job status`: the six lines that `submit` ends with, then further details."""
     reason = f": {summary.reason}" if summary.reason else ""
     duration = format_duration(summary.completed_in_ms) if summary.completed_in_ms is not None else "-"
@@ -100,8 +100,7 @@ def status_lines(summary: JobSummary, files: dict[str, str], *, unverified: bool
     ]
     if summary.verified_by:
         lines.append(f"verified by   {', '.join(summary.verified_by)}")
-    if unverified:
-        lines.append(f"not verified  no juror checked {'some of ' * bool(summary.verified_by)}the work")
+    lines.append(f"verification  {summary.verification}")
     lines += [f"{name:13} {text}" for name, text in money]
     lines.append(f"order         {summary.what}, submitted {format_time(summary.submitted_at_ms)}")
     if summary.worker and summary.price_micro_cyx is not None:
@@ -139,6 +138,7 @@ def explanation_lines(name: str, explanation: Explanation, now_ms: int) -> list[
         lines.append(f"until      {format_relative_time(explanation.until_ms, now_ms)}, at most")
     if explanation.then:
         lines.append(f"then       {explanation.then}")
+    lines.append(f"verdict    {explanation.verification}")
     lines += [f"declined   {cause}" for cause in explanation.causes]
     lines += [f"{name:10} {text}" for name, text in explanation.money.rows]
     lines += [f"you can    {text}" for text in explanation.advice]
@@ -165,6 +165,7 @@ def explanation_json(name: str, explanation: Explanation) -> dict[str, Any]:
         "cost_micro_cyx": explanation.money.cost_micro_cyx,
         "locked_micro_cyx": explanation.money.locked_micro_cyx,
         "money": asdict(explanation.money),
+        "verification": asdict(explanation.verification),
     }
 
 

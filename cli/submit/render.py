@@ -16,8 +16,8 @@ from ...client.runs.events import Estimated, Note, RunEvent
 from ...common.screen import Show, elapsed_s, print_notes, terminal_bar
 from ...common.text import elapsed_text, plain, unmarked
 from ...install import shell_line
-from ...protocol.evidence.frozen.receipt5 import NOT_VERIFIED
 from ...scheduler.buyer.log.phases import FINAL, JobPhase
+from ...scheduler.buyer.log.waits import WAIT_STAGES
 from ...scheduler.buyer.request import JobUpdate, Stage
 from .prices import show_estimate
 
@@ -41,7 +41,7 @@ COLOURS = {
     "notice": "yellow",
     "left": "yellow",
     "not verified": "yellow",
-    "small jury": "yellow",
+    **dict.fromkeys(WAIT_STAGES, "yellow"),
     "waiting": "dim",
 }
 
@@ -156,7 +156,12 @@ def last_lines(result: Result) -> list[str]:
     ]
     money = [f"{name:13} {text}" for name, text in result.money.rows]
     if JobPhase(result.status) not in FINAL:
-        return [*lines, *money, f"detached      fetch the result with: cyxnode job result {result.job}"]
+        return [
+            *lines,
+            *money,
+            f"verification  {result.verification}",
+            f"detached      fetch the result with: cyxnode job result {result.job}",
+        ]
     if not files:
         return [*lines, *(money if result.money.contracts else ()), f"more          cyxnode job explain {result.job}"]
     lines += [
@@ -175,8 +180,7 @@ def last_lines(result: Result) -> list[str]:
     lines += _end_metrics(result)
     if jurors:
         lines.append(f"verified by   {', '.join(jurors)}")
-    if receipt.get("verification") == NOT_VERIFIED:
-        lines.append(f"not verified  no juror checked {'some of ' * bool(jurors)}the work")
+    lines.append(f"verification  {result.verification}")
     if "adapter" in files:
         lines += adapter_hints(files["adapter"])
         lines += [f"{label:13} {text}" for label, text in loss_lines(result.training_loss)]

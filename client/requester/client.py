@@ -18,6 +18,8 @@ import trio
 
 from ...common.phases import begin_phase
 from ...frontend.request import capture_request, prepare_request
+from ...protocol.evidence.verification import NOT_VERIFIED
+from ...scheduler.buyer.purchase.unpaid import AcceptedWork
 from ...scheduler.buyer.request import JobRequest, JobUpdate, Stage
 from ...scheduler.contract.watcher import NO_JOB
 from ...scheduler.wire.supervision import supervised
@@ -29,7 +31,7 @@ from ..record.describing import prepared_settings
 from ..record.reader import RecordedRun
 from ..record.store import RunRecord
 from .estimate import Estimate
-from .finishing import warn_if_worse, warn_of_errors
+from .finishing import warn_if_worse, warn_of, warn_of_errors
 from .job_index import open_job_index
 from .result import Result
 from .session import Balance, JobSession, open_session
@@ -65,6 +67,11 @@ async def _submit_and_wait_for_worker(session: JobSession, request: JobRequest) 
         session.nursery.start_soon(supervised, NO_JOB, session.cancel, name)
         raise
     return name
+
+
+def _warn_if_unverified(summary: JobSummary | None) -> None:
+    if summary is not None and summary.verification.verdict == NOT_VERIFIED:
+        warn_of(f"this job is {summary.verification}, since too few jurors are online (min_jurors=1 refuses this)")
 
 
 class BaseClient:
@@ -140,14 +147,15 @@ class Client(BaseClient):
         instalment: str | timedelta | None = None,
         node: str | Sequence[str] | None = None,
         no_jury: bool | None = None,
+        min_jurors: int | None = None,
         wait: bool = True,
     ) -> str:
         """Submit a `Job`, a `PredictJob` or the path of a job file, and return the job's id.
 
         `budget` limits the total price of the job's contracts and `max_cost` its total cost with fees, both in CYX.
         `instalment`, such as "10m", is the work between two payments and checkpoints. `node` limits the workers to the
-        nodes with these ids, and with `no_jury` nobody else gets the data. Raises LocalError if the job cannot be
-        announced.
+        nodes with these names or ids, and with `no_jury` nobody else gets the data. If no juror is online, the job is
+        sold unverified with a warning, unless `min_jurors` is given. Raises LocalError if it cannot be announced.
 
         The call returns once a worker's contract is on the chain, or the job has ended without one. The process may
         then exit: the job runs to its end, and `result` downloads it later. With `wait=False` the call returns as soon
@@ -162,8 +170,12 @@ class Client(BaseClient):
             instalment=instalment,
             node=node,
             no_jury=no_jury,
+            min_jurors=min_jurors,
         )
-        return self._call_session(_submit_and_wait_for_worker if wait else JobSession.submit, request)
+        job = self._call_session(_submit_and_wait_for_worker if wait else JobSession.submit, request)
+        if not (request.terms.no_jury or isinstance(order, JobRequest)):
+            _warn_if_unverified(self._call_session(JobSession.summary, job))
+        return job
 
     def list(self, limit: int = JOBS_LISTED_MAX) -> tuple[JobSummary, ...]:
         """Return the jobs of this identity, newest first."""
@@ -182,6 +194,21 @@ class Client(BaseClient):
     def cancel(self, job: str) -> None:
         """Cancel a job. Completed work is paid, and `result` returns the partial result."""
         self._call_session(JobSession.cancel, job)
+
+    def accept(self, job: str) -> AcceptedWork:
+        """Pay for the instalments that wait for missing jurors or were refused, and take them unverified.
+
+        Later instalments still need jurors. This also works while another process follows the job. Raises LocalError if
+        nothing waits, or the worker is offline.
+        """
+        return self._call_session(JobSession.accept, job)
+
+    def retry(self, job: str, *, same_workers: bool = False, no_jury: bool = False) -> None:
+        """Offer the rest of a job again after a refused or failed claim. Call `result` to wait for it.
+
+        `same_workers` admits the providers whose claims failed, and `no_jury` sells the rest unverified.
+        """
+        self._call_session(JobSession.retry, job, same_workers=same_workers, no_jury=no_jury)
 
     def result(self, job: str) -> Result:
         """Wait for a job to end and return its result.
@@ -251,6 +278,7 @@ class AsyncClient(BaseClient):
         instalment: str | timedelta | None = None,
         node: str | Sequence[str] | None = None,
         no_jury: bool | None = None,
+        min_jurors: int | None = None,
         wait: bool = True,
     ) -> str:
         """Submit a job and return its id, like `Client.submit`. Capturing the model blocks the event loop."""
@@ -263,8 +291,12 @@ class AsyncClient(BaseClient):
             instalment=instalment,
             node=node,
             no_jury=no_jury,
+            min_jurors=min_jurors,
         )
-        return await self._call_session(_submit_and_wait_for_worker if wait else JobSession.submit, request)
+        job = await self._call_session(_submit_and_wait_for_worker if wait else JobSession.submit, request)
+        if not (request.terms.no_jury or isinstance(order, JobRequest)):
+            _warn_if_unverified(await self._call_session(JobSession.summary, job))
+        return job
 
     async def list(self, limit: int = JOBS_LISTED_MAX) -> tuple[JobSummary, ...]:
         """Return the jobs of this identity, newest first."""
@@ -281,6 +313,14 @@ class AsyncClient(BaseClient):
     async def cancel(self, job: str) -> None:
         """Cancel a job. Completed work is paid, and `result` returns the partial result."""
         await self._call_session(JobSession.cancel, job)
+
+    async def accept(self, job: str) -> AcceptedWork:
+        """Pay for the waiting or refused instalments and take them unverified, like `Client.accept`."""
+        return await self._call_session(JobSession.accept, job)
+
+    async def retry(self, job: str, *, same_workers: bool = False, no_jury: bool = False) -> None:
+        """Offer the rest of a job again after a refused or failed claim, like `Client.retry`."""
+        await self._call_session(JobSession.retry, job, same_workers=same_workers, no_jury=no_jury)
 
     async def result(self, job: str) -> Result:
         """Wait for a job to end and return its result, like `Client.result`."""

@@ -7,14 +7,16 @@ an explanation, even if the job log is damaged.
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from ...protocol.contract.accounts import Contract
+from ...protocol.evidence.verification import Verification
 from ...protocol.limits.trade import SILENT_WINNER_S, UNSOLD_AFTER_S
 from ...protocol.units import format_cyx
 from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.buyer.log.phases import JobPhase
+from ...scheduler.buyer.log.waits import NO_JURORS, NO_JURY_TO_SELL, REFUSED, STOPPED, Wait
 from ...scheduler.contract.decline_text import counted, decline_text
 
 UNDECIDED = frozenset({JobPhase.DRAFT, JobPhase.QUEUED, JobPhase.AWARDED, JobPhase.UNSOLD})
@@ -54,6 +56,7 @@ class Explanation:
     causes: tuple[Cause, ...] = ()
     notes: tuple[str, ...] = ()
     money: Money = Money()  # noqa: RUF009 - frozen
+    verification: Verification = field(default_factory=Verification)
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +65,7 @@ class OnChain:
 
     contract: Contract | None = None
     fault: str = ""
+    wait: Wait | None = None  # Set if the juror registry is too small for the contract.
 
 
 def explain(job_log: JobLog, now_ms: int, *, running: bool, chain: OnChain | None = None) -> Explanation:
@@ -72,6 +76,8 @@ def explain(job_log: JobLog, now_ms: int, *, running: bool, chain: OnChain | Non
         explanation = _explain_conversation(job_log, is_detached=is_detached)
     elif job_log.ended:
         explanation = _explain_ended(job_log)
+    elif job_log.wait is not None:
+        explanation = _explain_wait(job_log, job_log.wait, is_detached=is_detached)
     elif is_detached:
         explanation = _explain_detached(job_log, chain)
     else:
@@ -81,7 +87,7 @@ def explain(job_log: JobLog, now_ms: int, *, running: bool, chain: OnChain | Non
         advice += tuple(hint for hint in dict.fromkeys(cause.advice for cause in causes) if hint not in advice)
     state = job_log.phase.value
     notes = _notes(job_log, now_ms)
-    explanation = replace(explanation, money=job_log.account.money)
+    explanation = replace(explanation, money=job_log.account.money, verification=job_log.verification)
     return replace(explanation, state=state, since_ms=job_log.since_ms, causes=causes, advice=advice, notes=notes)
 
 
@@ -166,6 +172,19 @@ def _explain_running(job_log: JobLog, now_ms: int) -> Explanation:
             return _add_contract_details(job_log, Explanation(why, "the worker's next claim", then=then))
 
 
+def _explain_wait(job_log: JobLog, wait: Wait, *, is_detached: bool) -> Explanation:
+    waits_for, then = {
+        NO_JURORS: ("jurors to come online, or your decision", "the computed work is claimed and paid"),
+        REFUSED: ("your decision", "without one, the contract closes within a day, and the claim costs you nothing"),
+        STOPPED: ("your decision", "nothing more is bought without it"),
+        NO_JURY_TO_SELL: ("jurors to come online, or your decision", "the remaining work is sold"),
+    }[wait.stage]
+    advice = wait.choices(job_log.name)
+    if is_detached and wait.stage != STOPPED:
+        advice += (f"resume it and download its result: cyxnode job result {job_log.name}",)
+    return Explanation(wait.cause, waits_for, then=then, advice=advice)
+
+
 def _progress_text(job_log: JobLog, now_ms: int) -> str:
     if job_log.worked is None:
         return ""
@@ -212,7 +231,9 @@ def _explain_ended(job_log: JobLog) -> Explanation:
         case JobPhase.SETTLED if _is_started_conversation(job_log):
             return Explanation(f"the conversation has ended: {cause}; the rest was refunded")
         case JobPhase.SETTLED:
-            payment_text = "without a juror's approval" if job_log.unverified else "for each approved instalment"
+            payment_text = (
+                "without a juror's approval" if job_log.verification.unverified else "for each approved instalment"
+            )
             why = f"you have the result, and the worker was paid {payment_text}"
             why += f"; it ended early: {job_log.shortcoming}" if job_log.shortcoming else ""
             return Explanation(why, advice=(f"see where it is: cyxnode job result {job_log.name}",))

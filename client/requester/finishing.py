@@ -92,8 +92,13 @@ def warn_of_errors(result: Result) -> Result:
 def warn_if_worse(result: Result) -> Result:
     """Issue a warning if the result is worse than the weights from which its training started, and return it."""
     if result.start_comparison is not None and result.start_comparison.is_worse:
-        try:
-            warnings.warn_explicit(result.start_comparison.warning, UserWarning, "cyxnode", 0)
-        except UserWarning as warning:  # A program that turns warnings into errors still gets its paid result.
-            print_notes([str(warning)])
+        warn_of(result.start_comparison.warning)
     return result
+
+
+def warn_of(message: str) -> None:
+    """Issue a warning without raising it, so that a program that turns warnings into errors keeps its job or result."""
+    try:
+        warnings.warn_explicit(message, UserWarning, "cyxnode", 0)
+    except UserWarning:
+        print_notes([message])

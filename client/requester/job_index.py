@@ -116,6 +116,7 @@ async def ask_chain(rpc: str, program: str | None, job_log: JobLog) -> OnChain |
         return None
     from ...ledger.client.http import open_http_rpc
     from ...ledger.client.ledger import LedgerClient
+    from ...scheduler.buyer.purchase.unpaid import registry_wait
 
     announcement = job_log.jobs[-1]
     async with open_http_rpc(rpc) as client:
@@ -125,6 +126,10 @@ async def ask_chain(rpc: str, program: str | None, job_log: JobLog) -> OnChain |
         try:
             if (await ledger.config()).genesis != announcement.genesis:
                 return OnChain(fault="--rpc belongs to another network")
-            return OnChain(await ledger.contract(job_log.job))
+            contract = await ledger.contract(job_log.job)
+            if contract is None or contract.closed or not contract.terms.min_jury:
+                return OnChain(contract)
+            registry = await ledger.roll(contract.terms.pool)
+            return OnChain(contract, wait=registry_wait(contract, registry, await ledger.slot()))
         except CyxError as error:
             return OnChain(fault=str(error))

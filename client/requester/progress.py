@@ -13,9 +13,19 @@ from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import INSTALMENT_S
 from ...scheduler.buyer.duration import verification_steps
 from ...scheduler.buyer.log.phases import stage_label
+from ...scheduler.buyer.log.waits import (
+    NO_JURORS,
+    NO_JURY_TO_SELL,
+    REFUSED,
+    STOPPED,
+    WAIT_ENDING_STAGES,
+    WAIT_STAGES,
+    Wait,
+)
 from ...scheduler.buyer.recorder import evaluation_text
 from ...scheduler.buyer.request import JobRequest, JobUpdate, Measured, Stage
 from ...scheduler.contract.start_comparison import StartComparison
+from .summary import ID_SHOWN
 
 TICK_S = 1.0  # interval between calls of `due_lines`
 FIRST_LINES_S = 10.0  # interval between log lines at the start of a stage; it then grows
@@ -44,6 +54,12 @@ ACTIVITIES = {
     "unsold": "done",
 }
 """The activity to display after each stage."""
+_WAIT_ACTIVITIES = {
+    NO_JURORS: "jurors are missing: wait, or run cyxnode job accept {job}",
+    REFUSED: "the jury refused a claim: run cyxnode job accept {job}, or job retry",
+    STOPPED: "stopped after a failed claim",
+    NO_JURY_TO_SELL: "jurors are missing, so no node can take the job",
+}
 _UNDER_CONTRACT = ("started", "claimed", "seated", "carried", "fetched", "checkpoint")
 
 Line = tuple[str, str]
@@ -85,6 +101,8 @@ class JobProgress:
     instalment_s: int = INSTALMENT_S
     stage: str = ""
     validation: Mapping[str, float] = field(default_factory=dict)
+    job: str = "JOB"  # The id to use in suggested commands.
+    _wait_stage: str = ""
     _download: str = ""
     _report: Measured | None = None
     _stage_s: float = 0.0  # when the stage began
@@ -149,6 +167,8 @@ class JobProgress:
     def stage_line(self, stage: Stage) -> Line:
         """Return the line that reports a stage."""
         detail = stage.detail
+        if stage.name in WAIT_STAGES:
+            detail = Wait(stage.name, detail).text(self.job)
         if stage.name in ("claimed", "carried", "checkpoint"):
             detail = detail.replace(" units", f" {self.units}")
         return stage_label(stage.name, unverified=stage.unverified), detail
@@ -158,6 +178,8 @@ class JobProgress:
         late_s = LATE_STEPS * max(ALIVE_INTERVAL_S, self._report.step_s if self._report else 0)
         if (activity == WORKING or self.is_working) and now_s - self._report_s > late_s:
             return f"the worker has been silent for {duration_text(now_s - self._report_s)}"
+        if self._wait_stage and not self.has_ended and self.stage != "waiting for worker":
+            return _WAIT_ACTIVITIES[self._wait_stage].format(job=self.job)
         if activity != WORKING or self._report is None:
             return activity
         if self.share >= 1:
@@ -169,7 +191,11 @@ class JobProgress:
     def _on_stage(self, stage: Stage, now_s: float) -> list[Line]:
         if stage.name == "evaluated":
             return self._evaluation_lines(stage.detail, now_s)
-        if stage.name in ("named", "not verified"):  # each contract gets a new id before its jury is chosen
+        if stage.name == "named":
+            self.job = stage.detail[:ID_SHOWN]
+        if stage.name in (*WAIT_STAGES, *WAIT_ENDING_STAGES):
+            self._wait_stage = stage.name if stage.name in WAIT_STAGES else ""
+        if stage.name in ("named", "not verified"):  # each contract gets a new id before it is marked as unverified
             self.is_verified = stage.name == "named"
         # The jury of the next claim may be selected before the last instalment is downloaded.
         is_overtaken = self.stage in ("claimed", "seated") and stage.name in ("fetched", "checkpoint")

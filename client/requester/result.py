@@ -11,6 +11,7 @@ from typing import Any
 from ...common.files import read_or_map
 from ...common.text import plain
 from ...protocol.errors import DamagedRecord, LocalError
+from ...protocol.evidence.verification import Verification
 from ...protocol.limits.shared import MICRO
 from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.log.job_log import JobLog
@@ -60,6 +61,8 @@ class Result:
     """If no node took the job, the codes with which nodes declined it, such as "PRICE" or "GATED"."""
     start_comparison: StartComparison | None = None
     """The loss at step 0 and that of `weights`, or None if they cannot be compared."""
+    verification: Verification = field(default_factory=Verification)
+    """What was verified, over all contracts of the job."""
 
     def __post_init__(self) -> None:
         if self.cost_micro_cyx and self.money == Money():  # callers from before `money` existed pass only the cost
@@ -117,6 +120,7 @@ def read_result(job_log: JobLog, files: Mapping[str, str], *, exact: bool = True
         files,
         metrics,
         unsold_reasons=job_log.unsold_reasons,
+        verification=job_log.verification,
     )
     if "weights" not in files:
         return result

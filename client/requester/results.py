@@ -170,6 +170,7 @@ def summary(result: Result) -> dict[str, Any]:
         **money_json(result.money),
         "paid": receipt.get("paid", {}),
         "verified_by": receipt.get("verified_by", []),
+        "verification": asdict(result.verification),
         "held_out": dict(result.validation_metrics),
         "training_metrics": dict(result.training_metrics),
         "training_loss": dict(result.training_loss),

@@ -15,11 +15,13 @@ import trio
 from ...protocol.contract.statements import FLOAT32
 from ...protocol.errors import LocalError
 from ...protocol.order import ProgramOrder, TrainOrder
-from ...protocol.units import Precision, base58, format_cyx, format_sol
+from ...protocol.units import NodeId, Precision, base58, format_cyx, format_sol
 from ...scheduler.buyer.capacity import NoNodeFits
 from ...scheduler.buyer.job_run import JobRun
+from ...scheduler.buyer.jury import JuryChoice
 from ...scheduler.buyer.log.job_log import JobLog, numbers_kept, numbers_named, read_job_log
 from ...scheduler.buyer.log.phases import JobPhase
+from ...scheduler.buyer.purchase.unpaid import AcceptedWork
 from ...scheduler.buyer.quote import Quote
 from ...scheduler.buyer.request import JobRequest, JobResult, JobUpdate, Measured
 from ...scheduler.buyer.service import BuyerService
@@ -116,6 +118,8 @@ class JobSession:
         check_free_space(folder, Quote.of(job).request.result_bytes)
         request = self._with_record(Quote.of(job).request)
         job = replace(job, request=request) if isinstance(job, Quote) else request
+        if request.first_job:
+            job = _like_first_job(Quote.of(job), self.job_index.find(request.first_job))
 
         async def work(run: JobRun) -> JobResult:
             return await run.run(await self.service.priced(job), stored_location(folder, self.folder), detach=detach)
@@ -185,6 +189,20 @@ class JobSession:
         job = self._find_or_resume(name, cancel=True)
         if job is not None and job.run is not None and not job.ended:
             await job.run.cancel()
+
+    async def accept(self, name: str) -> AcceptedWork:
+        """Sign for a job's instalments that wait for jurors or were refused. Raises LocalError if there are none."""
+        return await self.service.decisions.accept(self.job_index.find(name))
+
+    async def retry(self, name: str, *, same_workers: bool = False, no_jury: bool = False) -> None:
+        """Give up a refused claim, or allow a stopped job another contract. The job is resumed if nobody follows it."""
+        job_log = self.job_index.find(name)
+        if not self._is_running(job_log):
+            await self.service.decisions.allow_retry(job_log, same_workers=same_workers, no_jury=no_jury)
+            self._find_or_resume(name)
+        elif same_workers or no_jury or not await self.service.decisions.drop_refused_claim(job_log):
+            fix = "wait until the job stops and asks, then run this again"
+            raise LocalError("is still being followed, so its terms cannot change", field="job", fix=fix)
 
     async def ended(self, name: str) -> JobLog:
         """Wait until a job has ended and its files are saved, and return its log. Raises any error that stopped it."""
@@ -319,6 +337,13 @@ class JobSession:
             if writer is not None:
                 writer.close()
             job.end(failure)
+
+
+def _like_first_job(quote: Quote, first_job: JobLog) -> Quote:
+    """Return a later job of a multi-node run with the jury and the named nodes of its first job."""
+    assert first_job.placed is not None and first_job.min_jury is not None
+    sellers = replace(quote.request.terms.sellers, only=frozenset(map(NodeId, first_job.placed.nodes)))
+    return quote.with_terms(sellers=sellers).with_jury(JuryChoice.decided(first_job.min_jury))
 
 
 @asynccontextmanager

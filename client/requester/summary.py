@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 
 from ...protocol.envelope import codec
 from ...protocol.errors import RemoteError
+from ...protocol.evidence.verification import Verification
 from ...protocol.limits.deal import CLAIM_MAX_BYTES
 from ...protocol.messages.deal import ClaimFile
 from ...protocol.units import base58
@@ -61,6 +62,10 @@ class JobSummary:
     name: str = ""  # the job's `run_name`
     start_comparison: StartComparison | None = None
     worse_than_start: bool | None = None  # see `Result`
+    verification: Verification = field(default_factory=Verification)
+    """What was verified, over all contracts of the job."""
+    waiting: str = ""
+    """Why the job waits for jurors or for your decision, and what you can do. It is empty otherwise."""
 
 
 def summarise(job_log: JobLog, *, running: bool, record: RunRecord | None = None) -> JobSummary:
@@ -97,6 +102,8 @@ def summarise(job_log: JobLog, *, running: bool, record: RunRecord | None = None
         max_cost_micro_cyx=job_log.limits.max_cost or None,
         locked_micro_cyx=money.locked_micro_cyx,
         money=money,
+        verification=job_log.verification,
+        waiting="" if job_log.wait is None else job_log.wait.text(job_log.name[:ID_SHOWN]),
         start_comparison=comparison,
         worse_than_start=None if comparison is None else comparison.is_worse,
         name=submission.name if submission is not None else "",
@@ -108,6 +115,8 @@ def summarise(job_log: JobLog, *, running: bool, record: RunRecord | None = None
 
 def _reason(job_log: JobLog, *, is_detached: bool) -> str:
     """Return one line that says why the job ended early or is not progressing, or an empty string."""
+    if job_log.wait is not None:
+        return job_log.wait.text(job_log.name[:ID_SHOWN])
     if is_detached:
         return f"`submit` exited or was detached: cyxnode job explain {job_log.name[:ID_SHOWN]}"
     if job_log.ended:

@@ -28,7 +28,7 @@ from .events import Cancelling, Estimated, Note, RunEvent, Submitted
 from .hosts import Host, RunCancelled
 from .plan import Rounds, RunPlan
 from .recording import Recording
-from .rounds import RoundEvents, combined_result
+from .rounds import RoundEvents, combined_result, without_failed_workers
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,6 +72,7 @@ class Driver:
         self._observe = observe
         self._recording = Recording(host, record)
         self._is_cancelled = False
+        self._first_job = ""  # The first job of a multi-node run decides whether all of them have a jury.
 
     async def estimate(self, plan: RunPlan) -> Estimate:
         """Estimate all jobs of a run together. Nothing is ordered or recorded."""
@@ -151,7 +152,9 @@ class Driver:
 
         try:
             for request in requests:
-                jobs.append(await self._host.submit(request))
+                jobs.append(await self._host.submit(replace(request, first_job=self._first_job)))
+                if round_events is not None:
+                    self._first_job = self._first_job or jobs[0]
                 await self._emit(Submitted(jobs[-1], request))
                 if self._is_cancelled:
                     break
@@ -193,6 +196,7 @@ class Driver:
         for index in range(rounds.rounds):
             if index:
                 requests = await self._host.compute(partial(rounds.next_round, index))
+                requests = [without_failed_workers(request, jobs) for request in requests]
             round_events.begin(index, requests[0].units)
             attached_requests = self._recording.attach(requests, index, round_events.steps_before)
             results = await self._run_round(attached_requests, round_events, rounds.jobs)

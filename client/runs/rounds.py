@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
+from ...protocol.evidence.verification import VERIFIED, PaidUnits, Verification, verification_of
+from ...protocol.units import NodeId, parse_id
 from ...scheduler.buyer.log.account import Money
-from ...scheduler.buyer.request import JobUpdate, Measured
+from ...scheduler.buyer.request import JobRequest, JobUpdate, Measured
 from ..record.entries import VALIDATION_PREFIX
 from ..requester.result import Result
 
@@ -57,4 +59,32 @@ def combined_result(jobs: Sequence[Result], weights: bytes, reason: str) -> Resu
     """Return the result of a whole run under its last job's id. `reason` says why it ended early, if it did."""
     money = sum((job.money for job in jobs), Money())
     status = "cancelled" if reason else "settled"
-    return Result(jobs[-1].job, status, reason, money.cost_micro_cyx, weights, (), jobs[-1].receipt, money=money)
+    return Result(
+        jobs[-1].job,
+        status,
+        reason,
+        money.cost_micro_cyx,
+        weights,
+        (),
+        jobs[-1].receipt,
+        money=money,
+        verification=_combined_verification(jobs),
+    )
+
+
+def _combined_verification(jobs: Sequence[Result]) -> Verification:
+    """Return the verdict on a run's combined weights. Each job counts its own units, so no ranges are given."""
+    parts = [job.verification for job in jobs]
+    paid = [PaidUnits(basis) for basis in sorted({units.basis for part in parts for units in part.unverified})]
+    if any(part.verdict == VERIFIED for part in parts):
+        paid.append(PaidUnits("jurors"))
+    jury = next((part.jury for part in parts if part.jury is not None), None)
+    failed_claims = [claim for part in parts for claim in part.failed_claims]
+    return verification_of(kind="train", jury=jury, ended=True, paid=paid, failed_claims=failed_claims)
+
+
+def without_failed_workers(request: JobRequest, earlier_jobs: Sequence[Result]) -> JobRequest:
+    """Return a request that excludes the workers whose claims failed in earlier rounds."""
+    claims = (claim for job in earlier_jobs for claim in job.verification.failed_claims)
+    workers = frozenset(NodeId(parse_id(claim.worker, field="worker")) for claim in claims)
+    return request.with_terms(sellers=replace(request.terms.sellers, failed=workers))

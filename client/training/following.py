@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from ...common.screen import Show, elapsed_s, is_watched, log_line, print_notes, progress_bar
+from ...scheduler.buyer.log.waits import REFUSED
 from ...scheduler.buyer.request import JobRequest, JobUpdate, Measured, Stage
 from ...scheduler.contract.training_metrics import STANDARD
 from ..record.entries import metrics_row
@@ -94,6 +95,8 @@ class ProgressTracker:
                 if event.name == "not verified" and self.warns:
                     self.warns = False  # warn only once in a multi-node run
                     warnings.warn_explicit(f"this job is not verified: {event.detail}", UserWarning, "cyxnode", 0)
+                if event.name == REFUSED and not self.writes_log:  # The bar has no room for the figures.
+                    print_notes([self.progress.stage_line(event)[1]])
                 self.share = 1.0 if event.name in ("completed", "cancelled") else self.share
                 if event.name not in ("evaluated", "not verified"):
                     lines.append(self.progress.stage_line(event))

@@ -54,6 +54,8 @@ class Predictions:
         """Either 'settled' or 'cancelled'."""
         self.reason = result.reason
         """Why there are fewer outputs than examples. It is empty if the job completed."""
+        self.verification = result.verification
+        """What was verified."""
         self.receipt = result.receipt
         """The job's signed evidence, or None if part of it could not be fetched."""
         self.cost_micro_cyx = result.cost_micro_cyx

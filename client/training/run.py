@@ -70,6 +70,8 @@ class Run:
         """Either 'settled', or 'cancelled' if the weights are those of a partial run."""
         self.reason = result.reason
         """Why the job ended early. It is empty if the job completed."""
+        self.verification = result.verification
+        """What was verified."""
         self.receipt = result.receipt
         """The job's signed evidence, or None if part of it could not be fetched."""
         self.jobs = tuple(job.job for job in jobs or (result,))

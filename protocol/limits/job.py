@@ -4,7 +4,11 @@ from .shared import GOSSIP_MESSAGE_MAX_BYTES
 
 RESALE_TIMEOUT_S = 900.0  # how long the remainder of a partly paid job is offered
 RESALE_INTERVAL_S = 30.0  # interval between two auctions for that remainder
-INCONCLUSIVE_MAX = 2  # workers whose claims could not be verified, after which a job fails: one may have a bad GPU
+JOB_FAILED_CLAIMS_MAX = 2  # failed claims after which a job stops and asks its buyer, since each gives a cheater a draw
+CLAIMS_AWAITED_MAX = 2  # claims per instalment whose judging time a buyer allows before its worker counts as late
+ABSENT_JURORS_WAIT_S = 180.0  # how long a job is offered while the registrations of absent jurors expire
+UNPAID_ASKED_S = 10.0  # timeout for asking a worker about its unpaid instalments
+UNPAID_POLL_S = (2.0, 60.0)  # shortest and longest interval between two such requests
 CLOSING_TIMEOUT_S = 20.0  # how long a buyer that has its result waits for the contract to close
 ORDER_KEPT_S = 24 * 3_600.0  # retention of an order's data for the winner; a contract extends it
 NAMED_NODES_WAIT_S = 10.0  # how long a buyer looks for the nodes to which a job is limited

@@ -89,7 +89,7 @@ class Funds:
         except NotFinalYet as error:
             recorder.warn(str(error))
         recorder.job_log.read_costs()
-        return replace(result, money=recorder.job_log.account.money)
+        return replace(result, money=recorder.job_log.account.money, verification=recorder.job_log.verification)
 
     def release(self, number: int) -> None:
         """Release a job's reservation, because its contract has started or its auction has failed."""

@@ -55,6 +55,7 @@ class JobEnding:
             await purchase.ended.wait()
         if not purchase.ended.is_set():
             recorder.warn("the result is saved and paid; the worker has not closed the contract yet")
+        self.funds.bookkeeper.see(purchase.contract)
         self.fill_curve(work)
         saved = await self._gather_saved(decode_order(work.order), work.paid_claims)
         shortcoming = self.early_stop_reason() or work.claim.ended

@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
+from itertools import count
 
 import trio
 
@@ -18,6 +19,7 @@ from ...protocol.errors import CyxError, LocalError
 from ...protocol.limits import job as limits
 from ...protocol.limits.deal import RESULTS_KEPT_S
 from ...protocol.messages.deal import Progress
+from ...protocol.messages.trade import Reason
 from ...protocol.order import TrainOrder, decode_order, encode_order
 from ...protocol.ports.machine import Store
 from ...protocol.units import JobId, NodeId, format_cyx
@@ -29,8 +31,10 @@ from .auction.sellers import Sellers
 from .funds import Funds
 from .job_ending import JobEnding
 from .job_sale import JobSeller
+from .jury import JuryChoice
 from .log.job_log import JobLog
 from .log.phases import JobPhase
+from .log.waits import NO_JURY_TO_SELL, STOPPED, WAIT_OVER, Wait
 from .metrics_reader import MetricsReader
 from .named_nodes import absence_text
 from .plan import JobPlan, forget_plan, read_plan, write_plan
@@ -45,7 +49,7 @@ from .request import JobRequest, JobResult
 
 
 class JobPaused(LocalError):
-    """Part of a job is done and paid, but no node currently accepts the rest. The job stays open."""
+    """No node currently accepts the rest of a job, or its claims have failed. The job stays open for its buyer."""
 
 
 @dataclass(slots=True)
@@ -62,7 +66,7 @@ class JobRun:
     has_jurors: Callable[[JobRequest, NodeId], Awaitable[bool]]
     """Returns whether the live nodes other than the given worker could verify a request."""
     with_jury: Callable[[Quote], Awaitable[Quote]]
-    """Returns a quote with the minimum jury for the next contract."""
+    """Returns a quote with the minimum jury that suits the jurors who are online."""
     repriced: Callable[[Quote, Unsold], Quote | None]
     """Returns a quote with a higher default budget after a failed auction, or None if that is not justified."""
     keep_checkpoint: KeepCheckpoint | None = None  # see `JobRules`
@@ -89,7 +93,7 @@ class JobRun:
         forget_plan(self.recorder.journal, max(0, self.recorder.job_log.number - limits.JOB_LOGS_MAX))
         self._save_plan(JobPlan(quote))
         self._early_stopping = _early_stopping_for(quote.request)
-        first_outcome = await self._run_auction(quote)
+        first_outcome = await self._offer(quote, is_prepared=True)
         if detach and isinstance(first_outcome, Purchase):
             return await self.funds.accounted(self.recorder, self.recorder.result())
         return await self._run_to_end(first_outcome)
@@ -104,6 +108,8 @@ class JobRun:
             self._plan = plan
             recorder.metrics = plan.request.metrics
             self._early_stopping = _early_stopping_for(plan.request)
+        if (wait := job_log.wait) is not None and job_log.bound is not None and wait.stage != STOPPED:
+            job_log.details.pop(wait.stage, None)  # This process shows the wait too, if it still lasts.
         if job_log.job is None or (plan is not None and plan.after == job_log.job):
             return await self._run_to_end(None)
         order = encode_order(plan.request.order) if plan is not None else b""
@@ -212,7 +218,11 @@ class JobRun:
         self.funds.bookkeeper.see(contract)
         if plan is None:
             return outcome.cause
-        quote = plan.quote.with_terms(sellers=after_leaving(plan.request.terms.sellers, contract, outcome))
+        if outcome.has_failed_claim:
+            plan = plan.with_failed_claim(contract)
+            quote = plan.quote
+        else:
+            quote = plan.quote.with_terms(sellers=after_leaving(plan.request.terms.sellers, contract, outcome))
         if work is not None and work.state:
             self._ending.receipts.add(work)
             self._ending.fill_curve(work)
@@ -223,13 +233,12 @@ class JobRun:
         elif not self._seller.cancelled:  # Otherwise a cheap worker that never delivers would win our other jobs too.
             self.sales.ignored.ignore(contract.worker, self.recorder.clock.monotonic_ms())
         inconclusive = (*plan.inconclusive, outcome.cause) if outcome.is_unverifiable else plan.inconclusive
-        self._save_plan(JobPlan(quote, contract.job, inconclusive, outcome.cause))
+        self._save_plan(replace(plan, quote=quote, after=contract.job, inconclusive=inconclusive, cause=outcome.cause))
         await self._ending.release(contract)
         if self._seller.cancelled:
             return outcome.cause
-        if len(inconclusive) >= limits.INCONCLUSIVE_MAX:
-            return f"with {limits.INCONCLUSIVE_MAX} workers, {outcome.cause}"
-        self.recorder.stage("going on", f"{quote.request.order.before} units are done and paid")
+        if not plan.needs_consent:
+            self.recorder.stage("going on", f"{quote.request.order.before} units are done and paid")
         return ""
 
     def _reprice(self, unsold: Unsold) -> bool:
@@ -252,27 +261,63 @@ class JobRun:
         return True
 
     async def _buy_rest(self) -> Purchase | Unsold:
-        """Auction the remaining work. A partly paid job is offered for longer, since its worker may return soon."""
-        if self._plan is None:
+        """Auction the remaining work, unless failed claims have made that the buyer's decision."""
+        plan = self._plan
+        if plan is None:
             raise _CannotResume("no worker had started it, or its records are gone")
+        if plan.needs_consent and not self._seller.cancelled:
+            raise self._ask_buyer(Wait(STOPPED, f"{len(plan.failed_contracts)} claims failed; the last: {plan.cause}"))
+        job_log = self.recorder.job_log
+        if job_log.wait is not None:
+            self.recorder.stage(WAIT_OVER, "the job is offered again")
+        if job_log.was_awarded and plan.quote.jury is not None:
+            plan = replace(plan, quote=plan.quote.with_jury(JuryChoice.decided(plan.request.terms.min_jury)))
+        elif not (job_log.was_awarded or self._is_repriced or self._seller.cancelled):
+            plan = replace(plan, quote=await self.with_jury(plan.quote))
+        self._save_plan(plan)
+        return await self._offer(plan.quote)
+
+    async def _offer(self, quote: Quote, *, is_prepared: bool = False) -> Purchase | Unsold:
+        """Auction a quote, and repeat that for a while if the job is partly paid or only lacks jurors."""
+        timeout_s = limits.RESALE_TIMEOUT_S if self._ending.receipts.before(quote.request.order.before) else 0.0
         outcome: Purchase | Unsold = Unsold("cancelled")
-        quote = self._plan.quote
         delay_s = 0.0
-        paid_stages = self._ending.receipts.before(self._plan.request.order.before)
-        for _ in range(math.ceil(limits.RESALE_TIMEOUT_S / limits.RESALE_INTERVAL_S) if paid_stages else 1):
-            with trio.CancelScope() as self._wait_scope:
-                if not self._seller.cancelled:
-                    await trio.sleep(delay_s)
-                    quote = await self._prepare_rest(quote)
-            if self._seller.cancelled:
-                break
+        for attempt in count(1):
+            if not is_prepared:
+                with trio.CancelScope() as self._wait_scope:
+                    if not self._seller.cancelled:
+                        await trio.sleep(delay_s)
+                        quote = await self._prepare_rest(quote)
+                if self._seller.cancelled:
+                    break
+            is_prepared = False
             began_s = trio.current_time()
             outcome = await self._run_auction(quote)
             if isinstance(outcome, Purchase):
-                return outcome
-            quote = replace(quote, default_budget=False)  # Later attempts may use the whole remaining budget.
+                break
+            jurors_timeout_s = self._wait_for_jurors_s(quote.jury, outcome)
+            if attempt * limits.RESALE_INTERVAL_S >= max(timeout_s, jurors_timeout_s):
+                break
+            if not jurors_timeout_s:
+                quote = replace(quote, default_budget=False)  # Later attempts may use the whole remaining budget.
             delay_s = max(0.0, limits.RESALE_INTERVAL_S - (trio.current_time() - began_s))
         return outcome
+
+    def _wait_for_jurors_s(self, jury: JuryChoice | None, unsold: Unsold) -> float:
+        """If nodes have declined for lack of jurors, log that and return how long to keep offering the job."""
+        if jury is None or not jury.min_jury or Reason.ROLL not in unsold.reasons.values():
+            if self.recorder.job_log.wait is not None:
+                self.recorder.stage(WAIT_OVER, "no node declines for lack of jurors")
+            return 0.0
+        if jury.is_decided:
+            self.recorder.stage(NO_JURY_TO_SELL, "it began with a jury, and keeps it")
+            return limits.RESALE_TIMEOUT_S
+        if jury.awaits_expiry:
+            self.recorder.stage(
+                "waiting", "for the registrations of offline jurors to expire, since a majority decides"
+            )
+            return limits.ABSENT_JURORS_WAIT_S
+        return 0.0
 
     async def _prepare_rest(self, rest: Quote) -> Quote:
         """Prepare the next auction: reload the data, apply the remaining budget, and fund the escrow account."""
@@ -283,7 +328,7 @@ class JobRun:
                 if (blob := await store.view(cid)) is None:
                     raise _CannotResume("its data is no longer in this machine's store (fix: submit it again)")
                 blobs[cid] = blob
-        rest = await self.with_jury(replace(rest, request=replace(rest.request, blobs=blobs)))
+        rest = replace(rest, request=replace(rest.request, blobs=blobs))
         try:
             quote = await self.funds.afford(self.recorder, rest)
         except LocalError as error:
@@ -330,7 +375,9 @@ class JobRun:
             return self._plan is None or await self.has_jurors(self._plan.request, contract.worker)
 
         replace_after_s = self._plan.request.terms.replace_after_s if self._plan is not None else 0
-        rules = JobRules(has_other_worker, replace_after_s, has_jurors, self.keep_checkpoint)
+        rules = JobRules(
+            has_other_worker, replace_after_s, has_jurors, self.keep_checkpoint, self.recorder.job_log.wait
+        )
         purchase = self.purchases.follow(contract, self.save, rules)
         if self._seller.cancelled:  # The worker started before the cancellation took effect.
             self.purchases.records.update(contract.job, cancelled=True)
@@ -365,12 +412,20 @@ class JobRun:
         if plan is not None and plan.cause and not self._seller.cancelled:
             cause = plan.inconclusive[-1] if plan.inconclusive else plan.cause
             reason = f"{cause}; no other worker accepts the job: {reason}"
+        if (wait := self.recorder.job_log.wait) is not None and not self._seller.cancelled:
+            raise self._ask_buyer(wait)
+        if plan is not None and plan.failed_contracts and not self._seller.cancelled:
+            raise self._ask_buyer(Wait(STOPPED, reason))
         if plan is not None and not self._seller.cancelled and self._ending.receipts.before(plan.request.order.before):
             done_units = plan.request.order.before
             raise self._pause(f"{done_units} of {done_units + plan.request.units} units are done and paid: {reason}")
         if self.recorder.job_log.phase is JobPhase.DRAFT and not self._seller.cancelled:
             self.recorder.stage("announced", "to nobody")
         return await self._ending.end_early(self._plan, "cancelled" if self._seller.cancelled else "unsold", reason)
+
+    def _ask_buyer(self, wait: Wait) -> JobPaused:
+        self.recorder.stage(wait.stage, wait.detail)
+        return JobPaused(wait.cause, field="job", fix="; or ".join(wait.choices(self.recorder.job_log.name)))
 
     def _pause(self, reason: str) -> JobPaused:
         name = self.recorder.job_log.name
@@ -384,15 +439,14 @@ class _CannotResume(Exception):
 
 
 def after_leaving(sellers: Sellers, contract: Contract, outcome: Unfinished) -> Sellers:
-    """Return a job's seller preferences after a worker has left it unfinished.
+    """Return a job's seller preferences after a worker has left it unfinished, without a failed claim.
 
-    That worker ranks last, since it may only have been paused. It is excluded if one of its claims failed, or if it has
-    delivered nothing for the second time.
+    That worker ranks last, since it may only have been paused. It is excluded if it has delivered nothing for
+    the second time.
     """
     worker = frozenset({contract.worker})
     has_delivered = outcome.work is not None and bool(outcome.work.state)
-    was_silent = bool(contract.notice_slot)
-    if (outcome.has_failed_claim and not was_silent) or (contract.worker in sellers.last and not has_delivered):
+    if contract.worker in sellers.last and not has_delivered:
         return replace(sellers, but=sellers.but | worker, proven_first=True)
     return replace(sellers, last=sellers.last | worker, proven_first=sellers.proven_first or not has_delivered)
 

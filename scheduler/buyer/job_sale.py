@@ -63,14 +63,13 @@ class JobSeller:
         number = await self.sales.next_number()
         encoded = encode_order(quote.request.order)
         job = job_id(party.me, number)
-        self.recorder.emit(Named(genesis=party.wire.genesis, program=party.ledger.program, job=job))
+        min_jury = 0 if quote.request.kind == "converse" else quote.request.terms.min_jury
+        self.recorder.emit(Named(genesis=party.wire.genesis, program=party.ledger.program, job=job, min_jury=min_jury))
         announce = quote.announce(number, job, self.purchases.chain.config.waits.judging)
         sellers = quote.request.terms.sellers
         if quote.jury is not None and not quote.jury.min_jury:
             sellers = quote.jury.restrict(sellers)
             self.recorder.stage("not verified", quote.jury.warning)
-        elif quote.jury is not None and quote.jury.quorum:
-            self.recorder.stage("small jury", quote.jury.warning)
         upload = UploadMeter(self.recorder, quote.request.data_bytes - quote.request.hub_bytes)
         self._sale = Sale(self.sales, announce, encoded, self.recorder.emit, sellers, upload.add)
         until_ms = self.recorder.clock.unix_ms() + round(1_000 * limits.ORDER_KEPT_S)

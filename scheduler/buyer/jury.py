@@ -1,8 +1,7 @@
-"""Chooses a contract's minimum jury, on networks that allow fewer jurors than usual.
+"""Chooses a job's minimum jury, on networks that allow fewer jurors than usual.
 
 The buyer reads the juror registry and contacts each capable juror itself. A worker therefore cannot make a job
-unverified, and a node that has just gone offline is not counted. Such a node can still be selected until its
-registration expires, so the buyer may sign a smaller quorum if the first claim is due before then.
+unverified. The choice becomes final with the job's first award, and a majority of each jury must approve.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from dataclasses import dataclass, field, replace
 
 import trio
 
-from ...protocol.contract.draw import JURORS_MIN, capable_jurors, majority, min_online_drawn
+from ...protocol.contract.draw import JURORS_MIN, capable_jurors, majority
 from ...protocol.errors import LocalError
 from ...protocol.limits.job import JURORS_ASKED_MAX, JURORS_ASKED_S
 from ...protocol.limits.trade import CHAIN_REREAD_S
@@ -28,48 +27,49 @@ from .request import JobRequest
 
 @dataclass(frozen=True, slots=True)
 class JuryChoice:
-    """The minimum jury of a job's next contract. `online` and `registered` count capable jurors besides the worker."""
+    """The minimum jury of a job. `online` and `registered` count capable jurors besides the worker."""
 
     min_jury: int
     online: int
     registered: int
     workers: frozenset[NodeId] = frozenset()
     """If not empty, only these nodes may work unverified, because they could verify any other worker."""
-    needs_majority: bool = False  # Whether the network requires a majority of the registered jurors.
     is_waived: bool = False  # Whether the buyer has ordered the job without a jury.
+    absent: int = 0  # Further jurors that did not answer, and can be selected until their registrations expire.
+    is_decided: bool = False  # Whether an earlier award has fixed the choice, whoever is online now.
+
+    @staticmethod
+    def decided(min_jury: int) -> JuryChoice:
+        """Return the choice for a job that keeps the minimum jury of an earlier contract."""
+        return JuryChoice(min_jury, min_jury, min_jury, is_decided=True)
 
     @property
     def missing(self) -> int:
-        """The number of additional jurors that must be online, given that offline jurors are selected too."""
-        min_jury = max(1, self.min_jury)
-        for_majority = max(min_jury, majority(self.registered)) - self.online
-        for_quorum = min_jury - min_online_drawn(self.online, self.registered)
-        return max(0, for_majority if self.needs_majority else min(for_majority, for_quorum))
+        """The number of additional jurors that must be online for the minimum jury and for a majority."""
+        return max(0, max(self.min_jury, majority(self.registered)) - self.online)
 
     @property
-    def quorum(self) -> int:
-        """The reduced number of approvals to sign for, or 0 if the usual majority applies."""
-        if self.missing or self.online >= majority(self.registered):
-            return 0
-        return majority(min_online_drawn(self.online, self.registered))
+    def awaits_expiry(self) -> bool:
+        """Whether the online jurors are a majority only once the absent ones have left the registry."""
+        return bool(self.min_jury) and self.online < majority(self.registered + self.absent)
 
     @property
     def cause(self) -> str:
         """A message that explains why the jury is small or absent."""
         if self.is_waived:
             return "the job was ordered without a jury"
+        if self.is_decided:
+            return "the job continues without a jury"
         if self.online in (0, self.registered):
             online = f"only {self.online}" if self.online else "no"
             return f"{online} capable juror{'s are' if self.online > 1 else ' is'} online besides the worker"
         online = f"only {self.online} of {self.registered} capable jurors {'are' if self.online > 1 else 'is'} online"
-        return online + ", and a majority must approve" * self.needs_majority
+        return online + ", and a majority must approve"
 
     @property
     def warning(self) -> str:
-        """The warning for the buyer of a job that is unverified or has a reduced `quorum`."""
-        if quorum := self.quorum:
-            return f"{self.cause}, so {f'{quorum} approvals pay' if quorum > 1 else 'one approval pays'} a claim"
-        advice = "" if self.is_waived else " (--min-jurors 1 refuses this)"
+        """The warning for the buyer of a job that has no jury."""
+        advice = "" if self.is_waived or self.is_decided else " (--min-jurors 1 refuses this)"
         return f"{self.cause}, so nobody checks the work and no juror fee is charged{advice}"
 
     def refusal(self) -> LocalError | None:
@@ -89,7 +89,7 @@ class JuryChoice:
 
 
 def choose_jury(
-    min_jury: int, registered: Set[NodeId], online: Set[NodeId], workers: Set[NodeId], *, needs_majority: bool = False
+    min_jury: int, registered: Set[NodeId], online: Set[NodeId], workers: Set[NodeId], *, absent: int = 0
 ) -> JuryChoice:
     """Require a jury if one could approve claims or if `min_jury` demands one, and otherwise go unverified.
 
@@ -98,12 +98,7 @@ def choose_jury(
     """
     online_workers = workers & online
     worker_is_juror = bool(online_workers or (online and not workers))
-    jury = JuryChoice(
-        max(1, min_jury),
-        len(online) - worker_is_juror,
-        len(registered) - worker_is_juror,
-        needs_majority=needs_majority,
-    )
+    jury = JuryChoice(max(1, min_jury), len(online) - worker_is_juror, len(registered) - worker_is_juror, absent=absent)
     if min_jury or not jury.missing:
         return jury
     could_judge_others = not JuryChoice(1, len(online), len(registered)).missing
@@ -135,6 +130,13 @@ class JuryFinder:
         """Return the smallest jury with which a job may be sold."""
         return max(self.network_min, request.terms.min_jurors)
 
+    def check_waiver(self) -> None:
+        """Raise LocalError if this network sells no job without a jury."""
+        if self.network_min:
+            message = f"is not possible on this network, whose minimum jury is {self.network_min}"
+            fix = "leave it out, or use a private network that was created with --min-jurors 0"
+            raise LocalError(message, field="no_jury", fix=fix)
+
     async def find(self, request: JobRequest, workers: Mapping[NodeId, Capability]) -> JuryChoice | None:
         """Contact the capable jurors and choose the minimum jury.
 
@@ -142,15 +144,22 @@ class JuryFinder:
         LocalError for a job without a jury on a network that requires one.
         """
         if request.terms.no_jury:
-            if self.network_min:
-                message = f"is not possible on this network, whose minimum jury is {self.network_min}"
-                fix = "leave it out, or use a private network that was created with --min-jurors 0"
-                raise LocalError(message, field="no_jury", fix=fix)
+            self.check_waiver()
             return JuryChoice(0, 0, 0, is_waived=True)
         if request.kind == "converse" or (self.network_min >= JURORS_MIN and not request.terms.min_jurors):
             return None
+        possible_workers = workers.keys() or request.terms.sellers.only
+        return await self._choose(request, self.least(request), possible_workers, _earliest_claim_ms(request, workers))
+
+    async def can_approve(self, request: JobRequest, worker: NodeId) -> bool:
+        """Return whether enough jurors are online to approve a claim that `worker` makes now."""
+        if not request.terms.min_jury:
+            return True
+        choice = await self._choose(request, request.terms.min_jury, {worker}, 0)
+        return not (choice.missing or choice.awaits_expiry)
+
+    async def _choose(self, request: JobRequest, min_jury: int, workers: Set[NodeId], claim_in_ms: int) -> JuryChoice:
         ledger = self.party.ledger
-        min_jury = self.least(request)
         slot = await ledger.slot()
         registry = await ledger.roll(request.pool)
         capable = capable_jurors(registry, slot + 1, request.juror_memory_mb, self.party.me)
@@ -167,19 +176,20 @@ class JuryFinder:
             offer = self.presence.alive().get(node)
             if offer is None or offer.disk_mb >= fetch_mb:  # The worker applies the same disk check.
                 online.add(node)
-            if not JuryChoice(min_jury, len(online) - 1, len(candidates) - 1, needs_majority=True).missing:
+            if not JuryChoice(min_jury, len(online) - 1, len(candidates) - 1).missing:
                 scope.cancel()
 
         with trio.move_on_after(JURORS_ASKED_S):
             async with plain_nursery() as nursery:
                 for node in sorted(silent):
                     nursery.start_soon(ask, node, nursery.cancel_scope)
-        claim_slot = slot + 1 + _earliest_claim_ms(request, workers) // ledger.slot_ms
+        claim_slot = slot + 1 + claim_in_ms // ledger.slot_ms
         eligible_at_claim = candidates & capable_jurors(registry, claim_slot, request.juror_memory_mb, self.party.me)
-        registered = eligible_at_claim | (candidates - silent - self._silent_until_s.keys())
-        possible_workers = workers.keys() or request.terms.sellers.only
-        choice = choose_jury(min_jury, registered, online, possible_workers, needs_majority=self.network_min > 0)
-        if choice.missing or choice.quorum:
+        registered = candidates - silent - self._silent_until_s.keys()
+        if self.network_min:  # On a cluster, a registration outlasts its node by up to an hour.
+            registered |= eligible_at_claim
+        choice = choose_jury(min_jury, registered, online, workers, absent=len(eligible_at_claim - registered))
+        if choice.missing or choice.awaits_expiry:
             self._silent_until_s |= dict.fromkeys(silent, trio.current_time() + JURORS_ASKED_S)
         return choice
 

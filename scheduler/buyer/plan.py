@@ -6,13 +6,15 @@ followed by its first unit.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
 from typing import Any, get_type_hints
 
 import msgspec
 
 from ...protocol import stored
+from ...protocol.contract.accounts import Contract
 from ...protocol.errors import DamagedRecord
+from ...protocol.limits.job import JOB_FAILED_CLAIMS_MAX
 from ...protocol.order import decode_order, encode_order
 from ...protocol.ports.machine import Journal
 from .quote import Quote
@@ -30,6 +32,8 @@ class _PlanRecord(msgspec.Struct, frozen=True):
     after: bytes = b""
     inconclusive: tuple[str, ...] = ()
     cause: str = ""
+    failed_contracts: tuple[bytes, ...] = ()
+    failures_excused: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,16 +48,40 @@ class JobPlan:
     after: bytes = b""
     inconclusive: tuple[str, ...] = ()  # The message for each contract that jurors could not verify.
     cause: str = ""  # why the last worker left
+    failed_contracts: tuple[bytes, ...] = ()  # The contracts that closed with an unpaid claim.
+    failures_excused: int = 0  # How many of them there were when the buyer last said to go on.
 
     @property
     def request(self) -> JobRequest:
         return self.quote.request
 
+    @property
+    def needs_consent(self) -> bool:
+        """Whether so many claims have failed that only the buyer can allow another contract."""
+        return len(self.failed_contracts) >= max(JOB_FAILED_CLAIMS_MAX, self.failures_excused + 1)
+
+    def with_failed_claim(self, contract: Contract) -> JobPlan:
+        """Return the plan with a contract's failed claim counted once, and its worker excluded."""
+        if contract.job in self.failed_contracts:
+            return self
+        sellers = self.request.terms.sellers
+        sellers = replace(sellers, failed=sellers.failed | {contract.worker}, proven_first=True)
+        failed_contracts = (*self.failed_contracts, contract.job)
+        return replace(self, quote=self.quote.with_terms(sellers=sellers), failed_contracts=failed_contracts)
+
 
 def write_plan(journal: Journal, number: int, plan: JobPlan) -> None:
     values = plan.quote.request.flat() | {name: getattr(plan.quote, name) for name in _PRICES}
     settings = {name: msgspec.Raw(msgspec.msgpack.encode(value)) for name, value in values.items()}
-    record = _PlanRecord(encode_order(plan.quote.request.order), settings, plan.after, plan.inconclusive, plan.cause)
+    record = _PlanRecord(
+        encode_order(plan.quote.request.order),
+        settings,
+        plan.after,
+        plan.inconclusive,
+        plan.cause,
+        plan.failed_contracts,
+        plan.failures_excused,
+    )
     journal.put(_key(number), stored.encode(record))
 
 
@@ -77,7 +105,9 @@ def read_plan(journal: Journal, number: int) -> JobPlan | None:
         quote = Quote(JobRequest.of_flat(decode_order(record.order), {}, **settings), **prices)
     except TypeError as error:
         raise DamagedRecord(description, error) from None
-    return JobPlan(quote, record.after, record.inconclusive, record.cause)
+    return JobPlan(
+        quote, record.after, record.inconclusive, record.cause, record.failed_contracts, record.failures_excused
+    )
 
 
 def end_plan(journal: Journal, number: int) -> None:

@@ -42,7 +42,11 @@ class Quote:
         return replace(self, request=self.request.with_terms(**changes))
 
     def with_jury(self, jury: JuryChoice | None) -> Quote:
-        return self if jury is None else replace(self.with_terms(min_jury=jury.min_jury, quorum=jury.quorum), jury=jury)
+        return self if jury is None else replace(self.with_terms(min_jury=jury.min_jury), jury=jury)
+
+    @property
+    def has_decided_jury(self) -> bool:
+        return self.jury is not None and self.jury.is_decided
 
     @property
     def limits(self) -> Limits:
@@ -97,7 +101,6 @@ class Quote:
             gpus=getattr(order, "gpus", UNSET),
             access=access_proof(request.access_key, job) if order.gated_files else UNSET,
             saved_mb=in_mb(request.saved_bytes) or UNSET,
-            quorum=terms.quorum or UNSET,
         )
 
     def remaining_after(

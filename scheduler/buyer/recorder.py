@@ -120,6 +120,7 @@ class JobRecorder:
             adapter=request.adapter,
             name=clipped(request.terms.name),
             run=request.run,
+            nodes=tuple(sorted(request.terms.sellers.only)),
         )
         self.emit(event)
 
@@ -143,7 +144,7 @@ class JobRecorder:
         must_persist = self.job_log.needs(event)
         stage, detail = stage_of(event)
         # Successive claims may have the same jury.
-        if stage not in ("", "seated") and not must_persist and self.job_log.details.get(stage) == detail:
+        if stage not in ("", "seated", "fetched") and not must_persist and self.job_log.details.get(stage) == detail:
             return  # nothing new
         try:
             self.job_log.write(now_ms, event)
@@ -317,4 +318,5 @@ class JobRecorder:
             job_log.shortcoming,
             money=job_log.account.money,
             training_metrics=metrics,
+            verification=job_log.verification,
         )

@@ -12,6 +12,7 @@ from ...protocol.contract.footprint import computing_ms, fetch_s, saving_price, 
 from ...protocol.contract.pools import PROGRAM_POOLS
 from ...protocol.contract.pricing import JobSize, price_with_fees
 from ...protocol.contract.statements import FLOAT32
+from ...protocol.evidence.verification import Verification
 from ...protocol.inference import max_billable_tokens
 from ...protocol.limits.shared import MICRO
 from ...protocol.messages.presence import Capability
@@ -65,6 +66,7 @@ class JobRequest:
     metrics: tuple[str, ...] = ("loss",)  # The names of a training job's metrics, loss first.
     adapter: str = ""  # JSON for exporting a fine-tuning result as a PEFT adapter. Never sent to a node.
     run: str = ""  # JSON that links a training job to its run record. Never sent to a node.
+    first_job: str = ""  # The first job of a multi-node run, whose jury and named nodes this one shares.
     access_key: bytes = b""  # Proves access to gated weights (`protocol/hub.py`). Never sent to a node.
 
     def with_terms(self, **changes: Any) -> JobRequest:
@@ -308,3 +310,4 @@ class JobResult:
     money: Money = Money()  # noqa: RUF009 - frozen
     training_metrics: Mapping[str, float] = field(default_factory=dict)  # see `TrainingMetrics.named`
     saved: SavedStates | None = None  # Set with `eval_steps` or `save_steps`. `result` is still the last step's.
+    verification: Verification = field(default_factory=Verification)

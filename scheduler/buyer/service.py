@@ -50,6 +50,7 @@ from .auction.sellers import Sellers
 from .bookkeeper import Bookkeeper
 from .capacity import NoNodeFits, gpu_precision, shortfall
 from .conversation import Conversation, open_conversation
+from .decisions import Decisions
 from .funds import Funds
 from .job_run import JobRun
 from .jury import JuryFinder
@@ -165,6 +166,10 @@ class BuyerService:
             self.purchases.keep(contract)
         return await fetch_paid_work(self.purchases.records, contract)
 
+    @property
+    def decisions(self) -> Decisions:
+        return Decisions(self.purchases.chain, self.juries)
+
     async def cancel(self) -> None:
         """Cancel all running jobs. Work that is already done is still claimed and paid."""
         for run in tuple(self.runs):
@@ -212,15 +217,16 @@ class BuyerService:
         """Return whether another live node could run the request, with enough nodes left to verify it."""
         await self.presence.exchange.survey(FLOAT32 if isinstance(request.order, ProgramOrder) else b"")
         await find_named_nodes(self.presence, request.terms.sellers.only - {worker})
-        return bool(self.offers(request).keys() - {worker}) and len(self.presence.alive()) > self.juries.least(request)
+        return bool(self.offers(request).keys() - {worker}) and len(self.presence.alive()) > request.terms.min_jury
 
     async def _has_jurors(self, request: JobRequest, worker: NodeId) -> bool:
-        """Return whether enough nodes besides the worker are alive for a new contract's minimum jury."""
-        await self.presence.exchange.survey(FLOAT32 if isinstance(request.order, ProgramOrder) else b"")
-        return len(self.presence.alive().keys() - {worker}) >= self.juries.least(request)
+        """Return whether enough jurors are online to approve the worker's claims."""
+        return await self.purchases.chain.ask(self.juries.can_approve, request, worker)
 
     async def with_jury(self, quote: Quote) -> Quote:
-        """Return `quote` with a minimum jury that suits the jurors currently online."""
+        """Return `quote` with a minimum jury that suits the jurors currently online, unless it is decided."""
+        if quote.has_decided_jury:
+            return quote
         return quote.with_jury(
             await self.juries.find(quote.request, self.offers(self._without_optional_jury(quote).request))
         )
@@ -228,7 +234,7 @@ class BuyerService:
     def _without_optional_jury(self, quote: Quote) -> Quote:
         """Return `quote` without a jury if that is allowed, which lowers the uplink that a worker needs."""
         may_be_unverified = not self.juries.least(quote.request) and quote.request.kind != "converse"
-        return quote.with_terms(min_jury=0) if may_be_unverified else quote
+        return quote.with_terms(min_jury=0) if may_be_unverified and not quote.has_decided_jury else quote
 
     def starts_in_s(self, request: JobRequest) -> int | None:
         """Return the seconds until the first suitable node expects to be free, or None if there is no such node."""

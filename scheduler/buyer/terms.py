@@ -205,12 +205,10 @@ class JobTerms:
         metavar="SECONDS",
     )
     min_jury: int = JURORS_MIN
-    """The minimum jury of the next contract (see `jury.py`). With 0, claims are paid without verification."""
+    """The minimum jury of the job's contracts (see `jury.py`). With 0, claims are paid without verification."""
     sellers: Sellers = _term(  # noqa: RUF009 - a field
         ANYBODY, "node", _parse_nodes, "Buy only from the node with this id; repeatable.", metavar="ID", repeats=True
     )
-    quorum: int = 0
-    """The quorum of the next contract (see `Terms.quorum`)."""
 
     def updated(self, options: Mapping[str, Any]) -> JobTerms:
         """Return a copy with the terms in `options`, parsed from the names and formats that users write.

@@ -12,6 +12,7 @@ from msgspec import Meta
 
 from ...protocol.causes import shortened
 from ...protocol.contract.accounts import Contract
+from ...protocol.evidence.verification import PaidUnits
 from ...protocol.limits.job import JOB_LOG_RECORD_MAX_BYTES
 from ...protocol.limits.shared import ID_BYTES
 from ...protocol.messages.fields import Amount, Count, Micro, Ppm, Text, UInt53, Word
@@ -43,6 +44,7 @@ class Placed(BaseEvent, frozen=True, kw_only=True, tag="placed"):
     adapter: str = ""  # see `JobRequest.adapter`
     name: Text = ""
     run: str = ""  # see `JobRequest.run`
+    nodes: tuple[Bytes32, ...] = ()  # The nodes to which the job is limited, if any.
 
 
 class Named(BaseEvent, frozen=True, kw_only=True, tag="named"):
@@ -54,6 +56,7 @@ class Named(BaseEvent, frozen=True, kw_only=True, tag="named"):
     genesis: Bytes32
     program: Bytes32
     job: Bytes32
+    min_jury: Count | None = None  # Releases before 0.5.0 did not store it.
 
 
 class Bound(BaseEvent, frozen=True, kw_only=True, tag="bound"):
@@ -71,6 +74,7 @@ class Reached(BaseEvent, frozen=True, tag="reached"):
     detail: Text = ""
     unverified: bool = False  # for the stage "carried": the claim was paid without a jury
     complete: bool = False  # for the last stage: the job delivered everything that was ordered
+    paid: tuple[PaidUnits, ...] = ()  # for the stage "fetched": all work that the contract has paid so far
 
 
 class Troubled(BaseEvent, frozen=True, tag="troubled"):

@@ -282,7 +282,7 @@ class Auction:
         is in use.
         """
         bids = self.bidders.bids
-        excluded = self.bidders.sellers.but
+        excluded = self.bidders.sellers.but | self.bidders.sellers.failed
         if self.ignored_bids or any(
             (not entry.due_ms or entry.timed_out) and self.bidders.sellers.admit(node) for node, entry in bids.items()
         ):
@@ -352,6 +352,7 @@ class Auction:
             if entry.rejection and not entry.due_ms
         }
         rejected |= {node: "excluded by the buyer" for node in bids if not sellers.admit(node)}
+        rejected |= {node: "excluded after a failed claim" for node in bids if node in sellers.failed}
         reasons = {**self.reasons, **rejected}
         declined = {node: Reason(decline.reason) for node, decline in self.declines.items()}
         cause, fix = why_unsold(cause, reasons, self.declines, cancelled=self.cancelled)

@@ -16,10 +16,11 @@ class Sellers:
     first: tuple[NodeId, ...] = ()  # These nodes rank before all others, in this order.
     last: frozenset[NodeId] = frozenset()  # These nodes win only if no other node bids.
     proven_first: bool = False  # Whether workers with a paid claim rank before those without.
+    failed: frozenset[NodeId] = frozenset()  # These nodes are excluded, because a claim from their home has failed.
 
     def admit(self, node: NodeId) -> bool:
         """Return whether bids from `node` are considered."""
-        return node not in self.but and self.is_wanted(node)
+        return node not in self.but and node not in self.failed and self.is_wanted(node)
 
     def is_wanted(self, node: NodeId) -> bool:
         """Return whether the job is meant for `node`, even if that node has been excluded since."""

@@ -17,6 +17,7 @@ from itertools import islice
 
 from ....protocol import stored
 from ....protocol.errors import DamagedRecord, LocalError
+from ....protocol.evidence.verification import PaidUnits, Verification
 from ....protocol.limits.job import JOB_LOG_NOTES_MAX, JOB_LOGS_MAX
 from ....protocol.ports.machine import Journal
 from ....protocol.units import JobId, base58, parse_id
@@ -38,10 +39,13 @@ from ...contract.events import (
     stage_of,
 )
 from ...legacy.stage_flags import STORED_COMPLETE, with_stage_flags
+from .accepted import forget_accepted, read_accepted
 from .account import JobAccount, Limits
 from .archived import ARCHIVED, ArchivedJob
 from .costs import ContractRecord, CostRecords, Settlement, forget_costs, read_costs
 from .phases import FINAL, JobPhase, phase_after
+from .verification import job_verification
+from .waits import WAIT_ENDING_STAGES, WAIT_OVER, WAIT_STAGES, Wait
 
 RECORDS = b"job/"
 BY_ID = b"job-id/"
@@ -87,6 +91,10 @@ class JobLog:
     notes: int = 0
     costs: CostRecords = field(default_factory=CostRecords)  # as of the last `read_costs`
     archived: ArchivedJob | None = None
+    min_jury: int | None = None  # That of the first award, or until then that of the latest announcement.
+    fetched: dict[bytes, tuple[PaidUnits, ...]] = field(default_factory=dict)  # The downloaded work, by contract.
+    accepted: frozenset[int] = frozenset()  # See `accepted.py`. It is read with the costs, for the current contract.
+    wait: Wait | None = None
     _decline_codes: set[str] = field(default_factory=set)
     _contracts_from_events: dict[bytes, ContractRecord] = field(default_factory=dict)
     """The contract records derived from events, which are used if an older release stored no cost record."""
@@ -100,6 +108,14 @@ class JobLog:
     def unverified(self) -> bool:
         """Whether an instalment was paid without a jury."""
         return bool(self.unverified_places)
+
+    @property
+    def was_awarded(self) -> bool:
+        return "awarded" in self.stages or "started" in self.stages
+
+    @property
+    def verification(self) -> Verification:
+        return job_verification(self)
 
     @property
     def unsold_reasons(self) -> tuple[str, ...]:
@@ -127,6 +143,9 @@ class JobLog:
     def read_costs(self) -> None:
         """Reload the cost records, which any process that shares the wallet may have updated."""
         self.costs = read_costs(self.journal, self.number)
+        record = None if self.job is None else self.costs.contracts.get(self.job)
+        if record is not None and record.contract is not None and record.contract.paid_units:
+            self.accepted = read_accepted(self.journal, record.job)
 
     @property
     def job(self) -> JobId | None:
@@ -196,6 +215,11 @@ class JobLog:
                 self.evidence = {}
                 self.opinions = {}
                 self.details = {}
+                self.accepted = frozenset()
+                if not self.was_awarded:
+                    self.min_jury = event.min_jury
+            case Reached() if event.paid and self.jobs:
+                self.fetched[self.jobs[-1].job] = event.paid
             case Bound():
                 self.bound = event
             case Troubled():
@@ -227,8 +251,15 @@ class JobLog:
                 self.complete = event.complete
                 if event.unverified:
                     self.unverified_places.add(self.place)
+        if stage in WAIT_STAGES or stage in WAIT_ENDING_STAGES or self.ended:
+            self._set_wait(stage, detail)
         if self.jobs:
             self._follow_contract(self.jobs[-1].job, event)
+
+    def _set_wait(self, stage: str, detail: str) -> None:
+        self.wait = Wait(stage, detail) if stage in WAIT_STAGES else None
+        for other_stage in {*WAIT_STAGES, WAIT_OVER} - {stage}:  # A wait that begins again is a new event.
+            self.details.pop(other_stage, None)
 
     def add_archived(self, archived: ArchivedJob) -> None:
         self.archived = archived
@@ -273,6 +304,7 @@ def begin_job_log(journal: Journal) -> JobLog:
     if number > JOB_LOGS_MAX and (expired_log := read_job_log(journal, number - JOB_LOGS_MAX)) is not None:
         for event in expired_log.jobs:
             journal.note(BY_ID + event.job, b"")
+            forget_accepted(journal, event.job)
         for key, _ in list(journal.items(_prefix(expired_log.number))):
             journal.note(key, b"")
         forget_costs(journal, expired_log.number)

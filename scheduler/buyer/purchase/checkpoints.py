@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from ....protocol.contract.accounts import NO_DIGEST, Contract
 from ....protocol.errors import CyxError, LocalError, RemoteError, TransientError
+from ....protocol.evidence.verification import Basis, PaidUnits
 from ....protocol.limits.deal import HISTORY_MAX_BYTES, REPORT_S
 from ....protocol.messages.deal import ApprovedClaim, Claimed, ClaimFile, ClaimRequest
 from ....protocol.order import TrainOrder, decode_order
@@ -20,7 +21,9 @@ from ...contract import instalments
 from ...contract.records import ContractStore, StoredClaim, StoredContract
 from ...contract.state_transfer import max_state_bytes
 from ...wire.protocols import CLAIM_FILE
+from ..log.accepted import read_accepted
 from .saved_states import PaidClaims
+from .unpaid import sign_acceptance
 
 Save = Callable[[Buffer], Awaitable[None]]
 """Saves a result where the user wants it, or raises LocalError."""
@@ -64,6 +67,24 @@ class PaidWork:
         return None
 
     @property
+    def payments(self) -> tuple[PaidUnits, ...]:
+        """The ranges of the job's units that this contract has paid, each with what released its payment."""
+        first_unit = decode_order(self.order).before
+        ranges = list[PaidUnits]()
+        for claim in self.claims:
+            basis: Basis = "jurors" if claim.approvals or self.former_opinions else "unknown"
+            if claim.acceptance:
+                basis = "buyer"
+            elif not self.contract.terms.min_jury:
+                basis = "no jury"
+            elif claim is self.claims[-1] and self.contract.signers:
+                basis = "jurors"
+            start = ranges.pop().first_unit if ranges and ranges[-1].basis == basis else first_unit
+            first_unit += instalments.read_claim(claim.file).units
+            ranges.append(PaidUnits(basis, start, first_unit - start))
+        return tuple(ranges)
+
+    @property
     def former_opinions(self) -> tuple[bytes, ...]:
         """The jurors' unverified envelopes for a claim from before release 0.4.0."""
         return self.stored.opinions
@@ -98,13 +119,31 @@ async def fetch_paid_work(records: ContractStore, contract: Contract) -> PaidWor
     return PaidWork(
         contract=contract,
         stored=records.of(job),
-        claims=(*history, stored_claim.approved),
+        claims=_with_own_acceptances(records, contract, (*history, stored_claim.approved)),
         claim=claim,
         units=done_before + claim.units,
         result=result,
         state=state,
         is_last=is_last,
     )
+
+
+def _with_own_acceptances(
+    records: ContractStore, contract: Contract, claims: tuple[ApprovedClaim, ...]
+) -> tuple[ApprovedClaim, ...]:
+    """Return the claims with the buyer's signature on each one that it accepted, whatever the worker has attached.
+
+    The chain names the signers of the last claim only, so a worker could attach its own keys' approvals to an earlier one.
+    """
+    accepted = read_accepted(records.chain.party.journal, contract.job)
+    marked_claims = list(claims)
+    units = 0
+    for index, claim in enumerate(claims if accepted else ()):
+        units += instalments.read_claim(claim.file).charged
+        if units in accepted and not (index == len(claims) - 1 and contract.signers):
+            signature = sign_acceptance(records.chain, contract, units)
+            marked_claims[index] = replace(claim, approvals=(), acceptance=signature)
+    return tuple(marked_claims)
 
 
 async def _fetch_claim(records: ContractStore, contract: Contract) -> tuple[StoredClaim, tuple[ApprovedClaim, ...]]:
@@ -154,7 +193,13 @@ def _validate_claim(records: ContractStore, contract: Contract, response: Claime
         records.update(contract.job, opinions=tuple(dict.fromkeys((*stored_opinions, *response.former_opinions)))[:32])
     valid = instalments.valid_approvals(records.chain.network, contract, claim)
     approvals = tuple(approval for approval in valid if approval.juror in contract.signers)
-    return StoredClaim(file=claim.file, history=response.history or "", number=claim.number, approvals=approvals)
+    is_accepted = not contract.signers and instalments.is_accepted(
+        records.chain.network, contract, claim, contract.paid_units
+    )
+    acceptance = claim.acceptance if is_accepted and claim.acceptance else b""
+    return StoredClaim(
+        file=claim.file, history=response.history or "", number=claim.number, approvals=approvals, acceptance=acceptance
+    )
 
 
 async def _fetch_history(

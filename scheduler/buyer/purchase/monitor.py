@@ -16,6 +16,7 @@ from ....protocol.contract.accounts import NO_DIGEST, Contract
 from ....protocol.contract.money import instalment_slots
 from ....protocol.errors import CyxError, Refusal
 from ....protocol.limits import deal as limits
+from ....protocol.limits.job import CLAIMS_AWAITED_MAX
 from ....protocol.messages.deal import Cancel, ClaimRequest
 from ....protocol.units import JobId, NodeId
 from ...contract.watcher import ContractWatcher
@@ -74,7 +75,7 @@ class WorkerMonitor:
                 or await self.is_online()
             ):
                 claims = min(
-                    limits.FAILED_CLAIMS_MAX, contract.claims - last_progress.claims + (last_progress.claim is not None)
+                    CLAIMS_AWAITED_MAX, contract.claims - last_progress.claims + (last_progress.claim is not None)
                 )
                 late_s = (working_slots + claims * terms.judging_slots) * slot_s
                 now_s = trio.current_time()

@@ -19,11 +19,10 @@ from ....protocol.causes import shortened
 from ....protocol.contract.accounts import NO_DIGEST, Contract
 from ....protocol.contract.instructions import Close, Notice
 from ....protocol.contract.money import closable_from
-from ....protocol.envelope.envelope import open_as
 from ....protocol.errors import CyxError, LocalError, RemoteError, TransientError
 from ....protocol.evidence.ranking import units_text
 from ....protocol.limits import deal as limits
-from ....protocol.limits.job import CLOSING_TIMEOUT_S, RESALE_INTERVAL_S
+from ....protocol.limits.job import CLOSING_TIMEOUT_S, RESALE_INTERVAL_S, UNPAID_POLL_S
 from ....protocol.messages.deal import Opinion, Update
 from ....protocol.order import decode_order
 from ....protocol.units import JobId, NodeId, base58
@@ -31,10 +30,12 @@ from ...contract.events import Reached, ending
 from ...contract.records import ContractStore
 from ...contract.watcher import FollowedContract, backoff
 from ...wire.supervision import plain_nursery
+from ..log.waits import REFUSED, WAIT_OVER, Wait
 from .awake import AwakeClock
 from .checkpoints import PaidWork, ResultLost, ResultUnavailable, Save, fetch_paid_work, holders
 from .monitor import WorkerMonitor
 from .saved_states import KeepCheckpoint, prefetch_saved
+from .unpaid import ask_unpaid, reported_wait, signed_opinions
 
 UNVERIFIABLE = (
     "jurors could not verify the work, so nothing was paid for it: {reason} "
@@ -56,6 +57,7 @@ class JobRules:
     has_jurors: Callable[[], Awaitable[bool]] = _always
     """Returns whether enough jurors are online. If so, a worker that is online has no excuse for being late."""
     keep_checkpoint: KeepCheckpoint | None = None  # gets each saved step once its instalment is paid
+    wait: Wait | None = None  # what an earlier process has logged
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,6 +106,9 @@ class Purchase:
         self._notice_cause = ""
         self._worker_reason = ""
         self._timeout_cause = ""
+        self._is_silent = False
+        self._wait = rules.wait
+        self._wait_changed = trio.Event()
         self._may_replace = rules.has_other_worker
         self._jury: tuple[NodeId, ...] = contract.claim.jury if contract.claim is not None else ()
 
@@ -131,12 +136,9 @@ class Purchase:
         if update.opinions or update.reason not in ("", self._worker_reason):
             await self.followed.refresh()  # Read first, or an earlier payment noticed later would clear this update.
         if update.opinions:
-            self.opinions = {}
-        for raw in update.opinions:
-            with suppress(RemoteError):
-                signed = open_as(raw, self._chain.config.genesis, Opinion)
-                if signed.sender in self._jury and signed.message.job == self.job:
-                    self.opinions[signed.sender] = signed.message
+            self.opinions = signed_opinions(update.opinions, self._chain.config.genesis, self.job, self._jury)
+        if update.reason or self._wait is not None:
+            self._wait_changed.set()
         if update.reason and update.reason != self._worker_reason:
             self._worker_reason = update.reason
             if update.opinions or not self._notice_cause:  # Otherwise the worker is only acknowledging our notice.
@@ -184,6 +186,9 @@ class Purchase:
             chain.emit(job, Reached("carried", detail, unverified=not new.signers))
             self._worker_reason = ""
             self.opinions = {}
+            if self._wait is not None:
+                self._set_wait(None)
+                self._wait_changed.set()
         if claim is not None and new.claims != old.claims:
             chain.reached(job, "claimed", units_text(self._kind, new.paid_units + claim.units, new.terms))
         if claim is not None and claim.jury and claim != old.claim:
@@ -191,6 +196,33 @@ class Purchase:
             chain.reached(job, "seated", ", ".join(base58(juror)[:8] for juror in claim.jury))
         if new.notice_slot and not old.notice_slot:
             chain.reached(job, "notice", self._notice_cause)
+
+    async def _report_waits(self) -> None:
+        """Keep the job's log current about missing jurors and refusals. The worker's updates may have been missed."""
+        genesis = self._chain.config.genesis
+        while True:
+            self._wait_changed = trio.Event()
+            with suppress(RemoteError, TransientError):  # The monitor reports a silent worker.
+                unpaid = await ask_unpaid(self._chain, self.contract)
+                if unpaid.opinions:
+                    await self.followed.refresh()
+                    self.opinions = signed_opinions(unpaid.opinions, genesis, self.job, self._jury)
+                if not self.contract.closed:
+                    self._set_wait(reported_wait(unpaid, self.contract, genesis))
+            await trio.sleep(UNPAID_POLL_S[0])
+            with trio.move_on_after(UNPAID_POLL_S[1]):
+                await self._wait_changed.wait()
+
+    def _set_wait(self, wait: Wait | None) -> None:
+        if wait is not None:
+            self._chain.reached(self.job, wait.stage, wait.detail)
+        elif self._wait is not None:
+            self._chain.reached(self.job, WAIT_OVER, "the work no longer waits")
+        self._wait = wait
+
+    @property
+    def _refusal(self) -> str:
+        return self._wait.cause if self._wait is not None and self._wait.stage == REFUSED else ""
 
     # notice and close -----------------------------------------------------------------------------------------------
 
@@ -200,6 +232,8 @@ class Purchase:
             nursery.start_soon(self.monitor.watch, lambda: self.contract, self._rules.replace_after_s, self._on_timeout)
             nursery.start_soon(self._give_notice_when_due)
             nursery.start_soon(self._close_when_allowed)
+            if self.contract.terms.min_jury:
+                nursery.start_soon(self._report_waits)
             await self.followed.until(lambda contract: False)
             nursery.cancel_scope.cancel()
         self._chain.emit(self.job, ending(self.contract))
@@ -207,7 +241,8 @@ class Purchase:
 
     def _on_timeout(self, cause: str, is_online: bool) -> None:
         self._timeout_cause = cause
-        self._may_replace = self._rules.has_jurors if is_online else self._rules.has_other_worker
+        self._is_silent = not is_online
+        self._may_replace = self._rules.has_jurors if is_online and not self._refusal else self._rules.has_other_worker
 
     async def _give_notice_when_due(self) -> None:
         cause = "cancelled" if self._records.of(self.job).cancelled else ""
@@ -219,7 +254,8 @@ class Purchase:
                     cause = timeout_cause
                 else:
                     explanation = "no other worker could take the job, so it waits for this one"
-                    self._chain.reached(self.job, "waiting for worker", f"{timeout_cause}; {explanation}")
+                    if self._wait is None or self._is_silent:
+                        self._chain.reached(self.job, "waiting for worker", f"{timeout_cause}; {explanation}")
                     await trio.sleep(RESALE_INTERVAL_S)
         await self.give_notice(cause)
 
@@ -249,7 +285,7 @@ class Purchase:
                 return self.work
             if (work := await self._fetch(contract.result)) is not None:
                 self.work = work
-                self._chain.reached(self.job, "fetched", work.claim.result)
+                self._chain.emit(self.job, Reached("fetched", work.claim.result, paid=work.payments))
                 if work.is_last:
                     return work
                 self._chain.reached(self.job, "checkpoint", units_text(self._kind, work.units, contract.terms))
@@ -305,9 +341,13 @@ class Purchase:
 
     def _unfinished(self, work: PaidWork | None) -> Unfinished:
         cause = (
-            self._notice_cause or self._worker_reason or (work and work.claim.ended) or "the worker closed the contract"
+            self._refusal
+            or self._notice_cause
+            or self._worker_reason
+            or (work and work.claim.ended)
+            or "the worker closed the contract"
         )
-        has_failed = self.contract.claims > (0 if work is None else max(1, work.claims[-1].number))
+        has_failed = bool(self.contract.unpaid_claim)
         inconclusive_reasons = [
             opinion.reason for opinion in self.opinions.values() if opinion.status == "inconclusive"
         ]
