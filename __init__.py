@@ -37,21 +37,25 @@ _HOMES = {
 }
 # Types that the API returns. Their attributes are public, but their constructors are not.
 _RETURNED = {
+    "AcceptedWork": "scheduler.buyer.purchase.unpaid",
     "Balance": "client.requester.session",
     "ContractMoney": "scheduler.buyer.log.account",
     "Curve": "client.record.entries",
     "DataSource": "client.record.entries",
     "Estimate": "client.requester.estimate",
+    "FailedClaim": "protocol.evidence.verification",
     "JobSummary": "client.requester.summary",
     "LocalNetwork": "client.local.context",
     "Measured": "scheduler.buyer.request",
     "Money": "scheduler.buyer.log.account",
+    "PaidUnits": "protocol.evidence.verification",
     "RecordedRun": "client.record.reader",
     "Result": "client.requester.result",
     "RunEvent": "client.record.entries",
     "RunSettings": "client.record.entries",
     "Stage": "scheduler.buyer.request",
     "StartComparison": "scheduler.contract.start_comparison",
+    "Verification": "protocol.evidence.verification",
 }
 _HOMES |= _RETURNED
 __all__ = sorted(_HOMES)

@@ -32,14 +32,19 @@ from .protocol.errors import ExecutionFailed as ExecutionFailed
 from .protocol.errors import LocalError as LocalError
 from .protocol.errors import RemoteError as RemoteError
 from .protocol.errors import TransientError as TransientError
+from .protocol.evidence.verification import FailedClaim as FailedClaim
+from .protocol.evidence.verification import PaidUnits as PaidUnits
+from .protocol.evidence.verification import Verification as Verification
 from .scheduler.buyer.log.account import ContractMoney as ContractMoney
 from .scheduler.buyer.log.account import Money as Money
+from .scheduler.buyer.purchase.unpaid import AcceptedWork as AcceptedWork
 from .scheduler.buyer.request import Measured as Measured
 from .scheduler.buyer.request import Stage as Stage
 from .scheduler.contract.start_comparison import StartComparison as StartComparison
 
 __version__: str
 __all__ = [
+    "AcceptedWork",
     "AsyncClient",
     "Balance",
     "ChainRejected",
@@ -53,12 +58,14 @@ __all__ = [
     "Estimate",
     "ExecutionFailed",
     "ExportedModel",
+    "FailedClaim",
     "Job",
     "JobSummary",
     "LocalError",
     "LocalNetwork",
     "Measured",
     "Money",
+    "PaidUnits",
     "PredictJob",
     "Predictions",
     "Recipe",
@@ -71,6 +78,7 @@ __all__ = [
     "Stage",
     "StartComparison",
     "TransientError",
+    "Verification",
     "estimate",
     "export",
     "finetune",

@@ -27,6 +27,10 @@ RECORDS = (
     "RunEvent",
     "Curve",
     "StartComparison",
+    "Verification",
+    "PaidUnits",
+    "FailedClaim",
+    "AcceptedWork",
 )
 # AsyncClient's methods are Client's, and those of the others are for internal use.
 WITHOUT_METHODS = {"AsyncClient", "Job", "PredictJob", "Recipe"}

@@ -13,7 +13,8 @@ import trio
 from ...common.options import Heading, option
 from ...common.text import plain_lines
 from ...protocol.errors import CyxError, LocalError, TransientError
-from ...protocol.units import MicroCyx, NodeId, format_cyx
+from ...protocol.units import MicroCyx, format_cyx
+from ...scheduler.buyer.auction.sellers import Sellers
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import bundled, faucet_option, profile_options
 from ..submit.generation import generation_options, model_option
@@ -39,7 +40,7 @@ class ChatOptions(BuyerOptions):
     """The options of `cyxnode chat`."""
 
     model: str
-    node: frozenset[NodeId]
+    node: Sellers
     system: str
     temperature: str
     top_k: int
@@ -100,7 +101,8 @@ class _Chat:
             else FIND_TIMEOUT_S
         )
         async with open_buyer(JobView(Console(stderr=True)).observe) as service, trio.open_nursery() as nursery:
-            providers = await find_model(service, self.options.model, only=self.options.node, within_s=timeout_s)
+            sellers = await service.resolve(self.options.node)
+            providers = await find_model(service, self.options.model, only=sellers.only, within_s=timeout_s)
             await nursery.start(self._handle_interrupts, service)
             history = ChatHistory(self.options.system, providers.context, self.options.num_predict)
             click.echo(NOT_VERIFIED_NOTE, err=True)

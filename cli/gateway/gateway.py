@@ -17,7 +17,8 @@ from ...common.options import Heading, option
 from ...protocol.callers import is_loopback
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import CONTEXT_MAX
-from ...protocol.units import MicroCyx, NodeId
+from ...protocol.units import MicroCyx
+from ...scheduler.buyer.auction.sellers import Sellers
 from ..options.seeding import IN_HOME, seed_options
 from ..options.serving import listen_option, print_ready, ready_options, run_with_graceful_stop
 from ..options.settings import bundled, faucet_option, profile_options
@@ -46,7 +47,7 @@ class GatewayOptions(BuyerOptions):
 
     listen: tuple[str, int]
     prefer: str
-    node: frozenset[NodeId]
+    node: Sellers
     daily_budget: MicroCyx
     usd_per_cyx: float
     no_key: bool
@@ -167,7 +168,8 @@ async def _serve(options: GatewayOptions, models: list[LocalModel], budget: Micr
 
     async with _join_network(options, models) as (service, folder), plain_nursery() as nursery:
         key_store = Keys(folder / FOLDER)
-        market = Market(service, options.node, options.prefer == "fastest", options.usd_per_cyx)
+        sellers = await service.resolve(options.node)
+        market = Market(service, sellers.only, options.prefer == "fastest", options.usd_per_cyx)
         budgets = Budgets(key_store, options.daily_budget)
         router = Router(service, market, nursery, budget, partial(budgets.spend, budgets.gateway_account))
         context = GatewayContext(market, router, budgets, JobSession(service, nursery, folder))

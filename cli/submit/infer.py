@@ -81,6 +81,7 @@ def submit_infer(options: InferOptions) -> int:
         from ...client.asking import find_model, inference_request
 
         terms = terms_of(options.terms)
-        return inference_request(await find_model(service, model, judged=True, only=terms.sellers.only), task, terms)
+        sellers = await service.resolve(terms.sellers)
+        return inference_request(await find_model(service, model, judged=True, only=sellers.only), task, terms)
 
     return submit_job(options, make_request)

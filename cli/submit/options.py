@@ -19,7 +19,7 @@ from ...common.phases import begin_phase
 from ...frontend.spec import JobSpec
 from ...frontend.spec.terms import TERM_SETTINGS
 from ...protocol.errors import LocalError
-from ...protocol.units import NodeId, parse_id
+from ...scheduler.buyer.auction.sellers import Sellers
 from ...scheduler.buyer.terms import terms_of
 from ..options.paying import send_policy
 from ..options.settings import Command
@@ -44,13 +44,13 @@ PROGRAM_TERMS = (
 
 
 def node_option(command: Command) -> Command:
-    """Add the repeatable option --node, and pass it to the command as a set of node ids."""
+    """Add the repeatable option --node, and pass it to the command as `Sellers`."""
 
-    def parse(_: click.Context, __: click.Parameter, ids: tuple[str, ...]) -> frozenset[NodeId]:
-        return frozenset(NodeId(parse_id(text, field="node")) for text in ids)
+    def parse(_: click.Context, __: click.Parameter, names: tuple[str, ...]) -> Sellers:
+        return terms_of({"node": names or None}).sellers
 
-    text = "Buy only from the node with this id; repeatable."
-    return option("--node", metavar="ID", multiple=True, callback=parse, help=text, group=Heading.HARDWARE)(command)
+    text = TERM_SETTINGS["node"].help
+    return option("--node", metavar="NAME", multiple=True, callback=parse, help=text, group=Heading.HARDWARE)(command)
 
 
 def term_options(*names: str) -> Callable[[Command], Command]:

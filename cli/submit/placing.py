@@ -62,6 +62,7 @@ def estimate_job(options: SubmitOptions, job: JobRequest | MakeRequest, advise: 
             refusal = await session.shortfall(request) if advise is not None and estimate.reason else None
             if refusal is None:
                 show_estimate(view.console, estimate, request.terms, limits=True)
+                request = await session.service.resolved(request)
                 session.service.check_max_cost((await session.service.with_jury(Quote.of(request))).request)
             return estimate, refusal
 

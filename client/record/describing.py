@@ -13,7 +13,7 @@ from ... import __version__
 from ...frontend.spec import JobSpec
 from ...protocol.limits.shared import MICRO
 from ...protocol.order import TrainOrder
-from ...protocol.units import base58, format_cyx
+from ...protocol.units import format_cyx
 from ...scheduler.buyer.terms import JobTerms
 from .entries import DataSource, RunSettings
 from .sources import copy_records, hashed_source
@@ -88,7 +88,7 @@ def _term_values(terms: JobTerms) -> dict[str, Any]:
         if term.name in ("budget", "max_cost", "worth_micro_per_s"):
             value = format_cyx(value)
         elif term.name == "sellers":
-            value = tuple(sorted(map(base58, value.only))) or None
+            value = value.as_given or None
         elif term.name == "instalment_s":
             value = f"{value}s"
         if isinstance(value, str | int | tuple):

@@ -26,7 +26,6 @@ from ...protocol.limits.trade import INSTALMENT_S
 from ...protocol.messages.fields import Amount, Count, UInt53, Word
 from ...protocol.order import TrainOrder, decode_order, encode_order
 from ...protocol.stored import refuse_newer
-from ...protocol.units import base58
 from ...scheduler.buyer.request import JobRequest
 from ..limits import PACKED_HEAD_MAX_BYTES
 from .packed_adapter import adapter_archive
@@ -92,7 +91,7 @@ def write_packed(request: JobRequest, path: Path) -> None:
     fields = _PackedHeader(
         encode_order(request.order), tuple(map(len, blobs)), terms, *intervals, adapter_bytes=len(adapter)
     )
-    nodes = tuple(sorted(map(base58, request.terms.sellers.only)))
+    nodes = request.terms.sellers.as_given
     workers = _Workers(nodes or None, request.terms.no_jury or None, request.terms.replace_after_s or None)
     if workers != _Workers():
         fields = msgspec.structs.replace(fields, workers=workers)

@@ -15,10 +15,9 @@ import trio
 from ...protocol.contract.statements import FLOAT32
 from ...protocol.errors import LocalError
 from ...protocol.order import ProgramOrder, TrainOrder
-from ...protocol.units import NodeId, Precision, base58, format_cyx, format_sol
+from ...protocol.units import Precision, base58, format_cyx, format_sol
 from ...scheduler.buyer.capacity import NoNodeFits
 from ...scheduler.buyer.job_run import JobRun
-from ...scheduler.buyer.jury import JuryChoice
 from ...scheduler.buyer.log.job_log import JobLog, numbers_kept, numbers_named, read_job_log
 from ...scheduler.buyer.log.phases import JobPhase
 from ...scheduler.buyer.purchase.unpaid import AcceptedWork
@@ -84,6 +83,10 @@ class JobSession:
     async def estimate(self, request: JobRequest) -> Estimate:
         """Estimate a job once no new node has appeared for a moment. Nothing is ordered or paid."""
         service = self.service
+        try:
+            request = await service.resolved(request)
+        except LocalError as error:
+            return Estimate(reason=str(error))
         if (absence := await service.find_named(request)) is not None:
             return Estimate(reason=str(absence))
         is_program = isinstance(request.order, ProgramOrder)
@@ -106,6 +109,7 @@ class JobSession:
 
     async def shortfall(self, request: JobRequest) -> NoNodeFits | None:
         """Return why none of the nodes that `estimate` has found can hold the job, if that is so."""
+        request = await self.service.resolved(request)
         return self.service.shortfall((await self.service.with_jury(Quote.of(request))).request)
 
     async def submit(self, job: JobRequest | Quote, results: Path | None = None, *, detach: bool = False) -> str:
@@ -118,8 +122,6 @@ class JobSession:
         check_free_space(folder, Quote.of(job).request.result_bytes)
         request = self._with_record(Quote.of(job).request)
         job = replace(job, request=request) if isinstance(job, Quote) else request
-        if request.first_job:
-            job = _like_first_job(Quote.of(job), self.job_index.find(request.first_job))
 
         async def work(run: JobRun) -> JobResult:
             return await run.run(await self.service.priced(job), stored_location(folder, self.folder), detach=detach)
@@ -337,13 +339,6 @@ class JobSession:
             if writer is not None:
                 writer.close()
             job.end(failure)
-
-
-def _like_first_job(quote: Quote, first_job: JobLog) -> Quote:
-    """Return a later job of a multi-node run with the jury and the named nodes of its first job."""
-    assert first_job.placed is not None and first_job.min_jury is not None
-    sellers = replace(quote.request.terms.sellers, only=frozenset(map(NodeId, first_job.placed.nodes)))
-    return quote.with_terms(sellers=sellers).with_jury(JuryChoice.decided(first_job.min_jury))
 
 
 @asynccontextmanager

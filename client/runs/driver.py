@@ -72,7 +72,7 @@ class Driver:
         self._observe = observe
         self._recording = Recording(host, record)
         self._is_cancelled = False
-        self._first_job = ""  # The first job of a multi-node run decides whether all of them have a jury.
+        self._previous_job = ""  # Each job of a multi-node run passes its jury and its named nodes on.
 
     async def estimate(self, plan: RunPlan) -> Estimate:
         """Estimate all jobs of a run together. Nothing is ordered or recorded."""
@@ -152,9 +152,9 @@ class Driver:
 
         try:
             for request in requests:
-                jobs.append(await self._host.submit(replace(request, first_job=self._first_job)))
+                jobs.append(await self._host.submit(replace(request, previous_job=self._previous_job)))
                 if round_events is not None:
-                    self._first_job = self._first_job or jobs[0]
+                    self._previous_job = jobs[-1]
                 await self._emit(Submitted(jobs[-1], request))
                 if self._is_cancelled:
                     break

@@ -50,7 +50,7 @@ class TermValue(ValueType):
 def _similar_type(term: Term) -> ValueType | None:
     choices = term.kind if isinstance(term.kind, tuple) else ()
     if term.repeats:
-        return Names(f"one or a list of {', '.join(choices) or 'ids'}", *choices)
+        return Names(f"one or a list of {', '.join(choices) or 'names or ids'}", *choices)
     if term.kind is int:
         assert isinstance(term.parse, partial)  # Its arguments are the bounds.
         return Integer(*term.parse.args)

@@ -115,5 +115,6 @@ async def _prompts_request(market: Market, body: JobFields) -> JobRequest:
     )
     providers = await market.find(body.model, vectors=False, judged=True)
     terms = terms_of(terms_given(body)).restricted_to(providers.sellers.only)
-    providers = replace(providers, sellers=replace(providers.sellers, only=terms.sellers.only))
+    sellers = await market.service.resolve(terms.sellers)
+    providers = replace(providers, sellers=replace(providers.sellers, only=sellers.only))
     return inference_request(providers, validate_task(task, "prompt"), terms)

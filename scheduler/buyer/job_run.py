@@ -220,7 +220,7 @@ class JobRun:
             return outcome.cause
         if outcome.has_failed_claim:
             plan = plan.with_failed_claim(contract)
-            quote = plan.quote
+            quote = plan.quote.with_terms(sellers=plan.request.terms.sellers.among(self.sales.party.wire.members))
         else:
             quote = plan.quote.with_terms(sellers=after_leaving(plan.request.terms.sellers, contract, outcome))
         if work is not None and work.state:
@@ -270,7 +270,7 @@ class JobRun:
         job_log = self.recorder.job_log
         if job_log.wait is not None:
             self.recorder.stage(WAIT_OVER, "the job is offered again")
-        if job_log.was_awarded and plan.quote.jury is not None:
+        if job_log.was_awarded and plan.quote.jury is not None and not plan.quote.jury.is_waived:
             plan = replace(plan, quote=plan.quote.with_jury(JuryChoice.decided(plan.request.terms.min_jury)))
         elif not (job_log.was_awarded or self._is_repriced or self._seller.cancelled):
             plan = replace(plan, quote=await self.with_jury(plan.quote))

@@ -66,7 +66,7 @@ class JobRequest:
     metrics: tuple[str, ...] = ("loss",)  # The names of a training job's metrics, loss first.
     adapter: str = ""  # JSON for exporting a fine-tuning result as a PEFT adapter. Never sent to a node.
     run: str = ""  # JSON that links a training job to its run record. Never sent to a node.
-    first_job: str = ""  # The first job of a multi-node run, whose jury and named nodes this one shares.
+    previous_job: str = ""  # The previous job of a multi-node run, whose jury and named nodes this one shares.
     access_key: bytes = b""  # Proves access to gated weights (`protocol/hub.py`). Never sent to a node.
 
     def with_terms(self, **changes: Any) -> JobRequest:

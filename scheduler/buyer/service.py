@@ -34,7 +34,7 @@ from ...protocol.messages.deal import Progress
 from ...protocol.messages.presence import Capability
 from ...protocol.messages.trade import Reason
 from ...protocol.order import ConversationOrder, ProgramOrder, encode_order
-from ...protocol.units import JobId, MicroCyx, NodeId, Precision
+from ...protocol.units import JobId, MicroCyx, NodeId, Precision, parse_id
 from ..contract.events import JobEvent, Kept, ending
 from ..contract.market import MarketTopics
 from ..contract.ports import Ports, registered_nodes
@@ -53,9 +53,10 @@ from .conversation import Conversation, open_conversation
 from .decisions import Decisions
 from .funds import Funds
 from .job_run import JobRun
-from .jury import JuryFinder
-from .log.job_log import JobLog
+from .jury import JuryChoice, JuryFinder
+from .log.job_log import JobLog, number_of, read_job_log
 from .named_nodes import absence_error, find_named_nodes
+from .node_names import resolve_names
 from .purchase.checkpoints import PaidWork, Save, fetch_paid_work
 from .purchase.purchases import Purchases
 from .quote import Quote
@@ -320,6 +321,7 @@ class BuyerService:
 
     async def gpu_precision(self, terms: JobTerms) -> Precision:
         """Ask who is online, and return the default precision of a GPU-sized job with these terms."""
+        terms = replace(terms, sellers=await self.resolve(terms.sellers))
         await find_named_nodes(self.presence, terms.sellers.only)
         for _ in range(PRICE_POLLS):
             await self.presence.exchange.survey(FLOAT32)
@@ -340,7 +342,9 @@ class BuyerService:
         Raises LocalError if no node can run the job, if there is neither a budget nor a live price, if too few jurors
         are online for `min_jurors`, or if `max_cost` is too low for every live node.
         """
-        request = Quote.of(job).request
+        job = self._like_previous_job(Quote.of(job))
+        request = await self.resolved(job.request)
+        job = replace(job, request=request)
         if (absence := await self.find_named(request)) is not None:
             raise absence
         base_quote = await self._survey_and_quote(self._without_optional_jury(Quote.of(job)))
@@ -353,6 +357,28 @@ class BuyerService:
         self.check_max_cost(quote.request)
         absent_nodes = request.terms.sellers.only.difference(self.presence.alive())
         return within_limits(replace(quote, absent_nodes=absent_nodes))
+
+    def _like_previous_job(self, quote: Quote) -> Quote:
+        """Give a job of a multi-node run the jury and the named nodes of the job before it."""
+        if not quote.request.previous_job:
+            return quote
+        journal = self.party.journal
+        previous_job = read_job_log(
+            journal, number_of(journal, JobId(parse_id(quote.request.previous_job, field="job")))
+        )
+        if previous_job is None or previous_job.placed is None or previous_job.min_jury is None:
+            raise LocalError(
+                "the journal no longer has this run's previous job", field="job", fix="start the run again"
+            )
+        sellers = replace(quote.request.terms.sellers, only=frozenset(map(NodeId, previous_job.placed.nodes)), names=())
+        return quote.with_terms(sellers=sellers).with_jury(JuryChoice.decided(previous_job.min_jury))
+
+    async def resolve(self, sellers: Sellers) -> Sellers:
+        """Return `sellers` with keys in place of names. Raises LocalError for a name that is unknown or in doubt."""
+        return await resolve_names(self.party, self.presence, sellers)
+
+    async def resolved(self, request: JobRequest) -> JobRequest:
+        return request.with_terms(sellers=await self.resolve(request.terms.sellers))
 
     async def find_named(self, request: JobRequest) -> LocalError | None:
         """Look for the nodes to which a job is limited, and return an error if none of them is online."""

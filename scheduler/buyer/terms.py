@@ -12,8 +12,9 @@ from typing import Any, Literal, TypedDict
 
 from ...protocol.contract.draw import JURORS_MAX, JURORS_MIN
 from ...protocol.errors import LocalError
+from ...protocol.limits.job import NODE_NAME_MAX_CHARS
 from ...protocol.limits.trade import INSTALMENT_S
-from ...protocol.units import MicroCyx, NodeId, base58, parse_cyx, parse_id, parse_max_cost
+from ...protocol.units import MicroCyx, NodeId, parse_cyx, parse_id, parse_max_cost
 from .auction.sellers import ANYBODY, Sellers
 
 NODES_MAX = 64
@@ -79,11 +80,23 @@ def _parse_label(name: str, value: Any) -> str:
 
 
 def _parse_nodes(name: str, value: Any) -> Sellers:
-    """Parse one node id or a list of them. An empty list is refused, since it would admit every node."""
-    ids = tuple(value) if isinstance(value, list | tuple | set | frozenset) else (value,)
-    if not 1 <= len(ids) <= NODES_MAX or not all(isinstance(text, str) for text in ids):
-        raise LocalError(f"{value!r:.60} is not allowed", field=name, fix=f"a node's id, or a list of 1 to {NODES_MAX}")
-    return Sellers(only=frozenset(NodeId(parse_id(text, field=name)) for text in ids))
+    """Parse one node's name or id, or a list of them. An empty list is refused, since it would admit every node."""
+    texts = tuple(value) if isinstance(value, list | tuple | set | frozenset) else (value,)
+    if not 1 <= len(texts) <= NODES_MAX or not all(map(_is_node_name, texts)):
+        fix = f"a member's name, a node's name or id, or a list of 1 to {NODES_MAX}"
+        raise LocalError(f"{value!r:.60} is not allowed", field=name, fix=fix)
+    ids = set()
+    names = set()
+    for text in texts:
+        try:
+            ids.add(NodeId(parse_id(text, field=name)))
+        except LocalError:
+            names.add(text)
+    return Sellers(only=frozenset(ids), names=tuple(sorted(names)))
+
+
+def _is_node_name(text: object) -> bool:
+    return isinstance(text, str) and bool(text.strip()) and len(text) <= NODE_NAME_MAX_CHARS and text.isprintable()
 
 
 def _parse_reporters(name: str, value: Any) -> tuple[str, ...]:
@@ -207,7 +220,12 @@ class JobTerms:
     min_jury: int = JURORS_MIN
     """The minimum jury of the job's contracts (see `jury.py`). With 0, claims are paid without verification."""
     sellers: Sellers = _term(  # noqa: RUF009 - a field
-        ANYBODY, "node", _parse_nodes, "Buy only from the node with this id; repeatable.", metavar="ID", repeats=True
+        ANYBODY,
+        "node",
+        _parse_nodes,
+        "Buy only from this member, or from the node with this name, id or id prefix; repeatable.",
+        metavar="NAME",
+        repeats=True,
     )
 
     def updated(self, options: Mapping[str, Any]) -> JobTerms:
@@ -229,10 +247,7 @@ class JobTerms:
 
     def restricted_to(self, allowed: frozenset[NodeId]) -> JobTerms:
         """Return terms that admit only `allowed` nodes, if any are given. Raises LocalError if they name another."""
-        if allowed and (others := self.sellers.only - allowed):
-            fix = f"leave it out, or choose from {', '.join(sorted(map(base58, allowed)))}"
-            raise LocalError(f"{base58(min(others))} is not among the permitted nodes", field="node", fix=fix)
-        return replace(self, sellers=replace(self.sellers, only=self.sellers.only or allowed))
+        return replace(self, sellers=self.sellers.restricted_to(allowed))
 
 
 _DECLARED: dict[str, Term] = {spec.name: spec.metadata["term"] for spec in fields(JobTerms) if spec.metadata}

@@ -237,6 +237,7 @@ class Sale:
         while True:
             self._changed = trio.Event()
             auction.cancelled = self._cancelled
+            auction.bidders.sellers = self.sellers.among(self.party.wire.members, auction.bidders.bids)
             auction.ignored = self.sales.ignored.nodes(self._now_ms()) - self.sellers.last  # they rank last instead
             for effect in auction.advance(self._now_ms()):
                 match effect:

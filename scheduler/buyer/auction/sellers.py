@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
 
-from ....protocol.units import NodeId
+from ....protocol.errors import LocalError
+from ....protocol.ports.members import Members
+from ....protocol.units import NodeId, base58
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,6 +20,8 @@ class Sellers:
     last: frozenset[NodeId] = frozenset()  # These nodes win only if no other node bids.
     proven_first: bool = False  # Whether workers with a paid claim rank before those without.
     failed: frozenset[NodeId] = frozenset()  # These nodes are excluded, because a claim from their home has failed.
+    names: tuple[str, ...] = ()  # Names and id prefixes, which `resolve_names` adds to `only`.
+    permitted: frozenset[NodeId] = frozenset()  # If not empty, `names` may stand for these nodes only.
 
     def admit(self, node: NodeId) -> bool:
         """Return whether bids from `node` are considered."""
@@ -24,7 +29,27 @@ class Sellers:
 
     def is_wanted(self, node: NodeId) -> bool:
         """Return whether the job is meant for `node`, even if that node has been excluded since."""
-        return not self.only or node in self.only
+        return not (self.only or self.names) or node in self.only
+
+    @property
+    def as_given(self) -> tuple[str, ...]:
+        """The ids and unresolved names to which the job is limited, as a user would write them."""
+        return *sorted(map(base58, self.only)), *self.names
+
+    def restricted_to(self, allowed: frozenset[NodeId]) -> Sellers:
+        """Return sellers that admit only `allowed` nodes, if any are given. Raises LocalError if they name another."""
+        if allowed and (others := self.only - allowed):
+            fix = f"leave it out, or choose from {', '.join(sorted(map(base58, allowed)))}"
+            raise LocalError(f"{base58(min(others))} is not among the permitted nodes", field="node", fix=fix)
+        return replace(self, permitted=allowed) if self.names else replace(self, only=self.only or allowed)
+
+    def among(self, members: Members, bidders: Iterable[NodeId] = ()) -> Sellers:
+        """Return sellers that also exclude all keys of the `failed` nodes' homes, and `bidders` that are no members."""
+        if not members.has_list:
+            return self
+        homes = {home for node in self.failed if (home := members.home_of(node)) is not None}
+        outsiders = {node for node in bidders if not members.admits(node)}
+        return replace(self, but=self.but | outsiders, failed=self.failed.union(*map(members.keys_of, homes)))
 
     @property
     def has_preference(self) -> bool:

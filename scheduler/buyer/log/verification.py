@@ -31,7 +31,7 @@ def job_verification(job_log: JobLog) -> Verification:
 
 
 def _has_jury(job_log: JobLog, contracts: list[Contract]) -> bool | None:
-    """Return whether the job has a jury. The lack of one is reported from the announcement on, before anything is paid."""
+    """Return whether the job has a jury. The lack of one is reported from the announcement on."""
     if not job_log.was_awarded and job_log.archived is None:
         return False if job_log.min_jury == 0 and not job_log.ended else None
     if job_log.min_jury is not None:

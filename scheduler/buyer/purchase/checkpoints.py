@@ -133,7 +133,7 @@ def _with_own_acceptances(
 ) -> tuple[ApprovedClaim, ...]:
     """Return the claims with the buyer's signature on each one that it accepted, whatever the worker has attached.
 
-    The chain names the signers of the last claim only, so a worker could attach its own keys' approvals to an earlier one.
+    The chain names the signers of the last claim only, so a worker could add false approvals to earlier ones.
     """
     accepted = read_accepted(records.chain.party.journal, contract.job)
     marked_claims = list(claims)

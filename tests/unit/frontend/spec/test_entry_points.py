@@ -115,7 +115,7 @@ def test_the_budget_of_a_first_release_order_is_its_default_cost_limit():
         ("a/b data --lr 0.1 --learning-rate 0.2", "--lr: conflicts with --learning-rate"),
         ("a/b data --epochs 1 --num-train-epochs 2", "conflicts with epochs"),
         ("a/b data --unset rnk", "rename it to rank"),
-        ("a/b data --node nobody", "node: is not a 32-byte"),
+        ("a/b data --node=", "is not allowed"),
         ("--config none.toml", "none.toml: No such file"),
         ("a/b", "DATA"),
     ],
