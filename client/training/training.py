@@ -12,7 +12,6 @@ from typing import Any
 from ...executor.steps.order import check_order
 from ...frontend.capture.placeholders import weights_follow
 from ...frontend.capture.tracing import quietly_exporting
-from ...frontend.finetuning.loss import with_chunked_loss
 from ...frontend.jobs.hub_upload import with_weights_uploaded
 from ...frontend.jobs.hub_weights import check_upload_size
 from ...frontend.jobs.job import Job, PreparedJob, prepare
@@ -95,6 +94,8 @@ def check_by_shapes(job: Job, settings: Mapping[str, Any]) -> None:
 
     It raises the same LocalError as the real weights would, except for problems that depend on their values.
     """
+    from ...frontend.finetuning.loss import with_chunked_loss  # needs the `finetune` extra
+
     terms = checked_terms(settings)
     # During an export, libraries skip the checks that would read tensor values.
     with weights_follow(), quietly_exporting():

@@ -76,7 +76,7 @@ def masked_scatter(input: Tensor, mask: Tensor, source: Tensor) -> Tensor:
 
     A mask that selects whole rows, as for the image tokens of a language model, needs only one index per row.
     """
-    shape = torch.broadcast_shapes(input.shape, mask.shape)
+    shape = torch.broadcast_shapes(input.shape, mask.shape)  # type: ignore[no-untyped-call]
     mask = mask.expand(shape)
     width = shape[-1] if mask.dim() and mask.stride(-1) == 0 else 1
     source_rows = source.numel() // max(width, 1)

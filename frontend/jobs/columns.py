@@ -14,7 +14,7 @@ from ..datasets.notes import summarize_names
 from ..datasets.store import source_of
 from ..readers.model_columns import first_row, model_columns
 from .definition import Job
-from .hub_names import is_pretrained
+from .pretrained import is_pretrained
 
 
 def with_model_columns(job: Job) -> tuple[Job, list[str]]:

@@ -21,9 +21,10 @@ from ...protocol.limits.data import STORED_MAX_BYTES
 from ..capture.placeholders import Placeholder
 from .fused_layers import fuse_layers
 from .hub_index import PARALLEL_REQUESTS, WEIGHTS, RemoteFile, RemoteTensor, read_index
-from .hub_names import StoredWeight, StoredWeights, WrongCheckpoint, is_pretrained, warn_of_unused
+from .hub_names import StoredWeight, StoredWeights, WrongCheckpoint, warn_of_unused
 from .hub_weights import FLOAT_TYPES, LINK
 from .model_notes import LOADED
+from .pretrained import is_pretrained
 
 Module = TypeVar("Module", bound=nn.Module)
 _LOAD_LOCALLY_FIX = "load the model yourself, and call cyxnode.link_to_hub(model, repository)"

@@ -7,7 +7,6 @@ all. transformers keeps the table of those conversions.
 from __future__ import annotations
 
 import re
-import sys
 import warnings
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -18,6 +17,7 @@ from torch import nn
 from ...protocol.errors import LocalError
 from ..datasets.notes import summarize_names
 from .hub_index import RemoteTensor
+from .pretrained import is_pretrained
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -40,12 +40,6 @@ class StackedTensor:
 
 
 StoredWeight = RemoteTensor | StackedTensor
-
-
-def is_pretrained(model: nn.Module) -> bool:
-    """Return whether `model` is a Transformers `PreTrainedModel`."""
-    library = sys.modules.get("transformers")
-    return library is not None and isinstance(model, library.PreTrainedModel)
 
 
 class StoredWeights:

@@ -49,7 +49,7 @@ def _read_document(path: Path) -> Any:
             return parse_json(text, "config", JOB_DOCUMENT_MAX_BYTES)
         return parse_toml(text, "config")
     except LocalError as error:
-        message = error.message if error.message.startswith(str(path)[:200]) else f"{path} {error.message}"
+        message = error.message if error.message.startswith(f"{path!s:.200}") else f"{path} {error.message}"
         raise LocalError(
             message, field="config", fix="give a TOML or JSON file in UTF-8; see docs/settings.md"
         ) from None

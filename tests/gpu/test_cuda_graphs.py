@@ -17,6 +17,7 @@ from cyxnode.executor.program.interruption import INTERRUPTION, REASON
 from cyxnode.executor.program.recompute import _Segment
 from cyxnode.executor.steps import computation, cuda_graphs
 from cyxnode.executor.steps.computation import Computation
+from cyxnode.executor.steps.events import Leaves
 from cyxnode.executor.steps.model import Model
 from cyxnode.executor.steps.order import activation_budget, check_order
 from cyxnode.executor.steps.packing import copy_into
@@ -49,7 +50,7 @@ def opened(device, monkeypatch):
 def root(checked, device):
     _, events, outcome = finished(checked, device=device)
     assert (outcome.units, outcome.reason) == (checked.order.units, "")
-    return outcome.root, outcome.metrics_micro, b"".join(getattr(event, "losses", b"") for event in events)
+    return outcome.root, outcome.metrics_micro, b"".join(event.losses for event in events if isinstance(event, Leaves))
 
 
 def eager_root(checked, device):

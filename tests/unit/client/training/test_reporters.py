@@ -134,7 +134,7 @@ def test_an_offline_run_of_wandb_holds_the_curves(wandb, tmp_path, monkeypatch):
 
 def test_a_missing_login_is_refused_before_anything_is_ordered(wandb):
     with pytest.raises(LocalError, match=r"not logged in.*wandb login"):
-        cyxnode.train(torch.nn.Linear(1, 1), None, report_to="wandb", client=object())
+        cyxnode.train(torch.nn.Linear(1, 1), (torch.ones(8, 1),) * 2, report_to="wandb", client=object())
 
 
 @pytest.mark.parametrize("command", ["finetune model digits", f"job watch {'1' * 32}"])

@@ -78,7 +78,7 @@ def test_a_large_weight_costs_one_copy_in_its_own_type(device, monkeypatch, dtyp
     weight = torch.ones(2048, 1024, dtype=dtype, device=device)
     with perturbation():
         weight[:1].neg()  # draws the noise
-        assert weight.nbytes <= peak_bytes(weight.amax) < 1.1 * weight.nbytes
+        assert weight.nbytes <= peak_bytes(weight.sum) < 1.1 * weight.nbytes
 
 
 @pytest.mark.gpu

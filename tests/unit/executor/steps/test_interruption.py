@@ -21,6 +21,8 @@ def test_a_dropped_step_leaves_the_claim_of_the_steps_before_it(monkeypatch, own
         return Trainer(Computation(checked, CPU), bytes_max=1 << 24)
 
     def signalled_in_the_fourth(*arguments, **named):
+        if not torch.is_grad_enabled():  # the evaluation before the first step
+            return real(*arguments, **named)
         if len(completed) == 3:
             INTERRUPTION.request()
         completed.append(result := real(*arguments, **named))
