@@ -10,7 +10,7 @@ import sys
 optional = "accelerate datasets gguf huggingface_hub pandas peft PIL pyarrow sklearn tokenizers transformers trl"
 sys.modules.update(dict.fromkeys(optional.split()))  # importing them fails
 import cyxnode
-for name in set(cyxnode.__all__) - {"from_hub"}:
+for name in set(cyxnode.__all__) - {"from_hub", "link_to_hub"}:
     getattr(cyxnode, name)
 import cyxnode.gateway.app, cyxnode.gateway.capture.child, cyxnode.node.provider
 from cyxnode.cli.main import cli
