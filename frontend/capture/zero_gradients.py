@@ -19,6 +19,7 @@ from torch import Tensor
 from ...executor.program.calls import GraphRunner
 from ...executor.program.document import Graph, GraphNode, Input, ProgramDocument, TensorSpec, ZeroGradientSpan
 from ...executor.program.draws import RandomStream
+from ...executor.program.fused import FUSED
 
 _SHRINK_THRESHOLD = 1e-4
 _NOISE_FLOOR = 1e-13  # A fraction of the largest float64 gradient.
@@ -33,6 +34,8 @@ def find_zero_gradients(
     vectors = [name for name in trained if max(tensors[name].shape, default=1) == tensors[name].numel()]
     if not vectors or document.training is None:
         return ()
+    if any(node.operation in FUSED for node in document.training.nodes):
+        return ()  # Fused operators have no float64 form.
     generator = torch.Generator().manual_seed(0)
     perturbed_tensors = {**tensors} | {name: _perturb(tensors[name], generator) for name in trained}
     single = _gradients(document, document.training, perturbed_tensors, batch, vectors)

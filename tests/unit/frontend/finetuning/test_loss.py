@@ -206,3 +206,12 @@ def test_a_label_beyond_the_vocabulary_is_refused_before_any_node_sees_it():
     job.data.train.stream.sequence(job.data.train.members[4])[-1] = 96
     with pytest.raises(LocalError, match="holds 96, and there are 96 classes"):
         computation_of(job)
+
+
+def test_a_trained_vector_is_captured_beside_fused_operators():
+    """The matrices of an adapter of rank 1 are vectors too."""
+    model = tiny_adapted(tiny_config("llama", num_hidden_layers=1))
+    model.get_base_model().model.norm.weight.requires_grad_()
+    prepared = prepare(job_of(model))
+    program = check_order(prepared.order, prepared.blobs).program
+    assert any(name.endswith(".norm.weight") for name in program.document.names("trained"))
