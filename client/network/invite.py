@@ -4,7 +4,8 @@ The signature covers the values and not the text, so line endings, comments and 
 signature alone proves nothing, since anyone can sign a file: `joining.py` checks the signer against the chain.
 
 Version 2 adds `sequence`, a pinned certificate and further addresses in `rpc`, and fewer than three jurors. An invite
-that uses none of these is written as version 1, with the signature that it always had.
+that uses none of these is written as version 1, with the signature that it always had. Version 3 adds `token`, so a
+release that cannot enrol declines the invite of a closed network.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from ...protocol.errors import LocalError
 from ...protocol.units import parse_id
 
 INVITE_KIND = "cyxnode invite"
-INVITE_VERSION = 2
+INVITE_VERSION = 3
 INVITE_MAX_BYTES = 64 * 1024
 NAME_MAX_CHARS = 64
 BOOTSTRAP_MAX = 16
@@ -52,6 +53,7 @@ class Invite(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     """The signed content. Keys and hashes are in base58, and `rpc` may hold an access token.
 
     `sequence` is that of the address record (`address_record.py`) from which `rpc` and `bootstrap` were taken.
+    An invite with a `token` is good only for enrolling.
     """
 
     name: Annotated[str, Meta(min_length=1, max_length=NAME_MAX_CHARS)]
@@ -65,12 +67,15 @@ class Invite(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     issued_at_s: Annotated[int, Meta(ge=0, le=2**53)]
     authority: str
     sequence: Annotated[int, Meta(ge=0, le=SEQUENCE_MAX)] = 0
+    token: Annotated[str, Meta(max_length=64)] = ""
 
     @property
     def version(self) -> int:
         """The oldest format version that can represent this invite."""
+        if self.token:
+            return INVITE_VERSION
         is_new = self.sequence or self.min_jurors < JURORS_MIN or routes_of(self.rpc).certificate
-        return INVITE_VERSION if is_new else 1
+        return 2 if is_new else 1
 
     @property
     def fingerprint(self) -> str:

@@ -1,18 +1,22 @@
-"""Joining a network: verify an invite against the chain that it names, then record it in the home."""
+"""Joining a network: verify an invite against the chain that it names, enrol, and record both in the home."""
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
-from ...protocol.errors import ChainUnreachable, LocalError, RpcRefused
+from ...protocol.errors import ChainUnreachable, LocalError, RemoteError, RpcRefused, TransientError
 from ...protocol.units import base58, parse_id
+from .enrolment import Enrolment, InviteRevoked, enrolled_name, invite_token, request_enrolment, save_enrolment
 from .invite import Invite, parse_invite, read_invite_bytes
-from .membership import JOINED_INVITE_FILE, current_view, joined_invite, save_membership
+from .membership import JOINED_INVITE_FILE, chain_token, current_view, joined_invite, save_membership, with_chain_token
 
 if TYPE_CHECKING:
     from ...ledger.client.rpc import Rpc
@@ -20,29 +24,35 @@ if TYPE_CHECKING:
     from ...protocol.contract.accounts import Config
 
 _HTTP_UNAUTHORIZED = 401
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
 class JoinResult:
     """The invite now in force, and whether the home was new to its network. `replaced` is an older invite to the
-    same network that was in force until now."""
+    same network that was in force until now. `home_name` is the home's name in the member list, if it is listed."""
 
     invite: Invite
     is_new: bool
     replaced: Invite | None = None
+    home_name: str | None = None
 
     @property
     def summary(self) -> str:
         """One line for the user."""
         verb = "joined" if self.is_new else "member of"
-        return f'{verb} the network "{self.invite.name}", fingerprint {self.invite.fingerprint}'
+        name = f'; this home is "{self.home_name}"' if self.home_name else ""
+        return f'{verb} the network "{self.invite.name}", fingerprint {self.invite.fingerprint}{name}'
 
 
-def join_network(home: Path, path: Path, *, switch: bool = False, verify: bool = True) -> JoinResult:
+def join_network(
+    home: Path, path: Path, *, switch: bool = False, verify: bool = True, display_name: str = "", confirm: bool = False
+) -> JoinResult:
     """Make the invite's network the default of `home`. Blocks, and may be called inside or outside an event loop.
 
     Joining again needs no connection, and of two invites to one network the newer stays in force. A home that belongs
     to another network raises LocalError unless `switch` is set. Only the invite's own signer may leave out `verify`.
+    With `confirm`, a home that has enrolled asks again, and raises LocalError if it learns that it was removed.
     """
     raw = read_invite_bytes(path)
     invite = parse_invite(raw, str(path))
@@ -50,14 +60,40 @@ def join_network(home: Path, path: Path, *, switch: bool = False, verify: bool =
     is_new = current is None or current.fingerprint != invite.fingerprint
     if current is not None and not is_new and (invite == current or invite.issued_at_s < current.issued_at_s):
         save_membership(home, current, read_invite_bytes(home / JOINED_INVITE_FILE))
-        return JoinResult(current, is_new=False)
+        if verify and invite_token(current) and (confirm or not chain_token(home, current)):
+            with suppress(RemoteError, TransientError):  # The founder may be offline, or run release 0.4.0.
+                save_enrolment(home, current, _run(partial(request_enrolment, home, current, display_name)))
+        return JoinResult(current, is_new=False, home_name=enrolled_name(home, current))
     if is_new and not switch:
         _refuse_other_network(home, path, invite, current)
-    if verify:
-        with ThreadPoolExecutor(1) as thread:
-            thread.submit(trio.run, verify_on_chain, current_view(home, invite)).result()
+    enrolment = _run(partial(_enrol_and_verify, home, invite, display_name)) if verify else None
     save_membership(home, invite, raw)
-    return JoinResult(invite, is_new, None if is_new else current)
+    if enrolment is not None:
+        save_enrolment(home, invite, enrolment)
+    return JoinResult(invite, is_new, None if is_new else current, enrolled_name(home, invite))
+
+
+def _run(function: Callable[[], Awaitable[T]]) -> T:
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(trio.run, function).result()
+
+
+async def _enrol_and_verify(home: Path, invite: Invite, display_name: str) -> Enrolment | None:
+    """Enrol, and verify the invite with the home's token. Only an open network can be joined without enrolling."""
+    enrolment = None
+    try:
+        if invite_token(invite):
+            enrolment = await request_enrolment(home, invite, display_name)
+    except TransientError as error:
+        if invite.token:
+            raise NetworkUnreachable(invite, f"its bootstrap node does not answer: {error}") from None
+    except RemoteError as error:
+        if invite.token:
+            text = f'the network "{invite.name}" did not enrol this home: {error}'
+            raise LocalError(text, field="invite", fix="tell its operator") from None
+    token = invite_token(invite) if enrolment is None else enrolment.token
+    await verify_on_chain(with_chain_token(current_view(home, invite), token))
+    return enrolment
 
 
 async def verify_on_chain(invite: Invite) -> Config:
@@ -72,17 +108,16 @@ async def verify_on_chain(invite: Invite) -> Config:
             return await check_against_chain(rpc, invite)
     except ChainUnreachable as error:
         if isinstance(error, RpcRefused) and error.code == _HTTP_UNAUTHORIZED:
-            text = f'the network "{invite.name}" no longer accepts this invite'
-            raise LocalError(text, field="invite", fix="ask its operator for a new one") from None
+            raise InviteRevoked(invite) from None
         raise NetworkUnreachable(invite, error) from None
 
 
 class NetworkUnreachable(LocalError):
-    """The chain that an invite names does not answer."""
+    """The chain or the bootstrap node that an invite names does not answer."""
 
     exit_code = ChainUnreachable.exit_code
 
-    def __init__(self, invite: Invite, cause: Exception) -> None:
+    def __init__(self, invite: Invite, cause: Exception | str) -> None:
         fix = "check your connection, and ask the operator whether the network is running and its ports are open"
         super().__init__(f'cannot reach the network "{invite.name}": {cause}', field="invite", fix=fix)
 

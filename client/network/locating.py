@@ -25,7 +25,7 @@ Peers = Mapping[NodeId, Sequence[str]]
 def follow_moves(home: Path, rpc: str, members: Peers | None = None) -> None:
     """Have this process search for the private chain at `rpc`, which `home` has joined, if it does not answer.
     `members` are asked too, at these addresses."""
-    set_locator(rpc, NetworkLocator(home, members or {}).search)
+    set_locator(rpc, NetworkLocator(home, members or {}).recover)
 
 
 class NetworkLocator:
@@ -35,6 +35,21 @@ class NetworkLocator:
         self._home = home
         self._members = members
         self._ended_s = -math.inf
+
+    async def recover(self, rpc: str, is_refused: bool) -> None:
+        """Search for a silent chain. If it refuses the token, enrol instead: the network may have been closed."""
+        from ...ledger.client.routes import redirect
+        from .enrolment import enrol
+        from .membership import current_rpc, joined_invite
+
+        if not is_refused:
+            await self.search(rpc)
+        elif time.monotonic() >= self._ended_s + SEARCH_PAUSE_S and (invite := joined_invite(self._home)) is not None:
+            try:
+                await enrol(self._home, invite)
+            finally:
+                self._ended_s = time.monotonic()
+            redirect(rpc, current_rpc(self._home, rpc))
 
     async def search(self, rpc: str) -> None:
         """Fetch the newest address record under a throwaway key, store it in the home, and redirect `rpc`."""

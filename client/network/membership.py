@@ -3,23 +3,28 @@
 Two files record it, both private because the RPC URL may hold an access token. `network.invite` is the verified invite.
 `network.toml` holds the settings that follow from it, which commands read as defaults below `config.toml`.
 Once the network has moved, `network.addresses` holds its newest address record, and the settings follow that.
+Once the home has enrolled, `network.token` holds its own access token, which replaces the invite's in the settings.
 """
 
 from __future__ import annotations
 
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from ...common.files import write_atomically
-from ...ledger.client.routes import token_of
+from ...ledger.client.routes import token_of, with_token
 from ...protocol.contract.draw import JURORS_MIN
 from ...protocol.errors import LocalError
 from ...protocol.units import base58
 from .address_record import AddressRecord, read_record, signer_of, with_addresses
 from .invite import Invite, read_invite, toml_lines
+from .member_file import MEMBERS_FILE
 
 JOINED_INVITE_FILE = "network.invite"
 SETTINGS_FILE = "network.toml"
 ADDRESSES_FILE = "network.addresses"
+TOKEN_FILE = "network.token"
 OWN_ADDRESSES_FILE = "network/own.addresses"  # written by a network that runs in this home; never passed on
 _HEADER = "# Written by `cyxnode network join`. To override a setting, put it into config.toml.\n"
 
@@ -62,11 +67,32 @@ def save_settings(home: Path, invite: Invite, record: AddressRecord | None = Non
     _write(home, SETTINGS_FILE, (_HEADER + toml_lines(settings)).encode())
 
 
+def save_chain_token(home: Path, invite: Invite, token: str) -> None:
+    """Store the access token that the home got by enrolling, and use it in the settings."""
+    _write(home, TOKEN_FILE, f"{invite.fingerprint} {token}\n".encode())
+    save_settings(home, invite)
+
+
+def chain_token(home: Path, invite: Invite) -> str:
+    """Return the home's own token for the invite's network, or "". Enrolling again replaces a lost one."""
+    try:
+        fingerprint, token = (home / TOKEN_FILE).read_text("ascii").split()
+    except (OSError, ValueError):
+        return ""
+    return token if fingerprint == invite.fingerprint and token.isalnum() else ""
+
+
+def with_chain_token(invite: Invite, token: str) -> Invite:
+    """Return the invite with `token` in its private chain's URL. An empty token and a cluster's URL change nothing."""
+    return replace(invite, rpc=with_token(invite.rpc, token)) if token and token_of(invite.rpc) else invite
+
+
 def current_view(home: Path, invite: Invite, record: AddressRecord | None = None) -> Invite:
-    """Return the invite with the newest addresses from `home` or `record`.
+    """Return the invite with the home's own token, and the newest addresses from `home` or `record`.
 
     The home that runs the network gets loopback addresses.
     """
+    invite = with_chain_token(invite, chain_token(home, invite))
     for candidate in (record, stored_record(home, invite)):
         if candidate is not None and candidate.sequence > invite.sequence:
             invite = with_addresses(invite, candidate.addresses)
@@ -80,9 +106,11 @@ def current_view(home: Path, invite: Invite, record: AddressRecord | None = None
 
 def is_url_of(home: Path, invite: Invite, rpc: str) -> bool:
     """Return whether `rpc` is or was the URL that joining gave the home, and not one that the user chose."""
-    return rpc in (invite.rpc, current_view(home, invite).rpc) or (
-        "#" in rpc and token_of(rpc) == token_of(invite.rpc) != ""
-    )
+    urls = (invite.rpc, current_view(home, invite).rpc)
+    if not (token_of(rpc) and token_of(invite.rpc)):
+        return rpc in urls
+    has_same_address = any(with_token(rpc, token_of(url)) == url for url in urls)
+    return has_same_address or ("#" in rpc and token_of(rpc) in map(token_of, urls))
 
 
 def current_rpc(home: Path, rpc: str) -> str:
@@ -112,7 +140,8 @@ def _write(home: Path, name: str, content: bytes) -> None:
 
 def forget_membership(home: Path) -> bool:
     """Remove the membership files, and return whether any existed. Keys and journals are kept."""
-    paths = [path for name in (SETTINGS_FILE, JOINED_INVITE_FILE, ADDRESSES_FILE) if (path := home / name).exists()]
+    names = (SETTINGS_FILE, JOINED_INVITE_FILE, ADDRESSES_FILE, TOKEN_FILE, MEMBERS_FILE)
+    paths = [path for name in names if (path := home / name).exists()]
     try:
         for path in paths:
             path.unlink()

@@ -39,7 +39,10 @@ _WRITES = ("sendTransaction", "requestAirdrop", *_CYX_FAUCET_METHODS)
 _HTTP_REFUSALS = (400, 401, 402, 403, 405, 410, 413, 501)
 _HTTP_OUTAGES = (502, 503, 504)
 _HTTP_HINTS = {
-    401: "authentication failed; check the API key in --rpc, or ask the network's operator for a new invite",
+    401: (
+        "authentication failed; check the API key in --rpc. On a private network, this home was removed or has not "
+        "enrolled: ask the network's operator for a new invite"
+    ),
     403: "access is denied; check the API key in --rpc",
     404: "the path was not found; check --rpc",
     413: "the request is too large for it; choose another RPC server",

@@ -20,7 +20,8 @@ from .transport import HttpResponse, RpcTransport
 PROBE_STAGGER_S = 0.25
 PROBE_TIMEOUT_S = 10.0
 LOCATE_AFTER_S = 2.0  # search for a chain after its known addresses have been silent this long
-_CHAINS_STATUSES = (200, 401, 429)  # any other status comes from a proxy, or from the address's new owner
+_CHAINS_STATUSES = (200, 429)
+_UNAUTHORIZED = 401  # any other status comes from a proxy, or from the address's new owner
 _PROBE = b'{"jsonrpc":"2.0","id":0,"method":"getGenesisHash"}'
 
 Connect = Callable[[httpx2.AsyncBaseTransport, str, bool], RpcTransport]
@@ -56,13 +57,16 @@ class FailoverTransport:
             raise
 
     async def locate(self) -> None:
-        """Run the chain's locator if the chain does not answer. If that fails too, the next request reports it."""
+        """Run the chain's locator if the chain is silent or refuses the token. The next request reports a failure."""
         if (search := locator_of(self._original_url)) is None:
             return
+        status = 0
 
         async def probe(failure_event: trio.Event) -> None:
+            nonlocal status
             with suppress(ChainUnreachable):
-                if (await self.post(_PROBE)).status in _CHAINS_STATUSES:
+                status = (await self.post(_PROBE)).status
+                if status in _CHAINS_STATUSES:
                     return nursery.cancel_scope.cancel()
             failure_event.set()
 
@@ -72,7 +76,7 @@ class FailoverTransport:
             with trio.move_on_after(LOCATE_AFTER_S):
                 await failure_event.wait()
             with suppress(CyxError):
-                await search(self._original_url)
+                await search(self._original_url, status == _UNAUTHORIZED)
             nursery.cancel_scope.cancel()
 
     async def aclose(self) -> None:

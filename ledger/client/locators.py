@@ -9,8 +9,8 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from urllib.parse import urlsplit
 
-Locator = Callable[[str], Awaitable[None]]
-"""Takes the URL, and calls `routes.redirect` if the chain has moved."""
+Locator = Callable[[str, bool], Awaitable[None]]
+"""Takes the URL and whether the chain refused its token, and calls `routes.redirect` if it finds a better URL."""
 
 _locators: dict[str, Locator] = {}  # by the URL's path, which holds the access token and stays when addresses change
 

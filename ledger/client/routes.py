@@ -80,7 +80,9 @@ def token_of(url: str) -> str:
 
 def with_token(url: str, token: str) -> str:
     """Return a private chain's URL with its access token replaced."""
-    return urlsplit(url)._replace(path=PRIVATE_CHAIN_PATH + token).geturl()
+    parts = urlsplit(url)
+    proxy_prefix = parts.path.rpartition(PRIVATE_CHAIN_PATH)[0]
+    return parts._replace(path=proxy_prefix + PRIVATE_CHAIN_PATH + token).geturl()
 
 
 def pinned_context(certificate: str) -> ssl.SSLContext:
