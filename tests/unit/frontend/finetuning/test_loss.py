@@ -212,6 +212,7 @@ def test_a_trained_vector_is_captured_beside_fused_operators():
     """The matrices of an adapter of rank 1 are vectors too."""
     model = tiny_adapted(tiny_config("llama", num_hidden_layers=1))
     model.get_base_model().model.norm.weight.requires_grad_()
-    prepared = prepare(job_of(model))
+    with pytest.warns(UserWarning, match="which PEFT does not save"):
+        prepared = prepare(job_of(model))
     program = check_order(prepared.order, prepared.blobs).program
     assert any(name.endswith(".norm.weight") for name in program.document.names("trained"))
