@@ -86,7 +86,7 @@ class Examination:
         """Return all checks in the order of the report. Raises LocalError if an option is invalid."""
         host, port = parse_listen(self.listen)
         chain = ChainChecks(self.open_rpc, program_id(self.profile.program), SystemClock(), self.node())
-        peers = PeerChecks(self.open_transport, SystemClock(), self.genesis, self.addresses)
+        peers = PeerChecks(self.open_transport, SystemClock(), self.genesis, self.addresses, chain)
         reach = ReachChecks(self.open_listening, self.addresses, self.listen, port)
         discovery = DhtCheck(self.open_transport, self.genesis, self.addresses)
         # Both checks bind the node's port, so they must not overlap.

@@ -20,15 +20,16 @@ from ...protocol.causes import shortened
 from ...protocol.envelope.envelope import PROTOCOL_VERSION, Signed, open_any, open_as, seal
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import CyxError
+from ...protocol.limits.presence import OBSERVER_FORGETS_MS
 from ...protocol.limits.shared import CAPABILITY_INTERVAL_MS, CLOCK_SKEW_MS
-from ...protocol.messages.presence import Capability, PeersAnswer, PeersRequest
+from ...protocol.messages.presence import Capability, Heartbeat, PeersAnswer, PeersRequest
 from ...protocol.ports.machine import Clock
 from ...protocol.ports.transport import Transport
 from ...protocol.units import NodeId, base58, format_cyx, format_sol
 from ...scheduler.peers.versions import upgrade_advice, version_behind
 from ...scheduler.wire.wire import PEERS
 from ..limits import RPC_SLOW_S
-from .checkup import CheckResult, failure, success, warning
+from .checkup import CheckResult, Level, failure, success, warning
 from .split import check_partitions
 
 LAMPORTS_LOW = 10_000_000  # Enough for the fees of a few hundred settlements.
@@ -70,10 +71,15 @@ class ChainChecks:
         return [success(f"genesis {base58(genesis)} matches the escrow program")]
 
     async def time(self) -> Sequence[CheckResult]:
-        """Compare the local clock with the chain's, which counts whole seconds and may lag by a few."""
+        """Compare the local clock with the chain's. This only warns, since slow slots make a cluster's lag."""
+        ahead_ms = await self.clock_ahead_ms()
+        return [_check_skew(ahead_ms, "the chain's, which can drift", is_conclusive=False)]
+
+    async def clock_ahead_ms(self) -> int:
+        """Return how far the local clock is ahead of the chain's, which counts whole seconds."""
         async with self.open_rpc() as rpc:
             chain_ms = (await rpc.time()).unix_s * 1000
-        return [_check_skew(self.clock.unix_ms() - chain_ms, "the chain's")]
+        return self.clock.unix_ms() - chain_ms
 
     async def wallet(self) -> Sequence[CheckResult]:
         """Check that the node has SOL for fees, and enough stake to verify and to bid."""
@@ -114,12 +120,14 @@ def _check_fee_balance(lamports: int, address: str) -> CheckResult:
     return warning(text, fix) if lamports < LAMPORTS_LOW else success(text)
 
 
-def _check_skew(ahead_ms: float, reference: str, slack_ms: int = CLOCK_SKEW_MS // 3) -> CheckResult:
+def _check_skew(ahead_ms: float, reference: str, *, is_conclusive: bool = True) -> CheckResult:
     text = f"this clock is {abs(ahead_ms) / 1000:.1f} s {'ahead of' if ahead_ms > 0 else 'behind'} {reference}"
     fix = "synchronize the clock: sudo timedatectl set-ntp true"
-    if abs(ahead_ms) > CLOCK_SKEW_MS:
+    if not is_conclusive:
+        fix = f"if this machine's time is wrong, {fix}"
+    elif abs(ahead_ms) > CLOCK_SKEW_MS:
         return failure(f"{text}: messages are refused beyond {CLOCK_SKEW_MS // 1000} s", fix)
-    return warning(text, fix) if abs(ahead_ms) > slack_ms else success(text)
+    return warning(text, fix) if abs(ahead_ms) > CLOCK_SKEW_MS // 3 else success(text)
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,6 +138,7 @@ class PeerChecks:
     clock: Clock
     genesis: Callable[[], AbstractAsyncContextManager[bytes]]
     addresses: Callable[[], tuple[str, ...]]
+    chain: ChainChecks | None = None
 
     async def peers(self) -> Sequence[CheckResult]:
         """Report each bootstrap node's latency and version, the local clock's skew, and signs of a partition."""
@@ -163,7 +172,7 @@ class PeerChecks:
             min((results[address] for address in node_addresses), key=lambda result: bool(result.fix))
             for node_addresses in by_node.values()
         ]
-        if all(result.fix for result in node_results):
+        if not skews and all(result.level is Level.WARNING for result in node_results):
             node_results.append(
                 failure(
                     "no bootstrap node answers",
@@ -172,9 +181,24 @@ class PeerChecks:
             )
         return [
             *node_results,
-            *([_check_skew(median(skews), "the peers'")] if skews else []),
+            *([_check_skew(median(skews), "the peers'")] if skews else await self._check_relayed_clocks(records)),
             *check_partitions(records),
         ]
+
+    async def _check_relayed_clocks(self, records: Sequence[Signed[msgspec.Struct]]) -> list[CheckResult]:
+        """Compare the local clock with the heartbeats that bootstrap nodes have passed on.
+
+        Any peer can sign a wrong time, so this fails only if the chain's clock confirms the difference.
+        """
+        times_ms = [record.message.sent_at_ms for record in records if isinstance(record.message, Heartbeat)]
+        if not times_ms or self.chain is None:
+            return []
+        ahead_ms = _ahead_ms(self.clock.unix_ms(), round(median(times_ms)), OBSERVER_FORGETS_MS)
+        if abs(ahead_ms) <= CLOCK_SKEW_MS:
+            return []
+        chain_ahead_ms = await self.chain.clock_ahead_ms()
+        is_confirmed = abs(chain_ahead_ms) > CLOCK_SKEW_MS and (chain_ahead_ms > 0) == (ahead_ms > 0)
+        return [_check_skew(ahead_ms, "the peers'", is_conclusive=is_confirmed)]
 
     async def _query_peer(
         self,
@@ -221,10 +245,10 @@ def _peer_capability(records: Sequence[Signed[msgspec.Struct]], node: NodeId) ->
     return first if isinstance(first, Capability) else None
 
 
-def _ahead_ms(now_ms: int, sent_at_ms: int) -> float:
+def _ahead_ms(now_ms: int, sent_at_ms: int, max_age_ms: int = CAPABILITY_INTERVAL_MS) -> float:
     """Return a conservative estimate of how far the local clock is ahead of a peer's.
 
-    Even with equal clocks, the peer's record may be up to CAPABILITY_INTERVAL_MS old.
+    Even with equal clocks, the peer's record may be up to `max_age_ms` old.
     """
     ahead_ms = now_ms - sent_at_ms
-    return ahead_ms if ahead_ms < 0 else max(0, ahead_ms - CAPABILITY_INTERVAL_MS)
+    return ahead_ms if ahead_ms < 0 else max(0, ahead_ms - max_age_ms)

@@ -90,9 +90,11 @@ async def test_a_program_of_another_cluster(autojump_clock: object) -> None:
 
 @pytest.mark.parametrize(
     ("skew_ms", "level"),
-    [(0, OK), (CLOCK_SKEW_MS // 2, WARNING), (-CLOCK_SKEW_MS // 2, WARNING), (2 * CLOCK_SKEW_MS, FAILURE)],
+    [(0, OK), (CLOCK_SKEW_MS // 2, WARNING), (-CLOCK_SKEW_MS // 2, WARNING), (2 * CLOCK_SKEW_MS, WARNING)],
 )
-async def test_a_clock_that_is_wrong(autojump_clock: object, skew_ms: int, level: Level) -> None:
+async def test_the_clock_of_the_chain_alone_is_at_most_a_warning(
+    autojump_clock: object, skew_ms: int, level: Level
+) -> None:
     async with open_world(PLAN) as world:
         await trio.sleep(1)
         (found,) = await chain_checks(world, skew_ms=skew_ms).time()
@@ -169,6 +171,22 @@ async def test_a_peer_of_another_version(autojump_clock: object, monkeypatch: py
         (node,) = await add_nodes(world, 1)
         found = await peer_checks(world, *node.party.wire.transport.addresses()).peers()
         assert levels(found)[0] is WARNING and "version 0.0.9" in found[0].text
+        assert FAILURE not in levels(found), "it has answered"
+
+
+@pytest.mark.parametrize(
+    ("ahead_of_peers_s", "ahead_of_chain_s", "expected"),
+    [(0, 300, []), (300, 0, [WARNING]), (300, 300, [FAILURE]), (-300, -300, [FAILURE])],
+)
+async def test_a_clock_fails_if_both_providers_and_chain_disagree_with_it(
+    autojump_clock, ahead_of_peers_s, ahead_of_chain_s, expected
+):
+    async with open_world(PLAN) as world:
+        await add_nodes(world, 1)
+        await trio.sleep(70)
+        checks = peer_checks(world, *world.bootstrap, skew_ms=1000 * ahead_of_peers_s)
+        checks = replace(checks, chain=chain_checks(world, skew_ms=1000 * ahead_of_chain_s))
+        assert levels(await checks.peers()) == [OK, *expected]
 
 
 async def test_peers_that_do_not_hear_one_another(autojump_clock: object) -> None:
