@@ -36,6 +36,7 @@ def member_rows(
                 last_seen_ms=member.last_seen_ms,
                 juror=member.node in jurors,
                 judge_only=member.judge_only,
+                release=member.release,
                 devices=member.devices
                 if is_online
                 else tuple(replace(device, busy=0, paused=0) for device in member.devices),

@@ -42,6 +42,7 @@ from .limits import (
     WATCH_LINGER_S,
 )
 from .members import member_rows, waiting_job
+from .releases import incompatibility, release_warnings, with_releases
 from .roster import KnownMember, load_roster, remember
 from .status import Diagnosis, JobRow, MemberRow, NetworkStatus
 from .survey import PeerSurvey, heard_members, read_contracts, read_jurors, survey_peers
@@ -74,6 +75,7 @@ class NetworkWatcher:
     _name: str = ""
     _members: tuple[MemberRow, ...] = ()
     _problems: tuple[Diagnosis, ...] = ()
+    _warnings: tuple[Diagnosis, ...] = ()
     _contracts: dict[JobId, Contract] = field(default_factory=dict)
     _jurors: dict[NodeId, int] = field(default_factory=dict)
     _genesis: bytes = b""
@@ -93,6 +95,7 @@ class NetworkWatcher:
             name=self._name,
             checked_at_ms=self._checked_at_ms,
             problems=self._problems,
+            warnings=self._warnings,
             members=self._members,
             jobs=tuple(waiting_job(job, contracts.get(job.job_id), members) for job in open_jobs),
         )
@@ -158,10 +161,15 @@ class NetworkWatcher:
         presence = self.presence or await self._observe(stack, genesis)
         members = roster.members if roster.genesis == genesis else ()
         peers = await survey_peers(presence, bootstrap or self.own_addresses, members, self._jurors)
-        self._publish(await self._rows(presence, peers), [*problems, *_peer_problems(peers, bootstrap)])
+        versions = {base58(node): version for node, version in presence.exchange.other_versions().items()}
+        rows = with_releases(await self._rows(presence, peers), versions)
+        self._publish(rows, [*problems, *_peer_problems(peers, bootstrap)], tuple(release_warnings(rows, versions)))
 
-    def _publish(self, members: tuple[MemberRow, ...], problems: Sequence[Diagnosis]) -> None:
+    def _publish(
+        self, members: tuple[MemberRow, ...], problems: Sequence[Diagnosis], warnings: tuple[Diagnosis, ...] = ()
+    ) -> None:
         self._members = members
+        self._warnings = warnings
         self._problems = tuple(problems)
         self._checked_at_ms = self._clock.unix_ms()
         self._checked_s = trio.current_time()
@@ -244,6 +252,8 @@ def _peer_problems(peers: PeerSurvey, bootstrap: Sequence[str]) -> list[Diagnosi
         return [] if peers.answered else [NO_NETWORK]
     if any(address not in peers.bootstrap_errors for address in bootstrap):
         return []
+    if peers.bootstrap_versions:
+        return [incompatibility("The network's bootstrap node", max(peers.bootstrap_versions.values()))]
     effect = "Members that know each other still work" if peers.answered else "No member answers either"
     endpoint = bootstrap[0].split("/p2p/")[0]
     text = f"The bootstrap node at {endpoint} is down or unreachable: {peers.bootstrap_errors[bootstrap[0]]}. {effect}."

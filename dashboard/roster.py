@@ -33,6 +33,7 @@ class KnownMember(msgspec.Struct, frozen=True, kw_only=True):
     judge_only: bool = False
     addresses: tuple[str, ...] = ()
     staked: bool = False
+    release: str = ""
 
     @property
     def id(self) -> str:
@@ -84,6 +85,7 @@ def known_member(node: NodeId, capability: Capability, seen_ms: int, *, staked: 
         judge_only=capability.judge_only,
         addresses=capability.addresses[:MEMBER_ADDRESSES_KEPT],
         staked=staked,
+        release=plain_name(capability.version),
     )
 
 

@@ -15,7 +15,8 @@ from msgspec.structs import astuple
 from ..protocol.loss_curve import LossCurve
 
 OPEN_STATUSES = ("running", "verifying", "waiting")  # of a worked job whose contract is not known to be closed
-MemberState = Literal["online", "busy", "paused", "missing", "unknown"]  # unknown: this machine reaches no peer
+MemberState = Literal["online", "busy", "paused", "missing", "incompatible", "unknown"]
+"""An incompatible member speaks another protocol version. The state is unknown if this machine reaches no peer."""
 ChartPoint = tuple[int, float | None, float | None]  # a step, and a metric on its batch and on the validation set
 
 
@@ -235,6 +236,7 @@ class MemberRow(Struct, frozen=True, kw_only=True):
     juror: bool  # whether it is in a juror registry
     judge_only: bool
     devices: tuple[DeviceRow, ...]
+    release: str = ""  # its version of cyxnode; empty if unknown
 
 
 class WaitingJob(Struct, frozen=True, kw_only=True):
@@ -256,6 +258,7 @@ class NetworkStatus(Struct, frozen=True, kw_only=True):
     name: str = ""
     checked_at_ms: int | None = None  # None until the first survey has ended
     problems: tuple[Diagnosis, ...] = ()
+    warnings: tuple[Diagnosis, ...] = ()  # Unlike problems, these do not mean that the network is down.
     members: tuple[MemberRow, ...] = ()
     jobs: tuple[WaitingJob, ...] = ()
 

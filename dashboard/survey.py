@@ -31,6 +31,7 @@ class PeerSurvey:
 
     answered: bool = False
     bootstrap_errors: Mapping[str, str] = field(default_factory=dict)
+    bootstrap_versions: Mapping[str, int] = field(default_factory=dict)  # for those of another protocol version
 
 
 async def read_jurors(ledger: Ledger, now_ms: int) -> dict[NodeId, int]:
@@ -66,6 +67,7 @@ async def survey_peers(
     contacted = {wire.me}
     responders = set[NodeId]()
     errors = dict[str, str]()
+    versions = dict[str, int]()
 
     expected = list(dict.fromkeys([*jurors, *(NodeId(member.node) for member in known_members)]))[:MEMBERS_MAX]
 
@@ -90,6 +92,8 @@ async def survey_peers(
                 await ask(node)
                 if node in responders:
                     del errors[address]
+                elif version := exchange.other_versions().get(node):
+                    versions[address] = version
         except CyxError as error:
             errors[address] = str(error)
 
@@ -101,7 +105,7 @@ async def survey_peers(
             for address in bootstrap:
                 nursery.start_soon(ask_bootstrap_node, address)
             ask_the_rest()
-    return PeerSurvey(bool(responders), errors)
+    return PeerSurvey(bool(responders), errors, versions)
 
 
 def heard_members(presence: PresenceService, jurors: Collection[NodeId]) -> Iterator[KnownMember]:

@@ -72,7 +72,8 @@ async def _survey(home: Path, rpc: str | None, program: str | None, bootstrap: S
 
 def network_lines(network: NetworkStatus) -> list[str]:
     """Format a network's status. Every line is sanitised with `plain`, since peers wrote some of the text."""
-    lines = [line for problem in network.problems for line in (f"! {problem.text}", f"  {problem.fix}") if line.strip()]
+    findings = *network.problems, *network.warnings
+    lines = [line for finding in findings for line in (f"! {finding.text}", f"  {finding.fix}") if line.strip()]
     if network.members:
         lines += [""] * bool(lines) + list(_member_lines(network))
     elif not network.problems:
@@ -93,11 +94,12 @@ def _member_lines(network: NetworkStatus) -> Iterator[str]:
             member.name or "-",
             _state_text(member),
             _role_text(member),
+            member.release or "-",
             "; ".join(map(_device_text, member.devices)) or "unknown",
         )
         for member in network.members
     ]
-    yield from (f"  {line}" for line in aligned([("id", "name", "state", "role", "hardware"), *rows]))
+    yield from (f"  {line}" for line in aligned([("id", "name", "state", "role", "release", "hardware"), *rows]))
 
 
 def _state_text(member: MemberRow) -> str:

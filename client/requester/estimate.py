@@ -8,6 +8,7 @@ from ...common.text import duration_text
 from ...protocol.errors import LocalError
 from ...protocol.order import ProgramOrder
 from ...protocol.units import format_cyx
+from ...scheduler.buyer.auction.declines import with_fix
 from ...scheduler.buyer.duration import duration_range_s
 from ...scheduler.buyer.quote import Quote
 from ...scheduler.buyer.service import BuyerService
@@ -59,6 +60,8 @@ def estimate_of(service: BuyerService, quote: Quote) -> Estimate:
     if not (offers := service.offers(request).values()):
         if (shortfall := service.shortfall(request)) is not None:
             return no_fit(shortfall)
+        if mismatch := service.presence.exchange.release_mismatch():
+            return Estimate(reason=with_fix(*mismatch))
         if not service.presence.alive():
             return Estimate(reason=NO_PROVIDER)
         fix = "compare the job's device, region and memory with `cyxnode market nodes`"

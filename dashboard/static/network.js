@@ -2,14 +2,15 @@
 
 import {$, box, count, element, prose, redraw, short, when} from "./parts.js";
 
-const TONES = {online: "good", busy: "live", paused: "warn", missing: "bad", unknown: ""};
+const TONES = {online: "good", busy: "live", paused: "warn", missing: "bad", incompatible: "bad", unknown: ""};
 
 export function showNetwork(network) {
   const {members, jobs, problems} = network, byNode = new Map(members.map((peer) => [peer.node, peer]));
   const counts = Object.keys(TONES).map((state) => [members.filter((peer) => peer.state === state).length, state]).filter(([number]) => number);
   const summary = counts.map((pair) => pair.join(" ")).join(", ") || (network.checked_at_ms === null ? "Looking for members…" : "");
   redraw($("members-summary"), [network.name, summary], () => [network.name && element("bdi", network.name), network.name && summary && " · ", summary]);
-  redraw($("problems"), problems, () => problems.map((problem) => box("p", "finding urgent", element("span", problem.text), problem.fix && prose("span", ` ${problem.fix}`, "dim"))));
+  const findings = [...problems, ...network.warnings];
+  redraw($("problems"), findings, () => findings.map((problem) => box("p", "finding urgent", element("span", problem.text), problem.fix && prose("span", ` ${problem.fix}`, "dim"))));
   const shown = members.map((peer) => ({...peer, last_seen_ms: isSilent(peer) && peer.last_seen_ms})), nobody = network.checked_at_ms !== null && !problems.length;
   redraw($("member-rows"), [shown, nobody], () => members.length ? members.map(member) : [nobody && prose("p", "No provider has joined yet. Start one with `cyxnode up`.", "dim empty")]);
   redraw($("waiting"), [jobs, shown], () => jobs.length ? [element("h3", "Open jobs"), ...jobs.map((job) => waiting(job, byNode))] : []);
@@ -24,7 +25,7 @@ function member(peer) {
   return box("div", "member", named(peer),
     box("span", "", pill(peer), isSilent(peer) && element("small", ` last seen ${when(peer.last_seen_ms)}`, "dim")),
     box("span", "", ...peer.devices.length ? peer.devices.map(device) : [element("span", "Hardware unknown", "dim")]),
-    element("span", roles, "dim"));
+    element("span", [roles, peer.release].filter(Boolean).join(" · "), "dim"));
 }
 
 function device({name, slots, memory_mb: mb, busy, paused}) {

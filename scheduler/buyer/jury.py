@@ -79,7 +79,10 @@ class JuryChoice:
         providers_text = f"{self.missing} more provider{'s' * (self.missing > 1)}"
         text = f"{self.missing} missing for a jury of at least {self.min_jury}: {self.cause}"
         return LocalError(
-            text, field="min_jurors", fix=f"start {providers_text} that can run this job, or lower min_jurors"
+            text,
+            field="min_jurors",
+            fix=f"start {providers_text} that can run this job, or lower min_jurors; "
+            "a founder lowers the network's with `cyxnode network run --min-jurors 0`",
         )
 
     def restrict(self, sellers: Sellers) -> Sellers:

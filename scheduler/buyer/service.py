@@ -411,6 +411,9 @@ class BuyerService:
             if too_large is not None and attempt:  # Fail only on a later attempt, since a node may just have started.
                 raise too_large
             await trio.sleep(PRICE_POLL_S)
+        if mismatch := exchange.release_mismatch():
+            cause, fix = mismatch
+            raise LocalError(cause, field="release", fix=fix)
         if not self.presence.alive():
             fix = "start one with `cyxnode up`, or give a budget to announce the job anyway"
             raise LocalError("no provider is online, so the price cannot be estimated", field="budget", fix=fix)
@@ -461,7 +464,7 @@ async def open_requester(
         presence = PresenceService(party.wire, party.randomness, bootstrap, None, read_registry, known_peers)
         await nursery.start(presence.run)
         purchases = Purchases(chain, records)
-        sales = Sales(party, MarketTopics(party), chain.send)
+        sales = Sales(party, MarketTopics(party), chain.send, release_mismatch=presence.exchange.release_mismatch)
         records.data.on_sent = sales.record_upload
         presence.connections.is_waiting_for_nodes = sales.is_unanswered
         for service in (records.data, records, purchases, sales):

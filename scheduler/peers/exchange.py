@@ -25,9 +25,10 @@ from ...protocol.units import NodeId, base58
 from ..presence.answers import duplicate_heartbeat_of, packed, select_members
 from ..wire.wire import PEERS
 from .sight import PeerView
-from .versions import upgrade_advice, version_behind
+from .versions import IncompatiblePeers, mismatch_text, upgrade_advice, version_behind
 
 SURVEY_NODES = 2
+VERSION_PROOFS_MAX = 8  # envelopes of incompatible peers in one response
 VERSION_WARNING_INTERVAL_S = 600.0  # a key costs nothing, so warnings are limited in time and not per peer
 
 AgedRecords = list[tuple[Signed[msgspec.Struct], int]]
@@ -43,6 +44,7 @@ class PeerExchange:
     presence: PeerView
     candidates: BoundedDict[NodeId, bytes] = field(default_factory=lambda: BoundedDict(PEERS_KNOWN_MAX))
     bootstrap_nodes: set[NodeId] = field(default_factory=set)  # the nodes of the bootstrap list that answered
+    incompatible: IncompatiblePeers = field(default_factory=IncompatiblePeers)
     _unreachable: set[str] = field(default_factory=set)  # Bootstrap addresses already logged as unreachable.
     _surveyed_at_s: dict[bytes, float] = field(default_factory=dict)
     _warned_at_s: float = -math.inf
@@ -54,8 +56,9 @@ class PeerExchange:
         try:
             request = open_as(payload, wire.genesis, PeersRequest).message
         except VersionMismatch as mismatch:
-            self._report_version(peer, mismatch.theirs)
+            self._report_version(peer, mismatch.theirs, payload if mismatch.peer == peer else b"")
             raise
+        self.incompatible.forget(peer)
         attached_records = [wire.opener(raw, wire.genesis) for raw in (request.capability, request.heartbeat) if raw]
         peer_records = [record for record in attached_records if record.sender == peer]
         self._apply_records(peer, {peer: [(record, 0) for record in peer_records]})
@@ -64,9 +67,9 @@ class PeerExchange:
         members = select_members(peer, request, presence.state.members, self.rotated)
         heartbeat = next((signed.message for signed in peer_records if isinstance(signed.message, Heartbeat)), None)
         duplicate_heartbeat = duplicate_heartbeat_of(presence.state.members.get(peer), heartbeat, now_ms)
-        records, silent_ms = packed(
-            (presence.fresh_record(), presence.own_heartbeat, duplicate_heartbeat), members, now_ms
-        )
+        own_records = presence.fresh_record(), presence.own_heartbeat, duplicate_heartbeat
+        version_proofs = self.incompatible.envelopes(request.wanted, now_ms)[:VERSION_PROOFS_MAX]
+        records, silent_ms = packed((*own_records, *version_proofs), members, now_ms)
         return wire.seal(PeersAnswer(records=records, silent_ms=silent_ms))
 
     def rotated(self, nodes: list[NodeId]) -> list[NodeId]:
@@ -92,11 +95,10 @@ class PeerExchange:
         except CyxError as error:
             self.candidates.pop(peer, None)
             log.info("peer exchange failed", peer=base58(peer), cause=str(error))
-            if self._may_warn and (
-                peer_version := await version_behind(error, wire.transport, wire.key, wire.genesis, peer)
-            ):
+            if peer_version := await version_behind(error, wire.transport, wire.key, wire.genesis, peer):
                 self._report_version(peer, peer_version)
             return False
+        self.incompatible.forget(peer)
         records_by_node = self._open_new_records(peer, answer.message)
         for signed, _ in records_by_node.pop(wire.me, []):
             if isinstance(signed.message, Heartbeat):
@@ -110,13 +112,27 @@ class PeerExchange:
             self.presence.known_peers.record_response(peer, offer.addresses, offer.execution_class)
         return True
 
-    @property
-    def _may_warn(self) -> bool:
-        return trio.current_time() >= self._warned_at_s + VERSION_WARNING_INTERVAL_S
+    def other_versions(self) -> dict[NodeId, int]:
+        """Return the protocol version of each running peer that cannot work with this node."""
+        alive = self.presence.alive()
+        versions = self.incompatible.versions(self.presence.wire.clock.monotonic_ms())
+        return {peer: version for peer, version in versions.items() if peer not in alive}
 
-    def _report_version(self, peer: NodeId, peer_version: int) -> None:
+    def release_mismatch(self) -> tuple[str, str] | None:
+        """Return a cause and a fix if no provider is known, and a bootstrap node or juror is incompatible."""
+        if self.presence.alive():
+            return None
+        for peer, version in self.other_versions().items():
+            if peer in self.bootstrap_nodes:
+                return mismatch_text("the network's bootstrap node", version), upgrade_advice(version)
+            if peer in self.presence.state.staked:
+                return mismatch_text(f"the provider {base58(peer)[:8]}", version), upgrade_advice(version)
+        return None
+
+    def _report_version(self, peer: NodeId, peer_version: int, envelope: bytes = b"") -> None:
+        self.incompatible.record(peer, peer_version, self.presence.wire.clock.monotonic_ms(), envelope)
         write_log = log.info
-        if self._may_warn:
+        if trio.current_time() >= self._warned_at_s + VERSION_WARNING_INTERVAL_S:
             write_log = log.warning
             self._warned_at_s = trio.current_time()
         versions = {"theirs": peer_version, "ours": PROTOCOL_VERSION}
@@ -124,10 +140,16 @@ class PeerExchange:
             "peer speaks another protocol version", peer=base58(peer), **versions, fix=upgrade_advice(peer_version)
         )
 
-    async def ask_all(self, peers: Iterable[NodeId], pool: bytes = b"", within_s: float = PROBE_TIMEOUT_S) -> None:
+    async def ask_all(
+        self,
+        peers: Iterable[NodeId],
+        pool: bytes = b"",
+        within_s: float = PROBE_TIMEOUT_S,
+        wanted: tuple[NodeId, ...] = (),
+    ) -> None:
         async with trio.open_nursery() as nursery:
             for peer in peers:
-                nursery.start_soon(self.ask, peer, pool, within_s)
+                nursery.start_soon(self.ask, peer, pool, within_s, wanted)
 
     def _capability_of(self, node: NodeId, records: AgedRecords) -> Capability | None:
         """Return a node's capability from the received records, or else the one already stored."""
@@ -158,6 +180,8 @@ class PeerExchange:
                 if raw not in stored_records:
                     signed = wire.opener(raw, wire.genesis)
                     records_by_node.setdefault(signed.sender, []).append((signed, silent_ms))
+            except VersionMismatch as mismatch:
+                self.incompatible.record(NodeId(mismatch.peer), mismatch.theirs, wire.clock.monotonic_ms())
             except RemoteError as error:
                 log.info("peer record dropped", peer=base58(peer), cause=str(error))
         return records_by_node
@@ -195,7 +219,10 @@ class PeerExchange:
                 if not execution_class or len(targets) < SURVEY_NODES:
                     # This runs concurrently, so that a dead bootstrap node cannot delay the other responses.
                     await self.join_bootstrap_nodes()
-                    await self.ask_all(sorted(self.bootstrap_nodes.difference(targets)), execution_class)
+                    bootstrap_nodes = sorted(self.bootstrap_nodes.difference(targets))
+                    # If nobody is heard, the registered jurors may run another release.
+                    jurors = () if self.presence.alive() else sorted(self.presence.state.staked)[:VERSION_PROOFS_MAX]
+                    await self.ask_all(bootstrap_nodes, execution_class, wanted=tuple(jurors))
 
     def is_fresh(self, execution_class: bytes) -> bool:
         """Return whether a pool was surveyed within the last heartbeat interval."""

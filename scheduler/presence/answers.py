@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping
 from heapq import nsmallest
 from itertools import islice
 
-from ...protocol.limits.presence import OBSERVER_FORGETS_MS, PEERS_WANTED
+from ...protocol.limits.presence import OBSERVER_FORGETS_MS, PEERS_WANTED, RECORDS_MAX
 from ...protocol.limits.shared import FRAME_MAX_BYTES, PEER_EXCHANGE_MAX
 from ...protocol.messages.presence import Heartbeat, PeersRequest
 from ...protocol.units import NodeId
@@ -81,7 +81,7 @@ def packed(
     for member in members:
         pair = [raw for raw in (member.capability_raw, member.heartbeat_raw) if raw]
         size += sum(map(len, pair))
-        if size > ANSWER_MAX_BYTES:
+        if size > ANSWER_MAX_BYTES or len(records) + len(pair) > RECORDS_MAX:
             break
         records += pair
         silent_ms += [max(0, now_ms - member.seen_at_ms)] * len(pair)

@@ -55,6 +55,8 @@ class Sales:
     """Sends a transaction and returns whether it was confirmed. Without it, awards are left to expire."""
     sales: dict[JobId, Sale] = field(default_factory=dict)
     ignored: IgnoreList = field(default_factory=IgnoreList)  # Workers that recently timed out or failed.
+    release_mismatch: Callable[[], tuple[str, str] | None] | None = None
+    """Returns a cause and a fix if nobody can bid because the network runs an incompatible release."""
 
     def start(self) -> None:
         self.party.wire.serve(ORDER, OrderRequest, self._serve_order)
@@ -167,6 +169,9 @@ class Sale:
         for node in auction.timed_out_winners:
             ignore_list.record_failure(node, self._now_ms())
         if isinstance(outcome, Unsold):
+            if self.sales.release_mismatch and not auction.cancelled and (mismatch := self.sales.release_mismatch()):
+                cause, fix = mismatch
+                return Unsold(cause, fix=fix)
             return outcome
         if (award := self._awards.get((outcome.worker, outcome.terms))) is None:
             raise LocalError("another job already used this number", field="number", fix="use the next number")
