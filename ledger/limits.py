@@ -6,7 +6,11 @@ from ..protocol.limits.shared import MICRO
 
 # local chain
 BLOCKHASHES_MAX = 150  # slots for which a blockhash stays valid, as on Solana: one minute
-CHAIN_HISTORY_MAX = 5_000
+CHAIN_HISTORY_MAX = 5_000  # transactions in memory; those of contracts then move to disk
+REGISTRATIONS_KEPT = (
+    2_000  # jurors' registrations in memory, beside those; their senders must have time to confirm them
+)
+REGISTRATIONS_LISTED = 4  # registrations in an address's history, which they would otherwise fill
 RPC_BODY_MAX_BYTES = 1024 * 1024
 RPC_HEADERS_MAX_BYTES = 16 * 1024
 RPC_CONNECTIONS_MAX = 256

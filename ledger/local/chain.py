@@ -35,10 +35,12 @@ from ...protocol.errors import LocalError
 from ...protocol.limits.shared import CLOCK_SKEW_MS, SLOT_HASHES_MAX
 from ..client.policy import Level
 from ..client.transaction import TransactionRefused, parse_transaction, transaction_addresses
+from ..journal import MemoryJournal
 from ..limits import BLOCKHASHES_MAX, TRANSACTION_MAX_BYTES
 from ..runtime.addresses import SYSTEM_PROGRAM, TOKEN_PROGRAM, local_keypair
 from ..runtime.token import read_token_account
-from .history import Balances, TokenBalance, TransactionHistory, TransactionRecord, record_of
+from .history import Balances, TokenBalance, TransactionRecord, record_of
+from .retention import RetainedTransactions
 from .store import ChainStore
 
 LOCAL_SLOT_MS = 400
@@ -81,7 +83,7 @@ class LocalChain:
         self._entropy = entropy
         self._svm = LiteSVM().with_mainnet_features().with_blockhash_check(False).with_transaction_history(0)
         self.store = ChainStore(path) if path is not None else None
-        self._history = TransactionHistory()
+        self._history = RetainedTransactions(self.store.archive if self.store else MemoryJournal(), self.account)
         self._sequence = 0
         # Not persisted: if old blockhashes were valid after a restart, payments could land twice (docs/adr/0002).
         self._blockhashes: OrderedDict[bytes, set[bytes]] = OrderedDict()
@@ -259,7 +261,7 @@ class LocalChain:
         return record.signature
 
     def transaction(self, signature: str) -> TransactionRecord | None:
-        """Return an executed transaction, or None if it is not in the bounded history."""
+        """Return an executed transaction, or None if it is no longer kept."""
         return self._history.get(signature)
 
     def transactions_of(self, address: bytes, *, before: str | None = None) -> list[TransactionRecord]:
@@ -267,13 +269,7 @@ class LocalChain:
 
         `before` need not mention the address. If it is unknown, the list is empty, as on Solana.
         """
-        records = list(self._history.of_address(address))
-        if before is None:
-            return records
-        sequence = self._history.sequence_of(before)
-        if sequence is None:
-            return []
-        return [record for record in records if (self._history.sequence_of(record.signature) or 0) < sequence]
+        return self._history.of_address(address, before)
 
     def transactions_in(self, slot: int) -> list[TransactionRecord]:
         """Return a slot's transactions that are still in the history, in execution order."""
@@ -320,7 +316,8 @@ class LocalChain:
         for address, account in sorted(store.accounts(), key=lambda item: item[1].executable):
             self._svm.set_account(address, account)
         for sequence, record in store.transactions():
-            self._history.add(sequence, record)
+            if (evicted_sequence := self._history.add(sequence, record)) is not None:
+                store.forget_transaction(evicted_sequence)
             self._sequence = sequence + 1
         return genesis
 
@@ -351,10 +348,10 @@ class LocalChain:
     def _store_transaction(self, record: TransactionRecord, writable: list[Pubkey]) -> None:
         sequence = self._sequence
         self._sequence = self._sequence + 1
-        evicted_sequence = self._history.add(sequence, record)
-        if self.store is None:
-            return
         try:
+            evicted_sequence = self._history.add(sequence, record)
+            if self.store is None:
+                return
             accounts = {address: self.account(bytes(address)) for address in writable}
             self.store.put_transaction(sequence, record, accounts)
             if evicted_sequence is not None:

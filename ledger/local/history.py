@@ -1,4 +1,4 @@
-"""The local chain's bounded transaction history, indexed by signature and by address."""
+"""Transaction records, and a bounded window of them, indexed by signature and by address."""
 
 from __future__ import annotations
 
@@ -10,8 +10,6 @@ import msgspec
 from solders.pubkey import Pubkey
 from solders.transaction import VersionedTransaction
 from solders.transaction_metadata import FailedTransactionMetadata, TransactionMetadata
-
-from ..limits import CHAIN_HISTORY_MAX, SIGNATURES_PAGE_MAX
 
 
 class TokenBalance(msgspec.Struct, frozen=True, array_like=True):
@@ -79,47 +77,42 @@ def record_of(
     )
 
 
-class TransactionHistory:
-    """The last CHAIN_HISTORY_MAX transactions."""
+Entry = tuple[int, TransactionRecord]
+"""A transaction with its sequence number, which counts the chain's transactions."""
 
-    def __init__(self, capacity: int = CHAIN_HISTORY_MAX) -> None:
+
+class TransactionHistory:
+    """The last `capacity` transactions, of which each address lists at most the last `listed_max`."""
+
+    def __init__(self, capacity: int, *, listed_max: int | None = None) -> None:
         self._capacity = capacity
-        self._records: OrderedDict[str, tuple[int, TransactionRecord]] = OrderedDict()
+        self._listed_max = listed_max
+        self._entries: OrderedDict[str, Entry] = OrderedDict()
         self._by_address: dict[bytes, deque[str]] = {}
 
-    def __len__(self) -> int:
-        return len(self._records)
+    def __iter__(self) -> Iterator[Entry]:
+        """Iterate over all entries, oldest first."""
+        return iter(self._entries.values())
 
-    def __iter__(self) -> Iterator[TransactionRecord]:
-        """Iterate over all records, oldest first."""
-        return (record for _, record in self._records.values())
-
-    def add(self, sequence: int, record: TransactionRecord) -> int | None:
-        """Add a transaction, and return the sequence number of the one that it evicts, if any."""
-        self._records[record.signature] = (sequence, record)
+    def add(self, sequence: int, record: TransactionRecord) -> Entry | None:
+        """Add a transaction, and return the one that it evicts, if any."""
+        self._entries[record.signature] = (sequence, record)
         for address in set(record.addresses):
-            self._by_address.setdefault(address, deque(maxlen=SIGNATURES_PAGE_MAX)).append(record.signature)
-        if len(self._records) <= self._capacity:
+            self._by_address.setdefault(address, deque(maxlen=self._listed_max)).append(record.signature)
+        if len(self._entries) <= self._capacity:
             return None
-        _, (evicted_sequence, evicted_record) = self._records.popitem(last=False)
-        for address in set(evicted_record.addresses):
-            self._forget(address, evicted_record.signature)
-        return evicted_sequence
+        signature, evicted = self._entries.popitem(last=False)
+        for address in set(evicted[1].addresses):
+            self._forget(address, signature)
+        return evicted
 
-    def get(self, signature: str) -> TransactionRecord | None:
-        """Return the record with this base58 signature, or None."""
-        entry = self._records.get(signature)
-        return entry[1] if entry else None
+    def get(self, signature: str) -> Entry | None:
+        """Return the entry with this base58 signature, or None."""
+        return self._entries.get(signature)
 
-    def sequence_of(self, signature: str) -> int | None:
-        """Return a transaction's sequence number, or None if it is not in the history."""
-        entry = self._records.get(signature)
-        return entry[0] if entry else None
-
-    def of_address(self, address: bytes) -> Iterator[TransactionRecord]:
-        """Yield up to SIGNATURES_PAGE_MAX transactions that mention `address`, newest first."""
-        for signature in reversed(self._by_address.get(address, ())):
-            yield self._records[signature][1]
+    def of_address(self, address: bytes) -> Iterator[Entry]:
+        """Yield the transactions that mention `address`, newest first."""
+        return (self._entries[signature] for signature in reversed(self._by_address.get(address, ())))
 
     def _forget(self, address: bytes, signature: str) -> None:
         signatures = self._by_address[address]

@@ -21,6 +21,7 @@ from solders.account import Account
 from solders.pubkey import Pubkey
 
 from ...protocol.errors import LocalError
+from ...protocol.ports.machine import Journal
 from ..journal import JournalInUse, LevelJournal, has_plyvel, unusable_store
 from ..locks import FileLock
 from ..sqlite_conversion import move_to_sqlite
@@ -62,6 +63,11 @@ class ChainStore:
         """Whether transactions wait for `take_pending` instead of being written one by one."""
         self.accepted = 0
         """Transactions stored, or waiting, since this store was opened."""
+
+    @property
+    def archive(self) -> Journal:
+        """The database, for the records of `retention.py`."""
+        return self._database
 
     def genesis(self) -> bytes | None:
         """Return the genesis hash, or None for a new directory."""

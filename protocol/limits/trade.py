@@ -61,6 +61,7 @@ LARGE_POOL_MIN_MFLOP_PER_S = 50 * REFERENCE_MFLOP_PER_S  # about 4 TFLOP/s in la
 # transfers, as a bid counts them
 FETCH_MB_PER_S = 100  # assumed download speed; the slot is held during the download, and that time is paid
 UPLINK_DEFAULT_BYTES_PER_S = 2_500_000  # 20 Mbit/s, for a node whose uplink is unknown
+UPLINK_MIN_BYTES_PER_S = 100_000  # 0.8 Mbit/s; no bid may state a longer upload than this uplink needs
 UPLOAD_MAX_S = 5_400  # a node that would upload longer for one claim does not bid
 TRANSFERS_MAX_S = 2 * UPLOAD_MAX_S  # maximum time that a bid may include for downloads and uploads
 UPLOAD_S_PER_STATE_MB = 61  # allows 15 states for each of four jurors and one for the buyer, at 1 MB/s

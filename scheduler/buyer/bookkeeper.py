@@ -26,9 +26,9 @@ from ...protocol.ports.ledger import Ledger
 from ...protocol.ports.machine import Clock, Journal
 from ...protocol.units import JobId, NodeId, base58
 from ..contract.events import JobEvent, Paid, Sent
-from .log.costs import ContractRecord, pending_numbers, set_pending, write_contract, write_fee
+from .log.costs import ContractRecord, JurorFees, pending_numbers, set_pending, write_contract, write_fee
 from .log.job_log import JobLog, number_of, read_job_log
-from .log.settlement import settlement
+from .log.settlement import count_juror_fees, settlement
 
 log = structlog.get_logger()
 
@@ -70,6 +70,7 @@ class Bookkeeper:
             number=announce.number,
             price=announce.price_limit,
             stays=True,
+            juror_fees=JurorFees(),
             offered_ms=self.clock.unix_ms(),
             conversation=announce.kind == "converse",
             requester=self.ledger.signer,
@@ -97,6 +98,7 @@ class Bookkeeper:
                 price=terms.work_price,
                 fee=terms.fee,
                 gone_ms=0,
+                juror_fees=count_juror_fees(record.juror_fees if record is not None else None, contract),
                 settlement=settlement(contract) if contract.closed else None,
             )
 

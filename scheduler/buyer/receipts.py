@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import starmap
 from typing import TYPE_CHECKING, Any
 
 from ...protocol.contract.draw import SIGNERS_MAX
 from ...protocol.envelope.identity import KeyPair, verify
-from ...protocol.errors import RemoteError
+from ...protocol.errors import LocalError, RemoteError
 from ...protocol.evidence.frozen import receipt3, receipt5, receipt6
 from ...protocol.evidence.frozen.protocol1 import Answered, AuditedAward
 from ...protocol.evidence.frozen.receipt2 import Evidence, Network, Settled
@@ -23,6 +24,7 @@ from ...protocol.ports.machine import Store
 from ...protocol.units import Buffer, JobId, NodeId, base58
 from ..contract.instalments import read_claim
 from ..legacy.receipts import prove_former_stage
+from .log.costs import JurorFees, write_juror_fees
 from .log.job_log import JobLog
 from .plan import read_stages, write_stage
 from .purchase.saved_states import PaidClaims
@@ -116,6 +118,11 @@ class ReceiptLog:
             settled = receipt6.prove_claims(network, award, work.order, claims)
             if (settled.contract.digest, settled.contract.units) != (work.contract.result, work.contract.paid_units):
                 raise RemoteError("the claims are not those that the chain has paid")
+            approvals = sum(len(claim.approvals) for claim in claims)
+            fees = JurorFees(approvals * audited.terms.fee, paid_units, claims[-1].number)
+            with suppress(LocalError):  # A full disk leaves the fees unknown, but must not withhold the result.
+                write_juror_fees(self.recorder.journal, job_log.number, audited.job, fees)
+            job_log.read_costs()
             return ProvenStage(settled, work.order)
         except RemoteError as error:
             self.recorder.warn(f"no receipt: {error}")

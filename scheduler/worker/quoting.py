@@ -14,6 +14,7 @@ from ...protocol.contract import footprint
 from ...protocol.contract.accounts import Config, Purse, Terms
 from ...protocol.contract.money import largest_deposit, min_deposit
 from ...protocol.errors import CyxError
+from ...protocol.evidence.bid_limits import max_upload_ms, within_limits
 from ...protocol.evidence.ranking import MB, longest_ms, size_of, terms_of, unit_ms
 from ...protocol.limits.trade import (
     GPU_STARTS_IN_MS,
@@ -23,7 +24,6 @@ from ...protocol.limits.trade import (
     RANKS_START_MS,
     UNDERSTATED,
     UPLINK_DEFAULT_BYTES_PER_S,
-    UPLOAD_MAX_S,
 )
 from ...protocol.limits.verification import SLICED_FROM_BYTES
 from ...protocol.messages.presence import ModelOffer
@@ -126,6 +126,7 @@ def _decline_reason(announce: Announce, offer: Offer, situation: Situation, bid:
     price = bid.price
     work_ms = bid.work_ms
     upload_s = bid.upload_ms // 1_000
+    max_upload_s = max_upload_ms(announce) // 1_000
     jurors = situation.count_jurors(terms)
     needed = max(terms.min_jury, situation.judges_least)
     missing = max(needed - jurors.live, jurors.lacking(terms.quorum))
@@ -165,12 +166,12 @@ def _decline_reason(announce: Announce, offer: Offer, situation: Situation, bid:
         ),
         (disk_mb > offer.disk_mb, Reason.DISK, f"{disk_mb} MB of disk are needed, {offer.disk_mb} MB are free"),
         (
-            upload_s > UPLOAD_MAX_S,
+            upload_s > max_upload_s,
             Reason.SLOW,
-            f"{uplink} needs {upload_s} s to upload the checkpoints, and the limit is {UPLOAD_MAX_S} s",
+            f"{uplink} needs {upload_s} s to upload the checkpoints, and the limit is {max_upload_s} s",
         ),
         (
-            work_ms > longest_ms(announce),
+            work_ms > longest_ms(announce) or not within_limits(announce, bid),
             Reason.SLOW,
             f"the job would take {work_ms // 1000} s on this node, longer than a bid allows",
         ),

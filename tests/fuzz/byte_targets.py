@@ -28,7 +28,8 @@ from cyxnode.protocol.envelope.envelope import KINDS, Envelope, open_any
 from cyxnode.protocol.envelope.gossip import PRESENCE_KINDS, STATUS_KINDS, TRADE_KINDS, check_gossip, pack
 from cyxnode.protocol.errors import ChainUnreachable, LocalError, RemoteError, TransientError
 from cyxnode.protocol.evidence import receipt as receipts
-from cyxnode.protocol.evidence.frozen import receipt2, receipt5
+from cyxnode.protocol.evidence.frozen import receipt2, receipt5, receipt6
+from cyxnode.protocol.evidence.verdict import assess
 from cyxnode.protocol.limits.shared import ADDRESS_MAX_CHARS, FRAME_MAX_BYTES, RESPONSE_MAX_BYTES
 from cyxnode.protocol.order import ConversationOrder, TrainOrder, decode_order, encode_order
 from cyxnode.protocol.ports.transport import GossipVerdict
@@ -141,9 +142,10 @@ def receipt(data: bytes) -> None:
         with ExitStack() as believed:
             if odd:
                 believed.enter_context(mock.patch.object(receipt2.ReceiptFormat, "_check_digests", lambda *_: None))
-                for verifier in (receipt2, receipt5):
+                for verifier in (receipt2, receipt5, receipt6):
                     believed.enter_context(mock.patch.object(verifier, "verify", lambda *_: True))
-            refused(lambda: receipts.verify_receipt(found), LocalError)
+            if refused(lambda: receipts.verify_receipt(found), LocalError):
+                refused(lambda: assess(found), LocalError)
 
 
 def order(data: bytes) -> None:

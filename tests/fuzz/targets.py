@@ -31,6 +31,7 @@ from cyxnode.p2p.streams.frame_cutter import Signal, framed
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.envelope.envelope import seal
 from cyxnode.protocol.envelope.gossip import pack
+from cyxnode.protocol.evidence.verification import FailedClaim
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.messages.deal import DataAnswer, DataRange, DataRequest, Given
 from cyxnode.protocol.order import AnswerOrder, ConversationOrder, TrainOrder, encode_order
@@ -160,6 +161,8 @@ def _receipts() -> Iterable[bytes]:
     for one in (receipt(), receipt(awarded().paid(astray)), receipt(draw={"draw": 2**40, "fault": False})):
         yield b"\0" + json.dumps(one).encode()
     yield b"\1" + json.dumps(receipt()).encode()
+    failure = FailedClaim("1" * 32, "1" * 32, 1)
+    yield b"\1" + json.dumps(receipt(awarded(instalments=2).paid().accepted(), failures=(failure,))).encode()
 
 
 def _tensors() -> bytes:

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from ....protocol.contract.accounts import Config, Purse
 from ....protocol.contract.money import min_deposit
 from ....protocol.envelope.envelope import Signed
+from ....protocol.evidence.bid_limits import within_limits
 from ....protocol.evidence.ranking import cost, counts, rank, terms_of
 from ....protocol.limits import trade as limits
 from ....protocol.messages.trade import Announce, Bid
@@ -54,7 +55,7 @@ class BidBook:
     def add(self, bid: Signed[Bid]) -> bool:
         """Add a node's first valid bid, and return whether it was added. A full book evicts a bid that cannot win."""
         message = bid.message
-        in_time = message.starts_in_ms <= 1_000 * limits.STARTS_IN_MAX_S
+        in_time = message.starts_in_ms <= 1_000 * limits.STARTS_IN_MAX_S and within_limits(self.announce, message)
         if message.job != self.job or not counts(self.announce, message) or not in_time or bid.sender in self.bids:
             return False
         if len(self.bids) >= limits.BIDS_HEARD_MAX:

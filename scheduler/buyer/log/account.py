@@ -6,7 +6,7 @@ Amounts are in micro-CYX. Every view of a job displays `Money`, so costs are sum
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from ....protocol.contract.draw import SIGNERS_MAX
 from ....protocol.contract.money import earned
@@ -41,6 +41,10 @@ class Money:
     An unknown amount is None, never 0. `cost` is the amount spent for good, and equals `prices + juror_fees +
     bonds_lost`. `locked` is held in open contracts, and will be paid or refunded. The final cost will be between
     `at_least` and `at_most`. `lamports` is the SOL spent on transactions.
+
+    `juror_fees` is what jurors got, and `prices` is what workers and the treasury got. Both are unknown if several
+    claims were paid while the buyer was away, until it fetches the result. `bids` is the part of the cost that counts
+    against the job's `budget`.
     """
 
     cost_micro_cyx: int | None = 0
@@ -53,11 +57,12 @@ class Money:
     at_most_micro_cyx: int | None = 0
     lamports: int | None = 0
     contracts: tuple[ContractMoney, ...] = ()
+    bids_micro_cyx: int | None = 0
 
     @classmethod
     def of_sum(cls, cost: int, *contracts: ContractMoney) -> Money:
         """Return a Money whose total cost is known but whose breakdown is not."""
-        return cls(cost, None, None, None, None, 0, cost, cost, None, contracts)
+        return cls(cost, None, None, None, None, 0, cost, cost, None, contracts, None)
 
     def __add__(self, other: Money) -> Money:
         def add_field(name: str) -> int | None:
@@ -74,6 +79,7 @@ class Money:
             at_most_micro_cyx=add_field("at_most_micro_cyx"),
             lamports=add_field("lamports"),
             contracts=self.contracts + other.contracts,
+            bids_micro_cyx=add_field("bids_micro_cyx"),
         )
 
     @property
@@ -116,7 +122,7 @@ class Money:
                     f"the outcome of {unknown} of its contracts: use an RPC endpoint with transaction history (--rpc)",
                 )
             )
-        if self.prices_micro_cyx is not None:
+        if self.returned_micro_cyx is not None:
             rows.append(("SOL fees", self.sol_text))
         return [(name, text) for name, text in rows if text]
 
@@ -128,7 +134,7 @@ class Money:
         return f"{format_sol(self.lamports)} SOL" if self.lamports else ""
 
 
-UNKNOWN = Money(None, None, None, None, None, 0, 0, None, None)
+UNKNOWN = Money(None, None, None, None, None, 0, 0, None, None, (), None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,6 +221,19 @@ def _bounds(record: ContractRecord) -> tuple[int, int]:
 
 
 def _money(record: ContractRecord) -> Money:
+    """Return a contract's cost by recipient. Its price covers four jurors, so fewer leave the worker more."""
+    money = _money_as_priced(record)
+    money = replace(money, bids_micro_cyx=money.prices_micro_cyx)
+    fees = record.juror_fees
+    if fees is None or record.contract is None or money.cost_micro_cyx is None:
+        return money
+    if fees.units != record.contract.paid_units:
+        return replace(money, prices_micro_cyx=None, juror_fees_micro_cyx=None)
+    amount = min(fees.amount, money.cost_micro_cyx)  # The worker pays any fees beyond the price.
+    return replace(money, prices_micro_cyx=money.cost_micro_cyx - amount, juror_fees_micro_cyx=amount)
+
+
+def _money_as_priced(record: ContractRecord) -> Money:
     contract = record.contract
     settlement = record.settlement
     name = base58(record.job)

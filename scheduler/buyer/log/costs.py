@@ -38,11 +38,19 @@ class Settlement(msgspec.Struct, frozen=True, kw_only=True):
 
     ending: str
     cost: int
-    price: int | None = None  # The price of the paid units.
-    fees: int = 0  # Jurors' fees beyond their share of the price.
+    price: int | None = None  # The bid's price of the paid units.
+    fees: int = 0  # What was added to that price for jurors' fees. `JurorFees` has what they got.
     bond: int = 0  # A bond lost with an objection, before release 0.4.0.
     returned: int = 0
     lamports: int = 0  # Paid for the worker's transactions.
+
+
+class JurorFees(msgspec.Struct, frozen=True):
+    """The `amount` that jurors got for a contract's first `units`, which took its first `claims` claims."""
+
+    amount: int = 0
+    units: int = 0
+    claims: int = 0
 
 
 class FormerContractRecord(msgspec.Struct, frozen=True):
@@ -68,6 +76,7 @@ class ContractRecord(msgspec.Struct, frozen=True, kw_only=True):
     signed_units: int | None = None  # The signed total of a closed conversation.
     gone_ms: int = 0  # When a contract with an unknown outcome was first found missing.
     settlement: Settlement | None = None
+    juror_fees: JurorFees | None = None  # None for a contract from before release 0.5.0.
 
     @property
     def worker(self) -> bytes:
@@ -111,6 +120,13 @@ def write_contract(journal: Journal, number: int, record: ContractRecord) -> Non
     if record.status not in ("ended", "unsold"):
         set_pending(journal, number, pending=True)
     journal.note(_prefix(number) + CONTRACT + record.job, stored.encode(record))
+
+
+def write_juror_fees(journal: Journal, number: int, job: bytes, fees: JurorFees) -> None:
+    """Record the fees that a contract's evidence shows, which includes payments made while the buyer was away."""
+    record = read_costs(journal, number).contracts.get(job)
+    if record is not None and record.juror_fees is not None:
+        write_contract(journal, number, msgspec.structs.replace(record, juror_fees=fees))
 
 
 def write_fee(journal: Journal, number: int, signature: str, lamports: int | None) -> None:

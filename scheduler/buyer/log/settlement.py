@@ -4,12 +4,24 @@ from __future__ import annotations
 
 from ....protocol.contract.accounts import Contract
 from ...contract.events import ending
-from .costs import Settlement
+from .costs import JurorFees, Settlement
 
 
 def work_paid(contract: Contract) -> int:
-    """Return the part of a contract's spending that paid for work. The remainder went to jurors' fees."""
+    """Return the part of a contract's spending that its bid asked for. The remainder was added for jurors' fees."""
     return min(contract.spent, contract.terms.work_price * contract.paid_units // contract.terms.units)
+
+
+def count_juror_fees(fees: JurorFees | None, contract: Contract) -> JurorFees | None:
+    """Add a contract's last payment to `fees`, unless others may lie in between: the chain names only its signers."""
+    if fees is None or contract.paid_units < fees.units:
+        return fees
+    ended_claims = contract.claims - (contract.claim is not None or bool(contract.unpaid_claim))
+    if contract.paid_units == fees.units or not contract.terms.fee:
+        return JurorFees(fees.amount, contract.paid_units, max(fees.claims, ended_claims))
+    if ended_claims != fees.claims + 1:
+        return fees
+    return JurorFees(fees.amount + contract.terms.fee * len(contract.signers), contract.paid_units, ended_claims)
 
 
 def settlement(contract: Contract) -> Settlement:

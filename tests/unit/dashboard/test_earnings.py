@@ -30,7 +30,9 @@ class Market:
     async def open(self, folder, history=None):
         self.cluster, self.folder, self.number = await founded(), folder, 0
         if history:
-            self.cluster._history = TransactionHistory(history)
+            # This imitates a public endpoint, which has no archive.
+            self.cluster._history._recent = TransactionHistory(history)
+            self.cluster._history._archive_if_needed = lambda *_: None
         self.rpc = DirectRpc(self.cluster)
         self.town = await Town.open(self.cluster, self.rpc)
         self.ledgers = dict(zip(KEYS, self.town.ledgers, strict=True))

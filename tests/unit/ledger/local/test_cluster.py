@@ -252,9 +252,9 @@ def record(name: str, address: bytes) -> TransactionRecord:
 def test_history_forgets_the_oldest_first_everywhere() -> None:
     history = TransactionHistory(capacity=2)
     forgotten = [history.add(number, record(str(number), bytes(ALICE))) for number in range(4)]
-    assert forgotten == [None, None, 0, 1]
+    assert [entry and entry[0] for entry in forgotten] == [None, None, 0, 1]
     assert history.get("1") is None
-    assert [found.signature for found in history.of_address(bytes(ALICE))] == ["3", "2"]
+    assert [found.signature for _, found in history.of_address(bytes(ALICE))] == ["3", "2"]
     assert list(history.of_address(bytes(BOB))) == []
 
 

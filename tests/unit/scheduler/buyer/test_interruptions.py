@@ -43,7 +43,7 @@ async def assert_bought_once(laptop, steps):
     assert all(stage["chained"] and stage["verified_by"] for stage in ended.receipt["stages"])
     assert await laptop.accounts() == (), "all rents have come back"
     assert ended.money.cost_micro_cyx == await laptop.spent()
-    assert ended.money.prices_micro_cyx == pytest.approx(steps * PRICE_PER_STEP, rel=0.03)
+    assert ended.money.bids_micro_cyx == pytest.approx(steps * PRICE_PER_STEP, rel=0.03)
     return ended
 
 
@@ -257,7 +257,7 @@ async def test_a_cancelled_job_delivers_and_costs_what_was_done(autojump_clock, 
         assert ended.phase is JobPhase.CANCELLED and 780 <= done < 1_000 and verify_receipt(ended.receipt)
         assert ended.result == weights(LONG, done) and await laptop.accounts() == ()
         assert (
-            ended.money.cost_micro_cyx == await laptop.spent() and ended.money.prices_micro_cyx == done * PRICE_PER_STEP
+            ended.money.cost_micro_cyx == await laptop.spent() and ended.money.bids_micro_cyx == done * PRICE_PER_STEP
         )
 
 
@@ -300,4 +300,4 @@ async def test_a_job_that_is_cancelled_after_its_worker_died_keeps_its_last_chec
         ended = await laptop.result()
         assert (ended.phase, ended.result) == (JobPhase.CANCELLED, weights(LONG, 600)) and verify_receipt(ended.receipt)
         assert await laptop.accounts() == () and ended.money.cost_micro_cyx == await laptop.spent()
-        assert ended.money.prices_micro_cyx == 600 * PRICE_PER_STEP
+        assert ended.money.bids_micro_cyx == 600 * PRICE_PER_STEP

@@ -50,7 +50,7 @@ async def test_a_dead_worker_costs_nothing_so_a_limit_for_one_contract_buys_the_
         ended = await laptop.result()
         assert ended.phase is JobPhase.SETTLED
         assert [one.status for one in ended.money.contracts] == ["refunded", "paid"]
-        assert (ended.money.prices_micro_cyx if limit == "budget" else ended.money.cost_micro_cyx) == most
+        assert (ended.money.bids_micro_cyx if limit == "budget" else ended.money.cost_micro_cyx) == most
         await assert_accounted(laptop, ended)
 
 
@@ -131,5 +131,5 @@ async def test_a_worker_that_quits_after_part_of_the_work_is_paid_for_that_part(
         laptop.submit(JOB)
         ended = await laptop.result()
         assert [stage["units"]["paid"] for stage in ended.receipt["stages"]] == [300, 100]
-        assert ended.money.prices_micro_cyx == (150 + 100) * PRICE_PER_STEP
+        assert ended.money.bids_micro_cyx == (150 + 100) * PRICE_PER_STEP
         await assert_accounted(laptop, ended)

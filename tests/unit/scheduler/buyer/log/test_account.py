@@ -13,9 +13,9 @@ from cyxnode.protocol.contract.accounts import Contract, Terms
 from cyxnode.protocol.contract.pricing import price_with_fees
 from cyxnode.protocol.contract.statements import FLOAT32
 from cyxnode.scheduler.buyer.log.account import JobAccount, Limits, highest_price
-from cyxnode.scheduler.buyer.log.costs import ContractRecord, write_contract
+from cyxnode.scheduler.buyer.log.costs import ContractRecord, JurorFees, write_contract
 from cyxnode.scheduler.buyer.log.job_log import begin_job_log, read_job_log
-from cyxnode.scheduler.buyer.log.settlement import settlement
+from cyxnode.scheduler.buyer.log.settlement import count_juror_fees, settlement
 from cyxnode.scheduler.contract.events import Bound, Named, Paid
 
 TERMS = Terms(
@@ -100,3 +100,12 @@ def test_a_conversation_costs_what_its_buyer_signed_before_the_worker_has_collec
     money = JobAccount((record(STARTED, signed_units=2),)).money
     assert (money.cost_micro_cyx, money.prices_micro_cyx, money.juror_fees_micro_cyx) == (212, 212, 0)
     assert (money.locked_micro_cyx, money.at_least_micro_cyx, money.at_most_micro_cyx) == (848, 0, 212)
+
+
+def test_jurors_fees_are_unknown_after_a_payment_that_the_buyer_missed():
+    first = replace(HALF, claims=1, signers=(b"a" * 32, b"b" * 32))
+    second = replace(WHOLE, claims=2, signers=(b"a" * 32,))
+    for earlier_fees, expected in ((count_juror_fees(JurorFees(), first), (910, 150)), (JurorFees(), (None, None))):
+        money = JobAccount((record(second, juror_fees=count_juror_fees(earlier_fees, second)),)).money
+        assert (money.prices_micro_cyx, money.juror_fees_micro_cyx) == expected
+        assert (money.cost_micro_cyx, money.bids_micro_cyx) == (1_060, 1_000)
