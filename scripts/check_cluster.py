@@ -101,6 +101,7 @@ async def run_steps(run: ClusterRun, results: list[StepResult]) -> None:
         "Conversation": run.converse,
         "Rejected cheat": run.cheat,
         "Notice": run.give_notice,
+        "One draw": run.draw_once,
     }
 
     async def stop_at_signal(scope: trio.CancelScope) -> None:

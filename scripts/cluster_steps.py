@@ -18,15 +18,16 @@ from cyxnode.client.profile import identity, load_key
 from cyxnode.ledger.client.ledger import LedgerClient
 from cyxnode.ledger.client.rpc import FaucetRpc
 from cyxnode.ledger.contracts.layout import CONTRACT_BYTES
+from cyxnode.ledger.deployment.deploy import wait_for_slot_after
 from cyxnode.ledger.deployment.founding import program_elf
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.accounts import Terms
+from cyxnode.protocol.contract.accounts import Contract, OpenClaim, Terms
 from cyxnode.protocol.contract.money import earned
-from cyxnode.protocol.contract.statements import FLOAT32, award_message, job_id
+from cyxnode.protocol.contract.statements import FLOAT32, acceptance_message, award_message, job_id
 from cyxnode.protocol.envelope.identity import KeyPair
-from cyxnode.protocol.errors import CyxError
+from cyxnode.protocol.errors import ChainRejected, CyxError
 from cyxnode.protocol.limits.shared import MICRO
-from cyxnode.protocol.units import Lamports, MicroCyx, base58, format_cyx, format_sol
+from cyxnode.protocol.units import JobId, Lamports, MicroCyx, base58, format_cyx, format_sol
 
 EXAMPLES = Path(__file__).resolve().parent.parent / "examples"
 NODES = ("node1", "node2", "node3", "node4")
@@ -39,6 +40,8 @@ PARTICIPANT_LAMPORTS = 50_000_000
 PARTICIPANT_MICRO_CYX = 1_000 * MICRO
 OTHER_COSTS_LAMPORTS = 50_000_000  # Config, the vault, the mint, token accounts and fees
 NOTICE_PRICE = MicroCyx(3 * MICRO)
+CLAIM_DIFFERS = 248  # error codes of the program
+NOT_SEATED = 249
 COMMAND_TIMEOUT_S = 900.0
 SETTLEMENT_TIMEOUT_S = 120.0
 
@@ -182,12 +185,59 @@ class ClusterRun:
 
         The payer acts as the worker, and the contract requires no jury.
         """
+        worker = self.ledger
+        buyer, started, balance = await self._start_contract(NOTICE_PRICE, min_jury=0)
+        job = started.job
+        await worker.submit(ix.Claim(job, 1, 1, b"1" * 32))
+        await buyer.submit(ix.Notice(job))
+        await worker.submit(ix.Claim(job, 2, 1, b"2" * 32))
+        await worker.submit(ix.Close(job))
+        contract = await buyer.contract(job)
+        _require(contract is not None and contract.closed and contract.paid_units == 2, f"the contract is {contract}")
+        await buyer.submit(ix.Release(job))
+        after = await buyer.purse(buyer.signer)
+        cost = balance - (after.balance if after else 0)
+        _require(cost == earned(started.terms, 2), f"two of three instalments cost {cost} of {NOTICE_PRICE} micro-CYX")
+        _require(await buyer.contract(job) is None, "the contract's account was not released")
+        return f"two of three instalments were paid with {format_cyx(cost)} CYX, and the rest was refunded"
+
+    async def draw_once(self) -> str:
+        """Repeat a claim, pay claims by the buyer's signature, and close with one unpaid.
+
+        The payer acts as the worker. Each unit costs one micro-CYX, so its claims need no deposit.
+        """
+        worker = self.ledger
+        buyer, contract, _ = await self._start_contract(MicroCyx(3), min_jury=1)
+        job = contract.job
+        genesis = (await worker.config()).genesis
+
+        def acceptance(units: int) -> ix.Accept:
+            message = acceptance_message(genesis, worker.program, contract, units)
+            return ix.Accept(job, units, self.key(BUYER).sign(message))
+
+        first = await self._claim_and_seat(ix.Claim(job, 1, 1, b"1" * 32))
+        await self._require_refusal(ix.Claim(job, 2, 1, b"2" * 32), CLAIM_DIFFERS)
+        repeat = await self._claim_and_seat(ix.Claim(job, 2, 1, b"1" * 32))
+        _require(repeat.seed == first.seed, "the repeated claim's steps were drawn again")
+        await worker.submit(acceptance(1))
+        await worker.submit(ix.Claim(job, 3, 1, b"3" * 32), acceptance(2))
+        await worker.submit(ix.Claim(job, 4, 1, b"4" * 32))
+        await self._require_refusal(ix.Claim(job, 5, 1, b"4" * 32), NOT_SEATED)
+        await worker.submit(ix.Close(job))
+        closed = await self._contract(job)
+        outcome = closed.paid_units, closed.result, closed.unpaid_claim
+        _require(outcome == (2, b"3" * 32, b"4" * 32), f"the contract is {closed}")
+        await buyer.submit(ix.Release(job))
+        return "a repeated claim kept its steps, the buyer accepted two claims, and the chain shows the unpaid one"
+
+    async def _start_contract(self, price: MicroCyx, *, min_jury: int) -> tuple[LedgerClient, Contract, int]:
+        """Start a contract of three instalments. Return the buyer's client, the contract and the balance before it."""
         worker_key = load_key(self.payer_file)
         buyer_key = self.key(BUYER)
         worker = self.ledger
         buyer = LedgerClient(self.rpc, buyer_key, self.ledger.program)
         await worker.submit(ix.Deposit(MicroCyx(0), Lamports(0)))
-        await buyer.submit(ix.Deposit(NOTICE_PRICE, Lamports(await self.rpc.rent(2 * CONTRACT_BYTES))))
+        await buyer.submit(ix.Deposit(price, Lamports(await self.rpc.rent(2 * CONTRACT_BYTES))))
         config = await buyer.config()
         before = await buyer.purse(buyer_key.node_id)
         assert before is not None
@@ -195,15 +245,15 @@ class ClusterRun:
             number=before.newest_number + 1,
             pool=FLOAT32,
             spec_hash=bytes(32),
-            price=NOTICE_PRICE,
+            price=price,
             fee=MicroCyx(0),
             units=3,
             instalment=1,
             memory_mb=1,
-            min_jury=0,
+            min_jury=min_jury,
             judging_slots=config.waits.judging,
             last_slot=await buyer.slot() + 1_000,
-            work_price=NOTICE_PRICE,
+            work_price=price,
             work_slots=1_000,
             judged_mflop=0,
             fetch_mb=0,
@@ -213,18 +263,29 @@ class ClusterRun:
         )
         job = job_id(buyer_key.node_id, terms.number)
         await worker.submit(ix.Start(buyer_key.node_id, terms, award))
-        await worker.submit(ix.Claim(job, 1, 1, b"1" * 32))
-        await buyer.submit(ix.Notice(job))
-        await worker.submit(ix.Claim(job, 2, 1, b"2" * 32))
-        await worker.submit(ix.Close(job))
-        contract = await buyer.contract(job)
-        _require(contract is not None and contract.closed and contract.paid_units == 2, f"the contract is {contract}")
-        await buyer.submit(ix.Release(job))
-        after = await buyer.purse(buyer_key.node_id)
-        cost = before.balance - (after.balance if after else 0)
-        _require(cost == earned(terms, 2), f"two of three instalments cost {cost} of {NOTICE_PRICE} micro-CYX")
-        _require(await buyer.contract(job) is None, "the contract's account was not released")
-        return f"two of three instalments were paid with {format_cyx(cost)} CYX, and the rest was refunded"
+        return buyer, await self._contract(job), before.balance
+
+    async def _contract(self, job: JobId) -> Contract:
+        if (contract := await self.ledger.contract(job)) is None:
+            raise StepFailed(f"contract {base58(job)} is not on the chain")
+        return contract
+
+    async def _claim_and_seat(self, claim: ix.Claim) -> OpenClaim:
+        await self.ledger.submit(claim)
+        await wait_for_slot_after(self.rpc, await self.rpc.slot())
+        await self.ledger.submit(ix.Seat(claim.job))
+        seated = (await self._contract(claim.job)).claim
+        if seated is None or not seated.jury:
+            raise StepFailed(f"claim {claim.number} got no jury")
+        return seated
+
+    async def _require_refusal(self, claim: ix.Claim, code: int) -> None:
+        try:
+            await self.ledger.submit(claim)
+        except ChainRejected as rejection:
+            _require(rejection.code == code, f"claim {claim.number} was refused for another reason: {rejection}")
+        else:
+            raise StepFailed(f"claim {claim.number} was accepted, and should have failed with error {code}")
 
     async def _holdings(self) -> dict[str, Holdings]:
         ledger = self.ledger

@@ -48,7 +48,15 @@ def test_it_deploys_trains_converses_rejects_a_cheat_and_returns_the_sol(tmp_pat
         assert ended.returncode == 0, ended.stderr
         stats = call(url, "cyx_endpointStats")
         report = (tmp_path / "out" / "report.md").read_text()
-        for step in ("Deployment", "Paid training", "Conversation", "Rejected cheat", "Notice", "SOL returned"):
+        for step in (
+            "Deployment",
+            "Paid training",
+            "Conversation",
+            "Rejected cheat",
+            "Notice",
+            "One draw",
+            "SOL returned",
+        ):
             assert f"| {step} | passed |" in report
         assert "SECRET" not in report + ended.stderr
         assert [method for method in stats["calls"] if method.startswith("cyx_") or method == "unknown"] == []
