@@ -18,6 +18,9 @@ EQUIVALENT: dict[str, str] = {
     "contracts/money.h: >= for > in return fees > covered ? fees - covered : 0;": _EQUAL,
     "contracts/money.h: >= for > in if (earned > owed) deal->worker->balance += earned - owed;": _EQUAL,
     "contracts/seat.h: <= for < in for (u64 i = 0; i < k->roll_length; i++, place++) {": _LATER,
+    "contracts/claim.h: <= for < in for (u64 i = 0; i < k->roll_length; i++, place++) {": _LATER,
+    "contracts/roll.h: <= for < in *lock = place->until = now() + (d->slots && d->slots < longest ? d->slots : "
+    "longest);": _EQUAL,
     "contracts/approve.h: <= for < in while (juror < k->jurors && !same(&k->jury[juror], signer)) juror++;": _SEAT,
     "contracts/close.h: >= for > in return (k->notice_slot > k->paid_slot ? k->notice_slot : k->paid_slot) + "
     "c->notice;": _EQUAL,
