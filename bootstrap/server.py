@@ -14,6 +14,7 @@ import structlog
 
 from ..protocol.envelope.identity import KeyPair
 from ..protocol.ports.machine import Clock, Randomness
+from ..protocol.ports.members import PUBLIC, Members
 from ..protocol.ports.transport import Transport
 from ..protocol.units import base58
 from ..scheduler.node import open_presence
@@ -31,8 +32,9 @@ async def open_bootstrap(
     clock: Clock,
     randomness: Randomness,
     peers: tuple[str, ...] = (),
+    members: Members = PUBLIC,
 ) -> AsyncIterator[PresenceService]:
     """Serve newcomers while the context is open; `peers` are other bootstrap nodes."""
-    async with open_presence(Wire(transport, key, genesis, clock), randomness, peers) as presence:
+    async with open_presence(Wire(transport, key, genesis, clock, members=members), randomness, peers) as presence:
         log.info("bootstrap ready", node=base58(key.node_id), addresses=transport.addresses())
         yield presence

@@ -26,6 +26,7 @@ from ..protocol.causes import shortened
 from ..protocol.envelope.identity import KeyPair
 from ..protocol.errors import CyxError, LocalError, PeerUnreachable, TransientError, first_error
 from ..protocol.limits.shared import ADDRESSES_MAX, SHUTDOWN_TIMEOUT_S
+from ..protocol.ports.members import PUBLIC, Members
 from ..protocol.ports.transport import GossipValidator, RequestHandler, Stream, StreamHandler
 from ..protocol.units import NodeId, base58
 from .addresses import PeerAddress, parse_address
@@ -47,6 +48,8 @@ from .host.host import (
     trim_peer_store,
 )
 from .limits.transport import DRAIN_TIMEOUT_S, KEEPALIVE_INTERVAL_S
+from .members.gate import MemberGate
+from .members.libp2p_hooks import close_links, install_gate
 from .patches import install as patches
 from .reach.dialling import bounded
 from .reach.figures import ReachReport
@@ -67,6 +70,7 @@ class Libp2pTransport:
     - `deny_list` and `bans` block peers in both directions. The `bans` object may outlive the transport.
     - `fast_gossip` selects our gossip path instead of the library's. If it is None, CYXNODE_FAST_GOSSIP decides.
     - `relay` makes this node a circuit relay that always serves dial-backs.
+    - `gate` admits only the members of a network. Without it, anybody may connect.
     """
 
     def __init__(
@@ -80,6 +84,7 @@ class Libp2pTransport:
         fast_gossip: bool | None = None,
         bans: Bans | None = None,
         relay: bool = False,
+        gate: MemberGate | None = None,
     ) -> None:
         patches.apply()
         fast = fast_path.is_enabled(fast_gossip)
@@ -103,10 +108,18 @@ class Libp2pTransport:
         self.parts = self._host, self._network, self._dialler.book, self._streams  # for `discovery/raw_streams.py`
         self._nursery: trio.Nursery | None = None
         self._stop = trio.Event()
+        self._gate = gate
+        if gate is not None:
+            gate.attach(self)
+            install_gate(self._host, self._network, gate)
 
     @property
     def node_id(self) -> NodeId:
         return self._node_id
+
+    @property
+    def members(self) -> Members:
+        return PUBLIC if self._gate is None else self._gate.roster
 
     @asynccontextmanager
     async def run(self) -> AsyncIterator[Libp2pTransport]:
@@ -140,12 +153,16 @@ class Libp2pTransport:
                 async with self._gossip.run(), trio.open_nursery() as nursery:
                     self._nursery = nursery
                     nursery.start_soon(self._streams.keep_alive)
-                    nursery.start_soon(self._blocked.keep_disconnecting, self.connected, self._close_peer)
+                    nursery.start_soon(self._blocked.keep_disconnecting, self.linked, self._close_peer)
                     nursery.start_soon(self._trim_peer_store)
                     nursery.start_soon(self._reaching.run)
+                    if self._gate is not None:
+                        await nursery.start(self._gate.run)
                     task_status.started()
                     await self._stop.wait()
                     self._reaching.stop()
+                    if self._gate is not None:
+                        self._gate.stop()
                     await self._disconnect_all()
                     nursery.cancel_scope.cancel()
         except Exception as error:
@@ -181,7 +198,11 @@ class Libp2pTransport:
         return tuple(dict.fromkeys((*self._forwarded, *reachable_addresses(map(str, self._host.get_addrs())))))
 
     def connected(self) -> frozenset[NodeId]:
-        """Return the peers with a live connection."""
+        """Return the admitted peers with a live connection."""
+        return self.linked() if self._gate is None else frozenset(filter(self._gate.roster.admits, self.linked()))
+
+    def linked(self) -> frozenset[NodeId]:
+        """Return all peers with a live connection, including those that are not admitted."""
         peers = self._network.connections
         nodes = (node_of(peer) for peer in peers if any(not connection.is_closed for connection in peers[peer]))
         return frozenset(node for node in nodes if node is not None)
@@ -235,12 +256,18 @@ class Libp2pTransport:
         if not self._reaching.reach.is_own_relay(node):
             await self._close_peer(node)
 
+    async def hang_up(self, node: NodeId) -> None:
+        """Close all connections to `node`, even if it is our relay or does not cooperate."""
+        await close_links(self._network, node)
+
     async def _close_peer(self, node: NodeId) -> None:
         with trio.move_on_after(SHUTDOWN_TIMEOUT_S):
             await self._network.close_peer(libp2p_id(node))
 
     def subscribe(self, topic: str, validator: GossipValidator) -> AbstractAsyncContextManager[None]:
         """Subscribe to a topic while the context is open. Raises LocalError if it is already subscribed."""
+        if self._gate is not None:
+            validator = self._gate.filtered(validator)
         return self._gossip.subscribe(topic, counted(topic, validator, self._verdicts))
 
     async def publish(self, topic: str, data: bytes) -> None:
@@ -296,6 +323,8 @@ class Libp2pTransport:
             raise LocalError("the transport is not running", field="transport", fix="enter run() first")
         if cause := self._blocked.cause(node):
             raise PeerUnreachable(f"{base58(node)} {cause}")
+        if self._gate is not None:
+            self._gate.check_dial(node)
 
     def ban(self, node: NodeId) -> None:
         """Disconnect a peer, and refuse its connections until the ban expires.
@@ -315,7 +344,7 @@ class Libp2pTransport:
 
     async def _disconnect_all(self) -> None:
         async with trio.open_nursery() as nursery:
-            for node in self.connected():
+            for node in self.linked():
                 nursery.start_soon(self._close_peer, node)
 
 

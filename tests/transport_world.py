@@ -47,13 +47,13 @@ async def echo(_peer: NodeId, payload: bytes) -> bytes:
 class World:
     """Starts transports of one kind, each in a task of its own. `stop` ends one of them alone, cleanly."""
 
-    def __init__(self, make: Callable[[KeyPair, int], Any], nursery: trio.Nursery) -> None:
+    def __init__(self, make: Callable[..., Any], nursery: trio.Nursery) -> None:
         self.make, self._nursery = make, nursery
         self._running: list[Any] = []
         self._stops: dict[NodeId, tuple[trio.Event, trio.Event]] = {}
 
-    async def start(self, number: int, port: int = 0) -> Any:
-        return await self._nursery.start(self._run, self.make(key(number), port))
+    async def start(self, number: int, port: int = 0, **options: Any) -> Any:
+        return await self._nursery.start(self._run, self.make(key(number), port, **options))
 
     async def stop(self, transport: Any) -> None:
         stop, stopped = self._stops[transport.node_id]
@@ -101,7 +101,7 @@ def subscribers(transport: Any, topic: str) -> set[NodeId | None]:
 @asynccontextmanager
 async def memory_world() -> AsyncIterator[World]:
     async with MemoryNetwork(random.Random(7)).run() as network, trio.open_nursery() as nursery:
-        world = World(lambda pair, _port: MemoryTransport(network, pair.node_id), nursery)
+        world = World(lambda pair, _port, **options: MemoryTransport(network, pair.node_id, **options), nursery)
         yield world
         await world.stop_all()
 
@@ -111,7 +111,9 @@ async def libp2p_world(*, fast: bool) -> AsyncIterator[World]:
     from cyxnode.p2p.transport import Libp2pTransport
 
     async with trio.open_nursery() as nursery:
-        world = World(lambda pair, port: Libp2pTransport(pair, port=port, fast_gossip=fast), nursery)
+        world = World(
+            lambda pair, port, **options: Libp2pTransport(pair, port=port, fast_gossip=fast, **options), nursery
+        )
         yield world
         await world.stop_all()
 

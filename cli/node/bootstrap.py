@@ -26,6 +26,7 @@ from ..options.settings import home_option, key_options
 from .config import BootstrapConfig
 
 if TYPE_CHECKING:
+    from ...p2p.members.gate import MemberGate
     from ...protocol.ports.machine import Journal
     from ...scheduler.peers.service import PresenceService
 
@@ -76,6 +77,7 @@ async def open_bootstrap_node(
     folder: Path,
     peers: tuple[str, ...],
     background_task: Callable[[PresenceService, Journal], Awaitable[None]] | None = None,
+    gate: MemberGate | None = None,
 ) -> AsyncIterator[tuple[tuple[str, ...], str]]:
     """Run a bootstrap node with a relay, and yield its addresses and the URL of its metrics.
 
@@ -97,13 +99,15 @@ async def open_bootstrap_node(
     host, port = options.listen
     with closing(open_node_journal(folder / "journal")) as journal:
         transport = Libp2pTransport(
-            key_pair, host=host, port=port, deny_list=options.deny_list, bans=Bans(journal), relay=True
+            key_pair, host=host, port=port, deny_list=options.deny_list, bans=Bans(journal), relay=True, gate=gate
         )
         async with (
             open_wallet(profile.rpc, profile.program, key_pair) as wallet,
             on_one_chain(wallet.ledger) as genesis,
             transport.run(),
-            open_bootstrap(key_pair, transport, genesis, SystemClock(), SystemRandomness(), peers) as presence,
+            open_bootstrap(
+                key_pair, transport, genesis, SystemClock(), SystemRandomness(), peers, transport.members
+            ) as presence,
             open_discovery(
                 transport, presence, DiscoveryModes(point=True, lan=wants_lan(host, options.mdns))
             ) as discovery,

@@ -90,6 +90,7 @@ CONNECTIONS_PER_HOST = (4.0, CONNECTIONS_PER_HOST_MAX)
 """New connections per second from one host, and burst size. A handshake costs about 30 ms of CPU."""
 STREAMS_PER_PEER = {
     "/cyx/1/peers": (2.0, 40),
+    "/cyx/1/members": (10.0, 40),
     "/cyx/1/dial-back": (0.1, 4),
     "/cyx/1/upgrade": (0.1, 8),
     "/cyx/1/show": (100.0, 400),

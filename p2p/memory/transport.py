@@ -32,6 +32,7 @@ from ..admission.bans import Bans
 from ..admission.connection_limits import ConnectionLimits
 from ..gossip.subscriptions import Misbehaviour, TopicSubscriptions, check_message
 from ..limits.transport import GOSSIP_DEGREE, PEERS_CONNECTED_MAX
+from ..members.gate import MemberGate
 from ..streams import requests
 from ..streams.inbound import Inbound
 from .network import Link, MemoryNetwork
@@ -54,9 +55,11 @@ class _Flood:
 
 
 class MemoryTransport:
-    """A node on a MemoryNetwork while `run()` is open."""
+    """A node on a MemoryNetwork while `run()` is open. With a `gate`, it admits only the members of a network."""
 
-    def __init__(self, network: MemoryNetwork[MemoryTransport], node_id: NodeId) -> None:
+    def __init__(
+        self, network: MemoryNetwork[MemoryTransport], node_id: NodeId, *, gate: MemberGate | None = None
+    ) -> None:
         self._network = network
         self._node_id = node_id
         self.address: PeerAddress = network.address_of(node_id)
@@ -71,6 +74,9 @@ class MemoryTransport:
         self._meshes: dict[str, _Subscribers] = {}
         self._handlers: trio.Nursery | None = None
         self._ran = False
+        self._gate = gate
+        if gate is not None:
+            gate.attach(self)
 
     @property
     def node_id(self) -> NodeId:
@@ -97,8 +103,12 @@ class MemoryTransport:
     async def _serve(self, task_status: Any) -> None:
         async with trio.open_nursery() as self._handlers:
             self._network.enter(self)
+            if self._gate is not None:
+                await self._handlers.start(self._gate.run)
             task_status.started()
+            task_status = trio.TASK_STATUS_IGNORED
             await trio.sleep_forever()
+        task_status.started()  # in case the node was killed while its gate started
 
     def die(self) -> None:
         """Stop at once: handlers are cancelled, connections break."""
@@ -112,7 +122,11 @@ class MemoryTransport:
         return (str(self.address),)
 
     def connected(self) -> frozenset[NodeId]:
-        """Return the peers with a live connection."""
+        """Return the admitted peers with a live connection."""
+        return self.linked() if self._gate is None else frozenset(filter(self._gate.roster.admits, self.linked()))
+
+    def linked(self) -> frozenset[NodeId]:
+        """Return all peers with a live connection, including those that are not admitted."""
         return frozenset(self._links)
 
     def learn(self, node: NodeId, addresses: Sequence[str]) -> None:
@@ -136,8 +150,12 @@ class MemoryTransport:
         if node in self._links:
             self._links[node].cut()
 
+    hang_up = disconnect
+
     def subscribe(self, topic: str, validator: GossipValidator) -> AbstractAsyncContextManager[None]:
         """Join a topic while the context is open; LocalError when it is joined already."""
+        if self._gate is not None:
+            validator = self._gate.filtered(validator)
         return self._subscribe(topic, validator)
 
     @asynccontextmanager
@@ -176,14 +194,22 @@ class MemoryTransport:
         """Open a stream to `node`, dialling it when needed."""
         self._check_peer(node)
         link = self._links.get(node) or await self._dial(node)
+        if self._gate is not None and not await self._gate.allows_stream(node, protocol):
+            raise PeerUnreachable(f"{base58(node)} is not a member of this network")
         network = self._network
         await trio.sleep(2 * network.delay_s(self._node_id, node) + network.stalled_s(self._node_id, node))
         remote = link.other(self._node_id)
         if not link.alive or protocol not in remote._inbound.protocols or remote._handlers is None:
             raise PeerUnreachable(f"could not open {protocol} to {base58(node)}")
         local_end, remote_end = link.open_stream(self._node_id)
-        remote._handlers.start_soon(remote._inbound.handle, protocol, remote_end)
+        remote._handlers.start_soon(remote._handle_stream, protocol, remote_end)
         return local_end
+
+    async def _handle_stream(self, protocol: str, stream: Stream) -> None:
+        if self._gate is None or await self._gate.allows_stream(stream.peer, protocol):
+            await self._inbound.handle(protocol, stream)
+        else:
+            await stream.reset()
 
     async def _dial(self, node: NodeId) -> Link[MemoryTransport]:
         cause = "no address is known"
@@ -213,6 +239,8 @@ class MemoryTransport:
     def remember_link(self, node: NodeId, link: Link[MemoryTransport]) -> None:
         """Record a new connection with `node`."""
         self._links[node] = link
+        if self._gate is not None:
+            self._gate.on_connection(node, is_outbound=link.dialled_by == self._node_id)
         if self._subscriptions and link.other(self._node_id)._subscriptions:
             self._invalidate_meshes()
 
@@ -232,6 +260,8 @@ class MemoryTransport:
             raise LocalError("the transport is not running", field="transport", fix="enter run() first")
         if node in self._bans:
             raise PeerUnreachable(f"{base58(node)} is banned here")
+        if self._gate is not None:
+            self._gate.check_dial(node)
 
     # gossip ---------------------------------------------------------------------------------------------------------
 
@@ -289,6 +319,8 @@ class MemoryTransport:
         for node, remote, link in subscribers:
             earliest_s = arrivals.get(node)
             if (earliest_s is not None and earliest_s <= now) or node == flood.author or network.lost():
+                continue
+            if self._gate is not None and not self._gate.serves(node):
                 continue
             arrival_s = now + network.gossip_delay_s(own_id, node)
             if earliest_s is None or arrival_s < earliest_s:

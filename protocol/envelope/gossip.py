@@ -22,7 +22,8 @@ from ..messages.fields import Message
 from ..messages.presence import Capability, Heartbeat
 from ..messages.trade import Announce, Award, Bid, NoBid
 from ..ports.transport import GossipVerdict
-from .envelope import PROTOCOL_VERSION, Opener, Signed, open_any
+from ..units import NodeId
+from .envelope import PROTOCOL_VERSION, Envelope, Opener, Signed, open_any
 
 PRESENCE_KINDS: tuple[type[Message], ...] = (Heartbeat, Capability)
 TRADE_KINDS: tuple[type[Message], ...] = (Announce, NoBid, Bid, Award)
@@ -30,6 +31,7 @@ STATUS_KINDS: tuple[type[Message], ...] = (Progress,)
 
 _FRAME_BYTES = 5  # upper bound of the encoding overhead of one record, and of the array itself
 _RECORDS = msgspec.msgpack.Decoder(Annotated[tuple[bytes, ...], Meta(min_length=1, max_length=GOSSIP_RECORDS_MAX)])
+_ENVELOPE = msgspec.msgpack.Decoder(Envelope)
 
 
 def presence_topic(execution_class: bytes, shards: int = 1, shard: int = 0) -> str:
@@ -82,6 +84,17 @@ def unpack(data: bytes) -> tuple[bytes, ...]:
     if pack(records) != data:
         raise RemoteError("a bundle not in canonical encoding")
     return records
+
+
+def claimed_sender(data: bytes) -> NodeId | None:
+    """Return the key that a bundle's first record names, or None if it is malformed.
+
+    Nothing is verified here. `check_gossip` accepts the bundle only if that key has signed all of its records.
+    """
+    try:
+        return NodeId(_ENVELOPE.decode(_RECORDS.decode(data)[0]).sender)
+    except (msgspec.MsgspecError, UnicodeDecodeError):
+        return None
 
 
 def check_gossip(

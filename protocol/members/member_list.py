@@ -21,6 +21,8 @@ from ..messages.fields import Message, UInt53
 from ..units import Bytes32, NodeId
 
 _SIGNATURE_DOMAIN = b"cyx/members/1"
+_REVOCATION_STEP = 10**9
+_ENROLMENT_STEP = 10**5
 
 
 class Home(Message, frozen=True, kw_only=True):
@@ -43,6 +45,7 @@ class MemberList(Message, frozen=True, kw_only=True):
     closed: bool
     homes: Annotated[tuple[Home, ...], Meta(max_length=limits.HOMES_MAX)] = ()
     removed: Annotated[tuple[Home, ...], Meta(max_length=limits.REMOVED_HOMES_MAX)] = ()
+    invite_salt: Annotated[bytes, Meta(max_length=16)] = b""  # the founder derives the invite's token from this
 
     def with_home(self, home: Home) -> MemberList:
         """Return the list with `home` added, or in place of the home with its key. That undoes a removal."""
@@ -54,6 +57,27 @@ class MemberList(Message, frozen=True, kw_only=True):
         """Return the list after the removal of `home`, which also closes it."""
         homes = tuple(other for other in self.homes if other.key != home.key)
         return replace(self, closed=True, homes=homes, removed=(*self.removed, home)[-limits.REMOVED_HOMES_MAX :])
+
+    def sequence_after(self, previous: MemberList) -> int:
+        """Return the sequence number that this list needs to replace `previous`.
+
+        A revocation counts for more than any number of enrolments, and an enrolment for more than new keys. A founder
+        restored from a backup therefore cannot outrank a removal that it has not heard of by admitting others.
+        """
+        home_keys = {home.key for home in self.homes}
+        previous_keys = {home.key for home in previous.homes}
+        if previous_keys - home_keys or self.closed != previous.closed or self.invite_salt != previous.invite_salt:
+            return previous.sequence + _REVOCATION_STEP
+        return previous.sequence + (_ENROLMENT_STEP if home_keys - previous_keys else 1)
+
+    def with_removals_of(self, other: MemberList) -> MemberList:
+        """Return the list without the homes that `other` has removed, unless they have enrolled again since."""
+        enrolments = {(home.key, home.enrolled_at_s) for home in other.removed}
+        content = self
+        for home in self.homes:
+            if (home.key, home.enrolled_at_s) in enrolments:
+                content = replace(content.without_home(home), invite_salt=other.invite_salt)
+        return content
 
 
 @dataclass(frozen=True, slots=True)

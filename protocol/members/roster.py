@@ -14,19 +14,27 @@ from .member_list import Home, MemberList, SignedList, sign_list
 
 
 class Roster:
-    """The `Members` port of a network whose list `signer` signs. Until it has a list, the network is public.
+    """The `Members` port of a network whose list `signer` signs.
 
+    Until it has a list, it admits everybody, or only the signer if the invite says that the network `starts_closed`.
     Only the founder's bootstrap node has the `signing_key`. Each of the `listeners` is called with every newer list.
     """
 
     def __init__(
-        self, genesis: bytes, signer: NodeId, signed: SignedList | None = None, *, signing_key: KeyPair | None = None
+        self,
+        genesis: bytes,
+        signer: NodeId,
+        signed: SignedList | None = None,
+        *,
+        signing_key: KeyPair | None = None,
+        starts_closed: bool = False,
     ) -> None:
         self.genesis = genesis
         self.signer = signer
         self.signed: SignedList | None = None
         self.listeners: list[Callable[[SignedList], None]] = []
         self._signing_key = signing_key
+        self._starts_closed = starts_closed
         self._homes: dict[bytes, Home] = {}  # by every listed key
         self._removed: set[bytes] = set()
         self._vouched: dict[NodeId, bytes] = {}  # the home's key for each unlisted key, the oldest first
@@ -34,11 +42,11 @@ class Roster:
 
     @property
     def has_list(self) -> bool:
-        return self.signed is not None
+        return self.signed is not None or self._starts_closed
 
     @property
     def is_closed(self) -> bool:
-        return self.signed is not None and self.signed.content.closed
+        return self._starts_closed if self.signed is None else self.signed.content.closed
 
     def admits(self, node: NodeId) -> bool:
         return not self.is_closed or node in self._homes or node in self._vouched or node == self.signer
@@ -62,9 +70,26 @@ class Roster:
         return "removed" if was_removed else "unlisted"
 
     def keep(self, signed: SignedList | None) -> None:
-        """Adopt a verified list, if it is newer."""
+        """Adopt a verified list, if it is newer. A restored founder also keeps the removals that only it knows."""
         if signed is None or (self.signed is not None and signed.version <= self.signed.version):
             return
+        if self._signing_key is not None and self.signed is not None:
+            merged = signed.content.with_removals_of(self.signed.content)
+            if merged != signed.content:
+                merged = replace(merged, sequence=merged.sequence_after(signed.content))
+                signed = sign_list(merged, self.genesis, self._signing_key)
+        self._adopt(signed)
+
+    def start_over(self, signer: NodeId) -> None:
+        """Discard the list, because a new invite names another bootstrap node as `signer`."""
+        self._starts_closed = self.is_closed
+        self.signer = signer
+        self.signed = None
+        self._homes = {}
+        self._removed = set()
+        self._vouched = {}
+
+    def _adopt(self, signed: SignedList) -> None:
         self.signed = signed
         self._homes = {key: home for home in signed.content.homes for key in home.all_keys}
         self._removed = {key for home in signed.content.removed for key in home.all_keys}
@@ -73,11 +98,11 @@ class Roster:
             listener(signed)
 
     def publish(self, content: MemberList) -> SignedList:
-        """Sign `content` with the next sequence number, and adopt it. Raises LocalError if it is invalid."""
+        """Sign `content` with a higher sequence number, and adopt it. Raises LocalError if it is invalid."""
         assert self._signing_key is not None, "only the founder's node changes the list"
-        sequence = max(content.sequence, 1 if self.signed is None else self.signed.content.sequence + 1)
+        sequence = max(content.sequence, 1 if self.signed is None else content.sequence_after(self.signed.content))
         signed = sign_list(replace(content, sequence=sequence), self.genesis, self._signing_key)
-        self.keep(signed)
+        self._adopt(signed)
         return signed
 
     def accept_voucher(self, node: NodeId, voucher: Voucher) -> None:

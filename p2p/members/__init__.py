@@ -1,0 +1,1 @@
+"""Keeps peers that are not on the member list out of a transport."""

@@ -1,0 +1,127 @@
+"""How the member list spreads and when it takes effect, in virtual time."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+import trio
+from msgspec.structs import replace
+
+from cyxnode.p2p.members.gate import MemberGate
+from cyxnode.protocol.envelope.envelope import seal
+from cyxnode.protocol.envelope.gossip import pack
+from cyxnode.protocol.errors import PeerUnreachable, Refusal
+from cyxnode.protocol.limits.members import ROUND_S
+from cyxnode.protocol.members.greeting import MEMBERS_PROTOCOL, vouch
+from cyxnode.protocol.members.member_list import Home
+from cyxnode.protocol.members.roster import Roster
+from cyxnode.protocol.messages.presence import PeersRequest
+from cyxnode.simulation.world.clock import VirtualClock
+from member_world import FOUNDER, GENESIS, MemberNetwork, ask, founder_roster, remove
+from transport_world import key, memory_world
+
+TOPIC = "cyx/1/test"
+
+
+@pytest.fixture
+async def network():
+    async with memory_world() as world:
+        yield MemberNetwork(world)
+
+
+async def test_a_member_without_a_connection_to_the_founder_hangs_up_within_a_round(network, autojump_clock):
+    founder = await network.founder()
+    member = await network.member(1, "ada")
+    removed = await network.member(2, "eve")
+    await ask(removed, member)
+    await trio.sleep(1)
+    await member.disconnect(founder.node_id)
+    remove(network.roster, "eve")
+    await trio.sleep(ROUND_S)
+    assert member.linked() == {founder.node_id}
+
+
+@pytest.mark.parametrize("absence", ["stopped", "suspended"])
+async def test_a_member_that_missed_a_removal_asks_the_founder_before_it_serves(network, autojump_clock, absence):
+    founder = await network.founder()
+    clock = SimpleNamespace(unix_ms=VirtualClock().unix_ms)
+    sleeper = await network.member(1, "ada", clock=clock)
+    removed = await network.member(2, "eve")
+    await trio.sleep(1)
+    await sleeper.disconnect(founder.node_id)
+    remove(network.roster, "eve")
+    if absence == "stopped":
+        await network.world.stop(sleeper)
+        sleeper = await network.member(1, "ada")
+    else:
+        clock.unix_ms = VirtualClock(skew_ms=3_600_000).unix_ms
+    with pytest.raises(PeerUnreachable):
+        await ask(removed, sleeper)
+
+
+@pytest.mark.parametrize("newcomer_dials", [True, False])
+async def test_a_newcomer_gets_in_with_a_newer_list_that_names_it(network, autojump_clock, newcomer_dials):
+    member = await network.member(1, "ada")
+    signed = network.roster.publish(network.roster.signed.content.with_home(Home(name="new", key=key(50).node_id)))
+    voucher = vouch(key(50), key(2).node_id, FOUNDER.node_id)
+    newcomer = await network.start(
+        2, gate=MemberGate(Roster(GENESIS, FOUNDER.node_id, signed), VirtualClock(), voucher)
+    )
+    assert await (ask(newcomer, member) if newcomer_dials else ask(member, newcomer)) == b"hello"
+
+
+async def test_a_member_cannot_forward_or_republish_the_gossip_of_a_removed_key(network, autojump_clock):
+    founder = await network.founder()
+    await network.world.stop(await network.member(1, "ada"))
+    accomplice = await network.start(1)
+    outsider = await network.start(2)
+    await ask(accomplice, founder)
+    await ask(outsider, accomplice)
+    own_bundle, foreign_bundle = (pack([seal(key(number), GENESIS, PeersRequest(capability=b""))]) for number in (1, 2))
+    async with network.world.joined([founder, accomplice], TOPIC) as (messages, _):
+        await outsider.publish(TOPIC, b"forwarded")
+        await accomplice.publish(TOPIC, foreign_bundle)
+        await accomplice.publish(TOPIC, own_bundle)
+        await trio.sleep(1)
+    assert [message.data for message in messages] == [own_bundle]
+
+
+async def test_an_open_network_serves_nodes_of_older_releases_until_it_closes(network, autojump_clock):
+    network = MemberNetwork(network.world, closed=False)
+    await network.founder()
+    member = await network.member(1, "ada")
+    old_node = await network.start(2)
+    assert await ask(member, old_node) == await ask(old_node, member) == b"hello"
+    network.roster.publish(replace(network.roster.signed.content, closed=True))
+    await trio.sleep(1)
+    assert not old_node.connected()
+
+
+async def test_a_network_without_a_list_is_public(network, autojump_clock):
+    member = await network.start(1, gate=MemberGate(Roster(GENESIS, FOUNDER.node_id), VirtualClock()))
+    stranger = await network.start(2)
+    assert await ask(stranger, member) == b"hello"
+    await trio.sleep(3 * ROUND_S)
+    assert member.connected() == {stranger.node_id}
+
+
+async def test_a_restored_founder_adopts_a_removal_although_the_removed_home_adds_keys_first(network, autojump_clock):
+    founder = await network.founder()
+    await network.member(1, "ada")
+    remove(network.roster, "eve")
+    await trio.sleep(1)
+    await network.world.stop(founder)
+    network.roster = founder_roster()
+    await network.founder()
+    for number in range(2, 7):
+        await network.member(number, "eve")
+    assert network.roster.admits(key(2).node_id)
+    await trio.sleep(ROUND_S)
+    assert network.roster.names() == ("ada", "bob")
+    assert not network.roster.admits(key(2).node_id)
+
+
+async def test_a_malformed_greeting_is_refused(network, autojump_clock):
+    with pytest.raises(Refusal, match="Greeting"):
+        await ask(await network.start(1), await network.founder(), MEMBERS_PROTOCOL, b"\xc1")
