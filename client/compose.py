@@ -25,6 +25,7 @@ from ..p2p.addresses import parse_address
 from ..p2p.admission.bans import Bans
 from ..p2p.admission.deny_list import DenyList
 from ..p2p.limits.reach import RELAY_WAIT_S
+from ..p2p.members.gate import MemberGate
 from ..p2p.reach.reachability import ReachVerdict, is_public
 from ..p2p.sharing.transport import SharedTransport, Sharing
 from ..p2p.store.store import file_store
@@ -34,6 +35,7 @@ from ..protocol.envelope.identity import KeyPair
 from ..protocol.ports.hub import WeightHub
 from ..protocol.ports.ledger import Faucet
 from ..protocol.ports.machine import Journal
+from ..protocol.ports.members import PUBLIC
 from ..protocol.ports.transport import GossipMessage, GossipVerdict, Transport
 from ..protocol.units import base58
 from ..scheduler.buyer.log.costs import note_endpoint
@@ -41,6 +43,7 @@ from ..scheduler.node import Ports
 from ..scheduler.peers.known import KnownPeers
 from ..scheduler.wire.supervision import plain_nursery, supervised
 from .config import load_config
+from .network.admission import follow_stored_list, gate_of
 from .network.following import AddressFollower
 from .network.funding import faucet_of, top_up
 from .network.membership import network_min_jury
@@ -100,7 +103,8 @@ async def open_client(
             programs.collect_stores()
             clock = SystemClock()
             store = file_store(programs.store_folder(programs.slot), store_quota(folder), clock, programs.other_stores)
-            transport = _shared_transport(key, endpoints, journal, programs, (await ledger.config()).genesis)
+            gate = gate_of(folder.parent, key.node_id, endpoints.program)
+            transport = _shared_transport(key, endpoints, journal, programs, (await ledger.config()).genesis, gate)
             ports = Ports(
                 key,
                 transport,
@@ -112,6 +116,7 @@ async def open_client(
                 hubs=endpoints.hubs,
                 programs=programs,
                 faucet=refill,
+                members=PUBLIC if gate is None else gate.roster,
             )
             async with (
                 on_one_chain(ledger),
@@ -123,6 +128,8 @@ async def open_client(
                 nursery.start_soon(_poll_cancel_requests, service)
                 if follower is not None:
                     nursery.start_soon(follower.run, service.presence)
+                if gate is not None:
+                    nursery.start_soon(follow_stored_list, folder.parent, gate.roster)
                 await nursery.start(_discover, transport, service, endpoints.bootstrap)
                 yield service
                 nursery.cancel_scope.cancel()
@@ -175,7 +182,9 @@ async def open_ledger(
         yield ledger, faucet_of(rpc, ledger) if faucet else None
 
 
-def libp2p_transport(key: KeyPair, endpoints: Endpoints, journal: Journal, port: int) -> Libp2pTransport:
+def libp2p_transport(
+    key: KeyPair, endpoints: Endpoints, journal: Journal, port: int, gate: MemberGate | None = None
+) -> Libp2pTransport:
     return Libp2pTransport(
         key,
         host=endpoints.host,
@@ -183,18 +192,24 @@ def libp2p_transport(key: KeyPair, endpoints: Endpoints, journal: Journal, port:
         announce=endpoints.announce,
         deny_list=endpoints.deny_list,
         bans=Bans(journal),
+        gate=gate,
     )
 
 
 def _shared_transport(
-    key: KeyPair, endpoints: Endpoints, journal: Journal, programs: ProgramFiles, genesis: bytes
+    key: KeyPair,
+    endpoints: Endpoints,
+    journal: Journal,
+    programs: ProgramFiles,
+    genesis: bytes,
+    gate: MemberGate | None,
 ) -> SharedTransport:
     def validate(message: GossipMessage) -> GossipVerdict:
         return check_gossip(message.data, genesis, TRADE_KINDS, SystemClock().unix_ms())[0]
 
     sharing = Sharing(programs.folder, f"program-{programs.slot}", key.node_id + genesis, programs.host_lock)
     return SharedTransport(
-        sharing, lambda port: libp2p_transport(key, endpoints, journal, port or endpoints.port), validate
+        sharing, lambda port: libp2p_transport(key, endpoints, journal, port or endpoints.port, gate), validate
     )
 
 

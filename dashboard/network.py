@@ -16,6 +16,7 @@ import structlog
 import trio
 
 from ..client.config import load_config
+from ..client.network.admission import NotAMember, gate_of
 from ..client.network.membership import joined_invite
 from ..client.profile import DEFAULT_RPC, program_id
 from ..client.seeds import SeedSources, seeds
@@ -112,8 +113,17 @@ class NetworkWatcher:
             nursery.start_soon(self._watch)
 
     async def survey_once(self) -> None:
-        async with AsyncExitStack() as stack:
+        async with self._observing() as stack:
             await self._survey(stack)
+
+    @asynccontextmanager
+    async def _observing(self) -> AsyncIterator[AsyncExitStack]:
+        """Hold the observer's transport, and report it as the only problem if the network refuses this home."""
+        try:
+            async with AsyncExitStack() as stack:
+                yield stack
+        except NotAMember as error:
+            self._publish((), [Diagnosis("membership", f"No access: {error.message}.", f"To get access, {error.fix}.")])
 
     async def record_members(self) -> None:
         """Periodically save the members that a running node hears from, without sending anything.
@@ -128,10 +138,12 @@ class NetworkWatcher:
 
     async def _watch(self) -> None:
         try:
-            async with AsyncExitStack() as stack:
+            async with self._observing() as stack:
                 while trio.current_time() < self._requested_s + WATCH_LINGER_S:
                     await self._survey(stack)
                     await trio.sleep(SURVEY_INTERVAL_S)
+                return
+            await trio.sleep(SURVEY_INTERVAL_S)  # A refused home asks no more often than a member.
         except Exception:
             log.exception("the dashboard failed to survey the network")  # this must not end a node or a gateway
             await trio.sleep(WATCH_LINGER_S)
@@ -158,7 +170,7 @@ class NetworkWatcher:
         genesis = self.presence.wire.genesis if self.presence else self._genesis or invited_genesis or roster.genesis
         if not genesis:  # without it no peer accepts a request
             return self._publish((), problems)
-        presence = self.presence or await self._observe(stack, genesis)
+        presence = self.presence or await self._observe(stack, genesis, program)
         members = roster.members if roster.genesis == genesis else ()
         peers = await survey_peers(presence, bootstrap or self.own_addresses, members, self._jurors)
         versions = {base58(node): version for node, version in presence.exchange.other_versions().items()}
@@ -220,15 +232,17 @@ class NetworkWatcher:
         async with open_http_rpc(url) as rpc:
             yield LedgerClient(rpc, KeyPair.generate(), program)
 
-    async def _observe(self, stack: AsyncExitStack, genesis: bytes) -> PresenceService:
+    async def _observe(self, stack: AsyncExitStack, genesis: bytes, program: bytes) -> PresenceService:
         """Return an observer with a temporary key, which stays connected between surveys until `stack` closes."""
         from ..p2p.transport import Libp2pTransport
 
         if self._observer is None or self._observer.wire.genesis != genesis:
             await stack.aclose()
             key = KeyPair.generate()
-            transport = await stack.enter_async_context(Libp2pTransport(key).run())
-            self._observer = PresenceService(Wire(transport, key, genesis, SystemClock()), SystemRandomness(), (), None)
+            gate = gate_of(self.home, key.node_id, program, temporary=True)
+            transport = await stack.enter_async_context(Libp2pTransport(key, gate=gate).run())
+            wire = Wire(transport, key, genesis, SystemClock(), members=transport.members)
+            self._observer = PresenceService(wire, SystemRandomness(), (), None)
             stack.callback(setattr, self, "_observer", None)
         self._observer.state.staked = frozenset(self._jurors)
         self._observer.state.pass_time(self._observer.wire.clock.monotonic_ms())

@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager, closing
 from pathlib import Path
 
 from ..client.compose import Endpoints, check_peers, libp2p_transport, open_ledger, store_quota
+from ..client.network.admission import gate_of
 from ..client.programs import ProgramFiles
 from ..client.world import SystemClock, SystemRandomness
 from ..ledger.client.same_chain import on_one_chain
@@ -33,9 +34,10 @@ async def open_ports(key: KeyPair, folder: Path, endpoints: Endpoints, *, faucet
             async with open_ledger(key, endpoints, faucet=faucet) as (ledger, refill):
                 clock = SystemClock()
                 store = file_store(folder / "data", endpoints.store_bytes or store_quota(folder), clock)
+                gate = gate_of(folder.parent, key.node_id, endpoints.program)
                 async with (
                     on_one_chain(ledger),
-                    libp2p_transport(key, endpoints, journal, endpoints.port).run() as transport,
+                    libp2p_transport(key, endpoints, journal, endpoints.port, gate).run() as transport,
                 ):
                     yield Ports(
                         key,
@@ -47,6 +49,7 @@ async def open_ports(key: KeyPair, folder: Path, endpoints: Endpoints, *, faucet
                         SystemRandomness(),
                         hubs=endpoints.hubs,
                         faucet=refill,
+                        members=transport.members,
                     )
     finally:
         lock.release()

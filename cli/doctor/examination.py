@@ -7,6 +7,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from ...client.network.admission import gate_of
 from ...client.profile import Profile, load_key, program_id
 from ...client.seeds import SeedSources, seeds
 from ...client.world import SystemClock
@@ -16,6 +17,7 @@ from ...ledger.client.http import open_http_rpc
 from ...ledger.client.json_rpc import JsonRpc
 from ...ledger.client.ledger import LedgerClient
 from ...node.process import NodeProcess
+from ...p2p.members.gate import MemberGate
 from ...p2p.transport import Libp2pTransport
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError
@@ -75,12 +77,16 @@ class Examination:
 
     def open_transport(self, key: KeyPair) -> AbstractAsyncContextManager[Libp2pTransport]:
         """Open a transport for outbound connections."""
-        return Libp2pTransport(key).run()
+        return Libp2pTransport(key, gate=self._gate(key)).run()
 
     def open_listening(self) -> AbstractAsyncContextManager[Libp2pTransport]:
         """Open a transport with a temporary key on the address where the node would listen."""
         host, port = parse_listen(self.listen)
-        return Libp2pTransport(KeyPair.generate(), host=host, port=port).run()
+        key = KeyPair.generate()
+        return Libp2pTransport(key, host=host, port=port, gate=self._gate(key)).run()
+
+    def _gate(self, key: KeyPair) -> MemberGate | None:
+        return gate_of(self.profile.home, key.node_id, program_id(self.profile.program), temporary=True)
 
     def checks(self) -> tuple[Check, ...]:
         """Return all checks in the order of the report. Raises LocalError if an option is invalid."""

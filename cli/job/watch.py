@@ -51,6 +51,8 @@ def watch(
     losses and the learning rate from now on."""
     from rich.console import Console
 
+    from ...client.network.admission import gate_of
+    from ...client.profile import program_id
     from ...client.training.reporters import open_reporters
     from ...client.world import SystemClock, SystemRandomness
     from ...p2p.transport import Libp2pTransport
@@ -83,8 +85,8 @@ def watch(
     async def main() -> None:
         async with open_wallet(rpc, program, key) as reader:
             genesis = (await reader.ledger.config()).genesis
-            transport = Libp2pTransport(key)
-            wire = Wire(transport, key, genesis, SystemClock())
+            transport = Libp2pTransport(key, gate=gate_of(home, key.node_id, program_id(program), temporary=True))
+            wire = Wire(transport, key, genesis, SystemClock(), members=transport.members)
             async with (
                 transport.run(),
                 open_presence(wire, SystemRandomness(), peers) as presence,

@@ -102,7 +102,9 @@ def _wait_for_model(
     deadline = time.monotonic() + wait_seconds
     while (remaining_s := deadline - time.monotonic()) > 0:
         if (
-            model_named(model, trio.run(observe, rpc, program_id(program), peers, min(MARKET_POLL_S, remaining_s)))
+            model_named(
+                model, trio.run(observe, home, rpc, program_id(program), peers, min(MARKET_POLL_S, remaining_s))
+            )
             is not None
         ):
             return True

@@ -205,11 +205,14 @@ def _discover_nodes(
 ) -> dict[NodeId, Capability]:
     if not (peers := seeds(home, current_sources(home, rpc, bootstrap))):
         raise no_peers_error(home)
-    return trio.run(observe, rpc, program_id(program), peers, wait)
+    return trio.run(observe, home, rpc, program_id(program), peers, wait)
 
 
-async def observe(rpc: str, program: bytes, peers: tuple[str, ...], wait_s: float) -> dict[NodeId, Capability]:
+async def observe(
+    home: Path, rpc: str, program: bytes, peers: tuple[str, ...], wait_s: float
+) -> dict[NodeId, Capability]:
     """Join the network with a temporary key, and return the nodes that announce themselves within `wait_s`."""
+    from ...client.network.admission import gate_of
     from ...client.world import SystemClock, SystemRandomness
     from ...ledger.client.http import open_http_rpc
     from ...ledger.client.ledger import LedgerClient
@@ -221,8 +224,8 @@ async def observe(rpc: str, program: bytes, peers: tuple[str, ...], wait_s: floa
     key = KeyPair.generate()
     async with open_http_rpc(rpc, send_policy()) as client:
         config = await LedgerClient(client, key, program).config()
-    transport = Libp2pTransport(key)
-    wire = Wire(transport, key, config.genesis, SystemClock())
+    transport = Libp2pTransport(key, gate=gate_of(home, key.node_id, program, temporary=True))
+    wire = Wire(transport, key, config.genesis, SystemClock(), members=transport.members)
     async with transport.run(), open_presence(wire, SystemRandomness(), peers) as presence:
         await wait_for_nodes(presence, wait_s)
         return dict(presence.alive())

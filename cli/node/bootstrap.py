@@ -58,12 +58,14 @@ async def serve(
     options: BootstrapConfig, key_pair: KeyPair, folder: Path, peers: tuple[str, ...], stop: trio.Event
 ) -> None:
     """Run a bootstrap node until `stop` is set."""
+    from ...client.network.admission import gate_of
     from ...client.network.following import AddressFollower
 
     profile = options.profile
     follower = AddressFollower.of(profile.home, profile.rpc, program_id(profile.program))
     follow = None if follower is None else lambda presence, _: follower.run(presence)
-    async with open_bootstrap_node(options, key_pair, folder, peers, follow) as (addresses, url):
+    gate = gate_of(profile.home, key_pair.node_id, program_id(profile.program))
+    async with open_bootstrap_node(options, key_pair, folder, peers, follow, gate) as (addresses, url):
         (options.profile.home / SEEDS_FILE).write_text("".join(f"{address}\n" for address in addresses))
         lines = ["bootstrap node ready at", *addresses, *([f"metrics {url}/metrics"] if url else ())]
         print_ready(options.as_json, "\n  ".join(lines), addresses=addresses, metrics=url)

@@ -251,7 +251,8 @@ class Startup:
         profile = self.options.profile
         if peers and not self.options.local:
             try:
-                market += (await observe(profile.rpc, program_id(profile.program), peers, MARKET_WAIT_S)).values()
+                nodes = await observe(profile.home, profile.rpc, program_id(profile.program), peers, MARKET_WAIT_S)
+                market += nodes.values()
             except CyxError as error:
                 self.notify(f"warning: the market could not be read: {error}")
 

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from ...ledger.client.routes import redirect, token_of
+from ...p2p.members.gate import GatedTransport
 from ...protocol.envelope import codec
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError, Refusal
@@ -15,7 +16,6 @@ from ...protocol.limits.members import HOME_NAME_MAX_CHARS, UNLISTED_TIMEOUT_S
 from ...protocol.members.enrolment import INVITE_REVOKED, EnrolRequest, decode_response
 from ...protocol.members.greeting import ENROL_PROTOCOL, vouch
 from ...protocol.members.member_list import SignedList, open_list
-from ...protocol.ports.transport import Transport
 from ...protocol.units import parse_id
 from ..profile import load_key, make_key
 from .address_record import signer_of
@@ -79,7 +79,7 @@ def enrolled_name(home: Path, invite: Invite) -> str | None:
     return next((member.name for member in signed.content.homes if member.key == key), None)
 
 
-async def enrol(home: Path, invite: Invite, transport: Transport | None = None) -> None:
+async def enrol(home: Path, invite: Invite, transport: GatedTransport | None = None) -> None:
     """Enrol a home that has joined the invite's network, and switch this process to its token. Raises CyxError."""
     joined = joined_invite(home)
     if joined is None or joined.fingerprint != invite.fingerprint:
@@ -90,7 +90,7 @@ async def enrol(home: Path, invite: Invite, transport: Transport | None = None) 
 
 
 async def request_enrolment(
-    home: Path, invite: Invite, display_name: str = "", transport: Transport | None = None
+    home: Path, invite: Invite, display_name: str = "", transport: GatedTransport | None = None
 ) -> Enrolment:
     """Ask the founder's node to list the home. A home that is listed already keeps its name and token.
 

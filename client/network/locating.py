@@ -70,10 +70,13 @@ class NetworkLocator:
         if follower is None or not follower.can_move or current_url(rpc) != old_url:
             return  # the URL is the user's choice, or another process has stored the new one
         from ...p2p.transport import Libp2pTransport
+        from .admission import gate_of
 
         try:
             peers = await trio.to_thread.run_sync(self._peers)
-            async with Libp2pTransport(KeyPair.generate()).run() as transport:
+            key = KeyPair.generate()
+            gate = gate_of(self._home, key.node_id, parse_id(invite.program, field="program"), temporary=True)
+            async with Libp2pTransport(key, gate=gate).run() as transport:
                 for node, addresses in peers.items():
                     transport.learn(node, addresses)
                 await follower.recover(transport, peers)

@@ -58,7 +58,7 @@ class MemberGate:
         clock: Clock,
         voucher: Voucher | None = None,
         founder_addresses: Callable[[], Sequence[str]] = tuple,
-        on_founder_answer: Callable[[Transport, Greeting], Awaitable[None]] | None = None,
+        on_founder_answer: Callable[[GatedTransport, Greeting], Awaitable[None]] | None = None,
     ) -> None:
         self.roster = roster
         self.exchange = GreetingExchange(roster, voucher, self._notify)

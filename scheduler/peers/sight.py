@@ -114,7 +114,9 @@ class PeerView:
 
     def alive(self, execution_class: bytes = b"") -> dict[NodeId, Capability]:
         """Return the capabilities of the live, tracked nodes of one pool, or of all pools by default."""
-        return self.state.alive(execution_class)
+        nodes = self.state.alive(execution_class)
+        members = self.wire.members
+        return {node: offer for node, offer in nodes.items() if members.admits(node)} if members.has_list else nodes
 
     def is_tracked(self, node: NodeId, execution_class: bytes) -> bool:
         """Return whether we track the liveness of `node`. Providers track their own shard, and observers all nodes."""
