@@ -10,20 +10,29 @@ import trio
 from msgspec.structs import replace
 from solders.pubkey import Pubkey
 
+from ...client.network.enrolment import home_key, preferred_name, save_enrolment
 from ...client.network.invite import Invite, read_invite
 from ...client.network.joining import authority_of, join_network
 from ...client.profile import Profile
 from ...client.seeds import SeedSources
+from ...client.world import SystemClock
 from ...common.http_server import open_listeners
 from ...ledger.client.http import open_http_rpc
 from ...ledger.deployment.deploy import program_data
 from ...ledger.deployment.founding import read_config
+from ...ledger.private.access import ChainAccess
 from ...ledger.private.chain import CHAIN_FOLDER, open_private_chain
 from ...ledger.private.tls import load_certificate
+from ...p2p.members.gate import MemberGate
 from ...p2p.upnp import PortForwarding, forward_ports
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError
+from ...protocol.members.enrolment import MANAGE_PROTOCOL
+from ...protocol.members.greeting import ENROL_PROTOCOL
+from ...protocol.members.member_list import SignedList
+from ...protocol.ports.machine import Journal
 from ...protocol.units import base58
+from ...scheduler.peers.service import PresenceService
 from ..node.bootstrap import open_bootstrap_node
 from ..node.config import BootstrapConfig
 from ..options.paying import send_policy
@@ -31,9 +40,15 @@ from .addresses import ALL_INTERFACES, with_host_noted
 from .deploying import deploy_on_cluster, deployment_plan
 from .interfaces import read_interfaces, usable_addresses
 from .options import NetworkOptions
-from .publishing import AddressPublisher, has_only_moved
+from .publishing import AddressPublisher, has_only_moved, with_token_of
+from .registry import MemberRegistry, share_with_own_home
 from .report import StartReport
 from .state import CURRENT_INVITE, NetworkFolder, NetworkState
+
+OPEN_WARNING = (
+    "this network is open: anybody can connect to its members (fix: have all members upgrade, check with "
+    "`cyxnode network status` that they have enrolled, then run `cyxnode network close`)"
+)
 
 
 async def prepare(folder: NetworkFolder, state: NetworkState, options: NetworkOptions) -> NetworkState:
@@ -75,7 +90,13 @@ async def open_network(
     folder: NetworkFolder, state: NetworkState, options: NetworkOptions
 ) -> AsyncIterator[StartReport]:
     """Run the chain and the bootstrap node, write the invite, and make this home a member."""
-    async with _open_chain(folder, state) as state:
+    access = ChainAccess({})
+    async with _open_chain(folder, state, access) as state:
+        registry = MemberRegistry(folder, state)
+        if options.new_invite:
+            registry.remove_all()
+        access.replace(registry.chain_callers())
+        state = replace(state, begins_open=False)
         folder.save(state)
         program = base58(folder.key("program").node_id)
         profile = Profile(folder.path, "bootstrap", None, state.own_rpc, program)
@@ -90,14 +111,27 @@ async def open_network(
             until_stdin_closes=options.until_stdin_closes,
         )
         key, node_folder = profile.identity()
-        publisher = await _new_publisher(folder, state, key)
+        publisher = await _new_publisher(folder, state, key, registry)
+
+        def follow_list(_: SignedList) -> None:
+            access.replace(registry.chain_callers())
+            publisher.change_terms(registry.with_invite_token)
+            share_with_own_home(folder, registry.signed)
+
+        async def serve_members(presence: PresenceService, journal: Journal) -> None:
+            presence.wire.transport.serve(ENROL_PROTOCOL, registry.answer_enrolment)
+            presence.wire.transport.serve(MANAGE_PROTOCOL, registry.answer_change)
+            await publisher.run(presence, journal)
+
+        registry.roster.listeners.append(follow_list)
+        gate = MemberGate(registry.roster, SystemClock())
         async with _forward_ports(state, publisher) as forwarding:
             previous_invite = publisher.invite
             invite = publisher.publish()
-            changes = _invite_warnings(previous_invite, publisher)
-            join_warnings = _join_own_network(folder)
-            async with open_bootstrap_node(node, key, node_folder, (), publisher.run) as (_, metrics_url):
-                warnings = changes + join_warnings
+            changes = _invite_warnings(previous_invite, publisher, must_rejoin=bool(options.new_invite))
+            join_warnings = _join_own_network(folder, registry)
+            async with open_bootstrap_node(node, key, node_folder, (), serve_members, gate=gate) as (_, metrics_url):
+                warnings = changes + join_warnings + ([] if registry.members.closed else [OPEN_WARNING])
                 has_joined = not join_warnings
                 yield StartReport(
                     folder, state, invite, publisher.addresses, warnings, has_joined, metrics_url, forwarding
@@ -121,7 +155,7 @@ async def _forward_ports(state: NetworkState, publisher: AddressPublisher) -> As
 
 
 @asynccontextmanager
-async def _open_chain(folder: NetworkFolder, state: NetworkState) -> AsyncIterator[NetworkState]:
+async def _open_chain(folder: NetworkFolder, state: NetworkState, access: ChainAccess) -> AsyncIterator[NetworkState]:
     """Serve the private chain, if that is what the network runs on. Yields the state with its port and genesis hash."""
     if state.cluster_rpc:
         yield state
@@ -142,7 +176,7 @@ async def _open_chain(folder: NetworkFolder, state: NetworkState) -> AsyncIterat
     port = listeners[0].socket.getsockname()[1]
     plain_http = state.plain_http or bool(state.invite_rpc)  # The proxy of --invite-rpc connects without TLS.
     async with open_private_chain(
-        folder.path, plan, state.limits, state.token, listeners, tls=tls, plain_http=plain_http
+        folder.path, plan, state.limits, access, listeners, tls=tls, plain_http=plain_http
     ) as cluster:
         genesis = base58(cluster.genesis_hash)
         if state.genesis not in ("", genesis):
@@ -173,7 +207,9 @@ def _check_invite_path(folder: NetworkFolder, state: NetworkState) -> None:
             raise LocalError(f"{path} exists and is not this network's invite", field="out", fix="choose another path")
 
 
-async def _new_publisher(folder: NetworkFolder, state: NetworkState, key: KeyPair) -> AddressPublisher:
+async def _new_publisher(
+    folder: NetworkFolder, state: NetworkState, key: KeyPair, registry: MemberRegistry
+) -> AddressPublisher:
     """Create the address publisher, with invite terms from the chain. `key` is the bootstrap node's key."""
     program = Pubkey.from_bytes(folder.key("program").node_id)
     async with open_http_rpc(state.own_rpc, send_policy()) as rpc:
@@ -193,18 +229,25 @@ async def _new_publisher(folder: NetworkFolder, state: NetworkState, key: KeyPai
         issued_at_s=0,
         authority=base58(authority_of(installed, config)),
     )
+    terms = registry.with_invite_token(terms)
     return AddressPublisher(folder, state, terms, "authority" if installed.authority else "treasury", key)
 
 
-def _invite_warnings(previous_invite: Invite | None, publisher: AddressPublisher) -> list[str]:
+def _invite_warnings(previous_invite: Invite | None, publisher: AddressPublisher, *, must_rejoin: bool) -> list[str]:
     """Return warnings that tell the operator what to do if the invite has changed since the last start."""
     invite = publisher.invite
     record = publisher.exchange.record
     assert invite is not None and record is not None, "it has published"
+    if not publisher.has_current_token:
+        return ["the invite has a former token, since the authority's key is offline (fix: start once with the key)"]
     if invite.sequence < record.sequence:
         return ["the invite has former addresses, since the authority's key is offline (fix: start once with the key)"]
     if previous_invite is None or previous_invite == invite:
         return []
+    if not must_rejoin:
+        invite = with_token_of(previous_invite, invite)
+        if replace(invite, issued_at_s=previous_invite.issued_at_s) == previous_invite:
+            return ["the invite has a new token: give newcomers the new file. Members need to do nothing"]
     if has_only_moved(previous_invite, invite):
         return [
             "the network's addresses have changed. Members follow if they reach one of them, or a member who knows; "
@@ -213,10 +256,12 @@ def _invite_warnings(previous_invite: Invite | None, publisher: AddressPublisher
     return ["the invite has changed: send the new file to all members, who join with it again"]
 
 
-def _join_own_network(folder: NetworkFolder) -> list[str]:
+def _join_own_network(folder: NetworkFolder, registry: MemberRegistry) -> list[str]:
     """Make the operator's home a member. Returns a warning if that fails, as for a home in another network."""
+    home = folder.path.parent
     try:
-        join_network(folder.path.parent, folder.path / CURRENT_INVITE, verify=False)
+        invite = join_network(home, folder.path / CURRENT_INVITE, verify=False).invite
+        save_enrolment(home, invite, registry.enrol(home_key(home).node_id, preferred_name(home)))
     except LocalError as error:
         return [f"this home has not joined its own network: {error.message} (fix: {error.fix})"]
     return []

@@ -32,19 +32,24 @@ json_option = click.option("--json", "as_json", is_flag=True, help="Print one JS
     is_flag=True,
     help="Join even if this home belongs to another network. Stakes and unfinished jobs stay on the old one.",
 )
+@click.option(
+    "--display-name",
+    default="",
+    help="Name of this home in the member list, if it is new there. [default: the machine's name, or that of --home]",
+)
 @json_option
-def join(invite: Path, home: Path, switch: bool, as_json: bool) -> None:
+def join(invite: Path, home: Path, switch: bool, display_name: str, as_json: bool) -> None:
     """Verify the INVITE file and make its network the default for all commands, the gateway and the Python API."""
     from ...client.network.joining import join_network
     from ...client.network.membership import current_view
 
-    result = join_network(home, invite, switch=switch)
+    result = join_network(home, invite, switch=switch, display_name=display_name, confirm=True)
     for setting in overriding_settings(home, current_view(home, result.invite)):
         click.echo(f"warning: {setting} overrides the invite (fix: remove it)", err=True)
     if result.is_new:
         warn_of_running_nodes(home)
     if as_json:
-        click.echo(json.dumps({**invite_json(result.invite), "new": result.is_new}))
+        click.echo(json.dumps({**invite_json(result.invite), "new": result.is_new, "home_name": result.home_name}))
         return
     click.echo(result.summary)
     if result.is_new:

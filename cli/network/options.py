@@ -34,7 +34,7 @@ GRANT_SOL_PRIVATE = "1"
 GRANT_SOL_CLUSTER = "0.05"
 GRANT_RESERVE_LAMPORTS = 3_100_000  # the fee, and rent for the authority and for a new token account
 _DEFAULTS = MemberLimits()
-_LIMIT_OPTIONS = ("faucet", "faucet_per_key", "faucet_per_address", "faucet_per_day", "jurors_per_address")
+_LIMIT_OPTIONS = ("faucet", "faucet_per_key", "faucet_per_home", "faucet_per_day", "jurors_per_home")
 _PORT = click.IntRange(0, 65535)
 _FILE = click.Path(path_type=Path, dir_okay=False)
 
@@ -56,7 +56,7 @@ def _checked_by(check: Callable[[str], None]) -> Callable[[str], str]:
     return parse
 
 
-def _faucet_limit(per: str, text: str, default: int | None) -> Any:
+def _faucet_limit(per: str, text: str, default: int | None, **attrs: Any) -> Any:
     def parse(value: str) -> int:
         if (amount := parse_cyx(value, field=f"faucet-per-{per}")) < FAUCET_MICRO_CYX:
             fix = f"allow at least {FAUCET_MICRO_CYX // MICRO} CYX, or use --no-faucet"
@@ -64,7 +64,7 @@ def _faucet_limit(per: str, text: str, default: int | None) -> Any:
         return amount
 
     return _remembered(
-        text, "none" if default is None else default // MICRO, metavar="CYX", parse=parse, group=Heading.FAUCET
+        text, "none" if default is None else default // MICRO, metavar="CYX", parse=parse, group=Heading.FAUCET, **attrs
     )
 
 
@@ -129,20 +129,23 @@ class NetworkOptions:
         group=Heading.FAUCET,
     )
     faucet_per_key: int | None = _faucet_limit("key", "Maximum total for one key.", _DEFAULTS.faucet_per_key)
-    faucet_per_address: int | None = _faucet_limit(
-        "address", "Maximum total for one IP address.", _DEFAULTS.faucet_per_address
+    faucet_per_home: int | None = _faucet_limit(
+        "home", "Maximum total for one home.", _DEFAULTS.faucet_per_home, former=("--faucet-per-address",)
     )
     faucet_per_day: int | None = _faucet_limit(
         "day",
-        "Maximum per day. One IP address gets a tenth of it, unless --faucet-per-address is set.",
+        "Maximum per day. One home gets a tenth of it, unless --faucet-per-home is set.",
         _DEFAULTS.faucet_per_day,
     )
-    jurors_per_address: int | None = _remembered(
-        "Maximum number of jurors that one IP address may register in a pool of the private chain.",
-        _DEFAULTS.jurors_per_address,
+    jurors_per_home: int | None = _remembered(
+        "Maximum number of jurors that one home may register in a pool of the private chain.",
+        _DEFAULTS.jurors_per_home,
         type=click.IntRange(1, JURORS_MAX),
+        former=("--jurors-per-address",),
     )
-    new_invite: bool | None = _remembered("Revoke the private chain's invite and write a new one.", is_flag=True)
+    new_invite: bool | None = _remembered(
+        "Remove all other members and write a new invite, with which they can join again.", is_flag=True
+    )
     tls: bool | None = _remembered(
         "Enable TLS for a private chain that release 0.3.0 created. Newer chains always use it.", is_flag=True
     )
@@ -178,11 +181,11 @@ def next_state(options: NetworkOptions, last: NetworkState | None) -> NetworkSta
     if options.out:
         changes["invite_path"] = stored_location(options.out.expanduser(), NetworkFolder.of(options.home).path)
     if options.new_invite:
-        changes |= {"token": secrets.token_hex(16), "plain_http": False}
-    if options.new_invite or options.tls:
+        changes["plain_http"] = False
+    if (options.new_invite or options.tls) and not (state.cluster_rpc or options.rpc):
         changes["tls"] = True
-    if changes.get("tls") or options.host == "":
-        changes["version"] = FORMAT_VERSION
+    changes["version"] = FORMAT_VERSION
+    changes["operator_token"] = state.operator_token or secrets.token_hex(16)
     limits = _explicit_options(options, *_LIMIT_OPTIONS)
     state = replace(state, limits=replace(state.limits.migrate(), **limits), **changes)
     _refuse_unused(options, on_cluster=bool(state.cluster_rpc))
@@ -206,6 +209,7 @@ def _first_state(options: NetworkOptions) -> NetworkState:
         min_jurors=JURORS_MIN if options.rpc else 0,
         invite_path=f"{re.sub(r'[^a-z0-9]+', '-', name.lower()).strip('-') or 'network'}.invite",
         token=secrets.token_hex(16),
+        begins_open=False,
         tls=not options.rpc,
         plain_http=False,
     )
@@ -216,7 +220,7 @@ def _explicit_options(options: NetworkOptions, *names: str) -> dict[str, Any]:
 
 
 def _refuse_unused(options: NetworkOptions, *, on_cluster: bool) -> None:
-    private_only = ("rpc_port", *_LIMIT_OPTIONS, "new_invite", "tls")
+    private_only = ("rpc_port", *_LIMIT_OPTIONS, "tls")
     for name in _explicit_options(options, *(private_only if on_cluster else ("payer",))):
         text = f"applies only to a network on {'a private chain' if on_cluster else 'a cluster (--rpc)'}"
         raise LocalError(text, field=name.replace("_", "-"), fix="leave it out")

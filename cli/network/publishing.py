@@ -15,7 +15,7 @@ from ...client.network.following import ADDRESSES_PROTOCOL, RecordExchange
 from ...client.network.invite import Invite, read_invite, sign_invite
 from ...client.network.membership import OWN_ADDRESSES_FILE, joined_invite, save_membership
 from ...ledger.client.endpoint import PRIVATE_CHAIN_PATH
-from ...ledger.client.routes import private_chain_url, with_token
+from ...ledger.client.routes import private_chain_url, token_of, with_token
 from ...p2p.addresses import parse_address
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError
@@ -73,6 +73,20 @@ class AddressPublisher:
         ones, by default the same as on this machine."""
         ports = rpc_port or self._state.rpc_port, peer_port or self._state.peer_port
         self._router = None if host is None else Address(host, "internet", *ports)
+
+    def change_terms(self, change: Callable[[Invite], Invite]) -> None:
+        """Apply `change` to the invite's terms, and write the new invite at once if they differ."""
+        if (terms := change(self._terms)) != self._terms:
+            self._terms = terms
+            try:
+                self.publish()
+            except LocalError as error:
+                warn(f"the new invite was not written: {error}")
+
+    @property
+    def has_current_token(self) -> bool:
+        """Whether the signed invite has the current token, which it lacks while the signing key is offline."""
+        return self.invite is not None and self.invite.token == self._terms.token
 
     def publish(self) -> Invite:
         """Sign and store the record and the invite where they have changed. Returns the invite."""
@@ -178,13 +192,17 @@ class AddressPublisher:
     def _write_invite(self, invite: Invite) -> Invite:
         """Sign the invite if it has changed, write it, and return the invite that is now valid.
 
-        If only the addresses have changed and the signing key is offline, the previous invite is kept.
+        If only the addresses or the token have changed and the signing key is offline, the previous invite is kept.
         """
         folder = self._folder
         previous = self.invite
         path = self._folder.path / CURRENT_INVITE
         invite = replace(invite, issued_at_s=previous.issued_at_s if previous else 0)
-        if previous is not None and has_only_moved(previous, invite) and not folder.has_key(self._signer):
+        if (
+            previous is not None
+            and not folder.has_key(self._signer)
+            and has_only_moved(previous, with_token_of(previous, invite))
+        ):
             invite = previous
         if invite != previous:
             invite = replace(invite, issued_at_s=max(int(time.time()), invite.issued_at_s + 1))
@@ -195,6 +213,12 @@ class AddressPublisher:
             if (joined := joined_invite(folder.path.parent)) is not None and joined.fingerprint == invite.fingerprint:
                 save_membership(folder.path.parent, invite, raw)
         return invite
+
+
+def with_token_of(source: Invite, invite: Invite) -> Invite:
+    """Return `invite` with the token of `source`, so that the rest of the two can be compared."""
+    rpc = with_token(invite.rpc, token_of(source.rpc)) if token_of(invite.rpc) else invite.rpc
+    return replace(invite, rpc=rpc, token=source.token)
 
 
 def has_only_moved(before: Invite, after: Invite) -> bool:

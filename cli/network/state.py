@@ -13,14 +13,14 @@ import msgspec
 from ...client.profile import load_key, make_key
 from ...common.files import write_atomically
 from ...ledger.client.endpoint import PRIVATE_CHAIN_PATH
-from ...ledger.client.routes import private_chain_url
+from ...ledger.client.routes import private_chain_url, with_token
 from ...ledger.locks import FileLock
 from ...ledger.private.quotas import MemberLimits
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import DamagedRecord, LocalError
 from ...protocol.stored import refuse_newer
 
-FORMAT_VERSION = 2  # Version 2 added TLS and allows an empty `host`.
+FORMAT_VERSION = 3  # Version 2 added TLS and allows an empty `host`. Version 3 added the member list.
 CURRENT_INVITE = "signed-invite.toml"  # The newest invite. Members get a copy of this file.
 
 
@@ -39,7 +39,9 @@ class NetworkState(msgspec.Struct, frozen=True, kw_only=True):
     peer_port: int
     min_jurors: int
     invite_path: str  # relative to the folder if it is inside the home
-    token: str
+    token: str  # the token that all members shared before the network had a member list
+    operator_token: str = ""  # opens the private chain to the network's own processes
+    begins_open: bool = True  # whether the network is older than member lists, and has yet to get its first
     limits: MemberLimits = MemberLimits()
     cluster_rpc: str = ""
     invite_rpc: str = ""
@@ -61,15 +63,21 @@ class NetworkState(msgspec.Struct, frozen=True, kw_only=True):
     def own_rpc(self) -> str:
         """The URL by which the operator's machine reaches the chain."""
         return self.cluster_rpc or private_chain_url(
-            [(local_host(self.listen), self.rpc_port)], self.token, self.certificate
+            [(local_host(self.listen), self.rpc_port)], self.operator_token or self.token, self.certificate
         )
 
     @property
     def members_rpc(self) -> str:
-        """The URL in the invite, unless the address record names one."""
+        """The URL in the invite, unless the address record names one. The registry replaces its token."""
         if self.cluster_rpc:
             return self.invite_rpc or self.cluster_rpc
-        return self.invite_rpc.rstrip("/") + PRIVATE_CHAIN_PATH + self.token if self.invite_rpc else self.own_rpc
+        if self.invite_rpc:
+            return self.invite_rpc.rstrip("/") + PRIVATE_CHAIN_PATH + self.token
+        return with_token(self.own_rpc, self.token)
+
+
+class NetworkIsRunning(LocalError):
+    """Another process holds the lock on the network's folder."""
 
 
 class _Versioned(msgspec.Struct):
@@ -134,7 +142,7 @@ class NetworkFolder:
         lock = FileLock(self.path / "network.lock")
         if not lock.acquire():
             fix = "stop it first (a service: `cyxnode network stop`), or give another --home for a second network"
-            raise LocalError(f"the network in {self.path} is already running", field="home", fix=fix)
+            raise NetworkIsRunning(f"the network in {self.path} is already running", field="home", fix=fix)
         try:
             yield
         finally:

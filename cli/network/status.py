@@ -35,8 +35,18 @@ if TYPE_CHECKING:
 def status(home: Path, rpc: str | None, program: str | None, bootstrap: SeedSources, as_json: bool) -> None:
     """Show the members with their GPUs, who is online, busy, paused or missing, and what your open jobs wait for. It
     needs no running node. The exit code is 4 if the chain or the bootstrap node cannot be reached."""
+    from .homes import current_providers, membership_lines, membership_status
+
     network = trio.run(_survey, home, rpc, program, _follow_network(home, rpc, bootstrap))
-    click.echo(json.dumps(msgspec.to_builtins(network)) if as_json else "\n".join(network_lines(network)))
+    membership = membership_status(home, network.members)
+    home_lines = []
+    if membership is not None:
+        network = msgspec.structs.replace(network, members=current_providers(membership, network.members))
+        home_lines = ["", *map(plain, membership_lines(membership, network.members))]
+    if as_json:
+        click.echo(json.dumps(msgspec.to_builtins(network) | {"membership": msgspec.to_builtins(membership)}))
+    else:
+        click.echo("\n".join(network_lines(network) + home_lines))
     if network.problems:
         raise click.exceptions.Exit(TransientError.exit_code)
 

@@ -32,6 +32,7 @@ from ...protocol.errors import LocalError
 from ..linux_only import LinuxOnlyCommand
 
 _SELECTED = "cyxnode.selected"
+DISPLAY_NAME = "cyxnode.display_name"  # in the context's `meta`: the name under which an invite enrols the home
 JOIN_RESULT = "cyxnode.join_result"  # in the context's `meta`, if the command was given an invite
 
 
@@ -86,7 +87,7 @@ def select_settings(ctx: click.Context, parameter: click.Parameter, value: Any) 
 def _join(ctx: click.Context, home: Path, invite: Path) -> None:
     from ...client.network.joining import join_network
 
-    result = ctx.meta[JOIN_RESULT] = join_network(home, invite)
+    result = ctx.meta[JOIN_RESULT] = join_network(home, invite, display_name=ctx.meta.get(DISPLAY_NAME, ""))
     if result.is_new:
         click.echo(f"note: {result.summary}", err=True)
 

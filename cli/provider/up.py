@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import click
 from click.core import ParameterSource
@@ -14,7 +16,7 @@ from ...client.profile import identity_folder
 from ...common.options import options_from, unlisted
 from ...common.systemd import require_systemd
 from ...node.process import NodeIsRunning, NodeProcess
-from ..options.configured import JOIN_RESULT, select_settings
+from ..options.configured import DISPLAY_NAME, JOIN_RESULT, select_settings
 from .options import UpConfig
 from .running import report_already_running, report_invite_effect, wait_until_ready
 from .saved import SavedChoices, options_given
@@ -23,9 +25,21 @@ from .startup import Startup
 HARDWARE_KEYS = {"device", "instructions", "slots", "threads", "ray"}  # after a change, the price is proposed again
 
 
+class _InviteArgument(click.Argument):
+    """Passes --display-name on to the enrolment, which happens before click has processed that option."""
+
+    def handle_parse_result(
+        self, ctx: click.Context, opts: Mapping[str, Any], args: list[str]
+    ) -> tuple[Any, list[str]]:
+        if isinstance(display_name := opts.get("display_name"), str):
+            ctx.meta[DISPLAY_NAME] = display_name
+        return super().handle_parse_result(ctx, opts, args)
+
+
 @click.command()
 @click.argument(
     "invite_file",
+    cls=_InviteArgument,
     metavar="[INVITE]",
     required=False,
     type=click.Path(path_type=Path, dir_okay=False),

@@ -1,1 +1,1 @@
-"""A private chain that other machines can reach: secret keys, an access token, and limits on what members get."""
+"""A private chain that other machines can reach: secret keys, access tokens, and limits on what members get."""

@@ -24,6 +24,7 @@ from ..local.group_commit import GroupCommit
 from ..local.seating import seat_claims
 from ..local_chain import tick
 from ..server.direct import DirectRpc
+from .access import ChainAccess
 from .endpoint import HTTP_LIMITS, PrivateEndpoint
 from .methods import PrivateMethods
 from .quotas import FaucetQuota, JurorQuota, MemberLimits
@@ -43,7 +44,7 @@ async def open_private_chain(
     folder: Path,
     plan: DeploymentPlan,
     limits: MemberLimits,
-    token: str,
+    access: ChainAccess,
     listeners: Sequence[trio.SocketListener],
     *,
     tls: ssl.SSLContext | None = None,
@@ -65,9 +66,9 @@ async def open_private_chain(
             await commit.durable()
             if plan.terms is not None and "check_in" not in plan.terms.waits_s:
                 shorten_registrations(cluster, plan.program.pubkey(), REGISTRATION_S)
-            quotas = FaucetQuota(journal, limits), JurorQuota(journal, limits.jurors_per_address)
+            quotas = FaucetQuota(journal, limits), JurorQuota(journal, limits.jurors_per_home)
             methods = PrivateMethods(cluster, plan.program.pubkey(), mint, *quotas)
-            endpoint = PrivateEndpoint(methods.call, token, commit.durable, plain_http=plain_http)
+            endpoint = PrivateEndpoint(methods.call, access, commit.durable, plain_http=plain_http)
             nursery.start_soon(serve_asgi, endpoint, listeners, HTTP_LIMITS, tls)
             yield cluster
             nursery.cancel_scope.cancel()

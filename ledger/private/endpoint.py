@@ -1,13 +1,12 @@
 """The HTTP endpoint of a private chain.
 
-A client without the access token gets a 401 before its request body is read. Each IP address has a budget of server
+A client without an access token gets a 401 before its request body is read. Each home has a budget of server
 time, so small requests that are expensive to answer cannot overload the chain. There are no WebSockets, and thus no
 subscriptions: nodes and buyers poll.
 """
 
 from __future__ import annotations
 
-import hmac
 import math
 import time
 from collections.abc import Awaitable, Callable, Mapping
@@ -19,11 +18,11 @@ import trio
 from ...common.http_server import HttpLimits
 from ...protocol.bounded_dict import BoundedDict
 from ...protocol.callers import address_group
-from ..client.endpoint import PRIVATE_CHAIN_PATH
 from ..client.rate_limit import CALLS_HEADER, METHOD_CALLS_HEADER
 from ..json_encoding.params import RpcFault
 from ..limits import RATE_WINDOW_S, RPC_KEEPALIVE_S
 from ..server.http import answer
+from .access import UNENROLLED, ChainAccess
 
 if TYPE_CHECKING:
     from starlette.types import Receive, Scope, Send
@@ -31,29 +30,30 @@ if TYPE_CHECKING:
 HTTP_LIMITS = HttpLimits(connections=512, connections_per_address=64, idle_s=RPC_KEEPALIVE_S + 5, request_s=15.0)
 BODY_MAX_BYTES = 32 * 1024  # the largest honest request names 256 signatures
 BATCH_MAX = 16
-TIME_SHARE = 0.2  # fraction of the server's time that one address may use
-BURST_S = 2.0  # server time that one address may use in a burst
+TIME_SHARE = 0.2  # fraction of the server's time that one caller may use
+BURST_S = 2.0  # server time that one caller may use in a burst
 CALL_MIN_S = 0.001  # covers the HTTP work around a call
 SENT_BYTES_PER_S = 10 * 1024**2  # converts an answer's size into time
-ADDRESSES_MAX = 4_096
+CALLERS_MAX = 4_096
+_MEMBERS_ONLY = "this chain serves only members, who enrol with the current invite and cyxnode 0.5.0 or later"
 _RATE_LIMITED = 429
 _PROXY_HEADERS = (b"forwarded", b"x-forwarded-for", b"x-real-ip")
 
-Call = Callable[[str, str, Any], Any]  # takes the address group, the method and its parameters
+Call = Callable[[str, str, Any], Any]  # takes the caller, the method and its parameters
 
 
 class TimeBudget:
-    """A token bucket of server seconds for each address. A request is paid for afterwards, and may leave a debt."""
+    """A token bucket of server seconds for each caller. A request is paid for afterwards, and may leave a debt."""
 
     def __init__(self) -> None:
-        self._full_at = BoundedDict[str, float](ADDRESSES_MAX)
+        self._full_at = BoundedDict[str, float](CALLERS_MAX)
 
-    def wait_s(self, address: str, now_s: float) -> float:
-        """Return how long `address` must wait, or 0 if it may call now."""
-        return max(0.0, self._full_at.get(address, now_s) - now_s - BURST_S / TIME_SHARE)
+    def wait_s(self, caller: str, now_s: float) -> float:
+        """Return how long `caller` must wait, or 0 if it may call now."""
+        return max(0.0, self._full_at.get(caller, now_s) - now_s - BURST_S / TIME_SHARE)
 
-    def charge(self, address: str, cost_s: float, now_s: float) -> None:
-        self._full_at[address] = max(now_s, self._full_at.get(address, now_s)) + cost_s / TIME_SHARE
+    def charge(self, caller: str, cost_s: float, now_s: float) -> None:
+        self._full_at[caller] = max(now_s, self._full_at.get(caller, now_s)) + cost_s / TIME_SHARE
 
 
 class PrivateEndpoint:
@@ -63,10 +63,10 @@ class PrivateEndpoint:
     """
 
     def __init__(
-        self, call: Call, token: str, durable: Callable[[], Awaitable[None]], *, plain_http: bool = True
+        self, call: Call, access: ChainAccess, durable: Callable[[], Awaitable[None]], *, plain_http: bool = True
     ) -> None:
         self._call = call
-        self._path = (PRIVATE_CHAIN_PATH + token).encode()
+        self._access = access
         self._durable = durable
         self._budget = TimeBudget()
         self._plain_http = plain_http
@@ -74,8 +74,8 @@ class PrivateEndpoint:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
             return await send({"type": "websocket.close"})
-        if not hmac.compare_digest(scope["raw_path"], self._path):
-            return await _refuse(send, 401, "this chain serves only holders of its invite")
+        if self._access.caller_of(scope["raw_path"]) is None:
+            return await _refuse(send, 401, _MEMBERS_ONLY)
         if not (self._plain_http or scope["scheme"] == "https") and _client_address(scope):
             return await _refuse(send, 403, "this chain requires TLS: use the whole URL of its invite")
         if scope["method"] != "POST":
@@ -90,32 +90,36 @@ class PrivateEndpoint:
             has_more = message.get("more_body", False)
             if len(body) > BODY_MAX_BYTES:
                 return await _refuse(send, 413, f"a request has at most {BODY_MAX_BYTES} bytes")
-        address = _client_address(scope)
-        if wait_s := self._budget.wait_s(address, trio.current_time()):
+        caller = self._access.caller_of(scope["raw_path"])
+        if caller is None:  # It was removed while it sent the body.
+            return await _refuse(send, 401, _MEMBERS_ONLY)
+        if caller == UNENROLLED:
+            caller = _client_address(scope)
+        if wait_s := self._budget.wait_s(caller, trio.current_time()):
             calls = str(int(RATE_WINDOW_S * TIME_SHARE / CALL_MIN_S))
             headers = {"retry-after": str(math.ceil(wait_s)), CALLS_HEADER: calls, METHOD_CALLS_HEADER: calls}
-            return await _refuse(send, _RATE_LIMITED, "too many requests from your address", headers)
+            return await _refuse(send, _RATE_LIMITED, "too many requests from your home", headers)
         if _batch_size(body) > BATCH_MAX:
             return await _refuse(send, 413, f"a batch has at most {BATCH_MAX} requests")
-        reply = self._answer(address, body)
+        reply = self._answer(caller, body)
         await self._durable()
         await _respond(send, 200 if reply else 204, reply, {"content-type": "application/json"})
 
-    def _answer(self, address: str, body: bytes) -> bytes:
+    def _answer(self, caller: str, body: bytes) -> bytes:
         charged_until = time.thread_time()
 
         def charge(min_s: float) -> None:
             nonlocal charged_until
             start_s = charged_until
             charged_until = time.thread_time()
-            self._budget.charge(address, max(min_s, charged_until - start_s), trio.current_time())
+            self._budget.charge(caller, max(min_s, charged_until - start_s), trio.current_time())
 
         def call(method: str, params: Any) -> Any:
-            if self._budget.wait_s(address, trio.current_time()):  # an earlier call of the batch has used it up
-                raise RpcFault(_RATE_LIMITED, "too many requests from your address")
+            if self._budget.wait_s(caller, trio.current_time()):  # an earlier call of the batch has used it up
+                raise RpcFault(_RATE_LIMITED, "too many requests from your home")
             size = 0
             try:
-                result = msgspec.json.encode(self._call(address, method, params))
+                result = msgspec.json.encode(self._call(caller, method, params))
                 size = len(result)
                 return msgspec.Raw(result)
             finally:

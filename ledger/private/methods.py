@@ -17,6 +17,7 @@ from ..deployment.grant import grant_instructions
 from ..json_encoding.params import INVALID_PARAMS, METHOD_NOT_FOUND, Params, RpcFault
 from ..local.chain import LocalChain
 from ..server.methods import RpcMethods
+from .access import INVITEE
 from .quotas import Currency, FaucetQuota, JurorQuota
 
 ACCOUNT_DATA_MAX_BYTES = 2 * 1024**2  # per getMultipleAccounts call, which may name one large account 100 times
@@ -28,11 +29,12 @@ SERVED = frozenset({
     "getTokenSupply", "getTransaction", "getVersion", "isBlockhashValid", "sendTransaction", "simulateTransaction",
 })  # fmt: skip
 """An explicit allowlist, so that a method added to the local chain does not reach other machines by accident."""
+_SERVED_TO_INVITEES = frozenset({"getGenesisHash", "getAccountInfo", "getMultipleAccounts"})
 _FAUCETS: dict[str, Currency] = {"requestAirdrop": "SOL", "cyx_requestTokens": "CYX"}
 
 
 class PrivateMethods:
-    """Answers calls on behalf of a client's address group, which is empty for the operator's machine."""
+    """Answers calls on behalf of a caller, which `ChainAccess` has identified."""
 
     def __init__(
         self, cluster: LocalChain, program: Pubkey, mint: Pubkey, faucet: FaucetQuota, jurors: JurorQuota
@@ -44,17 +46,19 @@ class PrivateMethods:
         self._jurors = jurors
         self._plain = RpcMethods(cluster)
 
-    def call(self, address: str, method: str, params: Any) -> Any:
+    def call(self, caller: str, method: str, params: Any) -> Any:
         """Return the result of one call, or raise the RpcFault to send to the client."""
         if method not in SERVED and method not in _FAUCETS:
             raise RpcFault(METHOD_NOT_FOUND, f"Method not found: a private chain does not serve {method[:64]}")
+        if caller == INVITEE and method not in _SERVED_TO_INVITEES:
+            raise RpcFault(METHOD_NOT_FOUND, "an invite only enrols: run `cyxnode network join INVITE` first")
         if method in _FAUCETS:
             try:
-                return self._grant(address, _FAUCETS[method], Params(params))
+                return self._grant(caller, _FAUCETS[method], Params(params))
             except Refusal as refusal:
                 raise RpcFault(INVALID_PARAMS, str(refusal)) from None
         if method == "sendTransaction":
-            return RpcMethods(self._cluster, submit=partial(self._submit, address)).call(method, params)
+            return RpcMethods(self._cluster, submit=partial(self._submit, caller)).call(method, params)
         self._refuse_large_answers(method, Params(params))
         return self._plain.call(method, params)
 
@@ -69,7 +73,7 @@ class PrivateMethods:
                 if size > ACCOUNT_DATA_MAX_BYTES:
                     raise RpcFault(INVALID_PARAMS, f"the accounts hold more than {ACCOUNT_DATA_MAX_BYTES} bytes")
 
-    def _grant(self, address: str, currency: Currency, params: Params) -> str:
+    def _grant(self, caller: str, currency: Currency, params: Params) -> str:
         cluster = self._cluster
         receiver = params.address(0)
         amount = params.natural(1)
@@ -79,30 +83,30 @@ class PrivateMethods:
         instructions = grant_instructions(
             cluster.faucet.pubkey(), self._mint, Pubkey.from_bytes(receiver), micro_cyx=micro_cyx, lamports=lamports
         )
-        self._faucet.take(currency, amount, receiver, address, cluster.unix_s)
+        self._faucet.take(currency, amount, receiver, caller, cluster.unix_s)
         try:
             return cluster.send(sign(instructions, [cluster.faucet], cluster.latest_blockhash()[0]))
         except TransactionRefused as refusal:
             raise Refusal(f"the grant failed: {refusal}") from None
 
-    def _submit(self, address: str, raw: bytes, preflight: bool) -> str:
+    def _submit(self, caller: str, raw: bytes, preflight: bool) -> str:
         """Enforce the juror quota, then execute the transaction.
 
         New jurors are detected in a simulation's result, because a call through another program could hide the
         instruction.
         """
-        simulation = self._cluster.simulate(raw) if address else None
+        simulation = self._cluster.simulate(raw) if caller else None
         new_jurors: set[NodeId] = set()
         if simulation is not None and not isinstance(simulation, TransactionRefused):
             for key, account in simulation.post_accounts():
                 if after := self._jurors_in(account):
                     before = self._jurors_in(self._cluster.account(bytes(key)))
                     try:
-                        self._jurors.check(before, after, address)
+                        self._jurors.check(before, after, caller)
                     except Refusal as refusal:  # as a failed preflight, so that the sender knows it cannot land
                         raise TransactionRefused(str(refusal), str(refusal)) from None
                     new_jurors |= after - before
-        self._jurors.record(new_jurors, address)
+        self._jurors.record(new_jurors, caller)
         return self._cluster.send(raw, preflight=preflight)
 
     def _jurors_in(self, account: Account | None) -> set[NodeId]:

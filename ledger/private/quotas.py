@@ -1,6 +1,6 @@
 """Limits the faucet grants and juror registrations of a private network's members, and records them in a journal.
 
-Keys cost nothing, so a limit per key alone stops nobody. The limits that matter are per IP address and per day.
+Keys cost nothing, so a limit per key alone stops nobody. The limits that matter are per home and per day.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from ...protocol.units import NodeId
 Currency = Literal["CYX", "SOL"]
 LAMPORTS_PER_MICRO_CYX = 4  # SOL is limited in proportion: 2 SOL go with 500 CYX
 GRANT_COUNTED_MIN = 50 * MICRO
-"""The minimum that a grant counts toward the address and daily limits, since each costs a record and account rent."""
-ADDRESS_DAY_SHARE = 10  # without a lifetime limit per address, each gets a tenth of the network's daily limit
-ADDRESS_DAY_MIN = 1_000 * MICRO  # enough for one provider and one buyer
-ADDRESS_DAY_GRANTS_MAX = 200
-DAY_LAMPORTS_MAX = 200 * 10**9  # applies without a lifetime limit per address, since SOL buys space on disk
-_FORMER_DEFAULTS = {"faucet_per_key": 500 * MICRO, "faucet_per_address": 1_000 * MICRO, "faucet_per_day": 5_000 * MICRO}
+"""The minimum that a grant counts toward the home and daily limits, since each costs a record and account rent."""
+HOME_DAY_SHARE = 10  # without a lifetime limit per home, each gets a tenth of the network's daily limit
+HOME_DAY_MIN = 1_000 * MICRO  # enough for one provider and one buyer
+HOME_DAY_GRANTS_MAX = 200
+DAY_LAMPORTS_MAX = 200 * 10**9  # applies without a lifetime limit per home, since SOL buys space on disk
+_FORMER_DEFAULTS = {"faucet_per_key": 500 * MICRO, "faucet_per_home": 1_000 * MICRO, "faucet_per_day": 5_000 * MICRO}
 _DAY_S = 86_400
 _GRANTS = b"grant/"
 _JURORS = b"juror/"
@@ -35,14 +35,15 @@ _JURORS = b"juror/"
 class MemberLimits(msgspec.Struct, frozen=True, kw_only=True):
     """The operator's limits for members, with amounts in micro-CYX.
 
-    The limits per key and per address are lifetime totals. By default there are none, so the faucet refills every day.
+    The limits per key and per home are lifetime totals. By default there are none, so the faucet refills every day.
+    The limits per home are stored under the names that they had when they counted IP addresses.
     """
 
     faucet: bool = True
     faucet_per_key: int | None = None
-    faucet_per_address: int | None = None
+    faucet_per_home: int | None = msgspec.field(default=None, name="faucet_per_address")
     faucet_per_day: int = 10_000_000 * MICRO  # for the whole network, by UTC day; a GPU earns about 35,000 CYX a day
-    jurors_per_address: int = 2
+    jurors_per_home: int = msgspec.field(default=2, name="jurors_per_address")
     migrated: bool = False
 
     def migrate(self) -> MemberLimits:
@@ -52,25 +53,25 @@ class MemberLimits(msgspec.Struct, frozen=True, kw_only=True):
         """
         has_former = all(getattr(self, name) == value for name, value in _FORMER_DEFAULTS.items())
         if has_former and not self.migrated:
-            return MemberLimits(faucet=self.faucet, jurors_per_address=self.jurors_per_address, migrated=True)
+            return MemberLimits(faucet=self.faucet, jurors_per_home=self.jurors_per_home, migrated=True)
         return msgspec.structs.replace(self, migrated=True)
 
-    def address_per_day(self, currency: Currency) -> int | None:
-        """Return one address's daily limit in micro-CYX or lamports, or None if it has a lifetime limit instead."""
-        if self.faucet_per_address is not None:
+    def home_per_day(self, currency: Currency) -> int | None:
+        """Return one home's daily limit in micro-CYX or lamports, or None if it has a lifetime limit instead."""
+        if self.faucet_per_home is not None:
             return None
-        return max(ADDRESS_DAY_MIN * _scale(currency), self.per_day(currency) // ADDRESS_DAY_SHARE)
+        return max(HOME_DAY_MIN * _scale(currency), self.per_day(currency) // HOME_DAY_SHARE)
 
     def per_day(self, currency: Currency) -> int:
         """Return the whole network's daily limit in micro-CYX or lamports."""
         limit = self.faucet_per_day * _scale(currency)
-        return min(limit, DAY_LAMPORTS_MAX) if currency == "SOL" and self.faucet_per_address is None else limit
+        return min(limit, DAY_LAMPORTS_MAX) if currency == "SOL" and self.faucet_per_home is None else limit
 
     def __str__(self) -> str:
         limits = {
             "key": self.faucet_per_key,
-            "IP address": self.faucet_per_address,
-            "IP address and day": self.address_per_day("CYX"),
+            "home": self.faucet_per_home,
+            "home and day": self.home_per_day("CYX"),
             "day": self.faucet_per_day,
         }
         return ", ".join(f"{limit / MICRO:,.10g} CYX per {name}" for name, limit in limits.items() if limit is not None)
@@ -80,13 +81,12 @@ class _Grant(msgspec.Struct, frozen=True):
     currency: Currency
     amount: int
     key: bytes
-    address: str
+    home: str = msgspec.field(name="address")
     day: int
 
 
 class FaucetQuota:
-    """Counts grants. `address` is a client's address group, or empty for the operator's machine, which has no limit of
-    its own."""
+    """Counts grants. `home` is empty for the operator, who has no limit per home."""
 
     def __init__(self, journal: Journal, limits: MemberLimits) -> None:
         self._journal = journal
@@ -95,9 +95,9 @@ class FaucetQuota:
         for _, record in journal.items(_GRANTS):
             self._count(stored.decode(record, _Grant, "a faucet grant"))
 
-    def take(self, currency: Currency, amount: int, key: bytes, address: str, now_unix_s: int) -> None:
+    def take(self, currency: Currency, amount: int, key: bytes, home: str, now_unix_s: int) -> None:
         """Record a grant on disk before it is paid, or raise Refusal."""
-        grant = _Grant(currency, amount, key, address, now_unix_s // _DAY_S)
+        grant = _Grant(currency, amount, key, home, now_unix_s // _DAY_S)
         if not self._limits.faucet:
             raise Refusal("this network has no faucet")
         for counter, charge, limit, scope in self._charges(grant):
@@ -118,14 +118,14 @@ class FaucetQuota:
         """Yield (counter, amount to add, limit, description) for each limit that applies to a grant."""
         limits = self._limits
         scale = _scale(grant.currency)
-        daily = limits.address_per_day(grant.currency)
-        charge = max(grant.amount, GRANT_COUNTED_MIN * scale, (daily or 0) // ADDRESS_DAY_GRANTS_MAX)
+        daily = limits.home_per_day(grant.currency)
+        charge = max(grant.amount, GRANT_COUNTED_MIN * scale, (daily or 0) // HOME_DAY_GRANTS_MAX)
         if limits.faucet_per_key is not None:
             yield grant.key, grant.amount, limits.faucet_per_key * scale, "per key"
-        if grant.address and limits.faucet_per_address is not None:
-            yield grant.address, charge, limits.faucet_per_address * scale, "per IP address"
-        if grant.address and daily is not None:
-            yield (grant.address, grant.day), charge, daily, "per IP address and day"
+        if grant.home and limits.faucet_per_home is not None:
+            yield grant.home, charge, limits.faucet_per_home * scale, "per home"
+        if grant.home and daily is not None:
+            yield (grant.home, grant.day), charge, daily, "per home and day"
         yield grant.day, charge, limits.per_day(grant.currency), "per day"
 
 
@@ -134,30 +134,30 @@ def _scale(currency: Currency) -> int:
 
 
 class JurorQuota:
-    """Limits the jurors that one address may have in a pool. The faucet alone cannot: what one node needs would pay for
+    """Limits the jurors that one home may have in a pool. The faucet alone cannot: what one node needs would pay for
     five registrations if it were spread over five keys."""
 
-    def __init__(self, journal: Journal, per_address: int) -> None:
+    def __init__(self, journal: Journal, per_home: int) -> None:
         self._journal = journal
-        self._per_address = per_address
-        self._addresses_of: dict[bytes, set[str]] = {}
+        self._per_home = per_home
+        self._homes_of: dict[bytes, set[str]] = {}
         for name, _ in journal.items(_JURORS):
             entry = name.removeprefix(_JURORS)
-            self._addresses_of.setdefault(entry[:32], set()).add(entry[32:].decode())
+            self._homes_of.setdefault(entry[:32], set()).add(entry[32:].decode())
 
-    def check(self, before: Set[NodeId], after: Set[NodeId], address: str) -> None:
-        """Raise Refusal if a transaction from `address` may not change a pool's jurors from `before` to `after`."""
+    def check(self, before: Set[NodeId], after: Set[NodeId], home: str) -> None:
+        """Raise Refusal if a transaction from `home` may not change a pool's jurors from `before` to `after`."""
         new_jurors = after - before
-        existing_count = sum(address in self._addresses_of.get(key, ()) for key in after & before)
-        if address and new_jurors and existing_count + len(new_jurors) > self._per_address:
+        existing_count = sum(home in self._homes_of.get(key, ()) for key in after & before)
+        if home and new_jurors and existing_count + len(new_jurors) > self._per_home:
             raise Refusal(
-                f"this network allows {self._per_address} jurors per IP address in each pool; "
-                "its operator can raise that with `cyxnode network run --jurors-per-address N`"
+                f"this network allows {self._per_home} jurors per home in each pool; "
+                "its operator can raise that with `cyxnode network run --jurors-per-home N`"
             )
 
-    def record(self, new_jurors: Set[NodeId], address: str) -> None:
-        """Count the `new_jurors` jurors of a pool against `address` from now on."""
+    def record(self, new_jurors: Set[NodeId], home: str) -> None:
+        """Count the `new_jurors` jurors of a pool against `home` from now on."""
         for key in new_jurors:
-            if address and address not in self._addresses_of.setdefault(key, set()):
-                self._journal.put(_JURORS + key + address.encode(), b"1")
-                self._addresses_of[key].add(address)
+            if home and home not in self._homes_of.setdefault(key, set()):
+                self._journal.put(_JURORS + key + home.encode(), b"1")
+                self._homes_of[key].add(home)

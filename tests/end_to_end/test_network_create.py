@@ -1,6 +1,7 @@
 """`cyxnode network`, as operators and members run it."""
 
 import json
+import shutil
 import signal
 from functools import partial
 from pathlib import Path
@@ -10,8 +11,9 @@ import pytest
 from commands import in_process, ready_line, started, until
 from cyxnode.client.account import find_account
 from cyxnode.client.network.invite import read_invite
+from cyxnode.client.network.membership import joined_invite
 from cyxnode.client.profile import make_key
-from cyxnode.ledger.client.routes import token_of
+from cyxnode.ledger.client.routes import token_of, with_token
 from cyxnode.ledger.endpoint.behavior import parse_behavior
 from cyxnode.ledger.local_chain import serve_chain
 from cyxnode.ledger.runtime.addresses import TOKEN_PROGRAM
@@ -57,13 +59,16 @@ def test_a_private_network_from_creation_to_a_revoked_invite(tmp_path):
         assert first["fingerprint"] in succeeds(buyer, "network", "join", str(path))
         assert json.loads(succeeds(buyer, "network", "show", "--json"))["verified"]
         assert first["rpc"].startswith("https://")
-        assert find_account(home=operator).profile.rpc == read_invite(path).rpc, "its own home has joined"
+        assert joined_invite(operator) == read_invite(path), "its own home has joined"
         assert token_of(read_invite(path).rpc) not in json.dumps(first) + succeeds(operator, "network", "show")
         succeeds(buyer, "chain", "airdrop", "--cyx", "500")
         address = base58(find_account(home=buyer).profile.identity()[0].node_id)
         succeeds(operator, "network", "grant", address, "--cyx", "7", "--sol", "0.5")
         account = find_account(home=tmp_path / "program", invite=path)
-        assert (account.profile.rpc, account.faucet) == (read_invite(path).rpc, True)
+        assert account.faucet
+        assert with_token(account.profile.rpc, read_invite(path).token) == read_invite(path).rpc
+        urls = {find_account(home=home).profile.rpc for home in (operator, buyer, tmp_path / "program")}
+        assert len(urls - {read_invite(path).rpc}) == 3, "each home has its own token"
         assert "no other machine can join" in stopped(network)
     assert "cyxnode network run" in fails(operator, "network", "grant", address)
 
@@ -87,10 +92,36 @@ def test_a_private_network_from_creation_to_a_revoked_invite(tmp_path):
     assert "does not hold the chain" in fails(operator, "network", "run")
 
 
+@pytest.mark.long
+def test_a_member_is_removed_while_the_network_runs_and_returns_with_its_money(tmp_path):
+    founder, ann, ben = (tmp_path / name for name in ("founder", "ann", "ben"))
+    founder.mkdir()
+    with started(founder, "network", "create", *LOOPBACK, "--rpc-port", "0", "--json") as network:
+        invite = ready_line(network)["invite"]
+        old_invite = str(shutil.copy(invite, tmp_path))
+        assert json.loads(succeeds(ann, "network", "show", invite, "--json"))["verified"]
+        assert 'this home is "ann"' in succeeds(ann, "network", "join", invite)
+        assert 'this home is "Ann-2"' in succeeds(ben, "network", "join", invite, "--display-name", "Ann")
+        succeeds(ben, "chain", "airdrop", "--cyx", "500")
+        assert "the founder's own home" in fails(founder, "network", "remove", "founder")
+        assert "Members: founder, ann\n" in succeeds(founder, "network", "remove", "Ann-2")
+        assert "was removed" in fails(ben, "wallet", "balance")
+        for home in (ben, tmp_path / "second-home"):
+            assert "no longer accepts this invite" in fails(home, "network", "join", old_invite)
+        succeeds(ann, "chain", "airdrop", "--cyx", "500")
+        assert 'this home is "Ann-2"' in succeeds(ben, "network", "join", invite)
+        assert "500.000000 CYX" in succeeds(ben, "wallet", "balance")
+        stopped(network)
+    result = json.loads(succeeds(founder, "network", "remove", "ann", "--json"))
+    assert result == {"removed": "ann", "homes": ["founder", "Ann-2"], "invite": None, "running": False}
+
+
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
         (("run",), "no network was created"),
+        (("remove", "ann"), "no network was created"),
+        (("close",), "no network was created"),
         (("show",), "has joined no network"),
         (("join", "nothing.invite"), "invite: nothing.invite: No such file"),
         (("grant", "0"), "address: "),
@@ -145,6 +176,10 @@ def test_on_a_public_endpoint_it_names_the_cost_and_resumes_with_one_mint(tmp_pa
         (operator / "network" / "authority.json").rename(tmp_path / "offline.json")
         with started(operator, "network", "run", "--json") as network:
             assert ready_line(network) == ready
+            removal = in_process(operator, "network", "remove", "buyer")
+            assert removal.returncode == 0
+            assert "start the network once with the authority's key" in removal.stderr
+            assert "no longer accepts this invite" in fails(tmp_path / "buyer", "network", "join", ready["invite"])
             assert "costs" not in stopped(network)
         options = {"encoding": "base64", "commitment": "confirmed"}
         assert rpc_call(url, "getAccountInfo", ready["mint"], options).json()["result"]["value"] is not None

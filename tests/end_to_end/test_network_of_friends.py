@@ -64,7 +64,7 @@ def test_a_host_behind_a_nat_works_and_is_judged_and_paid(world, tmp_path):
         assert purse["done_micro_cyx"] > 0
 
         run("buyer", "chain", "airdrop", "--name", "second", "--cyx", "900000")
-        assert "per IP address" in run("buyer", "chain", "airdrop", "--name", "third", "--cyx", "100000", code=5)
+        assert "per home" in run("buyer", "chain", "airdrop", "--name", "third", "--cyx", "100000", code=5)
         assert not events(tmp_path / "creator" / "network.log", "discovery_request_refused")
         for process in providers.values():
             process.terminate()

@@ -1,8 +1,10 @@
 """A private chain over real HTTP. Clients on other loopback addresses than the server's stand for other machines."""
 
+import json
 import socket
 from base64 import b64encode
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, closing
+from http.client import HTTPConnection
 from types import SimpleNamespace
 
 import httpx2
@@ -25,6 +27,7 @@ from cyxnode.ledger.deployment.grant import grant_instructions
 from cyxnode.ledger.deployment.mint import mint_key
 from cyxnode.ledger.deployment.network import DeploymentPlan, NetworkTerms
 from cyxnode.ledger.private import endpoint
+from cyxnode.ledger.private.access import INVITEE, UNENROLLED, ChainAccess
 from cyxnode.ledger.private.chain import open_private_chain
 from cyxnode.ledger.private.quotas import MemberLimits
 from cyxnode.ledger.runtime.addresses import LOADER_PROGRAM, local_keypair, program_data_address
@@ -37,6 +40,7 @@ from ledger_world import CYX, SOL
 from patience import HANG_S
 
 TOKEN = "0123456789abcdef"
+CALLERS = {TOKEN: UNENROLLED, "ann": "ann", "ben": "ben", "invite": INVITEE}
 POOL = pool_id("float32")
 
 
@@ -49,9 +53,12 @@ def new_plan():
 def running(folder, plan):
     async def serve(task_status):
         listeners = await open_listeners("127.0.0.1", 0, field="port")
-        async with open_private_chain(folder, plan, MemberLimits(faucet_per_address=2_000 * CYX), TOKEN, listeners):
+        access = ChainAccess(CALLERS)
+        async with open_private_chain(folder, plan, MemberLimits(faucet_per_home=2_000 * CYX), access, listeners):
             origin = url_of(listeners)
-            task_status.started(SimpleNamespace(origin=origin, url=f"{origin}/invite/{TOKEN}", plan=plan))
+            task_status.started(
+                SimpleNamespace(origin=origin, url=f"{origin}/invite/{TOKEN}", plan=plan, access=access)
+            )
             await trio.sleep_forever()
 
     return served(serve)
@@ -77,14 +84,14 @@ def call(chain, method, *params, **options):
 
 
 @asynccontextmanager
-async def member(chain, source, key=None):
+async def member(chain, source, key=None, token=TOKEN):
     async with httpx2.AsyncHTTPTransport(local_address=source, verify=False) as pool:
-        rpc, key = JsonRpc(HttpTransport(pool, chain.url), "chain"), key or KeyPair.generate()
+        rpc, key = JsonRpc(HttpTransport(pool, f"{chain.origin}/invite/{token}"), "chain"), key or KeyPair.generate()
         yield rpc, LedgerClient(rpc, key, bytes(chain.plan.program.pubkey())), key
 
 
-async def register(chain, source, key=None):
-    async with member(chain, source, key) as (rpc, ledger, key):
+async def register(chain, token, source, key=None):
+    async with member(chain, source, key, token) as (rpc, ledger, key):
         await top_up(rpc, ledger, key.node_id)
         await ledger.submit(Deposit(100 * CYX, 0), Stake(100 * CYX), CheckIn(POOL, 1_000))
 
@@ -185,22 +192,45 @@ def test_a_proxy_on_the_chains_machine_is_not_exempt(chain):
         return call(chain, "cyx_requestTokens", str(Keypair().pubkey()), 1, source="127.0.0.1", **options)
 
     assert all("result" in ask(headers={"x-forwarded-for": f"10.0.0.{at}"}) for at in range(40))
-    assert "per IP address" in ask(headers={"x-forwarded-for": "10.0.0.99"})["error"]["message"]
+    assert "per home" in ask(headers={"x-forwarded-for": "10.0.0.99"})["error"]["message"]
     assert "result" in ask()
 
 
-def test_the_limits_on_jurors_and_grants_survive_a_restart(tmp_path):
+def test_the_invite_of_a_closed_network_neither_spends_nor_lists_accounts(chain):
+    url = f"{chain.origin}/invite/invite"
+    assert "result" in post(url, request("getGenesisHash")).json()
+    for method in ("sendTransaction", "requestAirdrop", "cyx_requestTokens", "getProgramAccounts"):
+        assert "an invite only enrols" in post(url, request(method)).json()["error"]["message"]
+
+
+@pytest.mark.parametrize("has_begun_request", [False, True])
+def test_a_revoked_token_loses_its_open_connection(chain, has_begun_request):
+    chain.access.replace(CALLERS | {"cai": "cai"})
+    with closing(HTTPConnection(chain.origin.removeprefix("http://"), timeout=HANG_S)) as connection:
+        connection.request("POST", "/invite/cai", json.dumps(request("getSlot")))
+        assert "result" in json.load(connection.getresponse())
+        raw = b"POST /invite/cai HTTP/1.1\r\nhost: a\r\ncontent-length: 1\r\n\r\n1"
+        split = -1 if has_begun_request else 0
+        connection.sock.sendall(raw[:split])
+        assert "result" in call(chain, "getSlot")  # The server has had time to read the first part.
+        chain.access.replace(CALLERS)
+        connection.sock.sendall(raw[split:])
+        with connection.sock.makefile("rb") as stream:
+            assert stream.read().startswith(b"HTTP/1.1 401")
+
+
+def test_the_limits_count_homes_at_any_address_and_survive_a_restart(tmp_path):
     plan, third = new_plan(), KeyPair.generate()
     with running(tmp_path, plan) as chain:
         for _ in range(2):
-            trio.run(register, chain, "127.0.0.7")
+            trio.run(register, chain, "ann", "127.0.0.8")
     with running(tmp_path, plan) as chain:
         for key in (third, None):
-            with pytest.raises(ChainRejected, match="2 jurors per IP address"):
-                trio.run(register, chain, "127.0.0.7", key)
-        with pytest.raises(LocalError, match=r"at most 2,000 CYX per IP address.*cyxnode network grant"):
-            trio.run(register, chain, "127.0.0.7")
-        trio.run(register, chain, "127.0.0.8", third)
+            with pytest.raises(ChainRejected, match="2 jurors per home"):
+                trio.run(register, chain, "ann", "127.0.0.1", key)
+        with pytest.raises(LocalError, match=r"at most 2,000 CYX per home.*cyxnode network grant"):
+            trio.run(register, chain, "ann", "127.0.0.1")
+        trio.run(register, chain, "ben", "127.0.0.8", third)
 
         async def jurors():
             async with member(chain, "127.0.0.1") as (_, ledger, _):

@@ -12,6 +12,7 @@ from cyxnode.common.http_server import open_listeners, serve_asgi
 from cyxnode.ledger.client import routes
 from cyxnode.ledger.client.http import open_http_rpc
 from cyxnode.ledger.client.routes import private_chain_url, redirect, routes_of
+from cyxnode.ledger.private.access import ChainAccess
 from cyxnode.ledger.private.endpoint import HTTP_LIMITS, PrivateEndpoint
 from cyxnode.ledger.private.tls import load_certificate
 from cyxnode.protocol.errors import ChainUnreachable, LocalError
@@ -36,7 +37,9 @@ async def start(tmp_path, nursery, monkeypatch):
 
         async def serve():
             with scope:
-                app = PrivateEndpoint(call, TOKEN, trio.lowlevel.checkpoint, plain_http=plain_http)
+                app = PrivateEndpoint(
+                    call, ChainAccess({TOKEN: "a home"}), trio.lowlevel.checkpoint, plain_http=plain_http
+                )
                 await serve_asgi(app, listeners, HTTP_LIMITS, tls)
             stopped.set()
 

@@ -1,0 +1,94 @@
+"""The founder's operations on the member list, as plain functions that print nothing.
+
+The list has one writer. If the network runs, its bootstrap node is asked to make the change.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+
+from ...client.network.address_record import signer_of
+from ...client.network.enrolment import ENROL_TIMEOUT_S, FOUNDER_KEY_FILE
+from ...client.network.invite import Invite, read_invite
+from ...client.network.member_file import read_list
+from ...client.profile import load_key
+from ...p2p.transport import Libp2pTransport
+from ...protocol.envelope import codec
+from ...protocol.errors import LocalError, PeerUnreachable
+from ...protocol.members.enrolment import MANAGE_PROTOCOL, ListChange
+from ...protocol.members.member_list import Home, MemberList
+from ...protocol.units import parse_id
+from .addresses import peer_address
+from .home_names import find_home
+from .registry import LIST_FILE, MemberRegistry, share_with_own_home
+from .state import CURRENT_INVITE, NetworkFolder, NetworkIsRunning, local_host
+
+
+@dataclass(frozen=True, slots=True)
+class ChangeResult:
+    """The list after a change. `invite` is None if a new invite is due, but has not been written yet."""
+
+    members: MemberList
+    is_running: bool
+    invite: Path | None
+
+
+def list_members(home: Path) -> MemberList:
+    """Return the member list of the network that was created in `home`. Raises LocalError if there is none."""
+    folder = NetworkFolder.of(home)
+    state = folder.require()
+    if (folder.path / LIST_FILE).exists():
+        signer = signer_of(_current_invite(folder))
+        if signed := read_list(folder.path / LIST_FILE, parse_id(state.genesis, field="genesis"), signer):
+            return signed.content
+    fix = "restart it with this release: `cyxnode network run`"
+    raise LocalError(f'the network "{state.name}" has no member list yet', field="home", fix=fix)
+
+
+async def remove_member(home: Path, name: str) -> tuple[Home, ChangeResult]:
+    """Remove the member with this name or id, close the network, and replace the invite. Raises CyxError."""
+    member = find_home(list_members(home), name)
+    if member.key == load_key(home / FOUNDER_KEY_FILE).node_id:
+        raise LocalError(f"{member.name!r} is the founder's own home", field="name", fix="name another member")
+    return member, await _change(home, ListChange(remove=member.key, new_invite=True))
+
+
+async def close_network(home: Path, *, new_invite: bool = False) -> ChangeResult:
+    """Admit only enrolled homes from now on. With `new_invite`, earlier invites stop enrolling. Raises CyxError."""
+    return await _change(home, ListChange(new_invite=new_invite))
+
+
+async def _change(home: Path, change: ListChange) -> ChangeResult:
+    list_members(home)  # This explains a missing list.
+    folder = NetworkFolder.of(home)
+    state = folder.require()
+    previous_token = _current_invite(folder).token
+    is_running = False
+    try:
+        with folder.locked():
+            registry = MemberRegistry(folder, state)
+            registry.apply(change)
+            share_with_own_home(folder, registry.signed)
+    except NetworkIsRunning:
+        is_running = True
+    if is_running:
+        await _ask_running_network(folder, change)
+    is_outdated = change.new_invite and _current_invite(folder).token == previous_token
+    return ChangeResult(list_members(home), is_running, None if is_outdated else folder.invite_path(state))
+
+
+async def _ask_running_network(folder: NetworkFolder, change: ListChange) -> None:
+    state = folder.require()
+    signer = signer_of(_current_invite(folder))
+    async with Libp2pTransport(load_key(folder.path.parent / FOUNDER_KEY_FILE)).run() as transport:
+        try:
+            await transport.connect(peer_address(local_host(state.listen), state.peer_port, signer))
+            await transport.request(signer, MANAGE_PROTOCOL, codec.encode(change), timeout_s=ENROL_TIMEOUT_S)
+        except PeerUnreachable as error:
+            text = f"the network did not confirm the change, and may be starting or stopping: {error}"
+            raise PeerUnreachable(f"{text} (fix: run this command again)") from None
+
+
+def _current_invite(folder: NetworkFolder) -> Invite:
+    return read_invite(folder.path / CURRENT_INVITE)
