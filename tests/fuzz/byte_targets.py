@@ -5,12 +5,14 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack, nullcontext
+from functools import partial
 from typing import Any
 from unittest import mock
 
 from cyxnode.bootstrap import seed_list
 from cyxnode.bootstrap.dns_seeds import resolve_dnsaddr
 from cyxnode.bootstrap.seed_list import SeedList, open_seed_list
+from cyxnode.client.network.invite import parse_invite
 from cyxnode.executor.data.tensors import BadTensors, read_tensors
 from cyxnode.executor.program.check import read_program
 from cyxnode.executor.program.ranges import input_ranges
@@ -31,6 +33,7 @@ from cyxnode.protocol.evidence import receipt as receipts
 from cyxnode.protocol.evidence.frozen import receipt2, receipt5, receipt6
 from cyxnode.protocol.evidence.verdict import assess
 from cyxnode.protocol.limits.shared import ADDRESS_MAX_CHARS, FRAME_MAX_BYTES, RESPONSE_MAX_BYTES
+from cyxnode.protocol.members.enrolment import decode_change, decode_request, decode_response
 from cyxnode.protocol.order import ConversationOrder, TrainOrder, decode_order, encode_order
 from cyxnode.protocol.ports.transport import GossipVerdict
 from cyxnode.protocol.tree import Tree, check_proof
@@ -106,6 +109,19 @@ def seeds(data: bytes) -> None:
     with mock.patch.object(seed_list, "verify", lambda *_: True) if odd else nullcontext():
         found = refused(lambda: open_seed_list(raw, KEY.node_id, NOW_S), LocalError)
     assert found is None or (isinstance(found, SeedList) and 0 < len(found.addresses) <= SEEDS_MAX)
+
+
+def enrolment(data: bytes) -> None:
+    """A message about enrolment or removal is refused, or encodes to exactly the same bytes."""
+    for decode in (decode_request, decode_response, decode_change):
+        decoded = refused(partial(decode, data), RemoteError)
+        assert decoded is None or codec.encode(decoded) == data
+
+
+def invite(data: bytes) -> None:
+    """An invite, which a stranger can present as its credential, is parsed or raises LocalError."""
+    parsed = refused(lambda: parse_invite(data, "the invite"), LocalError)
+    assert parsed is None or parsed.name.isprintable()
 
 
 def dns(data: bytes) -> None:

@@ -213,6 +213,8 @@ TARGETS: dict[str, Fuzzed] = {
     "question": Fuzzed(machine_targets.question, tuple(_streams()), _STREAM),
     "blob": Fuzzed(machine_targets.blob, tuple(_blobs()), _STREAM),
     "seeds": Fuzzed(byte_targets.seeds, (b"\0" + _SEED_FILE, b"\1" + _SEED_FILE), _JSON),
+    "enrolment": Fuzzed(byte_targets.enrolment, (), _PACK),
+    "invite": Fuzzed(byte_targets.invite, (), (b" = ", b"token", b"[", b"\n")),
     "dns": Fuzzed(byte_targets.dns, (_DNS,), (b"dnsaddr=", b"/dnsaddr/", b"/p2p/", b"\n", b"*")),
     "address": Fuzzed(byte_targets.address, (ADDRESS.encode(), b"/dns4/a.example/tcp/1/p2p/"), (b"/ip6/", b"::", b"%")),
     "receipt": Fuzzed(byte_targets.receipt, tuple(_receipts()), _JSON),
