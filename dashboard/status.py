@@ -36,7 +36,7 @@ class Amounts(Struct, frozen=True):
     slashed_micro_cyx: int = 0  # the former name of `lost_micro_cyx`
     shares_micro_cyx: int = 0  # the part of the prices that went to jurors and the treasury
     fee_lamports: int = 0  # transaction fees
-    refund_lamports: int = 0  # what buyers paid towards those fees
+    refund_lamports: int = 0  # what buyers paid towards those fees, up to release 0.4.0
 
     def __add__(self, other: Amounts) -> Amounts:
         return Amounts(*(a + b for a, b in zip(astuple(self), astuple(other), strict=True)))

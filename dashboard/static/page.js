@@ -39,7 +39,7 @@ function showEarnings({days, today, lifetime}) {
     row("Earned", "earned_micro_cyx", "sum", `Net of ${cyx(lifetime.shares_micro_cyx)} CYX that went to jurors and the treasury`),
     row("Lost", "lost_micro_cyx", lifetime.lost_micro_cyx ? "bad" : "dim", "Stake lost, mostly as deposits of failed claims"),
     row("Fees paid, SOL", "fee_lamports", "dim", "Solana transaction fees", sol),
-    row("Fees refunded, SOL", "refund_lamports", "dim", "What buyers paid towards those fees", sol)]);
+    row("Fees refunded, SOL", "refund_lamports", "dim", "What buyers paid towards those fees, up to release 0.4.0", sol)]);
 }
 
 function showBalances(identities) {

@@ -18,9 +18,9 @@ from ...common.http_server import serve_asgi
 from ..deployment.deploy import program_data
 from ..deployment.network import DeploymentPlan, deploy_network
 from ..identity_journal import open_node_journal
-from ..legacy.registration_migration import shorten_registrations
 from ..local.chain import LocalChain
 from ..local.group_commit import GroupCommit
+from ..local.registration_migration import shorten_registrations
 from ..local.seating import seat_claims
 from ..local_chain import tick
 from ..server.direct import DirectRpc

@@ -42,7 +42,7 @@ class Settlement(msgspec.Struct, frozen=True, kw_only=True):
     fees: int = 0  # What was added to that price for jurors' fees. `JurorFees` has what they got.
     bond: int = 0  # A bond lost with an objection, before release 0.4.0.
     returned: int = 0
-    lamports: int = 0  # Paid for the worker's transactions.
+    lamports: int = 0  # Paid for the worker's transactions, up to release 0.4.0.
 
 
 class JurorFees(msgspec.Struct, frozen=True):

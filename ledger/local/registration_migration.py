@@ -11,7 +11,7 @@ import structlog
 from solders.pubkey import Pubkey
 
 from ..contracts.layout import config_address, decode_config, with_short_check_in
-from ..local.chain import LocalChain
+from .chain import LocalChain
 
 _BACKUP_PREFIX = b"long-registrations/"
 _log = structlog.get_logger()
