@@ -28,6 +28,7 @@ from .contract.funding import fill_purse, keep_sol
 from .contract.market import MarketTopics
 from .contract.ports import Ports, registered_nodes
 from .contract.records import ContractStore
+from .contract.retention import prune_periodically
 from .contract.stake import StakeKeeper
 from .contract.watcher import NO_JOB
 from .juror.juror import Juror
@@ -266,6 +267,7 @@ async def open_node(
         nursery.start_soon(node.resume_contracts)
         nursery.start_soon(supervised, NO_JOB, Bookkeeper(ports.ledger, ports.journal, ports.clock).run)
         nursery.start_soon(node.publish_changes)
+        nursery.start_soon(prune_periodically, records)
         if ports.faucet is not None:
             nursery.start_soon(keep_sol, ports.faucet)
         me = base58(node.party.me)

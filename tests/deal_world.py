@@ -234,7 +234,7 @@ class DealWorld:
         order, (buys, works) = order or sample_order(seed=number), (self[buyer], self[worker])
         for blob in order.blobs.values():
             for machine in (buys, works) if work else (buys,):
-                await machine.store.put(blob, until_ms=machine.node.records.kept_until_ms())
+                await machine.node.data.of_buyer(buys.me).blobs.put(blob, until_ms=machine.node.records.kept_until_ms())
         units = decode_order(order.encoded).units
         terms = Terms(
             number=number, pool=POOL, spec_hash=order_hash(order.encoded), price=PRICE, fee=FEE, units=units,

@@ -112,6 +112,10 @@ class ModelData:
     blobs: dict[str, bytes] = field(default_factory=lambda: {cid_of(TRAIN): TRAIN})
     delay_s: float = 0.0
     drips: bool = False
+    is_unpaid_output = None
+
+    def of_buyer(self, buyer: NodeId) -> ModelData:
+        return self
 
     async def lend(
         self, cid: str, sources: Sequence[NodeId], *, job: JobId, max_bytes: int, keep_cached: bool = False

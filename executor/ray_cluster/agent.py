@@ -201,7 +201,8 @@ class MachineAgent:
         with ExitStack() as stack:
             stack.enter_context(self._cache.using(header.sizes))
             blobs: dict[str, Blob] = {cid: BlobFile(self._cache.path(cid), size) for cid, size in header.sizes.items()}
-            missing = tuple(cid for cid in header.sizes if cid not in self._cache)
+            # The cached copy of a partial blob may be another buyer's.
+            missing = tuple(cid for cid in header.sizes if cid not in self._cache or cid in header.partial)
             await channel.send(MissingBlobs(missing))
             for cid in missing:
                 if cid in header.partial:

@@ -6,12 +6,12 @@ import structlog
 
 from ...protocol.envelope.cid import is_cid
 from ...protocol.errors import LocalError
-from ...protocol.limits.data import STORED_MAX_BYTES
+from ...protocol.limits.data import INDEFINITELY_MS, STORED_MAX_BYTES
 from ...protocol.limits.shared import MICRO
 from ...protocol.ports.machine import Clock
 from ..limits.transport import DISK_SPARE_BYTES
 from .backends import BlobStorage
-from .stored_blob import TRAILER, StoredBlob, length_of
+from .stored_blob import TRAILER, StoredBlob, cid_in, length_of
 
 _log = structlog.get_logger()
 PART = ".part"
@@ -29,6 +29,7 @@ class BlobInventory:
         self.blobs: dict[str, StoredBlob] = {}
         self.pending_bytes = 0
         """Bytes in the storage that belong to no blob yet."""
+        self.is_expiry_paused = False
         self._links: dict[str, str] = {}
         lengths = storage.lengths()
         for name, length in lengths.items():
@@ -47,30 +48,33 @@ class BlobInventory:
         """Add the blob in a stored array to the index, or remove the array if it is unfinished."""
         cid = name.removesuffix(PART)
         is_partial = name.endswith(PART)
-        if is_cid(cid) and length >= TRAILER.size:
+        if is_cid(cid_in(cid)) and length >= TRAILER.size:
             until_ms, spare_ms, size = TRAILER.unpack(self._storage.read(name, length - TRAILER.size, TRAILER.size))
             if size <= STORED_MAX_BYTES and length_of(size) == length:
                 self.blobs[cid] = StoredBlob(size, until_ms, spare_ms, is_scanned=not is_partial)
                 return
-        if is_cid(cid) or name.endswith(NEW):
+        if is_cid(cid_in(cid)) or name.endswith(NEW):
             _log.info("blob_unfinished", name=name, bytes=length)
             self._storage.remove(name)
 
     def room(self) -> int:
         """Remove the expired blobs, and return the largest size that a new blob may have."""
         now_ms = self._clock.unix_ms()
-        for cid in [cid for cid in self._evictable() if self.blobs[cid].spare_ms <= now_ms]:
-            self.drop(cid)
+        for cid in self._evictable():
+            if self.blobs[cid].spare_ms <= now_ms and not self.is_expiry_paused:
+                self.drop(cid)
         free = self._free_bytes() + self._evictable_bytes()
         return max(0, free - (length_of(free) - free)) if free > 0 else 0
 
     def _evictable(self) -> list[str]:
-        """Return the blobs that may be evicted, least recently used first."""
+        """Return the blobs that may be evicted, least recently used first. Unfetched results come last."""
         now_ms = self._clock.unix_ms()
         expired_cids = [
             cid for cid, blob in self.blobs.items() if blob.until_ms <= now_ms and not blob.active_downloads
         ]
-        return sorted(expired_cids, key=lambda cid: self.blobs[cid].until_ms)
+        return sorted(
+            expired_cids, key=lambda cid: (self.blobs[cid].spare_ms == INDEFINITELY_MS, self.blobs[cid].until_ms)
+        )
 
     def _evictable_bytes(self) -> int:
         return sum(self.blobs[cid].bytes - self.blobs[cid].missing_bytes for cid in self._evictable())
@@ -94,6 +98,9 @@ class BlobInventory:
         """Return the CID that a link points to. Other names are returned unchanged."""
         return self._links.get(name, name)
 
+    def is_linked(self, name: str) -> bool:
+        return name in self._links
+
     def keep(self, cid: str, until_ms: int) -> None:
         """Extend a blob's expiry to `until_ms`. It is never shortened."""
         blob = self.blobs.get(cid)
@@ -106,6 +113,20 @@ class BlobInventory:
         blob = self.blobs.get(cid)
         if blob is not None and blob.spare_ms < until_ms:
             blob.spare_ms = until_ms
+            self._write_trailer(cid, blob)
+
+    def unspare(self, cid: str) -> None:
+        """Stop caching a blob beyond its expiry."""
+        blob = self.blobs.get(cid)
+        if blob is not None and blob.spare_ms:
+            blob.spare_ms = 0
+            self._write_trailer(cid, blob)
+
+    def expire(self, cid: str, at_ms: int) -> None:
+        """Bring a blob's expiry forward to `at_ms`, unless it is cached indefinitely."""
+        blob = self.blobs.get(cid)
+        if blob is not None and blob.until_ms > at_ms and blob.spare_ms != INDEFINITELY_MS:
+            blob.until_ms = at_ms
             self._write_trailer(cid, blob)
 
     def _write_trailer(self, cid: str, blob: StoredBlob) -> None:

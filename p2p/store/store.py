@@ -4,13 +4,14 @@ A blob and its metadata are one array (`stored_blob.py`), so no separate index h
 named after the CID, with the suffix PART while chunks are missing. Each chunk is checked against its hash on every
 read and write. Damage makes a blob partial again, so only the damaged chunk has to be fetched. A file from a model hub
 also has a link: a small file that is named after the blob's SHA-256 and contains its CID.
+A namespace (`namespace.py`) passes a longer key in place of each CID.
 """
 
 from __future__ import annotations
 
 import hashlib
 import weakref
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator
 from collections.abc import Set as AbstractSet
 from contextlib import aclosing, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
@@ -26,7 +27,8 @@ from ...protocol.ports.machine import Blob, BlobFile, Clock
 from .backends import BlobStorage, FolderStorage, MemoryStorage
 from .intake import Source, chunks_of, chunks_of_stream, size_of
 from .inventory import NEW, PART, BlobInventory, stored_name
-from .stored_blob import TRAILER, StoredBlob, leaves_match, length_of
+from .namespace import BlobNamespace
+from .stored_blob import TRAILER, StoredBlob, cid_in, leaves_match, length_of
 
 _log = structlog.get_logger()
 _VERIFIED_KEPT_MS = 60_000  # initial retention of a verified blob, until the caller extends it with `keep`
@@ -51,6 +53,12 @@ class BlobStore:
         self._blobs = self._inventory.blobs
         self._numbers = count()
 
+    def namespace(self, owner: bytes, inherited: Collection[str] = ()) -> BlobNamespace:
+        return BlobNamespace(self, owner, inherited)
+
+    def pause_expiry(self, *, paused: bool) -> None:
+        self._inventory.is_expiry_paused = paused
+
     def room(self) -> int:
         return self._inventory.room()
 
@@ -59,6 +67,12 @@ class BlobStore:
 
     def spare(self, cid: str, until_ms: int) -> None:
         self._inventory.spare(cid, until_ms)
+
+    def unspare(self, cid: str) -> None:
+        self._inventory.unspare(cid)
+
+    def expire(self, cid: str, at_ms: int) -> None:
+        self._inventory.expire(cid, at_ms)
 
     def drop(self, cid: str) -> None:
         self._inventory.drop(cid)
@@ -70,12 +84,12 @@ class BlobStore:
         blob = self._blobs.get(cid)
         return blob.size if blob is not None and blob.is_complete else None
 
-    async def put(self, source: Source, *, until_ms: int) -> str:
-        """Write a blob under a temporary name, sync it, and rename it to its CID, which is returned."""
+    async def put(self, source: Source, *, until_ms: int, key_of: Callable[[str], str] = str) -> str:
+        """Write a blob under a temporary name, sync it, and rename it to the key of its CID. Return the CID."""
         with self._new_blob(size_of(source)) as new_blob:
             for chunk in chunks_of(source):
                 await self._append(new_blob, chunk)
-            return await self._finish(new_blob, until_ms)
+            return await self._finish(new_blob, until_ms, key_of)
 
     async def put_verified(self, pieces: AsyncIterable[bytes], size: int, sha256: bytes, name: str) -> bool:
         """Store a download if it has the expected hash. Otherwise leave nothing behind and return False."""
@@ -110,13 +124,13 @@ class BlobStore:
         new_blob.size += len(chunk)
         await trio.lowlevel.checkpoint()
 
-    async def _finish(self, new_blob: _NewBlob, until_ms: int) -> str:
+    async def _finish(self, new_blob: _NewBlob, until_ms: int, key_of: Callable[[str], str] = str) -> str:
         self._storage.write(
             new_blob.name, new_blob.size, bytes(new_blob.leaves) + TRAILER.pack(until_ms, 0, new_blob.size)
         )
         await self._storage.sync(new_blob.name)
         cid = cid_of_leaves(bytes(new_blob.leaves), new_blob.size)
-        self._commit(new_blob.name, cid, new_blob.size, until_ms)
+        self._commit(new_blob.name, key_of(cid), new_blob.size, until_ms)
         return cid
 
     async def verify(self, cid: str, sha256: bytes, name: str) -> bool:
@@ -135,6 +149,9 @@ class BlobStore:
 
     def resolve(self, name: str) -> str:
         return self._inventory.resolve(name)
+
+    def is_hub_file(self, name: str) -> bool:
+        return self._inventory.is_linked(name)
 
     def _commit(self, name: str, cid: str, size: int, until_ms: int) -> None:
         """Turn a temporary array into a blob, unless that blob is already complete."""
@@ -252,7 +269,7 @@ class BlobStore:
     ) -> AsyncIterator[AbstractSet[int]]:
         """Reserve space for a download while the context is open. Afterwards only the written chunks count."""
         if not leaves_match(leaves, size, cid):
-            raise RemoteError(f"the chunk hashes do not match {cid}")
+            raise RemoteError(f"the chunk hashes do not match {cid_in(cid)}")
         needed_bytes = size if chunks is None else min(size, chunks * CHUNK_BYTES)
         if cid not in self._blobs:
             self._inventory.make_room(length_of(size) - size + needed_bytes)

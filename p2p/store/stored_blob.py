@@ -11,6 +11,7 @@ from ...protocol.envelope.cid import CHUNK_BYTES, LEAF_BYTES, chunks_in, cid_of_
 from ...protocol.limits.data import STORED_MAX_BYTES
 
 TRAILER = struct.Struct(">QQQ")  # the fields `until_ms`, `spare_ms` and `size`
+OWNER_SEPARATOR = "@"  # A blob in a namespace is stored under its CID, this character, and a hash of its owner.
 
 
 @dataclass(slots=True)
@@ -49,10 +50,15 @@ class StoredBlob:
         return CHUNK_BYTES * len(self.missing) - ((last + 1) * CHUNK_BYTES - self.size) * (last in self.missing)
 
 
-def leaves_match(leaves: bytes, size: int, cid: str) -> bool:
-    """Return whether chunk hashes and a size match a CID."""
+def cid_in(key: str) -> str:
+    """Return the CID of the blob that is stored under `key`."""
+    return key.rsplit(OWNER_SEPARATOR, 1)[0]
+
+
+def leaves_match(leaves: bytes, size: int, key: str) -> bool:
+    """Return whether chunk hashes and a size match the CID in a blob's key."""
     has_valid_length = size <= STORED_MAX_BYTES and len(leaves) == LEAF_BYTES * chunks_in(size)
-    return has_valid_length and cid_of_leaves(leaves, size) == cid
+    return has_valid_length and cid_of_leaves(leaves, size) == cid_in(key)
 
 
 def length_of(size: int) -> int:

@@ -54,31 +54,18 @@ class BlobFile:
 Blob = bytes | memoryview | BlobFile  # the large ones are never read into a node's own memory
 
 
-class Store(Protocol):
+class Blobs(Protocol):
     """Stores blobs by CID, in chunks (`envelope/cid.py`) that are verified on every read and write.
 
     A blob that would exceed the quota or the disk is refused up front with LocalError(field='disk'). Each blob expires
     at a Unix time in milliseconds, which `keep` can extend.
     """
 
-    def room(self) -> int:
-        """Return the number of bytes available for another blob."""
-
     def size(self, cid: str) -> int | None:
         """Return a blob's size, or None unless it is stored completely."""
 
     async def put(self, source: bytes | memoryview | Path | Iterable[bytes], *, until_ms: int) -> str:
         """Store bytes, a file, or pieces of any length; returns the CID."""
-
-    async def put_verified(self, pieces: AsyncIterable[bytes], size: int, sha256: bytes, name: str) -> bool:
-        """Store a download of `size` bytes if it has this hash; `resolve(name)` then finds it. The caller must `keep`
-        it."""
-
-    async def verify(self, cid: str, sha256: bytes, name: str) -> bool:
-        """Return whether a stored blob has this hash as a whole; if so, `resolve(name)` finds it from now on."""
-
-    def resolve(self, name: str) -> str:
-        """Return the CID of the verified blob whose `HubFile.cid` is `name`. Other names are returned unchanged."""
 
     async def read(self, cid: str, start: int = 0, count: int | None = None) -> bytes | None:
         """Read a blob or a range of it. Returns None if the data is missing or damaged."""
@@ -88,9 +75,6 @@ class Store(Protocol):
 
     async def view(self, cid: str) -> bytes | memoryview | None:
         """Memory-map a blob for this process. Returns None if it is missing or damaged."""
-
-    async def spool(self, size: int, fill: Callable[[Callable[[bytes], None]], Awaitable[None]]) -> memoryview:
-        """Let `fill` write `size` bytes to a temporary file, and map it. The file lives as long as the view."""
 
     def lend_part(self, cid: str) -> BlobFile | None:
         """Return a partial blob for another process to read, or None if it has no file."""
@@ -121,3 +105,38 @@ class Store(Protocol):
 
     def spare(self, cid: str, until_ms: int) -> None:
         """Cache a blob until `until_ms`. If space runs out, the least recently used such blob is evicted first."""
+
+    def unspare(self, cid: str) -> None:
+        """Undo `spare`, so that the blob is deleted when it expires."""
+
+    def expire(self, cid: str, at_ms: int) -> None:
+        """Bring a blob's expiry forward to `at_ms`, unless it is spared indefinitely."""
+
+
+class Store(Blobs, Protocol):
+    """A machine's blob store. It holds this key's own blobs, hub files, and a namespace for each other owner."""
+
+    def namespace(self, owner: bytes, inherited: Collection[str] = ()) -> Blobs:
+        """Return the blobs of `owner`. It shares only the CIDs in `inherited` with the store, and none with others."""
+
+    def pause_expiry(self, *, paused: bool) -> None:
+        """Pause or resume the deletion of expired blobs. They can still be evicted if their space is needed."""
+
+    def is_hub_file(self, name: str) -> bool:
+        """Return whether `put_verified` or `verify` has given this name to a blob."""
+
+    def room(self) -> int:
+        """Return the number of bytes available for another blob."""
+
+    async def put_verified(self, pieces: AsyncIterable[bytes], size: int, sha256: bytes, name: str) -> bool:
+        """Store a download of `size` bytes if it has this hash; `resolve(name)` then finds it. The caller must `keep`
+        it."""
+
+    async def verify(self, cid: str, sha256: bytes, name: str) -> bool:
+        """Return whether a stored blob has this hash as a whole; if so, `resolve(name)` finds it from now on."""
+
+    def resolve(self, name: str) -> str:
+        """Return the CID of the verified blob whose `HubFile.cid` is `name`. Other names are returned unchanged."""
+
+    async def spool(self, size: int, fill: Callable[[Callable[[bytes], None]], Awaitable[None]]) -> memoryview:
+        """Let `fill` write `size` bytes to a temporary file, and map it. The file lives as long as the view."""

@@ -26,6 +26,7 @@ from ...protocol.ports.ledger import Ledger
 from ...protocol.ports.machine import Clock, Journal
 from ...protocol.units import JobId, NodeId, base58
 from ..contract.events import JobEvent, Paid, Sent
+from ..contract.retention import UNFETCHED_KEPT_MS
 from .log.costs import ContractRecord, JurorFees, pending_numbers, set_pending, write_contract, write_fee
 from .log.job_log import JobLog, number_of, read_job_log
 from .log.settlement import count_juror_fees, settlement
@@ -197,13 +198,14 @@ class Bookkeeper:
     def _can_release(self, contract: Contract, slot: int) -> bool:
         """Return whether a closed contract's account can be released.
 
-        Nodes serve a result only while the account shows it as paid, so the account of an unfetched result stays for as
-        long as nodes keep it. The same applies to an unknown job, which may belong to another home with the same key.
+        Nodes serve a result only while the account shows it as paid, so the account of an unfetched result stays for a
+        year. An unknown job may belong to another home with the same key, so it stays for a week even without a result.
         """
         job_log = read_job_log(self.journal, number_of(self.journal, contract.job))
         if job_log is not None and (contract.result == NO_DIGEST or job_log.ended or job_log.job != contract.job):
             return True
-        return (slot - _last_change(contract)) * self.ledger.slot_ms > 1_000 * RESULTS_KEPT_S
+        kept_ms = 1_000 * RESULTS_KEPT_S if contract.result == NO_DIGEST else UNFETCHED_KEPT_MS
+        return (slot - _last_change(contract)) * self.ledger.slot_ms > kept_ms
 
     async def _send(self, instruction: Notice | Close | Release) -> bool:
         job = instruction.job

@@ -17,13 +17,13 @@ import trio
 from ...protocol.contract.accounts import Contract
 from ...protocol.errors import CyxError, LocalError
 from ...protocol.limits import job as limits
-from ...protocol.limits.deal import RESULTS_KEPT_S
 from ...protocol.messages.deal import Progress
 from ...protocol.messages.trade import Reason
 from ...protocol.order import TrainOrder, decode_order, encode_order
 from ...protocol.ports.machine import Store
 from ...protocol.units import JobId, NodeId, format_cyx
 from ..contract.events import JobEvent
+from ..contract.retention import UNFETCHED_KEPT_MS
 from ..wire.supervision import plain_nursery, supervised
 from .auction.auction import Sold, Unsold
 from .auction.sale import Sales
@@ -185,10 +185,9 @@ class JobRun:
                     )
                 current = None
         except ResultUnavailable as error:
-            if self.recorder.clock.unix_ms() < (self.recorder.job_log.deadline_ms or 0) + 1_000 * RESULTS_KEPT_S:
+            if self.recorder.clock.unix_ms() < (self.recorder.job_log.deadline_ms or 0) + UNFETCHED_KEPT_MS:
                 raise
-            retention = f"a result is kept for {RESULTS_KEPT_S // 86_400} days after its claim"
-            return await self._ending.end_early(self._plan, "failed", f"{retention}: {error.message}")
+            return await self._ending.end_early(self._plan, "failed", f"after a year, {error.message}")
         except (ResultLost, _CannotResume) as error:
             if isinstance(current, Purchase) and current.work is not None:
                 await self._plan_failover(current.contract, Unfinished(current.work, str(error)))

@@ -1,15 +1,14 @@
 """Stores each contract's order and claims, and serves them to authorized peers.
 
 Jurors can fetch the order from either party, so neither can block verification. Once the chain has paid a claim, the
-buyer can fetch it and its result for a week, from the worker or from a juror that approved it.
+buyer can fetch it and its result from the worker or from a juror that approved it. A provider stores each buyer's blobs
+in a separate namespace, and `retention.py` decides how long they stay.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Any
 
 import msgspec
@@ -21,8 +20,9 @@ from ...protocol import stored
 from ...protocol.bounded_dict import BoundedDict
 from ...protocol.contract.accounts import NO_DIGEST, Contract
 from ...protocol.envelope.envelope import Signed
-from ...protocol.errors import LocalError, NotReady, Refusal
+from ...protocol.errors import NotReady, Refusal
 from ...protocol.hub import GATED
+from ...protocol.limits.data import FETCHED_KEPT_S, INDEFINITELY_MS
 from ...protocol.limits.deal import CONTRACTS_KNOWN_MAX, RESULTS_KEPT_S
 from ...protocol.messages.deal import (
     Approval,
@@ -33,18 +33,18 @@ from ...protocol.messages.deal import (
     OrderAnswer,
     OrderRequest,
 )
-from ...protocol.order import decode_order
+from ...protocol.order import TrainOrder, decode_order
+from ...protocol.ports.machine import Blobs
 from ...protocol.tree import PartHashes
-from ...protocol.units import JobId, NodeId, base58
+from ...protocol.units import Buffer, JobId, NodeId, base58
 from ..data.service import DataService
 from ..wire.protocols import CLAIM_FILE, JUDGED_ORDER
-from ..wire.supervision import supervised
 from . import retention
 from .instalments import digest_of, read_claim
-from .watcher import NO_JOB, ContractWatcher
+from .watcher import ContractWatcher
 
 PREFIX = retention.RECORDS
-UNFETCHED_KEPT_MS = 365 * 86_400_000
+HOLDS_INPUTS = b"inputs/"  # Marks the jobs whose inputs this worker has not released yet.
 IN_USE_S = 5 * 86_400.0
 """How long a record counts as in use after an access, in running time. No contract waits longer for its next step."""
 
@@ -103,6 +103,8 @@ class StoredContract(msgspec.Struct, frozen=True, kw_only=True):
     contract: Contract | None = None  # Buyer only: the last state read from the chain.
     cancelled: bool = False
     closed: bool = False  # Whether the buyer has processed the contract's outcome.
+    inherited_blobs: tuple[str, ...] | None = None
+    """The blobs that were stored before release 0.5.0, outside the buyer's namespace. None means all of them."""
 
     # Before release 0.4.0 a contract had a single claim, which these fields describe.
     file: bytes = b""
@@ -130,6 +132,20 @@ class StoredContract(msgspec.Struct, frozen=True, kw_only=True):
         return *referenced, *(cid for cid in self.blobs if cid not in legacy_blobs)
 
     @property
+    def result_blobs(self) -> frozenset[str]:
+        """The blobs that the buyer fetches. Reading a checkpoint also takes the order's captured graph."""
+        cids = {*self.saved, *(cid for entry in self.all_claims for cid in entry.blobs)}
+        if self.saved and self.order and isinstance(order := decode_order(self.order), TrainOrder):
+            cids.add(order.program)
+        return frozenset(cids)
+
+    @property
+    def blobs_outside_namespace(self) -> tuple[str, ...]:
+        if self.inherited_blobs is None:
+            return tuple(sorted(self.needed_blobs | self.result_blobs))
+        return self.inherited_blobs
+
+    @property
     def needed_blobs(self) -> frozenset[str]:
         return frozenset((*self.order_blobs, *self.saved, *(cid for entry in self.claims for cid in entry.blobs)))
 
@@ -142,11 +158,14 @@ class ContractStore:
     data: DataService
     _last_used_s: BoundedDict[JobId, float] = field(default_factory=lambda: BoundedDict(CONTRACTS_KNOWN_MAX))
     _needed_blobs: BoundedDict[JobId, frozenset[str]] = field(default_factory=lambda: BoundedDict(CONTRACTS_KNOWN_MAX))
+    _delivered: BoundedDict[tuple[JobId, str], None] = field(default_factory=lambda: BoundedDict(CONTRACTS_KNOWN_MAX))
+    """The outputs that were not in the store before their own job delivered them."""
 
     def start(self) -> None:
         """Start serving orders, claims and blobs, including those stored before a restart."""
         self.prune()
-        self.data.by_contract = self._may_fetch_blob
+        self.data.by_contract = self._blobs_to_serve
+        self.data.is_unpaid_output = self._is_unpaid_output
         self.chain.party.wire.serve(JUDGED_ORDER, OrderRequest, self._serve_order)
         self.chain.party.wire.serve(CLAIM_FILE, ClaimRequest, self._serve_claim)
 
@@ -158,12 +177,19 @@ class ContractStore:
 
     def get(self, job: JobId) -> StoredContract | None:
         value = self.chain.party.journal.get(PREFIX + job)
-        return _read(job, value) if value else None
+        if not value:
+            return None
+        record = self.decode(job, value)
+        return replace(record, inherited_blobs=record.blobs_outside_namespace)
+
+    @staticmethod
+    def decode(job: JobId, value: bytes) -> StoredContract:
+        return stored.decode(value, StoredContract, f"the journal's record of contract {base58(job)}")
 
     def items(self) -> Iterator[tuple[JobId, StoredContract]]:
         for key, value in self.chain.party.journal.items(PREFIX):
             job = JobId(key.removeprefix(PREFIX))
-            yield job, _read(job, value)
+            yield job, self.decode(job, value)
 
     def of(self, job: JobId) -> StoredContract:
         """Return the record of an active contract, which must exist, and mark it as in use."""
@@ -174,7 +200,9 @@ class ContractStore:
 
     def open(self, job: JobId, requester: NodeId, worker: NodeId, **fields: Any) -> None:
         """Create or update a record with these fields, and keep it and its blobs for a week."""
-        record = self.get(job) or StoredContract(requester=requester, worker=worker, until_ms=0)
+        record = self.get(job) or StoredContract(requester=requester, worker=worker, until_ms=0, inherited_blobs=())
+        if worker == self.chain.party.me and "order" in fields:
+            self.chain.party.journal.note(HOLDS_INPUTS + job, b"1")
         self._save(job, replace(record, **fields))
         self.prune()
 
@@ -203,38 +231,96 @@ class ContractStore:
         self._needed_blobs[job] = replace(record, claims=tuple(remaining)).needed_blobs
         if len(remaining) < len(record.claims):
             self.update(job, claims=tuple(remaining))
-            for cid in record.needed_blobs.difference(*self._needed_blobs.values()):
-                self.data.store.drop(cid)
+            blobs = self.data_for(record).blobs
+            for cid in record.needed_blobs:
+                if not any(other.requester == record.requester for _, other in self._recent_users(cid)):
+                    blobs.drop(cid)
+
+    def _recent_users(self, cid: str) -> Iterator[tuple[JobId, StoredContract]]:
+        """Yield the recently used contracts that need a blob."""
+        for job in [job for job, cids in self._needed_blobs.items() if cid in cids]:
+            if (record := self.get(job)) is not None:
+                yield job, record
 
     def _save(self, job: JobId, record: StoredContract) -> None:
         until_ms = max(record.until_ms, self.kept_until_ms())
-        store = self.data.store
+        data = self.data_for(record)
         self.chain.party.journal.put(PREFIX + job, stored.encode(replace(record, until_ms=until_ms)))
         self._needed_blobs[job] = record.needed_blobs
         for cid in self._needed_blobs[job]:
             self.data.revoke(cid, job)  # The auction's other winners no longer need access.
-            store.keep(store.resolve(cid), until_ms)
+            data.keep(cid, until_ms)
+        if record.requester != self.chain.party.me:
+            for cid in record.result_blobs:
+                data.blobs.spare(cid, INDEFINITELY_MS)
 
     def prune(self) -> None:
         """Start removing expired records in the background, at most once an hour."""
-        party = self.chain.party
-        now_ms = self.chain.party.wire.clock.unix_ms()
-        with suppress(LocalError):  # a full disk
-            if retention.is_due(party.journal, now_ms):
-                has_expired = partial(self._has_expired, now_ms)
-                party.nursery.start_soon(supervised, NO_JOB, retention.prune, party.journal, has_expired)
+        retention.start_pruning(self)
 
-    def _has_expired(self, now_ms: int, job: JobId, value: bytes) -> bool:
-        """Return whether a record may be deleted.
+    def is_in_use(self, job: JobId) -> bool:
+        return job in self._last_used_s and trio.current_time() - self._last_used_s[job] < IN_USE_S
 
-        A buyer keeps the record of an unfetched job for a year. A record in use is kept too, since it may have passed
-        its expiry time while the machine was suspended.
+    # blobs ----------------------------------------------------------------------------------------------------------
+
+    def data_for(self, record: StoredContract) -> DataService:
+        """Return the download client that sees only the blobs of a record's buyer."""
+        return self.data.of_buyer(record.requester, record.blobs_outside_namespace)
+
+    def data_of(self, job: JobId, buyer: NodeId) -> DataService:
+        """Return the download client for a contract, which need not have a record yet."""
+        record = self.get(job)
+        return self.data.of_buyer(buyer) if record is None else self.data_for(record)
+
+    async def view_output(self, contract: Contract, cid: str, sources: Sequence[NodeId], max_bytes: int) -> Buffer:
+        """Download a blob that a claim names, and return it.
+
+        A copy from another job does not count. A worker could otherwise claim that job's weights by their CID, and
+        then fetch them as its own result.
         """
-        record = _read(job, value)
-        if record.requester == self.chain.party.me and not record.closed:
-            return record.until_ms + UNFETCHED_KEPT_MS < now_ms
-        in_use = job in self._last_used_s and trio.current_time() - self._last_used_s[job] < IN_USE_S
-        return record.until_ms < now_ms and not in_use
+        job = contract.job
+        data = self.data_of(job, contract.requester)
+        if (job, cid) not in self._delivered and not self._was_delivered(job, cid):
+            await data.require_delivery(cid, sources, job=job, max_bytes=max_bytes)
+            self._delivered[job, cid] = None
+        return await data.view(cid, sources, job=job, max_bytes=max_bytes)
+
+    def _was_delivered(self, job: JobId, cid: str) -> bool:
+        """Return whether a job's record shows that the job has supplied a blob. A buyer stores `saved` unchecked."""
+        if (record := self.get(job)) is None:
+            return False
+        return (
+            cid == record.state or cid in record.order_blobs or any(cid in entry.blobs for entry in record.all_claims)
+        )
+
+    async def _is_unpaid_output(self, cid: str, job: JobId) -> bool:
+        if cid in self._needed_blobs.get(job, ()):
+            return False
+        for other_job, record in self._recent_users(cid):
+            is_output = cid in record.result_blobs and cid not in record.order_blobs
+            is_on_chain = is_output and await self.chain.recent(other_job) is not None
+            if is_on_chain and not await self._may_fetch_blob(cid, other_job, NodeId(record.requester)):
+                return True
+        return False
+
+    def release_inputs(self, is_over: Callable[[JobId], bool]) -> None:
+        """Let the inputs of this worker's finished contracts expire, unless the buyer's other contracts need them.
+
+        They stay for FETCHED_KEPT_S, since the job may continue in another contract.
+        """
+        journal = self.chain.party.journal
+        jobs = [JobId(key.removeprefix(HOLDS_INPUTS)) for key, _ in journal.items(HOLDS_INPUTS)]
+        records = {job: record for job in jobs if (record := self.get(job)) is not None}
+        needed = {
+            (record.requester, cid) for job, record in records.items() if not is_over(job) for cid in record.order_blobs
+        }
+        expiry_ms = self.chain.party.wire.clock.unix_ms() + round(1_000 * FETCHED_KEPT_S)
+        for job in filter(is_over, jobs):
+            if (record := records.get(job)) is not None:
+                for cid in record.order_blobs:
+                    if (record.requester, cid) not in needed and cid not in record.blobs_outside_namespace:
+                        self.data_for(record).blobs.expire(cid, expiry_ms)
+            journal.note(HOLDS_INPUTS + job, b"")
 
     # serving --------------------------------------------------------------------------------------------------------
 
@@ -272,6 +358,12 @@ class ContractStore:
         )
         return any(checkpoint in entry.claim.saved for entry in unpaid)
 
+    async def _blobs_to_serve(self, cid: str, job: JobId, node: NodeId) -> Blobs | None:
+        """Return the blobs from which `node` may fetch `cid` for a job, or None if it may not."""
+        if not await self._may_fetch_blob(cid, job, node) or (record := self.get(job)) is None:
+            return None
+        return self.data.store if self.data.store.is_hub_file(cid) else self.data_for(record).blobs
+
     async def _may_fetch_blob(self, cid: str, job: JobId, node: NodeId) -> bool:
         """Return whether `node` may fetch a blob of a job.
 
@@ -287,6 +379,8 @@ class ContractStore:
             return is_worker and any(cid == file.cid for file in decode_order(record.order).gated_files)
         if cid in record.order_blobs:
             return True
+        if record.requester == self.chain.party.me:  # The worker chose a claim's CIDs, and could name any of our blobs.
+            return False
         if cid in record.saved:
             return node != record.requester or not await self._is_unpaid(job, record, cid)
         for stored_claim in record.all_claims:
@@ -312,7 +406,3 @@ class ContractStore:
         return Claimed(
             job=job, claim=stored_claim.approved, history=stored_claim.history or UNSET, former_opinions=record.opinions
         )
-
-
-def _read(job: JobId, value: bytes) -> StoredContract:
-    return stored.decode(value, StoredContract, f"the journal's record of contract {base58(job)}")

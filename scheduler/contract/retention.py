@@ -1,24 +1,35 @@
-"""Removes old contract records from the journal, in the background.
+"""Removes old contract records and their results, in the background.
+
+A provider keeps a result for a week, and after that until its buyer has fetched it or the disk is needed. A buyer
+releases a contract's account once it has saved the result, so the chain shows which results are still unfetched.
 
 Neither a start nor a job ever waits for a pass over all records, so a journal may hold any number of them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING
 
 import structlog
 import trio
 
-from ...protocol.errors import DamagedRecord
+from ...protocol.errors import DamagedRecord, LocalError, RemoteError
+from ...protocol.limits.data import INDEFINITELY_MS
 from ...protocol.ports.machine import Journal
 from ...protocol.units import JobId
+from ..wire.supervision import supervised
+from .watcher import NO_JOB
+
+if TYPE_CHECKING:
+    from .records import ContractStore, StoredContract
 
 RECORDS = b"case/"
 METRICS_PAGES = b"metrics/"  # A worker's metrics log, by job and page number.
 LAST_PRUNED = b"pruned-at"
 FORMER_OPINIONS = b"juror/", b"pruning/"  # Jurors of older releases used these keys to avoid signing twice.
 PRUNE_INTERVAL_MS = 3_600_000
+UNFETCHED_KEPT_MS = 365 * 86_400_000  # How long a buyer keeps the record of a job that it has not fetched.
 log = structlog.get_logger()
 
 
@@ -31,31 +42,107 @@ def is_due(journal: Journal, now_ms: int) -> bool:
     return True
 
 
-async def prune(journal: Journal, has_expired: Callable[[JobId, bytes], bool]) -> None:
-    """Delete the contract records for which `has_expired` is true.
+def start_pruning(records: ContractStore) -> None:
+    """Start a pass over all records, if one is due.
+
+    No blob expires during the pass, since a machine that was off for a week may hold expired blobs that are needed.
+    """
+    party = records.chain.party
+    with suppress(LocalError):  # a full disk
+        if is_due(party.journal, party.wire.clock.unix_ms()):
+            records.data.store.pause_expiry(paused=True)
+            party.nursery.start_soon(supervised, NO_JOB, _prune, records)
+
+
+async def prune_periodically(records: ContractStore) -> None:
+    """Prune until cancelled, so that an idle node also deletes what has expired."""
+    while True:
+        await trio.sleep(PRUNE_INTERVAL_MS / 1_000)
+        start_pruning(records)
+
+
+async def _prune(records: ContractStore) -> None:
+    """Delete the expired records, and let their results expire. Corrupted records stay, since they may concern money.
 
     The work is split by the first byte of the job id. Ids are hashes, so the 256 batches are about equal in size.
     """
-    for id_prefix in (bytes([first_byte]) for first_byte in range(256)):
-        with journal.exclusive():
-            _prune_records(journal, id_prefix, has_expired)
-        await trio.lowlevel.checkpoint()
+    journal = records.chain.party.journal
+    results = _ResultSweep(records)
+    try:
+        for id_prefix in (bytes([first_byte]) for first_byte in range(256)):
+            for key, value in list(journal.items(RECORDS + id_prefix)):
+                job = JobId(key.removeprefix(RECORDS))
+                try:
+                    record = records.decode(job, value)
+                    is_deleted = await _has_expired(records, job, record) and _delete(journal, job, value)
+                    results.add(record, is_deleted=is_deleted)
+                except (DamagedRecord, RemoteError) as error:
+                    log.warning("a stored record is corrupted", cause=str(error))
+            for prefix in FORMER_OPINIONS:
+                for key, _ in list(journal.items(prefix + id_prefix)):
+                    journal.note(key, b"")
+            await trio.lowlevel.checkpoint()
+        results.release_unneeded()
+    finally:
+        records.data.store.pause_expiry(paused=False)
 
 
-def _prune_records(journal: Journal, id_prefix: bytes, has_expired: Callable[[JobId, bytes], bool]) -> None:
-    """Prune one batch of records. Corrupted records are kept, since they may concern money."""
-    for key, value in list(journal.items(RECORDS + id_prefix)):
-        try:
-            job = JobId(key.removeprefix(RECORDS))
-            if has_expired(job, value):
-                for page_key, _ in list(journal.items(METRICS_PAGES + job)):
-                    journal.note(page_key, b"")
-                journal.note(key, b"")
-        except DamagedRecord as error:
-            log.warning("a stored record is corrupted", cause=str(error))
-    for prefix in FORMER_OPINIONS:
-        for key, _ in list(journal.items(prefix + id_prefix)):
-            journal.note(key, b"")
+class _ResultSweep:
+    """Finds the results that only deleted records refer to. Identical jobs of one buyer share their blobs."""
+
+    def __init__(self, records: ContractStore) -> None:
+        self._records = records
+        self._deleted_records: list[StoredContract] = []
+        self._needed: set[tuple[bytes, str]] = set()
+
+    def add(self, record: StoredContract, *, is_deleted: bool) -> None:
+        if record.requester == self._records.chain.party.me or not (cids := record.result_blobs):
+            return
+        if is_deleted:
+            self._deleted_records.append(record)
+            return
+        blobs = self._records.data_for(record).blobs
+        for cid in cids:
+            self._needed.add((record.requester, cid))
+            blobs.spare(cid, INDEFINITELY_MS)  # Releases before 0.5.0 did not spare their results.
+
+    def release_unneeded(self) -> None:
+        for record in self._deleted_records:
+            for cid in record.result_blobs:
+                if (record.requester, cid) not in self._needed:
+                    self._records.data_for(record).blobs.unspare(cid)
+
+
+async def _has_expired(records: ContractStore, job: JobId, record: StoredContract) -> bool:
+    """Return whether a record may be deleted.
+
+    A record in use is kept, since it may have passed its expiry time while the machine was suspended.
+    """
+    chain = records.chain
+    now_ms = chain.party.wire.clock.unix_ms()
+    is_buyer = record.requester == chain.party.me
+    if is_buyer and not record.closed:
+        return record.until_ms + UNFETCHED_KEPT_MS < now_ms
+    if record.until_ms >= now_ms or records.is_in_use(job):
+        return False
+    if is_buyer or not record.all_claims:
+        return True
+    blobs = records.data_for(record).blobs
+    if all(blobs.size(cid) is None for cid in record.result_blobs):
+        return True
+    contract = await chain.read(job)
+    return contract is None or (contract.closed and not contract.paid_units)
+
+
+def _delete(journal: Journal, job: JobId, value: bytes) -> bool:
+    """Delete a record with its metrics log, unless it has changed since it was read. Return whether it was deleted."""
+    with journal.exclusive():
+        if journal.get(RECORDS + job) != value:
+            return False
+        for page_key, _ in list(journal.items(METRICS_PAGES + job)):
+            journal.note(page_key, b"")
+        journal.note(RECORDS + job, b"")
+    return True
 
 
 def _decode_time(value: bytes | None) -> int:

@@ -43,7 +43,8 @@ class HubFetcher:
         lock = self._locks.setdefault(file.cid, trio.Lock())
         async with lock:
             for _ in range(READS_MAX):
-                if store.size(store.resolve(file.cid)) is None:
+                # A small blob's CID is its SHA-256, so an order could otherwise pass it off as a hub file.
+                if not store.is_hub_file(file.cid) or store.size(store.resolve(file.cid)) is None:
                     await self._fetch(file, store, peers)
                 cid = store.resolve(file.cid)
                 now_ms = clock.unix_ms()

@@ -29,7 +29,7 @@ from ...protocol.limits.trade import DATA_MIN_BYTES_PER_S
 from ...protocol.messages.deal import DataAnswer, DataRange, DataRequest, Given, OrderAnswer, OrderRequest
 from ...protocol.order import as_judged, decode_order, order_hash
 from ...protocol.ports.compute import Order
-from ...protocol.ports.machine import Blob, Store
+from ...protocol.ports.machine import Blob, Blobs, Store
 from ...protocol.ports.transport import Stream
 from ...protocol.units import Buffer, JobId, NodeId, base58
 from ..wire.protocols import JUDGED_ORDER, ORDER
@@ -52,13 +52,15 @@ Download = Callable[[Callable[[], Awaitable[int]]], Awaitable[object]]
 
 @dataclass(slots=True)
 class DataService:
-    """One node's blob server and download client."""
+    """One node's blob server and download client. Downloads go to `blobs`."""
 
     wire: Wire
     store: Store
     hub: HubFetcher = field(default_factory=HubFetcher)
-    by_contract: Callable[[str, JobId, NodeId], Awaitable[bool]] | None = None
-    """Returns whether a contract in the journal entitles a node to a blob. It is consulted if there is no grant."""
+    by_contract: Callable[[str, JobId, NodeId], Awaitable[Blobs | None]] | None = None
+    """Returns where to read a blob if a contract entitles a node to it. It is consulted if there is no grant."""
+    is_unpaid_output: Callable[[str, JobId], Awaitable[bool]] | None = None
+    """Returns whether a blob that a job names as an input is the unpaid output of another job."""
     on_sent: Callable[[JobId, NodeId, int], None] = lambda job, node, size: None
     """Called with the job, the receiver and the size of each chunk that was sent."""
     _grants: dict[tuple[str, JobId], tuple[AccessRule, int]] = field(default_factory=dict)
@@ -67,6 +69,22 @@ class DataService:
         default_factory=lambda: PeerLimiter(limits.SERVED_PER_PEER_MAX, limits.SERVED_MAX)
     )
     _download_limiter: PeerLimiter = field(default_factory=lambda: PeerLimiter(limits.SERVED_PER_PEER_MAX))
+    _namespace: Blobs | None = None
+
+    @property
+    def blobs(self) -> Blobs:
+        """The blobs that this service may use: our own, or those of the buyer given to `of_buyer`."""
+        return self.store if self._namespace is None else self._namespace
+
+    def of_buyer(self, buyer: bytes, inherited: Collection[str] = ()) -> DataService:
+        """Return a download client that sees only the blobs of one buyer, and hub files."""
+        return replace(self, _namespace=None if buyer == self.wire.me else self.store.namespace(buyer, inherited))
+
+    def keep(self, cid: str, until_ms: int) -> None:
+        """Keep a blob or a hub file at least until `until_ms`."""
+        self.blobs.keep(cid, until_ms)
+        if self.store.is_hub_file(cid):
+            self.store.keep(self.store.resolve(cid), until_ms)
 
     def start(self) -> None:
         self.wire.transport.serve_stream(DATA, self.serve)
@@ -90,31 +108,32 @@ class DataService:
         frame = await self._receive(stream, REQUEST_TIMEOUT_S)
         request = codec.decode(frame or b"", DataRequest, max_bytes=_REQUEST_BYTES)
         deadline = trio.current_time() + limits.SERVE_QUEUE_TIMEOUT_S
-        entitled = None
-        with trio.move_on_at(deadline):
-            entitled = await self._is_authorized(request, stream.peer)
-        if entitled is False:
+        blobs = None
+        with trio.move_on_at(deadline) as authorization:
+            blobs = await self._authorize(request, stream.peer)
+        if blobs is None and not authorization.cancelled_caught:
             _log.info("data_refused", peer=base58(stream.peer), job=base58(request.job), cid=request.cid)
             return await self._decline(stream, Given.REFUSED)
         async with self._upload_limiter.take(stream.peer, until=deadline) as has_slot:
             request = replace_struct(request, cid=self.store.resolve(request.cid))
-            size = self.store.size(request.cid)
-            if entitled and has_slot and size is not None:
-                return await self._send_blob(stream, request, size)
-        await self._decline(stream, Given.ABSENT if entitled and has_slot else Given.BUSY)
+            if blobs is not None and has_slot and (size := blobs.size(request.cid)) is not None:
+                return await self._send_blob(stream, request, blobs, size)
+        await self._decline(stream, Given.ABSENT if blobs is not None and has_slot else Given.BUSY)
 
-    async def _is_authorized(self, request: DataRequest, peer: NodeId) -> bool:
+    async def _authorize(self, request: DataRequest, peer: NodeId) -> Blobs | None:
+        """Return the blobs from which a request may be served, or None if the peer is not entitled."""
         allowed, until_ms = self._grants.get((request.cid, JobId(request.job)), ((), 0))
         if until_ms <= self.wire.clock.unix_ms():
-            return self.by_contract is not None and await self.by_contract(request.cid, JobId(request.job), peer)
-        return await allowed(peer) if callable(allowed) else peer in allowed
+            return None if self.by_contract is None else await self.by_contract(request.cid, JobId(request.job), peer)
+        is_allowed = await allowed(peer) if callable(allowed) else peer in allowed
+        return self.store if is_allowed else None
 
     async def _decline(self, stream: Stream, status: Given) -> None:
         await stream.send(codec.encode(DataAnswer(given=status, size=0)))
         await self._receive(stream, REQUEST_TIMEOUT_S)  # The peer closes the stream once it has read the response.
 
-    async def _send_blob(self, stream: Stream, request: DataRequest, size: int) -> None:
-        size_and_leaves = self.store.leaves(request.cid) if request.leaves else (size, b"")
+    async def _send_blob(self, stream: Stream, request: DataRequest, blobs: Blobs, size: int) -> None:
+        size_and_leaves = blobs.leaves(request.cid) if request.leaves else (size, b"")
         if size_and_leaves is None:
             return await self._decline(stream, Given.ABSENT)
         await stream.send(codec.encode(DataAnswer(given=Given.YES, size=size)))
@@ -124,7 +143,7 @@ class DataService:
         while remaining_chunks > 0 and (frame := await self._receive(stream, limits.CHUNK_TIMEOUT_S)) is not None:
             chunk_range = codec.decode(frame, DataRange, max_bytes=_REQUEST_BYTES)
             for index in range(chunk_range.first, chunk_range.first + chunk_range.count):
-                chunk = self.store.chunk(request.cid, index)
+                chunk = blobs.chunk(request.cid, index)
                 if chunk is None or not remaining_chunks:
                     return
                 await send_frame(stream, chunk, limits.CHUNK_TIMEOUT_S)
@@ -143,14 +162,14 @@ class DataService:
 
     async def fetch(self, cid: str, sources: Sequence[NodeId], *, job: JobId, max_bytes: int) -> bytes:
         """Download a blob if necessary, and return its contents in memory."""
-        return await self._download_and_read(self.store.read, cid, sources, job, max_bytes)
+        return await self._download_and_read(self.blobs.read, cid, sources, job, max_bytes)
 
     async def view(self, cid: str, sources: Sequence[NodeId], *, job: JobId, max_bytes: int) -> Buffer:
         """Download a worker's result and return it, memory-mapped if it is large.
 
         The minimum transfer rate is lower than for other blobs.
         """
-        read = self.store.read if max_bytes <= limits.WHOLE_MAX_BYTES else self.store.view
+        read = self.blobs.read if max_bytes <= limits.WHOLE_MAX_BYTES else self.blobs.view
         await self.bring(cid, sources, job=job, max_bytes=max_bytes, min_bytes_per_s=limits.RESULT_MIN_BYTES_PER_S)
         buffer: Buffer = await self._download_and_read(read, cid, sources, job, max_bytes)
         return buffer
@@ -162,9 +181,9 @@ class DataService:
 
         Set `keep_cached` if later jobs are likely to need the blob, so that it stays cached.
         """
-        blob: Blob = await self._download_and_read(self.store.lend, cid, sources, job, max_bytes)
+        blob: Blob = await self._download_and_read(self.blobs.lend, cid, sources, job, max_bytes)
         if keep_cached:
-            self.store.spare(cid, self.wire.clock.unix_ms() + round(1000 * limits.FROZEN_KEPT_S))
+            self.blobs.spare(cid, self.wire.clock.unix_ms() + round(1000 * limits.FROZEN_KEPT_S))
         return blob
 
     async def lend_part(self, cid: str, sources: Sequence[NodeId], *, job: JobId, download: Download) -> Blob:
@@ -176,9 +195,9 @@ class DataService:
         async def bring(chunks: Collection[int]) -> None:
             await download(partial(self.bring, cid, sources, job=job, chunks=chunks))
 
-        if self.store.size(cid) is None:
+        if self.blobs.size(cid) is None:
             size = await self.bring(cid, sources, job=job, chunks=range(limits.HEADER_CHUNKS))
-            if size > limits.WHOLE_MAX_BYTES and (part := self.store.lend_part(cid)) is not None:
+            if size > limits.WHOLE_MAX_BYTES and (part := self.blobs.lend_part(cid)) is not None:
                 return replace(part, bring=bring)
         return await self.lend(cid, sources, job=job, max_bytes=limits.STORED_MAX_BYTES)
 
@@ -193,6 +212,15 @@ class DataService:
             for node in remote_nodes
         ]
         return await self.hub.lend(file, self.store, self.wire.clock, sources)
+
+    async def require_delivery(self, cid: str, sources: Sequence[NodeId], *, job: JobId, max_bytes: int) -> None:
+        """Download a second copy of a stored blob and discard it, as proof that a source has more than its CID."""
+        if self.blobs.size(cid) is not None:
+            scratch = replace(self, _namespace=self.store.namespace(b"delivery/" + job))
+            await scratch.bring(
+                cid, sources, job=job, max_bytes=max_bytes, min_bytes_per_s=limits.RESULT_MIN_BYTES_PER_S
+            )
+            scratch.blobs.drop(cid)
 
     async def _download_and_read(
         self,
@@ -224,14 +252,14 @@ class DataService:
         The data is kept for at least FETCHED_KEPT_S, which `store.keep` can extend. Raises NotFetched with each
         source's failure, or LocalError(field='disk') before the transfer begins if there is no space.
         """
-        size = self.store.size(cid)
+        size = self.blobs.size(cid)
         try:
             if size is None:
                 remote_nodes = [node for node in dict.fromkeys(sources) if node != self.wire.me][: limits.SOURCES_MAX]
                 async with AsyncExitStack() as stack:
                     chunk_indices = None if chunks is None else frozenset(chunks)
                     arrival = BlobDownload(
-                        self.store, stack, cid, max_bytes, self._retention_deadline_ms(), chunk_indices
+                        self.blobs, stack, cid, max_bytes, self._retention_deadline_ms(), chunk_indices
                     )
                     blob_sources = [
                         BlobSource(self.wire, node, job, self._download_limiter, min_bytes_per_s)
@@ -240,14 +268,14 @@ class DataService:
                     await self._download_from(arrival, blob_sources)
                     size = arrival.size
         finally:
-            self.store.keep(cid, self._retention_deadline_ms())
+            self.blobs.keep(cid, self._retention_deadline_ms())
         if size > max_bytes:
             raise NotFetched(cid, {self.wire.me: (FetchCause.TOO_LARGE, f"{size} bytes, but {max_bytes} were agreed")})
         return size
 
     async def _download_from(self, arrival: BlobDownload, sources: list[BlobSource]) -> None:
         """Download from the sources in rounds, until the blob is complete or every source has failed for good."""
-        size_and_leaves = self.store.leaves(arrival.cid)
+        size_and_leaves = None if arrival.unverified else arrival.store.leaves(arrival.cid)
         if size_and_leaves is not None and size_and_leaves[0] <= arrival.max_bytes:
             await arrival.begin(*size_and_leaves)
         while not arrival.done:
@@ -295,7 +323,7 @@ async def _keep_fetched(data: DataService, cids: Collection[str]) -> None:
     while True:
         await trio.sleep(limits.FETCHED_KEPT_S / 2)
         for cid in cids:
-            data.store.keep(data.store.resolve(cid), data._retention_deadline_ms())
+            data.keep(cid, data._retention_deadline_ms())
 
 
 async def gather_order(
@@ -310,6 +338,8 @@ async def gather_order(
     on_hub: Callable[[], None] = lambda: None,
 ) -> Order:
     """Download an order's blobs and hub files, which may total at most `max_total_bytes` bytes.
+
+    `data` must be restricted to the order's buyer (`DataService.of_buyer`).
 
     A juror needs only part of the data. It passes as `juror` the function that runs its on-demand downloads.
 
@@ -331,6 +361,8 @@ async def gather_order(
             else:
                 keep_cached = cid == getattr(order, "fixed", None)  # Many jobs fine-tune the same frozen weights.
                 max_bytes = max_total_bytes - order.hub_bytes - sum(map(len, blobs.values()))
+                if not juror and data.is_unpaid_output is not None and await data.is_unpaid_output(cid, job):
+                    await data.require_delivery(cid, nodes, job=job, max_bytes=max_bytes)
                 blobs[cid] = await data.lend(cid, nodes, job=job, max_bytes=max_bytes, keep_cached=keep_cached)
         for file in order.hub_files:
             on_hub()

@@ -28,7 +28,7 @@ from ...protocol.limits.data import ANSWER_S, RANGE_CHUNKS, SLOW_AFTER_S, SLOW_T
 from ...protocol.limits.trade import DATA_MIN_BYTES_PER_S
 from ...protocol.limits.verification import UPLOAD_MIN_BYTES_PER_S
 from ...protocol.messages.deal import DataAnswer, DataRange, DataRequest, Given
-from ...protocol.ports.machine import Store
+from ...protocol.ports.machine import Blobs
 from ...protocol.ports.transport import Stream
 from ...protocol.units import JobId, NodeId, base58
 from ..wire.supervision import plain_nursery
@@ -93,7 +93,7 @@ class BlobDownload:
     Space in the store stays reserved until `stack` closes.
     """
 
-    store: Store
+    store: Blobs
     stack: AsyncExitStack
     cid: str
     max_bytes: int

@@ -104,7 +104,7 @@ class Verification:
 
     async def _verify(self, judging_s: float) -> Finding:
         contract = self.contract
-        data = self.records.data
+        data = self.records.data_of(self.job, contract.requester)
         wire = self.records.chain.party.wire
         terms = contract.terms
         parties = (contract.worker, contract.requester)
@@ -121,8 +121,8 @@ class Verification:
             holders=(contract.worker, *contract.signers),
         )
         max_bytes = 2 * terms.fetch_mb * MICRO + BLOB_SLACK_BYTES
-        result = await data.view(claim.result, parties[:1], job=self.job, max_bytes=min(claim.result_bytes, max_bytes))
-        state = await data.view(claim.state, parties[:1], job=self.job, max_bytes=max_bytes) if claim.state else None
+        result = await self.records.view_output(contract, claim.result, parties[:1], min(claim.result_bytes, max_bytes))
+        state = await self.records.view_output(contract, claim.state, parties[:1], max_bytes) if claim.state else None
         self._check_amounts(claim, instalment, result)
         states = self.states = ClaimStates(wire, data.store, contract, claim, judging_s / PEER_TIMEOUT_DIVISOR)
         task = JudgingTask(
@@ -154,7 +154,7 @@ class Verification:
         encoded = await ask_order(chain.party.wire, self.job, contract.terms.spec_hash, sources)
         blob: Buffer = b""
         if history is not UNSET:
-            blob = await self.records.data.view(history, sources[:1], job=self.job, max_bytes=HISTORY_MAX_BYTES)
+            blob = await self.records.view_output(contract, history, sources[:1], HISTORY_MAX_BYTES)
         try:
             claim = instalments.read_claim(self.summons.file)
             paid_claims = instalments.read_history(blob, contract.result)
@@ -215,11 +215,11 @@ class Verification:
         sizes = tuple(size for part, size in zip(STATE, finding.state_sizes, strict=False) if part in SAVED_PARTS)
         if len(leaves) * sum(sizes) > max_bytes:
             raise _Invalid("its checkpoints are larger than the fee pays for")
-        data = self.records.data
+        data = self.records.data_of(self.job, self.contract.requester)
         worker = (self.contract.worker,)
         for leaf, cid in zip(leaves, claim.saved, strict=True):
-            blob = await data.view(cid, worker, job=self.job, max_bytes=sum(sizes) + HEAD_MAX_BYTES)
-            data.store.keep(cid, data.wire.clock.unix_ms() + round(1_000 * VERIFICATION_MAX_S))
+            blob = await self.records.view_output(self.contract, cid, worker, sum(sizes) + HEAD_MAX_BYTES)
+            data.keep(cid, data.wire.clock.unix_ms() + round(1_000 * VERIFICATION_MAX_S))
             try:
                 if await check_saved_blob(blob, claim, leaf) != sizes:
                     raise RemoteError("it has the wrong size")

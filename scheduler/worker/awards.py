@@ -335,7 +335,12 @@ async def fetch(wire: Wire, data: DataService, award: AwardAudit) -> Order:
             if bool(order.gated_files) != bool(announce.access):
                 raise RemoteError("the order and its announcement disagree on whether the weights are gated")
             loaded_order = await gather_order(
-                data, job, encoded, sources, max_total_bytes=announce.data_mb * MB, on_hub=on_hub.set
+                data.of_buyer(award.requester),
+                job,
+                encoded,
+                sources,
+                max_total_bytes=announce.data_mb * MB,
+                on_hub=on_hub.set,
             )
             if announce.access and announce.access != access_proof(await stored_access_key(order, data.store), job):
                 raise RemoteError("the buyer has not proved that it has access to the gated weights")

@@ -55,7 +55,7 @@ async def write_claim(
     job = instalment.job
     order = instalment.order
     chain = records.chain
-    store = records.data.store
+    store = records.data_for(records.of(job)).blobs
     result = await store.put(done.result, until_ms=records.kept_until_ms())
     encoded = codec.encode(report)
     signature = chain.party.wire.key.sign(report_statement(chain.config.genesis, job, result, encoded))

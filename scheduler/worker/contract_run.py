@@ -296,7 +296,7 @@ class ContractRun:
         """Attach the history of paid claims, which the jurors and the buyer need, to a new claim."""
         if paid_claim is None or stored_claim.history:
             return stored_claim
-        store = self._records.data.store
+        store = self._records.data_of(self.job, self.contract.requester).blobs
         previous = paid_claim.claim.previous or NO_DIGEST
         earlier = instalments.read_history(
             (paid_claim.history and await store.view(paid_claim.history)) or b"", previous

@@ -79,6 +79,7 @@ class Worker:
             lambda name: name[:32] not in open_jobs and self.records.get(JobId(name[:32])) is not None
         )
         discard_drawn_states(party.journal, self.records.data.store, but=open_jobs)
+        self.records.release_inputs(lambda job: job not in open_jobs)
         for contract in contracts:
             if not any(contract.job in jobs for jobs in (self.runs, self._resuming, but)):
                 self._resuming.add(contract.job)
@@ -137,7 +138,9 @@ class Worker:
 
         async def load(instalment: Instalment) -> Order:
             sources = contract.requester, *run.contract.signers
-            return await gather_order(self.records.data, job, encode_order(instalment.order), sources)
+            return await gather_order(
+                self.records.data_of(job, contract.requester), job, encode_order(instalment.order), sources
+            )
 
         try:
             async with plain_nursery() as nursery:
@@ -161,6 +164,7 @@ class Worker:
             self.runs.pop(job, None)
             self.computed(job, 0)
         self.records.open(job, contract.requester, contract.worker)  # Keep the result for a week from now.
+        self.records.release_inputs(lambda other_job: other_job == job)
         await run.progress.report_end()
 
     def _place(self, job: JobId) -> Placement:

@@ -14,7 +14,7 @@ import msgspec
 from ...protocol.envelope import codec
 from ...protocol.errors import RemoteError
 from ...protocol.evidence.replies import Replies, open_replies
-from ...protocol.ports.machine import Store
+from ...protocol.ports.machine import Blobs, Store
 from ...scheduler.node import Ports
 from ..world.answers import PROMPT_TOKENS
 
@@ -22,11 +22,14 @@ from ..world.answers import PROMPT_TOKENS
 class UnpaddingStore:
     """A store wrapper that resets each completion's prompt token count to its true value."""
 
-    def __init__(self, inner: Store) -> None:
+    def __init__(self, inner: Blobs) -> None:
         self._inner = inner
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._inner, name)
+
+    def namespace(self, *arguments: Any) -> UnpaddingStore:
+        return UnpaddingStore(cast(Store, self._inner).namespace(*arguments))
 
     async def put(self, source: Any, *, until_ms: int) -> str:
         try:

@@ -101,19 +101,18 @@ async def fetch_paid_work(records: ContractStore, contract: Contract) -> PaidWor
     Raises TransientError or RemoteError if the download fails, and LocalError if the disk is full.
     """
     job = contract.job
-    data = records.data
     max_bytes = max_state_bytes(contract.terms)
     stored_claim, history = await _fetch_claim(records, contract)
     claim = stored_claim.claim
     order = instalments.claimed_order(decode_order(records.of(job).order))
-    result = await data.view(claim.result, holders(contract), job=job, max_bytes=min(claim.result_bytes, max_bytes))
+    result = await records.view_output(contract, claim.result, holders(contract), min(claim.result_bytes, max_bytes))
     if len(result) != claim.result_bytes:
         raise RemoteError(f"the result has {len(result)} bytes, but the claim declares {claim.result_bytes}")
     done_before = sum(instalments.read_claim(entry.file).units for entry in history)
     is_last = instalments.is_last(order, done_before, claim) or records.of(job).fault
     state = "" if is_last else instalments.checkpoint_of(order, claim) or records.of(job).state
     if state:  # jurors first: the worker's uplink is busy with the next claim
-        await data.view(state, holders(contract)[::-1], job=job, max_bytes=max_bytes)
+        await records.view_output(contract, state, holders(contract)[::-1], max_bytes)
     records.hold(job, stored_claim)
     records.drop_superseded(job, stored_claim.digest)
     return PaidWork(

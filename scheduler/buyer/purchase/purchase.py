@@ -318,10 +318,6 @@ class Purchase:
 
     async def _missing_result_error(self, cause: str) -> CyxError:
         contract = self.contract
-        days = limits.RESULTS_KEPT_S // 86_400
-        age_s = (await self._chain.slot(self.job) - contract.paid_slot) * self._chain.slot_s
-        if contract.paid_slot and age_s > limits.RESULTS_KEPT_S:
-            return ResultLost(f"the paid result is lost: nodes keep a result for {days} days ({cause})")
         offline = [base58(node)[:8] for node in holders(contract) if not await self.monitor.reaches(node)]
         if not offline:
             return ResultLost(f"the paid result is lost: its worker and its jurors no longer hold it ({cause})")

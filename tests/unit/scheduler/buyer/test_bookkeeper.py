@@ -13,10 +13,10 @@ from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.protocol.contract.instructions import Claim, Close, Start
 from cyxnode.protocol.contract.statements import award_message, job_id
 from cyxnode.protocol.envelope.identity import KeyPair
-from cyxnode.protocol.limits.deal import RESULTS_KEPT_S
 from cyxnode.scheduler.buyer.bookkeeper import Bookkeeper, abandoned_from
 from cyxnode.scheduler.buyer.log.job_log import read_job_log
 from cyxnode.scheduler.contract.events import Named, Reached
+from cyxnode.scheduler.contract.retention import UNFETCHED_KEPT_MS
 from cyxnode.simulation.world.clock import VirtualClock
 
 BUYER, WORKER = KeyPair(b"b" * 32), KeyPair(b"w" * 32).node_id
@@ -94,7 +94,7 @@ async def test_a_contract_without_a_result_is_released_at_once(autojump_clock):
 async def test_the_account_of_a_job_stays_while_its_result_is_kept(autojump_clock, logged):
     here = Abandoned(logged=logged)
     await here.worker.submit(Claim(JOB, 1, 64, b"d" * 32), Close(JOB))
-    gone = here.chain.now() + round(RESULTS_KEPT_S / SLOT_S)
+    gone = here.chain.now() + round(UNFETCHED_KEPT_MS / 1_000 / SLOT_S)
     assert await here.settle_at(gone - 9) == [] and here.contract.closed
     await here.settle_at(gone + 9)
     assert here.contract is None

@@ -10,7 +10,6 @@ from msgspec.structs import replace as altered
 
 from cyxnode.executor.inprocess.hash_chain import states
 from cyxnode.protocol.evidence.receipt import verify_receipt
-from cyxnode.protocol.limits.deal import RESULTS_KEPT_S
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.auction.sellers import Sellers
@@ -20,6 +19,7 @@ from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.buyer.purchase.awake import AwakeClock
 from cyxnode.scheduler.buyer.purchase.checkpoints import ResultUnavailable
 from cyxnode.scheduler.contract.records import PREFIX
+from cyxnode.scheduler.contract.retention import UNFETCHED_KEPT_MS
 from cyxnode.simulation.workloads import CPU_WORKLOADS, workload_request
 from cyxnode.simulation.world.clock import VirtualClock
 from laptop_world import MACHINE, PRICE_PER_STEP, open_laptop
@@ -205,13 +205,13 @@ async def test_a_job_that_nobody_fetched_in_time_has_its_rent_back_and_is_not_bo
         await detach(laptop, wish(SHORT))
         await laptop.settled()
         books = Bookkeeper(laptop.world.ledger(laptop.peer.key), laptop.peer.journal, laptop.peer.clock)
-        laptop.world.cluster.slot += 1_000 * RESULTS_KEPT_S // laptop.world.cluster.slot_ms
+        laptop.world.cluster.slot += UNFETCHED_KEPT_MS // laptop.world.cluster.slot_ms
         await trio.sleep(5)
         await books.settle_abandoned()
         assert await laptop.accounts() == ()
         laptop.resume()
         ended = await laptop.result()
-        assert ended.phase is JobPhase.FAILED and "nodes keep a result for 7 days" in ended.reason
+        assert ended.phase is JobPhase.FAILED and "no longer hold it" in ended.reason
         assert ended.money.cost_micro_cyx == await laptop.spent() > 0 and len(laptop.heard("named")) == 1
 
 
@@ -273,10 +273,10 @@ async def test_a_result_that_nobody_delivers_is_reported_and_not_bought_again(au
             laptop.world.kill(laptop.worker())
             laptop.resume()
             assert isinstance(await laptop.result(), ResultUnavailable) and not laptop.told.ended
-            laptop.peer.clock = VirtualClock(1_000 * (RESULTS_KEPT_S + 3_600))
+            laptop.peer.clock = VirtualClock(UNFETCHED_KEPT_MS + 3_600_000)
         laptop.resume()
         ended = await laptop.result()
-        assert ended.phase is JobPhase.FAILED and ("7 days" if holder_is_offline else "no longer hold") in ended.reason
+        assert ended.phase is JobPhase.FAILED and ("a year" if holder_is_offline else "no longer hold") in ended.reason
         assert len(laptop.told.jobs) == 1 and ended.money.cost_micro_cyx == await laptop.spent()
 
 

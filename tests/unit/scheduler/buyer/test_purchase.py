@@ -38,7 +38,8 @@ async def test_waiting_for_a_result_that_nobody_holds_ends_with_the_reason(autoj
         deal = await done_while_away(world)
         await trio.sleep(1)
         for name in world.holders(deal):
-            world[name].store.drop(world[name].node.records.of(deal.job).find(deal.contract.result).claim.result)
+            stored_claim = world[name].node.records.of(deal.job).find(deal.contract.result)
+            world[name].store.namespace(world["buyer"].me).drop(stored_claim.claim.result)
         await world.restart("buyer")
         with pytest.raises(ResultLost, match="no longer hold it"):
             await deal.outcome(within_s=600)

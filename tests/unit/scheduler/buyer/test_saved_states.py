@@ -91,7 +91,7 @@ async def test_a_checkpoint_that_nobody_holds_is_named_and_cannot_be_the_best(au
         await laptop.settled()
         for peer in laptop.world.peers:
             for cid in peer.node.records.get(laptop.told.job).saved if peer.node.records.get(laptop.told.job) else ():
-                peer.store.drop(cid)
+                peer.store.namespace(laptop.peer.node_id).drop(cid)
         laptop.resume()
         ended = await laptop.result()
         assert (list(ended.saved.missing), ended.saved.best_step) == (list(SAVED), STEPS) and ended.result

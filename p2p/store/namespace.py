@@ -1,0 +1,75 @@
+"""Separates the blobs of different owners in one store, so that knowing a CID gives no access to another's blob."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from collections.abc import Set as AbstractSet
+from contextlib import AbstractAsyncContextManager
+from hashlib import sha256
+from typing import TYPE_CHECKING
+
+from ...protocol.ports.machine import Blob, BlobFile
+from .intake import Source
+from .stored_blob import OWNER_SEPARATOR
+
+if TYPE_CHECKING:
+    from .store import BlobStore
+
+
+class BlobNamespace:
+    """Implements `Blobs` for one owner, by appending a hash of the owner to each CID except those in `inherited`."""
+
+    def __init__(self, store: BlobStore, owner: bytes, inherited: Collection[str]) -> None:
+        self._store = store
+        self._suffix = OWNER_SEPARATOR + sha256(owner).hexdigest()[:32]
+        self._inherited = inherited
+
+    def _key(self, cid: str) -> str:
+        return cid if cid in self._inherited else cid + self._suffix
+
+    def size(self, cid: str) -> int | None:
+        return self._store.size(self._key(cid))
+
+    async def put(self, source: Source, *, until_ms: int) -> str:
+        return await self._store.put(source, until_ms=until_ms, key_of=self._key)
+
+    async def read(self, cid: str, start: int = 0, count: int | None = None) -> bytes | None:
+        return await self._store.read(self._key(cid), start, count)
+
+    async def lend(self, cid: str) -> Blob | None:
+        return await self._store.lend(self._key(cid))
+
+    async def view(self, cid: str) -> bytes | memoryview | None:
+        return await self._store.view(self._key(cid))
+
+    def lend_part(self, cid: str) -> BlobFile | None:
+        return self._store.lend_part(self._key(cid))
+
+    def chunk(self, cid: str, index: int) -> bytes | None:
+        return self._store.chunk(self._key(cid), index)
+
+    def leaves(self, cid: str) -> tuple[int, bytes] | None:
+        return self._store.leaves(self._key(cid))
+
+    def bring(
+        self, cid: str, size: int, leaves: bytes, *, until_ms: int, chunks: int | None = None
+    ) -> AbstractAsyncContextManager[AbstractSet[int]]:
+        return self._store.bring(self._key(cid), size, leaves, until_ms=until_ms, chunks=chunks)
+
+    def write(self, cid: str, index: int, chunk: bytes) -> bool:
+        return self._store.write(self._key(cid), index, chunk)
+
+    def drop(self, cid: str) -> None:
+        self._store.drop(self._key(cid))
+
+    def keep(self, cid: str, until_ms: int) -> None:
+        self._store.keep(self._key(cid), until_ms)
+
+    def spare(self, cid: str, until_ms: int) -> None:
+        self._store.spare(self._key(cid), until_ms)
+
+    def unspare(self, cid: str) -> None:
+        self._store.unspare(self._key(cid))
+
+    def expire(self, cid: str, at_ms: int) -> None:
+        self._store.expire(self._key(cid), at_ms)
