@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from dataclasses import replace
 from typing import Protocol, Self
 
 from ..protocol.contract.pools import precision_of
 from ..protocol.errors import DeviceFailed
 from ..protocol.ports.compute import Finding, JudgingTask, Order, RevealState, WorkSession
-from ..protocol.slots import DeviceSlot
+from ..protocol.slots import DeviceSlot, device_text
 from ..protocol.units import Buffer
 
 
@@ -125,4 +126,5 @@ class SlotSet:
 
         if not self.runners:
             raise DeviceFailed("this node has no slot at the moment")
-        return await max(self.runners.values(), key=suitability).judge(order, task, result, show)
+        runner = max(self.runners.values(), key=suitability)
+        return replace(await runner.judge(order, task, result, show), device=device_text(runner.slot))

@@ -28,7 +28,7 @@ from ..protocol.contract.footprint import mbit_text
 from ..protocol.errors import LocalError
 from ..protocol.limits.presence import DISPLAY_NAME_MAX_CHARS
 from ..protocol.limits.trade import POOL_MIN_JURORS, UPLINK_DEFAULT_BYTES_PER_S
-from ..protocol.units import MicroCyx, parse_cyx
+from ..protocol.units import MicroCyx, NodeId, parse_cyx, parse_id
 from .owner.config import OwnerConfig
 from .uplink import checked_uplink
 
@@ -142,6 +142,14 @@ class ProviderConfig(PeerConfig):
         group=Heading.JOB,
     )
     judge_only: bool = setting(False, "Verify the work of others, but never bid.", group=Heading.JOB)
+    allow_buyer: tuple[NodeId, ...] = setting(
+        (),
+        "Take this buyer's verified jobs even within a day after jurors refused a claim for it. Repeatable.",
+        metavar="ID",
+        multiple=True,
+        parse=lambda ids: tuple(NodeId(parse_id(text, field="allow-buyer")) for text in ids),
+        group=Heading.JOB,
+    )
     decoys: bool = setting(
         False, "Compute wrong results for orders from `treasury decoy`, to test jurors.", group=Heading.JOB
     )

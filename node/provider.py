@@ -150,6 +150,7 @@ def _settings(config: ProviderConfig, peers: tuple[str, ...]) -> NodeSettings:
         bootstrap=peers,
         rate_micro_per_s=config.rate,
         provider=not config.judge_only,
+        allowed_buyers=config.allow_buyer,
         judges_least=config.min_jurors,
         checkpoints_bytes=config.owner.disk_share or 0,
         uplink_bytes_per_s=uplink_bytes_per_s(config.uplink, config.listen[0], peers),

@@ -40,7 +40,9 @@ from .wire.wire import Wire
 from .worker.awards import AwardHandler
 from .worker.bidding import Bidder
 from .worker.conversation import ConversationWorker, open_worker, stored_conversations
+from .worker.cooldown import BuyerCooldown
 from .worker.offers import NodeSettings, OfferSource
+from .worker.policy import WorkerPolicy
 from .worker.session import SessionHandle
 from .worker.throughput import Throughput
 from .worker.worker import Worker
@@ -99,8 +101,13 @@ class Node:
             self._is_live,
             stake_keeper.free,
         )
+        cooldown = BuyerCooldown(party, settings.allowed_buyers)
+        self.bidder.cooldown_s = cooldown.remaining_s
+        policy = WorkerPolicy(
+            cooldown, faucet is not None, party.wire.members, self._is_outdated, settings.checkpoints_bytes
+        )
         self.worker = Worker(
-            chain, records, compute, self.bidder.leave, self.bidder.leases, self._is_live, stake_keeper.free
+            chain, records, compute, policy, self.bidder.leave, self.bidder.leases, self._is_live, stake_keeper.free
         )
         self.bidder.starts_small = self.worker.starts_small = settings.stake_grows
         self.awards = AwardHandler(self.bidder, MarketTopics(party), data, self._run_contract)
@@ -142,6 +149,10 @@ class Node:
         if (capability := self.presence.alive().get(node)) is not None:
             return capability.disk_mb >= disk_mb
         return not self.presence.is_tracked(node, self.compute.pools[0])
+
+    def _is_outdated(self, node: NodeId) -> bool:
+        capability = self.presence.alive().get(node)
+        return capability is not None and capability.version.startswith("0.4.")
 
     async def _run_contract(self, contract: Contract, order: Order, session: SessionHandle) -> None:
         """Carry out a contract that this node has started on the chain."""

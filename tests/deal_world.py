@@ -159,6 +159,7 @@ class DealWorld:
     chain: ModelChain = field(default_factory=ModelChain)
     machines: dict[str, Machine] = field(default_factory=dict)
     deals: list[Deal] = field(default_factory=list)
+    configure: Callable[[Node], None] = lambda node: None  # is applied to each node that starts
 
     def __getitem__(self, name: str) -> Machine:
         return self.machines[name]
@@ -193,6 +194,7 @@ class DealWorld:
                 records = await ports.open_contracts(nursery, lambda job, event: machine.events.append(event))
                 node = machine.node = Node(records, machine.compute, NodeSettings(stake=STAKE), None)
                 node.worker.is_live = lambda key, disk_mb: self[self.names((key,))[0]].scope is not None
+                self.configure(node)
                 machine.purchases = Purchases(records.chain, records)
                 machine.purchases.start()
                 if name.startswith("juror"):

@@ -22,7 +22,7 @@ from numpy.typing import NDArray
 from torch.nn.attention import SDPBackend, sdpa_kernel
 
 from ...protocol.errors import OrderAtFault
-from .finding import StepFinding
+from .finding import StepFinding, distance_text
 from .perturbation import Dithered
 
 WHOLE_LIMIT = 1.3  # multiple of the rounding error allowed for the whole gradient or batch
@@ -64,6 +64,7 @@ def judge_distances(
         excess = error.excess(worker_distances)
         worst = int(excess.argmax())
         reason = f"{measurement.names[worst]} differs by more than bf16 rounding"
+        figures = error.figures(worker_distances, worst)
         if error.hides_everything:
             return StepFinding(
                 float(excess[worst]),
@@ -88,10 +89,11 @@ def judge_distances(
         )
     coarse_excess = error.excess_beyond_grey_zone(worker_distances)
     if coarse_excess.max() <= 1:
-        return StepFinding(float(excess[worst]), reason, inconclusive=True)
+        return StepFinding(float(excess[worst]), reason, inconclusive=True, figures=figures)
     return StepFinding(
         float(coarse_excess.max()),
         f"{measurement.names[int(coarse_excess.argmax())]} differs by more than bf16 rounding",
+        figures=error.figures(worker_distances, int(coarse_excess.argmax())),
     )
 
 
@@ -137,6 +139,13 @@ class _RoundingError:
         with np.errstate(divide="ignore", invalid="ignore"):
             ratios = np.where(distances == 0, 0.0, distances / self._tolerances())
         return np.where(np.isnan(ratios), math.inf, ratios)
+
+    def figures(self, distances: Distances, index: int) -> str:
+        """Describe one distance and its tolerance. For the overall distance, name the part that differs most."""
+        text = distance_text(distances[index], self._tolerances()[index])
+        if index or len(distances) == 1:
+            return text
+        return f"{text}, most of all in {self._measurement.names[1 + int(self.excess(distances)[1:].argmax())]}"
 
     def excess_beyond_grey_zone(self, distances: Distances) -> Distances:
         """Return each distance divided by the threshold at which a result is invalid.

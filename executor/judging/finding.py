@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 
 
@@ -16,7 +17,19 @@ class StepFinding:
     reason: str = ""
     unverifiable: bool = False  # the step is numerically unstable, so it cannot be verified
     inconclusive: bool = False  # in the grey zone just beyond a bf16 limit
+    figures: str = ""  # the distance and the limit of the check that `reason` names
+
+    @property
+    def explanation(self) -> str:
+        """The reason with its figures."""
+        if self.figures:
+            return f"{self.reason} ({self.figures})"
+        return f"{self.reason} ({self.excess:.3g} times the limit)" if 1 < self.excess < math.inf else self.reason
 
     @property
     def invalid(self) -> bool:
         return not self.unverifiable and not self.inconclusive and self.excess > 1
+
+
+def distance_text(distance: float, limit: float) -> str:
+    return f"distance {distance:.3g}, limit {limit:.3g}"

@@ -254,14 +254,11 @@ class _Juror:
             passed = self._sliced and (yield from self._sample_passes(unit))
             self._findings[unit] = StepFinding(0.0) if passed else (yield from self._judge_whole(unit))
         finding = self._findings[unit]
-        reason = f"step {self._claim.step_of_leaf(unit - 1)}: {finding.reason}"
-        detailed_reason = (
-            f"{reason} ({finding.excess:.3g} times the limit)" if math.isfinite(finding.excess) else reason
-        )
+        reason = f"step {self._claim.step_of_leaf(unit - 1)}: {finding.explanation}"
         if finding.invalid:
-            raise _VerdictReached(Judgement(Verdict.FALSE, detailed_reason, unit))
+            raise _VerdictReached(Judgement(Verdict.FALSE, reason, unit))
         if finding.inconclusive:
-            self._record_doubt(Verdict.INCONCLUSIVE, detailed_reason, unit)
+            self._record_doubt(Verdict.INCONCLUSIVE, reason, unit)
         elif finding.unverifiable and (require_stable or finding.reason == _DEAD_REASON):
             self._record_doubt(Verdict.UNCLEAR, reason, unit)
 

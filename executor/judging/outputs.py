@@ -15,7 +15,7 @@ from torch import Tensor
 
 from .arithmetic import ROUNDING_ALLOWED
 from .bf16_outputs import batch_can_be_judged_in_bf16, judge_bf16_batch
-from .finding import StepFinding
+from .finding import StepFinding, distance_text
 from .perturbation import REPETITIONS
 from .port import Batches
 from .rule import TENSOR_MAX, WHOLE_MAX, bounded_rounding
@@ -56,7 +56,7 @@ def judge_outputs(
     noise = yield from _measure_noise(recompute, juror_outputs, seed)
     if noise is None:
         reason = "it is numerically unstable: rounding errors dominate the result"
-        return StepFinding(plain_finding.excess, reason, unverifiable=True)
+        return StepFinding(plain_finding.excess, reason, unverifiable=True, figures=plain_finding.figures)
     return _compare(worker_outputs, juror_outputs, noise)
 
 
@@ -91,12 +91,18 @@ def _compare(worker_outputs: Tensor, juror_outputs: Tensor, noise: Tensor | None
     if noise is not None:
         unexplained_errors = (errors - ROUNDING_ALLOWED * noise).clamp_(min=0)
         row_allowance = EXAMPLE_ROUNDING_ALLOWED * _row_norms(noise)
-    batch_excess = float(_excess(unexplained_errors.norm(), WHOLE_MAX * reference.norm()))
-    row_excess = _excess(row_errors, TENSOR_MAX * _row_norms(reference) + row_allowance)
+    batch_error = unexplained_errors.norm()
+    batch_limit = WHOLE_MAX * reference.norm()
+    batch_excess = float(_excess(batch_error, batch_limit))
+    row_limits = TENSOR_MAX * _row_norms(reference) + row_allowance
+    row_excess = _excess(row_errors, row_limits)
     worst = int(row_excess.argmax())
     if float(row_excess[worst]) > batch_excess:
-        return StepFinding(float(row_excess[worst]), f"example {worst + 1} of the batch has a different output")
-    return StepFinding(batch_excess, "the outputs differ")
+        reason = f"example {worst + 1} of the batch has a different output"
+        figures = distance_text(float(row_errors[worst]), float(row_limits[worst]))
+        return StepFinding(float(row_excess[worst]), reason, figures=figures)
+    figures = distance_text(float(batch_error), float(batch_limit))
+    return StepFinding(batch_excess, "the outputs differ", figures=figures)
 
 
 def _finite_values(values: Tensor) -> Tensor:

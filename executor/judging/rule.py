@@ -13,7 +13,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Generator, Iterator
 from dataclasses import replace
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 import torch
 
@@ -32,6 +32,7 @@ from .arithmetic import (
 )
 from .bf16_steps import can_be_judged_in_bf16, judge_bf16_gradient
 from .finding import StepFinding as StepFinding
+from .finding import distance_text
 from .perturbation import REPETITIONS, count_failures, measure_rounding, run_perturbed
 from .port import State, TrainingPort
 from .update import check_update
@@ -47,6 +48,18 @@ NOISE_MAX = 0.02
 
 Y = TypeVar("Y")
 S = TypeVar("S")
+
+
+class _Measure(NamedTuple):
+    """The relative distance of `subject` from the juror's value, and its limit."""
+
+    subject: str
+    distance: float
+    limit: float
+
+    @property
+    def excess(self) -> float:
+        return math.inf if math.isnan(self.distance) else self.distance / self.limit
 
 
 def judge_step(
@@ -101,9 +114,9 @@ def judge_gradient(
     # Measure with the juror's own masks, so that a worker's masks cannot make the step look unstable.
     noise = yield from _bounded_rounding(compute, step, before, gradient, seed)
     if noise is None:
-        return StepFinding(
-            plain_finding.excess, "it is numerically unstable: rounding errors dominate the result", unverifiable=True
-        )
+        reason = "it is numerically unstable: rounding errors dominate the result"
+        figures = f"{plain_finding.reason}: {plain_finding.figures}"
+        return StepFinding(plain_finding.excess, reason, unverifiable=True, figures=figures)
     return _compare(before, after, masked_gradient, noise)
 
 
@@ -174,9 +187,17 @@ def _compare(before: State, after: State, gradient: State, noise: State | None) 
     """Compare the worker's gradient and buffers with the juror's, allowing for the rounding error `noise` if given."""
     distances = dict(_distances(after, gradient, noise))
     distance, norm = (math.hypot(*column) for column in zip(*distances.values(), strict=True))
-    tensors = [(_ratio(*pair) / TENSOR_MAX, f"the gradient of {name[2:]} differs") for name, pair in distances.items()]
-    whole = _ratio(distance, norm) / WHOLE_MAX, "the gradient differs"
-    return _worst([whole, *tensors, *_compare_buffers(before, after, gradient, noise)])
+    whole = _Measure("the gradient", _ratio(distance, norm), WHOLE_MAX)
+    tensors = [_Measure(f"the gradient of {name[2:]}", _ratio(*pair), TENSOR_MAX) for name, pair in distances.items()]
+    measures = [whole, *tensors, *_compare_buffers(before, after, gradient, noise)]
+    excess = max(measure.excess for measure in measures)
+    if (failure := next((measure for measure in measures if measure.excess > 1), None)) is None:
+        return StepFinding(excess)
+    figures = f"relative {distance_text(failure.distance, failure.limit)}"
+    if failure is whole:
+        farthest = max(distances, key=lambda name: (math.isnan(distances[name][0]), distances[name][0]))
+        figures += f", most of all in {farthest[2:]}"
+    return StepFinding(excess, f"{failure.subject} differs", figures=figures)
 
 
 def _distances(
@@ -198,11 +219,11 @@ def _distances(
         yield from zip(names, sums, strict=True)
 
 
-def _compare_buffers(before: State, after: State, gradient: State, noise: State | None) -> Iterator[tuple[float, str]]:
+def _compare_buffers(before: State, after: State, gradient: State, noise: State | None) -> Iterator[_Measure]:
     buffers = [name for name in gradient if name.startswith("b.")]
     for name in buffers:
         if not gradient[name].is_floating_point() and not torch.equal(after[name], gradient[name]):
-            yield math.inf, f"the buffer {name[2:]} differs"
+            yield _Measure(f"the buffer {name[2:]}", math.inf, BUFFERS_MAX)
     names = [name for name in buffers if gradient[name].is_floating_point()]
     if not names:
         return
@@ -216,13 +237,7 @@ def _compare_buffers(before: State, after: State, gradient: State, noise: State 
     for name, (distance, change) in zip(
         names, piece_norms([unexplained_error, juror_values - old], sizes), strict=True
     ):
-        yield _ratio(distance, change) / BUFFERS_MAX, f"the buffer {name[2:]} differs"
-
-
-def _worst(measures: list[tuple[float, str]]) -> StepFinding:
-    """Return a finding with the largest excess, and the reason of the first failed check."""
-    reasons = (reason for excess, reason in measures if not excess <= 1)
-    return StepFinding(max(math.inf if math.isnan(excess) else excess for excess, _ in measures), next(reasons, ""))
+        yield _Measure(f"the buffer {name[2:]}", _ratio(distance, change), BUFFERS_MAX)
 
 
 def _ratio(part: float, whole: float) -> float:

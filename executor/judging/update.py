@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 
 from torch import Tensor
 
 from ..optimizers.base import GroupStep
 from .arithmetic import batches, chunks
-from .finding import StepFinding
+from .finding import StepFinding, distance_text
 from .port import Optimizer, State
 
 _WRONG_MOMENTS = "the optimizer state does not follow from the gradient"
@@ -24,18 +25,30 @@ def check_update(optimizer: Optimizer, before: State, after: State) -> StepFindi
     for name, value in after.items():
         if name.startswith("g."):
             sizes.setdefault(optimizer.of(name[2:]), {})[name[2:]] = value.numel()
+    results = [
+        (_excesses(group, names, before, after), group, names)
+        for group, members in sizes.items()
+        for names in batches(members)
+    ]
+    excess = max((max(excesses) for excesses, _, _ in results), default=0.0)
+    for index, reason in enumerate((_WRONG_MOMENTS, _WRONG_WEIGHTS)):
+        for excesses, group, names in results:
+            if excesses[index] > 1:
+                distance, name = max((_excesses(group, [name], before, after)[index], name) for name in names)
+                figures = f"{name}: {distance_text(distance, 1)}, in units of the allowed rounding error"
+                return StepFinding(excess, reason, figures=figures)
+    return StepFinding(excess)
+
+
+def _excesses(group: GroupStep, names: Sequence[str], before: State, after: State) -> tuple[float, float]:
+    """Return the largest errors of these tensors' optimizer state and weights, divided by their tolerances."""
+    sources = [(after, "g"), *((state, slot) for slot in group.slots for state in (before, after))]
     moment_excess = weight_excess = 0.0
-    for group, members in sizes.items():
-        sources = [(after, "g"), *((state, slot) for slot in group.slots for state in (before, after))]
-        for names in batches(members):
-            for rows in chunks([[state[f"{slot}.{name}"] for name in names] for state, slot in sources]):
-                moment_error, weight_error = map(_largest, group.errors(rows))
-                moment_excess = max(moment_excess, moment_error)
-                weight_excess = max(weight_excess, weight_error)
-    excess = max(moment_excess, weight_excess)
-    if moment_excess > 1:
-        return StepFinding(excess, _WRONG_MOMENTS)
-    return StepFinding(excess, _WRONG_WEIGHTS if weight_excess > 1 else "")
+    for rows in chunks([[state[f"{slot}.{name}"] for name in names] for state, slot in sources]):
+        moment_error, weight_error = map(_largest, group.errors(rows))
+        moment_excess = max(moment_excess, moment_error)
+        weight_excess = max(weight_excess, weight_error)
+    return moment_excess, weight_excess
 
 
 def _largest(values: Tensor) -> float:

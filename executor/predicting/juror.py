@@ -38,7 +38,7 @@ class BatchJuror:
         doubt = ""
         for unit in units:
             finding = yield from self._check_unit(unit)
-            reason = f"unit {unit}: {finding.reason} ({finding.excess:.3g} times the limit)"
+            reason = f"unit {unit}: {finding.explanation}"
             if finding.invalid:
                 return Finding(ClaimStatus.INVALID, reason)
             if finding.unverifiable or finding.inconclusive:

@@ -40,6 +40,10 @@ FAILED_CLAIMS_MAX = 2  # consecutive failed claims after which a worker closes t
 CLAIM_TRANSACTIONS = 8  # a wallet must afford `claim`, `seat` and `judge`, and five retries or registrations meanwhile
 CLAIM_SIGNATURES = 12  # the signatures of those transactions, including four jurors' approvals
 UNPAID_MAX = 256  # computed instalments that may wait for jurors
+CLAIM_REPEATS_MAX = 1  # how often a worker repeats a claim for absent jurors, before it closes the contract
+FAUCET_CLAIM_REPEATS_MAX = 8  # that limit on a network whose faucet replaces the lost deposits
+REFUSED_OPEN_S = 24 * 3_600  # how long a refused claim stays open on a members' network
+REFUSAL_COOLDOWN_S = 24 * 3_600  # how long a worker declines a buyer's verified jobs after a refused claim
 CLAIM_RETRY_S = 10.0  # interval between checks whether the jurors and the funds allow a claim
 RECHECKED_FROM_S = 60.0  # claims with less bid time are not rechecked, since the delay outweighs the risk
 STEPS_RECHECKED = 2  # maximum steps that a worker rechecks before it claims
@@ -67,6 +71,8 @@ RESULT_SEARCH_S = 120.0  # how long a buyer tries to fetch a closed contract's r
 
 # the juror
 CHECK_IN_RETRY_S = 60.0  # retry interval after a failed registration
+SHORT_REGISTRATION_SLOTS = 300  # a registration up to this length, as on a private chain, is renewed after a quarter
+SHORT_CHECK_IN_RETRY_S = 5.0  # retry interval for such a registration
 CAPABILITY_CHECK_S = 30.0  # interval between checks whether the node can still judge
 JUROR_DISK_MIN_BYTES = 64 * 10**6  # with less room in its store, a node leaves its pools
 CHECKING_OUT_S = 15.0  # time allowed to end the registrations at shutdown, when the chain may already be gone

@@ -136,6 +136,7 @@ class Finding:
     reason: str = ""
     probe: Annotated[bytes, Meta(max_length=PROBE_BYTES)] = b""
     state_sizes: Annotated[tuple[FileOffset, ...], Meta(max_length=4)] = ()
+    device: str = field(default="", compare=False)  # the hardware that verified; empty for the node's main slot
 
 
 class RevealState(Protocol):

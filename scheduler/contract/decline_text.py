@@ -142,6 +142,15 @@ SPECIAL_CASES: tuple[tuple[Reason, str, Mapping[str, str]], ...] = (
         "earlier orders never started",
         {"label": "ignoring this buyer for a while", "buyer": "submit again after that time"},
     ),
+    (
+        Reason.ORDER,
+        "a claim for this buyer was refused",
+        {
+            "label": "declining this buyer after a refused claim",
+            "buyer": "submit again after that time or with --no-jury, or ask the node's owner for --allow-buyer",
+            "owner": "If you trust this buyer, restart the node with --allow-buyer and the buyer's id.",
+        },
+    ),
 )
 """Overrides for reasons with several causes. Each applies if the node's hint contains the given phrase."""
 SILENT_WINNER = DeclineText("silent after the award", "check your connection with `cyxnode doctor`, and submit again")

@@ -124,6 +124,15 @@ class StoredContract(msgspec.Struct, frozen=True, kw_only=True):
     def find(self, digest: bytes) -> StoredClaim | None:
         return next((entry for entry in self.all_claims if entry.digest == digest), None)
 
+    def claims_after(self, digest: bytes) -> list[StoredClaim]:
+        """Return the claims that continue the one with this digest, directly or not, the oldest first."""
+        successors = {entry.claim.previous or NO_DIGEST: entry for entry in self.claims}
+        claims = []
+        while digest in successors:
+            claims.append(successors[digest])
+            digest = claims[-1].digest
+        return claims
+
     @property
     def order_blobs(self) -> tuple[str, ...]:
         order = decode_order(self.order) if self.order else None
@@ -218,12 +227,13 @@ class ContractStore:
         self._save(job, replace(record, claims=claims, saved=saved))
 
     def drop_superseded(self, job: JobId, *digests: bytes) -> None:
-        """Delete all claims and their blobs, except the claims with these digests and their direct successors.
+        """Delete all claims and their blobs, except the claims with these digests and their successors.
 
         A blob is kept if another recent contract needs it, since identical work produces identical blobs and a
         checkpoint can be the start of another job.
         """
         record = self.of(job)
+        digests += tuple(entry.digest for digest in digests for entry in record.claims_after(digest))
         remaining = list[StoredClaim]()
         for entry in record.claims:
             if entry.digest in digests or (entry.claim.previous or NO_DIGEST) in digests:
@@ -347,15 +357,11 @@ class ContractStore:
         return stored_claim.digest == contract.result or (is_open and node != record.requester)
 
     async def _is_unpaid(self, job: JobId, record: StoredContract, checkpoint: str) -> bool:
-        """Return whether a checkpoint belongs to one of the two claims after the last paid one."""
+        """Return whether a checkpoint belongs to a claim after the last paid one."""
         if (contract := await self.chain.recent(job)) is None:
             return False
-        previous = {stored_claim.digest: stored_claim.claim.previous or NO_DIGEST for stored_claim in record.claims}
-        unpaid = (
-            entry
-            for entry in record.claims
-            if contract.result in (previous[entry.digest], previous.get(previous[entry.digest]))
-        )
+        digests = {contract.result, *(entry.digest for entry in record.claims_after(contract.result))}
+        unpaid = (entry for entry in record.claims if (entry.claim.previous or NO_DIGEST) in digests)
         return any(checkpoint in entry.claim.saved for entry in unpaid)
 
     async def _blobs_to_serve(self, cid: str, job: JobId, node: NodeId) -> Blobs | None:

@@ -28,7 +28,7 @@ from ..contract.instalments import digest_of
 from ..contract.records import ContractStore
 from ..contract.state_transfer import StateLookup, serve_states
 from ..contract.watcher import ContractWatcher, log
-from ..wire.protocols import SHOW_AGAIN, SUMMONS
+from ..wire.protocols import SHOW_AGAIN, SUMMONS, SUMMONS_AFTER_ACCEPTANCE
 from ..wire.supervision import plain_nursery, supervised
 from .verification import Verification
 
@@ -61,6 +61,7 @@ class Juror:
     def start(self) -> None:
         wire = self.chain.party.wire
         wire.transport.serve_stream(SUMMONS, self._handle_summons)
+        wire.transport.serve_stream(SUMMONS_AFTER_ACCEPTANCE, self._handle_summons)
         serve_states(wire, SHOW_AGAIN, self._state_lookup_for)
 
     async def _handle_summons(self, stream: Stream) -> None:
@@ -155,7 +156,7 @@ class Juror:
             del self._shared_verifications[job]
 
     async def _cancel_when_obsolete(self, claim_id: ClaimId, scope: trio.CancelScope) -> None:
-        """Cancel `scope` once the claim is paid or replaced, since an approval then earns nothing."""
+        """Cancel `scope` once the claim is paid or repeated, since an approval then earns nothing."""
         while True:
             await trio.sleep(limits.CONTRACT_READ_S[1])
             contract = await self.chain.recent(claim_id[0])

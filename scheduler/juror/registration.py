@@ -25,6 +25,13 @@ def is_dispensable(juror: NodeId, registry: JurorRegistry, slot: int, memory_mb:
     return len(capable_jurors(registry, slot + 1, memory_mb, juror)) > JURORS_MIN
 
 
+def renewal_plan(lifetime_slots: int) -> tuple[int, float]:
+    """Return the slots between two renewals of a registration, and the seconds until a failed one is retried."""
+    if lifetime_slots <= limits.SHORT_REGISTRATION_SLOTS:
+        return lifetime_slots // 4, limits.SHORT_CHECK_IN_RETRY_S
+    return lifetime_slots // 2, limits.CHECK_IN_RETRY_S
+
+
 @dataclass(slots=True)
 class JurorRegistrar:
     """Creates, renews and withdraws a node's juror registrations. `pools` holds each pool's renewal task."""
@@ -98,8 +105,8 @@ class JurorRegistrar:
             await self.chain.send(NO_JOB, CheckIn(pool, 0))
 
     async def _renew(self, pool: bytes, scope: trio.CancelScope) -> None:
-        """Renew a registration when half of its lifetime has passed, or when the node's capacity changes."""
-        renewal_slots = self.chain.config.waits.check_in // 2
+        """Renew a registration well before it expires, and when the node's capacity changes."""
+        lifetime_slots = self.chain.config.waits.check_in
         with scope:
             while True:
                 registry, slot, registration = await self._read(pool)
@@ -108,18 +115,27 @@ class JurorRegistrar:
                 memory_mb = (
                     0 if is_paused and is_dispensable(self.chain.party.me, registry, slot, capacity_mb) else capacity_mb
                 )
-                slots_left = (
-                    registration.until - slot - renewal_slots
-                    if registration is not None and memory_mb
-                    else renewal_slots
-                )
+                renewal_slots, retry_s = renewal_plan(lifetime_slots)
+                slots_left = renewal_slots
+                if registration is not None and memory_mb:
+                    slots_left += registration.until - lifetime_slots - slot
                 delay_s = slots_left * self.chain.slot_s
                 if memory_mb != (registration.memory_mb if registration is not None else 0) or slots_left <= 0:
                     if not capacity_mb:
                         log.warning("leaving a juror pool: the disk is full, or no device has memory to verify")
-                    has_landed = await self.chain.send(NO_JOB, CheckIn(pool, memory_mb))
-                    delay_s = renewal_slots * self.chain.slot_s if has_landed else limits.CHECK_IN_RETRY_S
+                    delay_s = retry_s
+                    if await self.chain.send(NO_JOB, CheckIn(pool, memory_mb)):
+                        lifetime_slots = await self._lifetime_slots(pool, registration) or lifetime_slots
+                        delay_s = renewal_plan(lifetime_slots)[0] * self.chain.slot_s
                 await self._wait_for_change(pool, capacity_mb, is_paused, max(1.0, delay_s))
+
+    async def _lifetime_slots(self, pool: bytes, previous: Registration | None) -> int:
+        """Return how long the registration that replaced `previous` lasts, or 0 if the chain shows none.
+
+        An upgrade of a private chain shortens registrations while its nodes keep running with the earlier settings.
+        """
+        _, slot, registration = await self._read(pool)
+        return 0 if registration is None or registration == previous else registration.until - slot
 
     async def _wait_for_change(self, pool: bytes, capacity_mb: int, is_paused: bool, timeout_s: float) -> None:
         """Wait until the node's capacity or paused state changes, for at most `timeout_s`.

@@ -14,7 +14,7 @@ from itertools import accumulate, pairwise
 import trio
 from msgspec import UNSET
 
-from ...protocol.causes import shortened
+from ...protocol.causes import CAUSE_MAX_CHARS, shortened
 from ...protocol.contract.accounts import NO_DIGEST, Contract, OpenClaim
 from ...protocol.contract.draw import drawn_units
 from ...protocol.contract.pricing import max_judging_s
@@ -29,6 +29,7 @@ from ...protocol.order import decode_order, encode_order
 from ...protocol.ports.compute import ClaimStatus, Compute, Finding, JudgingTask
 from ...protocol.probe import probe_key
 from ...protocol.saved_weights import HEAD_MAX_BYTES, SAVED_PARTS
+from ...protocol.slots import device_text, main_slot
 from ...protocol.tree import STATE, Part, ShownState, part_hash
 from ...protocol.units import Buffer, JobId
 from ..contract import instalments
@@ -139,6 +140,9 @@ class Verification:
 
         if (finding := await turns.run(partial(self.compute.judge, order, task, result, show))) is None:
             return Finding(ClaimStatus.INCONCLUSIVE, "verification would take longer than the fee pays for")
+        if finding.status in (ClaimStatus.INVALID, ClaimStatus.INCONCLUSIVE):
+            device = finding.device or device_text(main_slot(self.compute.slots))
+            return Finding(finding.status, f"{shortened(finding.reason, CAUSE_MAX_CHARS)}; juror's device: {device}")
         if finding.status is ClaimStatus.VALID and state is not None:
             finding = await self._check_state(claim, state, finding)
         if finding.status is ClaimStatus.VALID and claim.saved:
@@ -167,10 +171,14 @@ class Verification:
             raise _Invalid("the claim does not continue the last paid claim of this order")
         if sum(entry.charged for entry in earlier) != contract.paid_units:
             raise _Invalid("the paid units have no claim that this one could continue")
-        for entry in paid_claims:  # The buyer's receipt needs the approvals of every earlier claim.
+        # The buyer's receipt needs the approvals of every earlier claim, or the buyer's own signature in their place.
+        for entry, units in zip(paid_claims, accumulate(file.charged for file in earlier), strict=True):
             approvals = instalments.valid_approvals(chain.network, contract, entry)
             jurors = {approval.juror for approval in approvals}
             lacks_approvals = 2 * len(jurors) <= contract.terms.min_jury or approvals != entry.approvals
+            if entry.acceptance is not UNSET:
+                is_accepted = instalments.is_accepted(chain.network, contract, entry, units)
+                lacks_approvals = bool(entry.approvals) or not is_accepted
             if lacks_approvals or (entry is paid_claims[-1] and jurors != set(contract.signers)):
                 raise _Invalid(f"the history lacks the approvals of claim {entry.number}")
             await trio.lowlevel.checkpoint()

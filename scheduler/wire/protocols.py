@@ -18,4 +18,5 @@ JUDGED_ORDER = "/cyx/1/judged-order"
 CLAIM_FILE = "/cyx/1/claim-file"
 # Served by jurors.
 SUMMONS = "/cyx/1/summons"
+SUMMONS_AFTER_ACCEPTANCE = "/cyx/1/summons-after-acceptance"  # Release 0.4.0 would refuse such a claim's history.
 SHOW_AGAIN = "/cyx/1/show-again"

@@ -94,6 +94,7 @@ class Bidder:
     There is one list per job kind: many users share a gateway's key, and one bad training job must not block their
     conversations.
     """
+    cooldown_s: Callable[[NodeId], int] = lambda buyer: 0  # see `Situation`
     seconds_left: Callable[[], float] = lambda: math.inf  # Returns the time until the node's working hours end.
     leases: Leases = field(default_factory=Leases)
     bid_log: BidLog = field(default_factory=BidLog)
@@ -338,6 +339,7 @@ class Bidder:
             jurors = partial(self._count_jurors, *await self._read_registry(announce.pool, max_age_s), buyer, announce)
             free_in_s = max(0, self.free_at_ms - self.party.wire.clock.unix_ms()) // 1_000
             situation = Situation(purse, own_purse, self.config, jurors, self.judges_least, False, ignored_s, free_in_s)
+            situation = replace(situation, cooldown_s=self.cooldown_s(buyer))
             reserved_stake = max(reserved_stake, sum(lease.stake for lease in self.leases.before(job)))
             responses = [
                 self._quote_on(job, announce, group, offer, situation, reserved_stake) for group, offer in offers

@@ -3,38 +3,55 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 
 import trio
 from msgspec.structs import replace
 
+from ...protocol.causes import shortened
 from ...protocol.contract.accounts import Contract
 from ...protocol.contract.draw import approvals_needed, can_seat
-from ...protocol.contract.instructions import Claim, Close, Instruction, Judge, Seat
+from ...protocol.contract.instructions import Accept, Claim, Close, Instruction, Judge, Seat
 from ...protocol.contract.money import may_claim
 from ...protocol.errors import ExecutionFailed, LocalError
 from ...protocol.limits import deal as limits
-from ...protocol.messages.deal import Approval
-from ...protocol.units import JobId, NodeId
+from ...protocol.messages.deal import Approval, PaymentState
+from ...protocol.slots import device_text, main_slot
+from ...protocol.units import JobId, NodeId, base58
 from ..contract.instalments import ClaimedOrder
 from ..contract.instalments import is_last as is_last_claim
 from ..contract.records import ContractStore, StoredClaim
 from ..contract.stake import FreeStake
-from ..contract.watcher import FollowedContract, backoff
+from ..contract.watcher import FollowedContract, backoff, log
+from ..wire.protocols import SUMMONS, SUMMONS_AFTER_ACCEPTANCE
 from ..wire.supervision import plain_nursery
 from .evidence import ClaimEvidence
 from .jurors import IsLive
-from .progress import ProgressReporter
-from .readiness import funding, why_no_jury
+from .policy import WorkerPolicy
+from .readiness import funding, registered_jurors, why_no_jury
 from .runner import Instalment, InstalmentRunner
 from .self_checks import RecheckPlan, plan_rechecks
 from .signatures import SignatureCollector
+from .unpaid import ClaimRefusal, UnpaidWork
 
-WorkAhead = Callable[[ClaimEvidence, Instalment, StoredClaim, trio.CancelScope], Awaitable[None]]
-"""A task that runs while a claim is being verified. Its cancel scope is cancelled once the claim is paid."""
+WorkAhead = Callable[[ClaimEvidence, Instalment, StoredClaim], Awaitable[None]]
+"""A task that runs while a claim is being verified."""
+OUTDATED_JURORS = (
+    "mismatch of releases: jurors that run 0.4.0 cannot verify the steps after an accepted instalment "
+    "(fix: ask their owners to update cyxnode)"
+)
 
 
 class GiveUp(Exception):
     """The worker must close the contract early. The message gives the reason."""
+
+
+class ClaimRefused(GiveUp):
+    """The open claim is refused, so only the buyer's signature can pay it before `closes_at_ms`."""
+
+    def __init__(self, refusal: ClaimRefusal) -> None:
+        super().__init__(refusal.reason)
+        self.closes_at_ms = refusal.closes_at_ms
 
 
 class ClaimSender:
@@ -45,7 +62,8 @@ class ClaimSender:
         records: ContractStore,
         runner: InstalmentRunner,
         followed: FollowedContract,
-        progress: ProgressReporter,
+        unpaid: UnpaidWork,
+        policy: WorkerPolicy,
         order: ClaimedOrder,
         is_live: IsLive,
         free_stake: FreeStake,
@@ -56,7 +74,8 @@ class ClaimSender:
         self._records = records
         self._runner = runner
         self._followed = followed
-        self._progress = progress
+        self._unpaid = unpaid
+        self._policy = policy
         self._order = order
         self._is_live = is_live
         self._free_stake = free_stake
@@ -95,30 +114,21 @@ class ClaimSender:
         if reason := await self._runner.ask(instalment, stored_claim.claim, lambda session: session.recheck(units)):
             raise GiveUp(f"jurors could not approve the work: {reason}")
 
-    async def send(self, instalment: Instalment, stored_claim: StoredClaim) -> None:
-        """Submit a claim as soon as it can succeed, replacing any open claim."""
+    async def send(
+        self, instalment: Instalment, stored_claim: StoredClaim, while_waiting: Callable[[], Awaitable[None]]
+    ) -> None:
+        """Submit a claim, or repeat the open one, as soon as it can succeed. `while_waiting` may use the device."""
         chain = self._chain
         number = self.contract.claims + 1
         units = stored_claim.claim.charged
-        reported_obstacle = ""
         self.evidence = None
         if not self.contract.terms.min_jury:
             self._records.hold(self.job, replace(stored_claim, number=number))
         for delay_s in backoff(limits.CHAIN_BACKOFF_S):
             if self.contract.claims >= number or self.contract.closed:
                 break
-            stake_instructions, obstacle = await funding(chain, self.contract, units, self._free_stake)
-            obstacle = obstacle or await why_no_jury(chain, self.contract, self._is_live)
-            if not may_claim(self.contract):
-                raise GiveUp("the buyer gave notice")
-            if obstacle and obstacle == reported_obstacle:  # The wait may last hours, so free the device.
-                await self._runner.close()
-            elif obstacle:
-                reported_obstacle = obstacle
-                chain.reached(self.job, "waiting to claim", obstacle)
-                await self._progress.explain(f"the worker waits to claim: {obstacle}", ())
-            if obstacle or self.suspended:
-                await trio.sleep(limits.CLAIM_RETRY_S)
+            if (stake_instructions := await self._prepare(number, units)) is None:
+                await self._wait_until_ready(number, units, while_waiting)
                 continue
             if not self._runner.has_states_of(stored_claim.claim):  # The jury will ask for these states.
                 await self.recheck(instalment, stored_claim, ())
@@ -130,13 +140,87 @@ class ClaimSender:
                 await trio.sleep(delay_s)
                 await self._followed.refresh()
 
+    async def _prepare(self, number: int, units: int, *, needs_jury: bool = True) -> list[Instruction] | None:
+        """Return the instructions that must precede a claim, or report why it has to wait and return None."""
+        stake_instructions, obstacle = await funding(self._chain, self.contract, units, self._free_stake)
+        state: PaymentState = "no funds" if obstacle else "no jurors"
+        if needs_jury and not obstacle:
+            obstacle = await self._why_no_jury()
+        has_landed = self.contract.claims >= number  # An unconfirmed transaction may land at any time.
+        if not (has_landed or may_claim(self.contract)):
+            raise GiveUp("the buyer gave notice")
+        if has_landed or not obstacle:
+            self._unpaid.set_state("working")
+            return None if self.suspended and not has_landed else stake_instructions
+        if self._unpaid.set_state(state, f"the worker waits to claim: {obstacle}"):
+            self._chain.reached(self.job, "waiting to claim", obstacle)
+        return None
+
+    async def _wait_until_ready(self, number: int, units: int, while_waiting: Callable[[], Awaitable[None]]) -> None:
+        """Wait until a claim can be made. That may take hours, so its session is closed after the first retry."""
+        await trio.sleep(limits.CLAIM_RETRY_S)
+        if await self._prepare(number, units) is not None:
+            return
+        await self._runner.close()
+        async with plain_nursery() as nursery:
+            nursery.start_soon(while_waiting)
+            while True:
+                await trio.sleep(limits.CLAIM_RETRY_S)
+                if await self._prepare(number, units) is not None:
+                    break
+            nursery.cancel_scope.cancel()
+
+    async def _why_no_jury(self) -> str:
+        def can_verify(node: NodeId, disk_mb: int) -> bool:
+            return self._is_live(node, disk_mb) and not self._policy.is_outdated(node)
+
+        if obstacle := await why_no_jury(self._chain, self.contract, self._is_live):
+            return obstacle
+        if self._unpaid.follows_acceptance and await why_no_jury(self._chain, self.contract, can_verify):
+            return OUTDATED_JURORS
+        return ""
+
+    async def pay_accepted(self, instalment: Instalment, digest: bytes, signature: bytes) -> None:
+        """Get an instalment paid by the buyer's signature, which needs neither jurors nor the device.
+
+        The signature alone would record no result, so the same transaction makes the claim unless that is open.
+        """
+        self.evidence = None
+        self.opinions = ()
+        self._unpaid.set_state("working")
+        stored_claim = self.find_claim(digest)
+        units = stored_claim.claim.charged
+        is_last = is_last_claim(self._order, instalment.done, stored_claim.claim)
+        if stored_claim.approvals:  # The jurors were faster, and their approvals may be on their way to the chain.
+            return await self._submit(stored_claim.approvals, is_last=is_last)
+        for delay_s in backoff(limits.CHAIN_BACKOFF_S):
+            contract = await self._followed.refresh()
+            if contract.closed or contract.result == digest:
+                return
+            number = contract.claims + (contract.claim is None)
+            instructions: list[Instruction] = [Accept(self.job, instalment.done + units, signature)]
+            if contract.claim is None:
+                if (stake_instructions := await self._prepare(number, units, needs_jury=False)) is None:
+                    await trio.sleep(limits.CLAIM_RETRY_S)
+                    continue
+                instructions = [*stake_instructions, Claim(self.job, number, units, digest), *instructions]
+            self._records.hold(self.job, replace(stored_claim, number=number, acceptance=signature))
+            is_confirmed = await self._chain.send(self.job, *instructions, *([Close(self.job)] if is_last else []))
+            self._chain.party.counts["claims_sent"] += is_confirmed and contract.claim is None
+            if (await self._followed.refresh()).result == digest:
+                return
+            await trio.sleep(delay_s)
+
     async def have_approved(self, instalment: Instalment, work_ahead: WorkAhead) -> str:
         """Take the open claim through jury selection, verification and payment, while `work_ahead` runs.
 
-        Returns the reason for a failure, or an empty string on success.
+        Returns an empty string on success, or else why the claim needs a new jury. Raises ClaimRefused, or GiveUp if
+        the claim fails for another reason.
         """
+        if (refusal := self._unpaid.refusal) is not None and refusal.closes_at_ms:  # from before a restart
+            raise self._refused(refusal)
         if not await self._seat():
-            return "no jury could be seated in time"
+            raise GiveUp("no jury could be seated in time")
         contract = self.contract
         claim = self.contract.claim
         assert claim is not None
@@ -148,21 +232,68 @@ class ClaimSender:
             return ""
         evidence = ClaimEvidence(self._records, self._runner, instalment, stored_claim, claim)
         if not evidence.was_shown:
-            await self._recheck_drawn(
-                instalment, stored_claim, evidence.drawn[: self.recheck_plan(stored_claim).after_draw]
-            )
+            try:
+                await self._recheck_drawn(
+                    instalment, stored_claim, evidence.drawn[: self.recheck_plan(stored_claim).after_draw]
+                )
+            except GiveUp as error:
+                raise self._refused(self._refusal(claim.digest, str(error), ())) from None
         self.evidence = evidence
-        collector = SignatureCollector(self._chain, contract, stored_claim, evidence.probes, asks_all=self._audit)
+        collector = SignatureCollector(
+            self._chain,
+            contract,
+            stored_claim,
+            evidence.probes,
+            partial(self._on_jury_change, claim.digest),
+            asks_all=self._audit,
+            protocol=SUMMONS_AFTER_ACCEPTANCE if self._unpaid.follows_acceptance else SUMMONS,
+        )
         async with plain_nursery() as nursery:
-            until_paid = trio.CancelScope()
-            nursery.start_soon(work_ahead, evidence, instalment, stored_claim, until_paid)
+            nursery.start_soon(work_ahead, evidence, instalment, stored_claim)
             if approvals := await collector.collect(self._is_judging_over, lambda: not evidence.is_lost):
                 await self._submit(approvals, is_last=is_last)
-                until_paid.cancel()
             if not approvals or is_last:
                 nursery.cancel_scope.cancel()
-        self.opinions = () if approvals else tuple(opinion.raw for opinion in collector.opinions.values())
-        return "" if approvals else collector.failure
+        self.opinions = () if approvals else collector.envelopes
+        if approvals:
+            return ""
+        if (refusal := self._unpaid.refusal) is not None:
+            raise self._refused(refusal)
+        if self._audit or evidence.is_lost:
+            raise GiveUp(collector.failure)
+        is_nobody_absent = not collector.absent and len(collector.opinions) == len(claim.jury)
+        if is_nobody_absent and collector.undecided <= await registered_jurors(self._chain, contract):
+            # An order that crashes these jurors would do the same to a new jury.
+            raise self._refused(self._refusal(claim.digest, collector.failure, collector.envelopes))
+        return collector.failure
+
+    def _on_jury_change(self, digest: bytes, collector: SignatureCollector) -> None:
+        if self._audit:
+            return
+        if collector.refusers:
+            self._unpaid.set_refusal(self._refusal(digest, collector.failure, collector.envelopes))
+        if not collector.lacks_jurors:
+            self._unpaid.set_state("working")
+            return
+        missing = f"no verdict from {', '.join(base58(juror)[:8] for juror in sorted(collector.undecided))}"
+        if self._unpaid.set_state("no jurors", f"the claim waits for its jurors: {missing}"):
+            self._chain.reached(self.job, "waiting for jurors", missing)
+
+    def _refusal(self, digest: bytes, reason: str, opinions: tuple[bytes, ...]) -> ClaimRefusal:
+        slot = main_slot(self._runner.slots() or self._runner.compute.slots)
+        return ClaimRefusal(digest, shortened(f"{reason}; worker's device: {device_text(slot)}"), opinions)
+
+    def _refused(self, refusal: ClaimRefusal) -> ClaimRefused:
+        """Make the open claim's refusal final, report it, and return the exception to raise."""
+        if not refusal.closes_at_ms:
+            self._policy.cooldown.begin(self.contract.requester)
+            now_ms = self._chain.party.wire.clock.unix_ms()
+            refusal = replace(refusal, closes_at_ms=now_ms + 1_000 * self._policy.refused_open_s)
+            self._unpaid.set_refusal(refusal)
+        self.evidence = None
+        self.opinions = refusal.opinions
+        log.warning("claim refused", job=base58(self.job), peer=base58(self.contract.requester), cause=refusal.reason)
+        return ClaimRefused(refusal)
 
     async def _recheck_drawn(self, instalment: Instalment, stored_claim: StoredClaim, units: Sequence[int]) -> None:
         """Recheck the sampled units, retrying until the verification period ends.
@@ -192,6 +323,8 @@ class ClaimSender:
                 break
             await self._chain.wait_for_slot(self.job, claim.slot + 1)
             could_seat = can_seat(claim, await self._chain.slot(self.job))
+            if (await self._followed.refresh()).claim != claim:  # A private chain selects the jury by itself.
+                continue
             if could_seat:
                 await self._chain.send(self.job, Seat(self.job))
             if (await self._followed.refresh()).claim == claim:
@@ -203,12 +336,12 @@ class ClaimSender:
     async def _is_judging_over(self) -> bool:
         """Return whether to stop waiting for absent jurors.
 
-        Waiting is free but replacing a claim is not, so the wait continues past the verification period until a new
+        Waiting is free but repeating a claim is not, so the wait continues past the verification period until a new
         jury is likely to succeed.
         """
         if self.suspended or await self._judging_left_s() or not may_claim(self.contract):
             return False
-        return not await why_no_jury(self._chain, self.contract, self._is_live)
+        return not await self._why_no_jury()
 
     async def _submit(self, approvals: tuple[Approval, ...], *, is_last: bool) -> None:
         """Submit the approvals, after storing them for the history that the next claim needs."""

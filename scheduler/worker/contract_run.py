@@ -7,7 +7,7 @@ so a restarted worker resumes on its own. The buyer receives reports but does no
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 import trio
 from msgspec.structs import replace
@@ -28,25 +28,29 @@ from ..contract.records import ContractStore, StoredClaim
 from ..contract.stake import FreeStake
 from ..contract.watcher import FollowedContract, backoff, log
 from ..wire.supervision import plain_nursery
+from .backlog import why_backlog_is_full
 from .claim_writer import note_evaluation, write_claim
-from .claims import ClaimSender, GiveUp
+from .claims import ClaimRefused, ClaimSender, GiveUp
 from .drawn_states import discard_drawn_states
 from .evidence import ClaimEvidence
 from .jurors import IsLive
 from .metering import WorkMeter
 from .metrics_log import MetricsLog
 from .overrun import wait_for_overrun
+from .policy import WorkerPolicy
 from .progress import NO_PROGRESS, ProgressReporter
 from .runner import Instalment, InstalmentRunner
 from .throughput import serial_slowdown
+from .unpaid import UnpaidWork
 
 
 class ContractRun:
     """The worker's side of one contract.
 
-    `on_computed` is called with a unit count once the device is no longer needed. An `audit` collects all jurors'
-    opinions on the first claim, reports them to the buyer and is never paid. With `starts_small`, the first claim is
-    sized to the free stake, and earnings are staked until whole instalments can be claimed.
+    `on_computed` is called with a unit count once the device is no longer needed, and `lease_again` waits for a device
+    if it is needed after all. An `audit` collects all jurors' opinions on the first claim, reports them to the buyer
+    and is never paid. With `starts_small`, the first claim is sized to the free stake, and earnings are staked until
+    whole instalments can be claimed.
     """
 
     def __init__(
@@ -57,6 +61,8 @@ class ContractRun:
         is_live: IsLive,
         on_computed: Callable[[int], None],
         free_stake: FreeStake,
+        policy: WorkerPolicy,
+        lease_again: Callable[[], Awaitable[None]],
         *,
         audit: bool = False,
         starts_small: bool = False,
@@ -65,6 +71,9 @@ class ContractRun:
         self._records = records
         self.runner = runner
         self._on_computed = on_computed
+        self._policy = policy
+        self._lease_again = lease_again
+        self._needs_lease = False  # The device was released while a refused claim waited for the buyer.
         self._audit = audit
         self._starts_small = starts_small
         self._first_units = contract.terms.instalment
@@ -72,11 +81,13 @@ class ContractRun:
         self.followed = FollowedContract(self._chain, contract, self._on_change)
         self.progress = ProgressReporter(self._chain, contract, self._order)
         self._metrics_log = MetricsLog(self._chain.party.journal, contract.job)
+        self.unpaid = UnpaidWork(records, self.followed, self.progress)
         self.claims = ClaimSender(
-            records, runner, self.followed, self.progress, self._order, is_live, free_stake, audit=audit
+            records, runner, self.followed, self.unpaid, policy, self._order, is_live, free_stake, audit=audit
         )
         self._stop_reason = "the buyer gave notice" if contract.notice_slot else ""
         self._computing: Instalment | None = None
+        self.is_closing = False  # The worker has given up, so an acceptance comes too late.
 
     @property
     def contract(self) -> Contract:
@@ -120,6 +131,8 @@ class ContractRun:
         if new.notice_slot and not old.notice_slot:
             self.stop("the buyer gave notice")
         if new.paid_units > old.paid_units:
+            self.unpaid.set_refusal(None)
+            self.unpaid.set_state("working")
             price = format_cyx(new.spent - old.spent)
             self._chain.party.counts["claims_paid"] += 1
             self._chain.reached(self.job, "claim paid", f"{new.paid_units} of {new.terms.units} units, {price} CYX")
@@ -133,6 +146,7 @@ class ContractRun:
         except ChainReset:
             raise
         except (GiveUp, CyxError) as error:
+            self.is_closing = True
             self.claims.evidence = None
             self._chain.reached(self.job, "gave up", str(error))
             await self.progress.explain(str(error), self.claims.opinions)
@@ -156,17 +170,52 @@ class ContractRun:
             instalment = self._instalment(self.contract.paid_units, paid_claim)
             if self.contract.claim is None:
                 stored_claim = await self._next_claim(instalment, paid_claim)
-                await self.claims.recheck(instalment, stored_claim, self._sample_recheck_units(stored_claim))
-                await self.claims.send(instalment, await self._with_history(stored_claim, paid_claim))
-            while self.contract.claim is not None:
+                stored_claim = await self._with_history(stored_claim, paid_claim)
+            else:
+                stored_claim = self.claims.find_claim(self.contract.claim.digest)
+            units = instalment.done + stored_claim.claim.charged
+            if not self.unpaid.acceptance(units):
+                with self.unpaid.until_accepted(units):
+                    await self._have_verified(instalment, stored_claim, paid_claim)
+            if signature := self.unpaid.acceptance(units):
+                await self.runner.close()  # The acceptance may have interrupted a command of the session.
+                await self.claims.pay_accepted(instalment, stored_claim.digest, signature)
+
+    async def _have_verified(
+        self, instalment: Instalment, stored_claim: StoredClaim, paid_claim: StoredClaim | None
+    ) -> None:
+        """Get an instalment paid by a jury, and repeat its claim if jurors stay absent. Raise GiveUp if it fails."""
+        if self.contract.claim is None:
+            await self.claims.recheck(instalment, stored_claim, self._sample_recheck_units(stored_claim))
+            await self.claims.send(instalment, stored_claim, self._compute_backlog)
+        while self.contract.claim is not None:
+            try:
                 failure = await self.claims.have_approved(instalment, self._work_ahead)
-                if not failure:
-                    break
-                failed_claims = self.contract.claims - (0 if paid_claim is None else paid_claim.number)
-                if failed_claims >= limits.FAILED_CLAIMS_MAX or not may_claim(self.contract) or self._audit:
-                    raise GiveUp(failure)
-                self._chain.warn(self.job, f"replacing a failed claim: {failure}")
-                await self.claims.send(instalment, self.claims.find_claim(self.contract.claim.digest))
+            except ClaimRefused as refusal:
+                await self._keep_open(refusal)
+                raise
+            if not failure:
+                return
+            repeats = self.contract.claims - (0 if paid_claim is None else paid_claim.number) - 1
+            if repeats >= self._policy.max_repeats or not may_claim(self.contract):
+                raise GiveUp(failure)
+            self._chain.warn(self.job, f"repeating the claim for a new jury: {failure}")
+            await self.claims.send(instalment, stored_claim, self._compute_backlog)
+
+    async def _keep_open(self, refusal: ClaimRefused) -> None:
+        """Give the buyer time to accept a refused claim, unless it gives notice. Other jobs get the device."""
+        clock = self._chain.party.wire.clock
+        if clock.unix_ms() >= refusal.closes_at_ms:
+            return
+        self._chain.reached(self.job, "claim refused", str(refusal))
+        self.unpaid.set_state("refused", str(refusal), self.claims.opinions)
+        await self.runner.close()
+        self._on_computed(0)
+        self._needs_lease = True
+        while clock.unix_ms() < refusal.closes_at_ms:
+            with trio.move_on_after(limits.CONTRACT_READ_S[1]):  # Timers stand still while the machine is suspended.
+                await self.followed.until(lambda contract: contract.notice_slot)
+                return
 
     # instalments ----------------------------------------------------------------------------------------------------
 
@@ -237,8 +286,14 @@ class ContractRun:
         return stored_claim
 
     async def _compute(self, instalment: Instalment, previous: StoredClaim | None) -> StoredClaim:
+        if self._needs_lease:
+            await self._lease_again()
+            self._needs_lease = False
+            if self._stop_reason:
+                raise GiveUp(self._stop_reason)
         terms = self.contract.terms
         meter = WorkMeter(self.runner.slots)
+        earlier_progress = self.progress.latest  # It lies within this instalment if that was interrupted.
 
         async def emit(event: BatchDone) -> None:
             self._report(instalment, event)
@@ -246,8 +301,9 @@ class ContractRun:
                 self.stop(self._stop_reason)
 
         async def stop_at_overrun() -> None:
-            def reached() -> int:  # Moving to another machine does not count as an overrun.
-                return 0 if self.runner.is_moving else max(0, self.progress.reached() - instalment.done)
+            def reached() -> int:  # Loading, and moving to another machine, do not count as an overrun.
+                is_loading = self.runner.is_moving or self.progress.latest is earlier_progress
+                return 0 if is_loading else max(0, self.progress.reached() - instalment.done)
 
             unit_s = max(1.0, terms.work_slots * self._chain.slot_s) / terms.units
             unit_s *= serial_slowdown(self.runner.slots())
@@ -315,18 +371,16 @@ class ContractRun:
 
     # while a claim is judged ------------------------------------------------------------------------------------------
 
-    async def _work_ahead(
-        self, evidence: ClaimEvidence, instalment: Instalment, stored_claim: StoredClaim, until_paid: trio.CancelScope
-    ) -> None:
-        """Save the open claim's evidence to free the device, and then compute the next instalment.
-
-        `until_paid` is cancelled once the open claim is paid.
-        """
+    async def _work_ahead(self, evidence: ClaimEvidence, instalment: Instalment, stored_claim: StoredClaim) -> None:
+        """Save the open claim's evidence to free the device, and then compute the next instalment."""
         is_ending = self._is_last(instalment.done, stored_claim) or self._end_reason(stored_claim)
-        with until_paid:
+
+        async def save_evidence() -> None:
             await evidence.probes()
             await trio.sleep(DRAWN_SAVED_AFTER_S if is_ending else 0)
             await self._save_evidence(evidence)
+
+        await self._until_paid(instalment, save_evidence)
         await self.runner.close()
         if is_ending or self._end_reason(stored_claim):
             self._on_computed(0)
@@ -337,6 +391,45 @@ class ContractRun:
                 )
             except (GiveUp, CyxError) as error:  # This failure must not prevent payment of the open claim.
                 self._stop_reason = self._stop_reason or str(error)
+        await self._until_paid(instalment, self._compute_backlog)
+
+    async def _until_paid(self, instalment: Instalment, task: Callable[[], Awaitable[None]]) -> None:
+        """Run a task until it ends or the instalment is paid."""
+
+        async def cancel_when_paid() -> None:
+            await self.followed.until(lambda contract: contract.paid_units > instalment.done)
+            nursery.cancel_scope.cancel()
+
+        async with plain_nursery() as nursery:
+            nursery.start_soon(cancel_when_paid)
+            await task()
+            nursery.cancel_scope.cancel()
+
+    async def _compute_backlog(self) -> None:
+        """Compute further instalments while jurors are missing, if the network's money is free.
+
+        This is cancelled when the next claim needs the device. The interrupted instalment resumes from its checkpoints.
+        """
+        while self._policy.has_faucet and not self._audit:
+            await self.unpaid.wait_for_state("no jurors")
+            if not (backlog := self.unpaid.claims()):
+                return
+            done = max(backlog)
+            newest = backlog[done]
+            if self._is_last(done - newest.claim.charged, newest) or self._end_reason(newest):
+                await self.runner.close()
+                return self._on_computed(0)
+            claims = [stored_claim.claim for stored_claim in backlog.values()]
+            share_bytes = self._policy.checkpoints_bytes // max(1, len(self.runner.compute.slots))
+            try:
+                if obstacle := why_backlog_is_full(self._order.kind, claims, self._records.data.store, share_bytes):
+                    raise GiveUp(obstacle)
+                await self._compute(self._instalment(done, newest), newest)
+            except (GiveUp, CyxError) as error:  # The instalment is tried again when it is next in line.
+                return self._chain.warn(self.job, f"computing stops until jurors return: {error}")
+            finally:
+                with trio.CancelScope(shield=True):
+                    await self.runner.close()
 
     async def _save_evidence(self, evidence: ClaimEvidence) -> None:
         """Copy the evidence to disk, retrying after device failures.

@@ -52,6 +52,8 @@ class ProgressReporter:
     _earlier_ms: int = 0  # Training time of the previous instalments.
     _epoch_ends: list[Moment] = field(default_factory=list)  # Epoch ends not yet delivered to the buyer.
     _evaluation: Moment | None = None  # The latest evaluation, until it is published to watchers.
+    _explanation: Update | None = None  # Why the contract waits.
+    _is_explained: bool = True  # Whether the buyer's current process has presumably received that.
     _progressed: trio.Event = field(default_factory=trio.Event)
     _changed: trio.Event = field(default_factory=trio.Event)
 
@@ -149,7 +151,10 @@ class ProgressReporter:
             await wire.transport.request(buyer, PROGRESS, raw, timeout_s=REPORT_S)
         except CyxError as error:
             log.info("could not send a progress report to the buyer", job=base58(self.contract.job), cause=str(error))
+            self._is_explained = False
         else:
+            if self._explanation is not None and not self._is_explained:
+                self.announce_change()
             self._delivered = latest
             self._epoch_ends = [moment for moment in self._epoch_ends if moment not in epoch_ends]
 
@@ -157,17 +162,26 @@ class ProgressReporter:
         """Notify the buyer in the background that the contract has changed on the chain."""
         self._changed.set()
 
+    def set_explanation(self, reason: str, opinions: tuple[bytes, ...]) -> None:
+        """Tell the buyer why the contract waits, now and whenever it comes back. An empty reason ends the wait."""
+        self._explanation = Update(self.contract.job, shortened(reason), opinions) if reason else None
+        self.announce_change()
+
     async def _report_changes(self) -> None:
         while True:
             await self._changed.wait()
             self._changed = trio.Event()
-            with suppress(TransientError):
-                await self._send_update(Update(self.contract.job))
+            self._is_explained = True
+            try:
+                await self._send_update(self._explanation or Update(self.contract.job))
+            except TransientError:
+                self._is_explained = False
 
     async def explain(self, reason: str, opinions: tuple[bytes, ...]) -> None:
-        """Tell the buyer why the contract waits or is about to be closed, with the jurors' signed opinions."""
+        """Tell the buyer why the contract is about to be closed, with the jurors' signed opinions."""
         wire = self.chain.party.wire
         update = Update(self.contract.job, shortened(reason), opinions)
+        self._explanation = None
         with suppress(CyxError):  # a worker may give up before its buyer has seen it start
             await wire.deliver(self.contract.requester, UPDATE, wire.seal(update), within_s=REPORT_S)
 

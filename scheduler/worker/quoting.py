@@ -29,7 +29,7 @@ from ...protocol.limits.verification import SLICED_FROM_BYTES
 from ...protocol.messages.presence import ModelOffer
 from ...protocol.messages.trade import Announce, Bid, NoBid, Reason
 from ...protocol.ports.compute import TrialResult
-from ...protocol.units import JobId, format_cyx
+from ...protocol.units import JobId, base58, format_cyx
 from .jurors import JurorCount
 
 
@@ -72,6 +72,7 @@ class Situation:
     ignored_s: int  # How much longer this buyer is ignored.
     free_in_s: int = 0  # The expected remaining time of the current job, if it is a long one.
     starts_small: bool = False  # the first claims may be shorter, until their pay covers a whole instalment's deposit
+    cooldown_s: int = 0  # How much longer this buyer's verified jobs are declined: see `cooldown.py`.
 
 
 class Unfit(CyxError):
@@ -146,6 +147,18 @@ def _decline_reason(announce: Announce, offer: Offer, situation: Situation, bid:
             situation.ignored_s > 0,
             Reason.ORDER,
             f"this buyer's earlier orders never started on this node; retry in {situation.ignored_s} s",
+        ),
+        (
+            bool(terms.min_jury) and situation.cooldown_s > 0,
+            Reason.ORDER,
+            f"a claim for this buyer was refused, so this node takes none of its verified jobs for another "
+            f"{-(-situation.cooldown_s // 3_600)} h, unless it runs with --allow-buyer {base58(situation.buyer.owner)}",
+        ),
+        (
+            bool(announce.quorum),
+            Reason.ORDER,
+            "mismatch of releases: the buyer's 0.4.0 signs a quorum, and a majority must decide now; "
+            "update cyxnode, or submit again when more jurors are online",
         ),
         (announce.kind not in offer.kinds, Reason.MODEL, f"this node does not accept {announce.kind} jobs"),
         (announce.region not in ("", offer.region), Reason.REGION, f"this node is in {offer.region or 'no region'}"),

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from ...protocol.contract.accounts import Contract
+from ...protocol.contract.draw import capable_jurors
 from ...protocol.contract.instructions import Instruction, Stake
 from ...protocol.contract.money import claim_price, deposit
 from ...protocol.limits.deal import CLAIM_SIGNATURES, CLAIM_TRANSACTIONS
-from ...protocol.units import base58, format_cyx
+from ...protocol.units import NodeId, base58, format_cyx
 from ..contract.stake import FreeStake
 from ..contract.watcher import ContractWatcher
 from .jurors import IsLive, count_jurors
@@ -20,6 +21,13 @@ async def why_no_jury(chain: ContractWatcher, contract: Contract, is_live: IsLiv
     slot = await chain.slot(job)
     count = count_jurors(registry, slot, terms, is_live, contract.requester, contract.worker)
     return "" if count.can_approve(terms) else f"{count}, and a jury needs {terms.min_jury}"
+
+
+async def registered_jurors(chain: ContractWatcher, contract: Contract) -> set[NodeId]:
+    """Return the jurors that could be selected for a claim made now."""
+    registry = await chain.ask(chain.party.ledger.roll, contract.terms.pool, job=contract.job)
+    slot = await chain.slot(contract.job)
+    return capable_jurors(registry, slot + 1, contract.terms.memory_mb, contract.requester, contract.worker)
 
 
 async def funding(

@@ -32,6 +32,7 @@ class SignatureCollector:
     """Collects the approvals for an open claim whose jury has been selected.
 
     `probes` returns the expected probes in jury order. `opinions` holds each juror's latest response.
+    `on_change` is called when a juror responds, fails or comes back.
     """
 
     def __init__(
@@ -40,14 +41,18 @@ class SignatureCollector:
         contract: Contract,
         stored_claim: StoredClaim,
         probes: Callable[[], Awaitable[Sequence[bytes]]],
+        on_change: Callable[[SignatureCollector], None],
         *,
         asks_all: bool = False,
+        protocol: str = SUMMONS,
     ) -> None:
         assert contract.claim is not None
         self._chain = chain
         self._contract = contract
         self._claim = contract.claim
         self._probes = probes
+        self._on_change = on_change
+        self._protocol = protocol
         self._summons = Summons(contract.job, contract.claim.number, stored_claim.file, stored_claim.history or UNSET)
         # Before the first approval, summoning more jurors would not help: they would only share our uplink.
         slow_s = contract.terms.judging_slots * chain.slot_s
@@ -55,6 +60,8 @@ class SignatureCollector:
         self._tracker = QuorumTracker(contract.claim.jury, slow_s, paid_s, asks_all, contract.terms.quorum)
         self._changed = trio.Event()
         self.opinions: dict[NodeId, Signed[Opinion]] = {}
+        self.absent = set[NodeId]()  # The jurors that did not respond to their latest summons.
+        self.undecided = set[NodeId]()  # Those jurors, and the ones that responded without a verdict.
 
     async def collect(
         self, is_time_over: Callable[[], Awaitable[bool]], can_show: Callable[[], bool]
@@ -90,10 +97,25 @@ class SignatureCollector:
         return tuple(Approval(juror, self.opinions[juror].message.signature) for juror in signers)
 
     @property
+    def refusers(self) -> tuple[NodeId, ...]:
+        return self._tracker.answered("refused")
+
+    @property
+    def lacks_jurors(self) -> bool:
+        """Whether the claim can be approved, but only with a juror that has failed to give a verdict."""
+        remaining = len(self._claim.jury) - len(self.refusers)
+        return remaining - len(self.undecided) < self._tracker.needed <= remaining
+
+    @property
+    def envelopes(self) -> tuple[bytes, ...]:
+        return tuple(signed.raw for signed in self.opinions.values())
+
+    @property
     def failure(self) -> str:
         """A message that explains why the claim was not approved."""
         approved = sum(signed.message.status == "valid" for signed in self.opinions.values())
-        reason = next((signed.message.reason for signed in self.opinions.values() if signed.message.reason), "")
+        reasons = (self.opinions[juror].message.reason for juror in (*self.refusers, *self.opinions))
+        reason = next(filter(None, reasons), "")
         return f"{approved} of {len(self._claim.jury)} jurors approved the claim: {reason or 'the others are absent'}"
 
     async def _summon(self, juror: NodeId) -> None:
@@ -102,7 +124,9 @@ class SignatureCollector:
             signed = self.opinions[juror] = await self._request_opinion(juror)
         except CyxError as error:
             summary = f"no valid response: {error}"
+            self.absent.add(juror)
         else:
+            self.absent.discard(juror)
             opinion = signed.message
             summary = f"{opinion.status}: {opinion.reason}" if opinion.reason else opinion.status
             if opinion.status == "valid":
@@ -112,6 +136,11 @@ class SignatureCollector:
                 answer = "refused"
         self._chain.reached(self._contract.job, f"juror {base58(juror)[:8]}", summary)
         self._tracker.record_answer(juror, answer, trio.current_time())
+        if answer is None:
+            self.undecided.add(juror)
+        else:
+            self.undecided.discard(juror)
+        self._on_change(self)
         self._changed.set()
 
     async def _has_right_probe(self, juror: NodeId, opinion: Opinion) -> bool:
@@ -122,10 +151,10 @@ class SignatureCollector:
         wire = self._chain.party.wire
         claim = self._claim
         try:
-            stream = await wire.transport.open_stream(juror, SUMMONS)
+            stream = await wire.transport.open_stream(juror, self._protocol)
         except CyxError:
             await wire.find(juror)  # The juror's address may have changed.
-            stream = await wire.transport.open_stream(juror, SUMMONS)
+            stream = await wire.transport.open_stream(juror, self._protocol)
         try:
             await stream.send(wire.seal(self._summons))
             while True:
@@ -134,6 +163,10 @@ class SignatureCollector:
                 if not isinstance(signed.message, Looking):
                     break
                 self._tracker.record_keepalive(juror, trio.current_time())
+                if juror in self.undecided:
+                    self.absent.discard(juror)
+                    self.undecided.discard(juror)
+                    self._on_change(self)
         finally:
             await stream.reset()
         opinion = signed.message

@@ -11,9 +11,9 @@ import trio
 from ...protocol.contract.accounts import Contract
 from ...protocol.contract.instructions import Close
 from ...protocol.envelope.envelope import Signed
-from ...protocol.errors import Refusal
-from ...protocol.limits.deal import LEAVING_S
-from ...protocol.messages.deal import Cancel
+from ...protocol.errors import NotReady, Refusal
+from ...protocol.limits.deal import CLAIM_RETRY_S, LEAVING_S
+from ...protocol.messages.deal import AcceptRequest, Cancel, Unpaid, UnpaidRequest
 from ...protocol.order import encode_order
 from ...protocol.ports.compute import Compute, Order
 from ...protocol.slots import Placement, main_slot
@@ -23,15 +23,17 @@ from ..contract.stake import FreeStake, fixed_stake
 from ..contract.state_transfer import StateLookup, serve_states
 from ..contract.watcher import ContractWatcher, FollowedContract, log
 from ..data.service import ask_order, gather_order
-from ..wire.protocols import CANCEL, METRICS, SHOW
+from ..wire.protocols import ACCEPT, CANCEL, METRICS, SHOW, UNPAID
 from ..wire.supervision import plain_nursery, supervised
 from .contract_run import ContractRun
 from .drawn_states import discard_drawn_states
 from .jurors import IsLive
 from .leases import Lease, Leases
 from .metrics_log import serve_metrics
+from .policy import WorkerPolicy
 from .runner import Instalment, InstalmentRunner
 from .session import SessionHandle
+from .unpaid import prune_unpaid_records, read_unpaid_record
 
 
 @dataclass(slots=True)
@@ -45,6 +47,7 @@ class Worker:
     chain: ContractWatcher
     records: ContractStore
     compute: Compute
+    policy: WorkerPolicy
     computed: Callable[[JobId, int], None] = lambda job, units: None
     leases: Leases = field(default_factory=Leases)
     is_live: IsLive = lambda node, disk_mb: True
@@ -58,6 +61,8 @@ class Worker:
         wire = self.chain.party.wire
         serve_states(wire, SHOW, self._state_lookup_for)
         wire.serve(CANCEL, Cancel, self._handle_cancel)
+        wire.serve(UNPAID, UnpaidRequest, self._handle_unpaid)
+        wire.serve(ACCEPT, AcceptRequest, self._handle_accept)
         wire.transport.serve(METRICS, partial(serve_metrics, self.records))
 
     async def fulfil(self, contract: Contract, order: Order, session: SessionHandle | None = None) -> None:
@@ -80,6 +85,7 @@ class Worker:
         )
         discard_drawn_states(party.journal, self.records.data.store, but=open_jobs)
         self.records.release_inputs(lambda job: job not in open_jobs)
+        prune_unpaid_records(self.records)
         for contract in contracts:
             if not any(contract.job in jobs for jobs in (self.runs, self._resuming, but)):
                 self._resuming.add(contract.job)
@@ -154,6 +160,8 @@ class Worker:
                     self.is_live,
                     partial(self.computed, job),
                     self.free_stake,
+                    self.policy,
+                    partial(self._lease_again, job),
                     audit=audit,
                     starts_small=self.starts_small,
                 )
@@ -166,6 +174,16 @@ class Worker:
         self.records.open(job, contract.requester, contract.worker)  # Keep the result for a week from now.
         self.records.release_inputs(lambda other_job: other_job == job)
         await run.progress.report_end()
+
+    async def _lease_again(self, job: JobId) -> None:
+        """Wait until a contract's slots are free and lease them, unless the contract is stopped first."""
+        runner = self.runs[job].runner
+        while not runner.stopped:
+            names = self._place(job).slots
+            if self.leases.is_free(tuple(slot for slot in self.compute.slots if slot.name in names)):
+                self.leases.by_job[job] = Lease(names)
+                return
+            await trio.sleep(CLAIM_RETRY_S)
 
     def _place(self, job: JobId) -> Placement:
         """Choose the slots for a contract's next session, using the fingerprint and slot count in its record.
@@ -197,3 +215,33 @@ class Worker:
             raise Refusal("this node is not the worker of this buyer's contract", peer=signed.sender)
         log.info("buyer cancels", job=base58(run.job))
         run.stop("the buyer cancelled")
+        run.followed.hint()  # The buyer's notice is on its way.
+
+    async def _handle_unpaid(self, signed: Signed[UnpaidRequest]) -> Unpaid:
+        """List a contract's unpaid instalments. A refusal that ended the contract can still be read afterwards."""
+        job = JobId(signed.message.job)
+        if (run := await self._run_of_buyer(job, signed.sender)) is not None:
+            return run.unpaid.report()
+        if (refusal := read_unpaid_record(self.chain.party.journal, job).refusal) is None:
+            raise Refusal("the contract is closed", peer=signed.sender)
+        return Unpaid(job, "refused", refusal.reason, opinions=refusal.opinions)
+
+    async def _handle_accept(self, signed: Signed[AcceptRequest]) -> Unpaid:
+        run = await self._run_of_buyer(JobId(signed.message.job), signed.sender)
+        if run is None or run.is_closing:
+            raise Refusal("the contract is closed", peer=signed.sender)
+        if self.is_audit(self.records.of(run.job).order):
+            raise Refusal("a decoy is never paid", peer=signed.sender)
+        run.unpaid.accept(signed.message.acceptances)
+        return run.unpaid.report()
+
+    async def _run_of_buyer(self, job: JobId, buyer: NodeId) -> ContractRun | None:
+        """Return the run of a buyer's contract, or None if it is closed. Raise Refusal for any other contract."""
+        record = self.records.get(job)
+        if record is None or (record.requester, record.worker) != (buyer, self.chain.party.me):
+            raise Refusal("this node is not the worker of this buyer's contract", peer=buyer)
+        if job in self.runs:
+            return None if self.runs[job].contract.closed else self.runs[job]
+        if (contract := await self.chain.recent(job)) is not None and not contract.closed:
+            raise NotReady("the worker has not resumed the contract yet", peer=buyer)
+        return None

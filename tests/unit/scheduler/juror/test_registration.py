@@ -1,11 +1,13 @@
 """In which pools a node sells and judges, and what that leaves of its stake."""
 
 from dataclasses import replace
+from itertools import pairwise
 
 import pytest
 import trio
 
 from cyxnode.protocol.contract.pools import PROGRAM_POOLS
+from cyxnode.protocol.errors import ChainUnreachable
 from cyxnode.simulation.plan import A100
 from cyxnode.simulation.world.world import open_world
 from deal_world import HOUR, open_deals
@@ -84,3 +86,20 @@ async def test_a_node_that_shuts_down_leaves_only_a_pool_that_can_do_without_it(
     async with open_deals(jurors) as world:
         await world["juror0"].node.leave()
         assert is_registered(world, "juror0") == stays
+
+
+async def test_a_two_minute_registration_is_renewed_every_30_s_and_retried_after_5_s(autojump_clock):
+    """The chain is upgraded while the node runs, so the node has read the earlier lifetime."""
+
+    def drop_the_third(instructions):
+        times_s.append(trio.current_time())
+        if len(times_s) == 3:
+            raise ChainUnreachable("the RPC server is away")
+
+    async with open_deals(1) as world:
+        program = world.chain.program
+        program.config = replace(program.config, waits=replace(program.config.waits, check_in=300))
+        times_s = []
+        world["juror0"].ledger.before = drop_the_third
+        await trio.sleep(HOUR / 2 + 110)
+        assert [later - earlier for earlier, later in pairwise(times_s)] == pytest.approx([30, 30, 5, 30], abs=1.5)

@@ -97,28 +97,17 @@ async def test_a_claim_that_lands_late_is_not_replaced_by_its_repetition(autojum
 @pytest.mark.parametrize(
     "lies", [Misbehavior(false_share=1.0), Misbehavior(jumps=True), Misbehavior(other_result=True)]
 )
-async def test_a_failed_claim_is_replaced_once_and_then_the_contract_closes(autojump_clock, lies):
+async def test_a_refused_claim_is_not_repeated_and_the_contract_closes(autojump_clock, lies):
     async with open_deals(worker=SimulatedCompute(lies=lies)) as world:
         deal = await world.start(instalments=3)
         outcome = await deal.outcome(within_s=120)
         assert isinstance(outcome, Unfinished) and outcome.has_failed_claim and "0 of 3 jurors" in outcome.cause
-        assert deal.contract.claims == world["worker"].node.party.counts["claims_failed"] == 2
-        assert world.gains("buyer", "worker", *world.jurors) == (0, -2 * deposit_of(PRICE // 3), 0, 0, 0)
+        assert deal.contract.claims == world["worker"].node.party.counts["claims_failed"] == 1
+        assert world.gains("buyer", "worker", *world.jurors) == (0, -deposit_of(PRICE // 3), 0, 0, 0)
 
 
-async def test_failed_claims_count_only_in_a_row(autojump_clock):
-    async with open_deals() as world:
-        deal = await world.start(instalments=3)
-        for number in range(1, 7):
-            for name in world.jurors:
-                world[name].compute.says = fixed_verdict(ClaimStatus.INCONCLUSIVE) if number % 2 else None
-            await deal.until(lambda now, number=number: now.claims > number or now.closed)
-        await deal.outcome()
-        assert deal.saved == [deal.weights()] and world.gains("worker") == (PAY - 3 * deposit_of(PRICE // 3),)
-
-
-@pytest.mark.parametrize(("slots", "claims"), [(400, 1), (520, 2)])
-async def test_a_claim_that_is_not_seated_within_512_slots_is_replaced(autojump_clock, slots, claims):
+@pytest.mark.parametrize(("slots", "is_paid"), [(400, True), (520, False)])
+async def test_a_claim_that_is_not_seated_within_512_slots_ends_the_contract(autojump_clock, slots, is_paid):
     async with open_deals() as world:
         deal, ledger = await world.start(), world["worker"].ledger
         await deal.until(lambda now: now.claim)
@@ -126,8 +115,8 @@ async def test_a_claim_that_is_not_seated_within_512_slots_is_replaced(autojump_
         await trio.sleep(slots * SLOT_S)
         ledger.away = False
         await deal.outcome()
-        assert (deal.contract.claims, len(world.sent(Seat)), deal.saved) == (claims, 1, [deal.weights()])
-        assert world.gains("worker") == (PAY - (claims - 1) * deposit_of(PRICE),)
+        assert (deal.contract.claims, len(world.sent(Seat)), deal.saved) == (1, is_paid, [deal.weights()] * is_paid)
+        assert world.gains("worker") == (PAY if is_paid else -deposit_of(PRICE),)
 
 
 async def test_no_claim_is_made_without_a_live_majority(autojump_clock):
@@ -155,7 +144,7 @@ async def test_no_claim_is_made_without_sol_and_earnings_stand_in_for_stake(auto
         assert world.gains("worker") == (PAY,) and purse.stake == deposit_of(PRICE)
 
 
-@pytest.mark.parametrize(("away_s", "claims"), [(100, 1), (400, 1), (None, 2)], ids=["in time", "late", "replaced"])
+@pytest.mark.parametrize(("away_s", "claims"), [(100, 1), (400, 1), (None, 2)], ids=["in time", "late", "repeated"])
 async def test_absent_jurors_are_awaited_until_another_jury_would_do_better(autojump_clock, away_s, claims):
     async with open_deals() as world:
         deal = await world.start(judging_slots=500)
