@@ -36,7 +36,6 @@ METRICS_PAGES_MAX_BYTES = 6 * LOSSES_MAX  # their total size, which the largest 
 METRICS_READ_S = 30.0  # the longest that reading a worker's log may delay a result
 METRICS_ENTRIES_PER_STEP = 16  # losses, samples and pages that a buyer reads per step; a restart repeats some
 REPORT_S = 5.0  # timeout for delivering a report; the next report repeats its contents
-FAILED_CLAIMS_MAX = 2  # consecutive failed claims after which a worker closes the contract
 CLAIM_TRANSACTIONS = 8  # a wallet must afford `claim`, `seat` and `judge`, and five retries or registrations meanwhile
 CLAIM_SIGNATURES = 12  # the signatures of those transactions, including four jurors' approvals
 UNPAID_MAX = 256  # computed instalments that may wait for jurors

@@ -156,6 +156,7 @@ class Unpaid(JobMessage, frozen=True):
     instalments: Annotated[tuple[UnpaidInstalment, ...], Meta(max_length=UNPAID_MAX)] = ()
     opinions: Annotated[tuple[Evidence, ...], Meta(max_length=7)] = ()  # the jurors' envelopes, of a refused claim
     closes_at_ms: UInt53 = 0  # when the worker gives up a refused claim
+    device: Text = ""  # the hardware that computed a refused claim; each opinion names its juror's
 
 
 class Acceptance(Message, frozen=True):

@@ -280,8 +280,8 @@ class ClaimSender:
             self._chain.reached(self.job, "waiting for jurors", missing)
 
     def _refusal(self, digest: bytes, reason: str, opinions: tuple[bytes, ...]) -> ClaimRefusal:
-        slot = main_slot(self._runner.slots() or self._runner.compute.slots)
-        return ClaimRefusal(digest, shortened(f"{reason}; worker's device: {device_text(slot)}"), opinions)
+        device = shortened(device_text(main_slot(self._runner.slots() or self._runner.compute.slots)))
+        return ClaimRefusal(digest, shortened(f"{reason}; worker's device: {device}"), device, opinions)
 
     def _refused(self, refusal: ClaimRefusal) -> ClaimRefused:
         """Make the open claim's refusal final, report it, and return the exception to raise."""

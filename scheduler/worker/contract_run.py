@@ -420,9 +420,10 @@ class ContractRun:
                 await self.runner.close()
                 return self._on_computed(0)
             claims = [stored_claim.claim for stored_claim in backlog.values()]
+            data = self._records.data_of(self.job, self.contract.requester)
             share_bytes = self._policy.checkpoints_bytes // max(1, len(self.runner.compute.slots))
             try:
-                if obstacle := why_backlog_is_full(self._order.kind, claims, self._records.data.store, share_bytes):
+                if obstacle := why_backlog_is_full(self._order.kind, claims, data, share_bytes):
                     raise GiveUp(obstacle)
                 await self._compute(self._instalment(done, newest), newest)
             except (GiveUp, CyxError) as error:  # The instalment is tried again when it is next in line.

@@ -32,8 +32,12 @@ class ClaimRefusal(msgspec.Struct, frozen=True):
 
     digest: bytes
     reason: str
+    device: str  # The worker's hardware.
     opinions: tuple[bytes, ...] = ()  # The jurors' envelopes.
     closes_at_ms: int = 0  # When the worker gives the claim up. It is 0 while a majority may still approve.
+
+    def report(self, job: JobId, instalments: tuple[UnpaidInstalment, ...] = ()) -> Unpaid:
+        return Unpaid(job, "refused", self.reason, instalments, self.opinions, self.closes_at_ms, self.device)
 
 
 class UnpaidRecord(msgspec.Struct, frozen=True):
@@ -89,7 +93,7 @@ class UnpaidWork:
             for units, stored_claim in self.claims().items()
         )
         if (refusal := self.refusal) is not None and refusal.closes_at_ms:
-            return Unpaid(self._job, "refused", refusal.reason, instalments, refusal.opinions, refusal.closes_at_ms)
+            return refusal.report(self._job, instalments)
         return Unpaid(self._job, self.state, shortened(self.reason), instalments)
 
     def set_state(self, state: PaymentState, reason: str = "", opinions: tuple[bytes, ...] = ()) -> bool:

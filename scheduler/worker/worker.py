@@ -224,7 +224,7 @@ class Worker:
             return run.unpaid.report()
         if (refusal := read_unpaid_record(self.chain.party.journal, job).refusal) is None:
             raise Refusal("the contract is closed", peer=signed.sender)
-        return Unpaid(job, "refused", refusal.reason, opinions=refusal.opinions)
+        return refusal.report(job)
 
     async def _handle_accept(self, signed: Signed[AcceptRequest]) -> Unpaid:
         run = await self._run_of_buyer(JobId(signed.message.job), signed.sender)

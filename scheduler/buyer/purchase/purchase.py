@@ -329,6 +329,9 @@ class Purchase:
             outcome: Outcome = Delivered(work)
         else:
             await self.ended.wait()
+            if self.contract.unpaid_claim and not (self._worker_reason or self._refusal or self.contract.notice_slot):
+                with suppress(RemoteError, TransientError):  # The claim may have been refused while we were offline.
+                    self._worker_reason = (await ask_unpaid(self._chain, self.contract)).reason
             outcome = self._unfinished(work)
             self._chain.reached(self.job, "left", outcome.cause)
         self._records.update(self.job, closed=True)

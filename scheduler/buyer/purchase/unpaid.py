@@ -68,7 +68,8 @@ def reported_wait(unpaid: Unpaid, contract: Contract, genesis: bytes) -> Wait | 
         return None
     for juror, opinion in signed_opinions(unpaid.opinions, genesis, contract.job, claim.jury).items():
         if opinion.number == claim.number and opinion.status in ("invalid", "inconclusive"):
-            return Wait(REFUSED, f"juror {base58(juror)[:8]} found it {opinion.status}: {opinion.reason}")
+            verdict = f"juror {base58(juror)[:8]} found it {opinion.status}: {opinion.reason}"
+            return Wait(REFUSED, f"{verdict}; worker's device: {unpaid.device}" if unpaid.device else verdict)
     return Wait(REFUSED, f"the worker reports: {unpaid.reason}")
 
 

@@ -101,7 +101,8 @@ async def test_a_refused_claim_is_not_repeated_and_the_contract_closes(autojump_
     async with open_deals(worker=SimulatedCompute(lies=lies)) as world:
         deal = await world.start(instalments=3)
         outcome = await deal.outcome(within_s=120)
-        assert isinstance(outcome, Unfinished) and outcome.has_failed_claim and "0 of 3 jurors" in outcome.cause
+        assert isinstance(outcome, Unfinished) and outcome.has_failed_claim
+        assert outcome.cause.endswith("; juror's device: CPU, 1 thread; worker's device: CPU, 1 thread")
         assert deal.contract.claims == world["worker"].node.party.counts["claims_failed"] == 1
         assert world.gains("buyer", "worker", *world.jurors) == (0, -deposit_of(PRICE // 3), 0, 0, 0)
 

@@ -223,6 +223,17 @@ async def test_a_refused_claim_stays_open_for_a_day_and_is_not_shown_again(autoj
         assert (contract.claims, contract.paid_units) == (1, 0)
 
 
+async def test_a_buyer_that_was_offline_learns_why_its_contract_was_closed(autojump_clock):
+    async with open_deals() as world:
+        set_verdicts(world, ClaimStatus.INVALID)
+        deal = await world.start()
+        world.kill("buyer")
+        await deal.closed()
+        await restart_worker(world)
+        await world.restart("buyer")
+        assert "juror's device: CPU, 1 thread; worker's device: CPU" in (await deal.outcome()).cause
+
+
 async def test_a_notice_ends_a_refused_claim(autojump_clock):
     async with open_deals() as world:
         deal = await start_refused(world)
