@@ -103,7 +103,7 @@ async def open_client(
             programs.collect_stores()
             clock = SystemClock()
             store = file_store(programs.store_folder(programs.slot), store_quota(folder), clock, programs.other_stores)
-            gate = gate_of(folder.parent, key.node_id, endpoints.program)
+            gate = gate_of(folder.parent, key.node_id, endpoints.program, is_buyer=True)
             transport = _shared_transport(key, endpoints, journal, programs, (await ledger.config()).genesis, gate)
             ports = Ports(
                 key,

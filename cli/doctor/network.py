@@ -26,6 +26,7 @@ from ...protocol.messages.presence import Capability, Heartbeat, PeersAnswer, Pe
 from ...protocol.ports.machine import Clock
 from ...protocol.ports.transport import Transport
 from ...protocol.units import NodeId, base58, format_cyx, format_sol
+from ...scheduler.peers.access import JOIN_FIX, MEMBERS_ONLY, is_members_only
 from ...scheduler.peers.versions import upgrade_advice, version_behind
 from ...scheduler.wire.wire import PEERS
 from ..limits import RPC_SLOW_S
@@ -220,6 +221,8 @@ class PeerChecks:
                 raw = await transport.request(node, PEERS, request, timeout_s=_DIAL_TIMEOUT_S)
             answer = open_as(raw, genesis, PeersAnswer)
         except (CyxError, trio.TooSlowError) as error:
+            if node is not None and await is_members_only(transport, node):
+                return failure(f"{name} {MEMBERS_ONLY}", JOIN_FIX)
             if node is not None and (peer_version := await version_behind(error, transport, key, genesis, node)):
                 text = f"{name} speaks protocol version {peer_version}, and this cyxnode version {PROTOCOL_VERSION}"
                 return failure(text, upgrade_advice(peer_version))

@@ -8,6 +8,7 @@ from pathlib import Path
 import structlog
 import trio
 
+from ...ledger.client.routes import token_of
 from ...p2p.members.gate import GatedTransport, MemberGate
 from ...protocol.errors import CyxError, LocalError
 from ...protocol.members.greeting import Greeting, Voucher, vouch
@@ -33,15 +34,17 @@ class NotAMember(LocalError):
         super().__init__(message, field="network", fix=_REJOIN_FIX)
 
 
-def gate_of(home: Path, node: NodeId, program: bytes, *, temporary: bool = False) -> MemberGate | None:
+def gate_of(home: Path, node: NodeId, program: bytes, *, temporary: bool = False, is_buyer: bool = False) -> MemberGate | None:
     """Return the gate for a key of `home`, or None unless the home has joined the network of `program`.
 
     An observer's throwaway key is `temporary`. The transport raises NotAMember if the founder's node refuses the key.
+    A buyer on a Solana cluster is only warned, because it must still be able to cancel its jobs and get its money back.
     """
     invite = joined_invite(home)
     if invite is None or invite.program != base58(program):
         return None
-    return _HomeAdmission(home, invite, node, temporary).gate
+    only_warns = is_buyer and not token_of(invite.rpc)
+    return _HomeAdmission(home, invite, node, temporary, only_warns).gate
 
 
 async def follow_stored_list(home: Path, roster: Roster) -> None:
@@ -54,11 +57,12 @@ async def follow_stored_list(home: Path, roster: Roster) -> None:
 class _HomeAdmission:
     """Connects one gate with the files of its home."""
 
-    def __init__(self, home: Path, invite: Invite, node: NodeId, temporary: bool) -> None:
+    def __init__(self, home: Path, invite: Invite, node: NodeId, temporary: bool, only_warns: bool) -> None:
         self._home = home
         self._invite = invite
         self._node = node
         self._temporary = temporary
+        self._only_warns = only_warns
         self._home_key = home_key(home)
         self._was_admitted = False
         self._last_failure = ""
@@ -92,7 +96,18 @@ class _HomeAdmission:
         return current_view(self._home, self._invite).bootstrap
 
     async def _on_answer(self, transport: GatedTransport, answer: Greeting) -> None:
-        """Enrol the home if the founder's list lacks it, as after an upgrade. Raises NotAMember."""
+        """Raise NotAMember if the process has to stop. Any other failure is logged once, and retried each round."""
+        try:
+            await self._ensure_enrolled(transport, answer)
+        except CyxError as error:
+            if isinstance(error, NotAMember) and not self._only_warns:
+                raise
+            if str(error) != self._last_failure:
+                self._last_failure = str(error)
+                log.warning("this home is not on the member list", network=self._invite.name, cause=str(error))
+
+    async def _ensure_enrolled(self, transport: GatedTransport, answer: Greeting) -> None:
+        """Enrol the home if the founder's list lacks it, as after an upgrade."""
         if answer.standing == "removed":
             raise NotAMember(f'this home was removed from the network "{self._invite.name}"')
         self._was_admitted |= answer.standing == "admitted"
@@ -100,11 +115,8 @@ class _HomeAdmission:
             return
         try:
             await enrol(self._home, self._invite, transport)
-            await self.gate.exchange.greet(transport, self._roster.signer)
-        except CyxError as error:
-            # A running member carries on, since a restored founder may not have received the newest list yet.
-            if isinstance(error, InviteRevoked) and not self._was_admitted:
-                raise NotAMember(f"this home is not a member, and {error.message}") from None
-            if str(error) != self._last_failure:
-                self._last_failure = str(error)
-                log.warning("this home could not enrol", network=self._invite.name, cause=str(error))
+        except InviteRevoked as error:
+            if self._was_admitted:
+                raise  # The list is open, or a restored founder has not received the newest one yet.
+            raise NotAMember(f"this home is not a member, and {error.message}") from None
+        await self.gate.exchange.greet(transport, self._roster.signer)

@@ -24,6 +24,7 @@ from ...protocol.messages.presence import Capability, Heartbeat, PeersAnswer, Pe
 from ...protocol.units import NodeId, base58
 from ..presence.answers import duplicate_heartbeat_of, packed, select_members
 from ..wire.wire import PEERS
+from .access import JOIN_FIX, MEMBERS_ONLY, is_members_only
 from .sight import PeerView
 from .versions import IncompatiblePeers, mismatch_text, upgrade_advice, version_behind
 
@@ -46,6 +47,7 @@ class PeerExchange:
     bootstrap_nodes: set[NodeId] = field(default_factory=set)  # the nodes of the bootstrap list that answered
     incompatible: IncompatiblePeers = field(default_factory=IncompatiblePeers)
     _unreachable: set[str] = field(default_factory=set)  # Bootstrap addresses already logged as unreachable.
+    _closed_to_us: set[NodeId] = field(default_factory=set)  # Bootstrap nodes already logged as members-only.
     _surveyed_at_s: dict[bytes, float] = field(default_factory=dict)
     _warned_at_s: float = -math.inf
 
@@ -97,6 +99,9 @@ class PeerExchange:
             log.info("peer exchange failed", peer=base58(peer), cause=str(error))
             if peer_version := await version_behind(error, wire.transport, wire.key, wire.genesis, peer):
                 self._report_version(peer, peer_version)
+            elif peer in self.bootstrap_nodes - self._closed_to_us and await is_members_only(wire.transport, peer):
+                self._closed_to_us.add(peer)
+                log.warning(f"the bootstrap node {MEMBERS_ONLY}", peer=base58(peer), fix=JOIN_FIX)
             return False
         self.incompatible.forget(peer)
         records_by_node = self._open_new_records(peer, answer.message)

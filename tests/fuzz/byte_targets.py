@@ -27,7 +27,7 @@ from cyxnode.p2p.streams.frame_cutter import FrameCutter, Signal, framed
 from cyxnode.protocol.contract.accounts import Config, Waits
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.envelope.envelope import KINDS, Envelope, open_any
-from cyxnode.protocol.envelope.gossip import PRESENCE_KINDS, STATUS_KINDS, TRADE_KINDS, check_gossip, pack
+from cyxnode.protocol.envelope.gossip import PRESENCE_KINDS, STATUS_KINDS, TRADE_KINDS, check_gossip, claimed_sender, pack
 from cyxnode.protocol.errors import ChainUnreachable, LocalError, RemoteError, TransientError
 from cyxnode.protocol.evidence import receipt as receipts
 from cyxnode.protocol.evidence.frozen import receipt2, receipt5, receipt6
@@ -71,10 +71,12 @@ def envelope(data: bytes) -> None:
 
 def bundle(data: bytes) -> None:
     """Gossip is judged without an error, whatever it is, and what is accepted has exactly these bytes."""
+    sender = claimed_sender(data)
     for kinds in (TRADE_KINDS, PRESENCE_KINDS, STATUS_KINDS):
         verdict, opened, reason = check_gossip(data, GENESIS, kinds, NOW_MS)
         assert (verdict is GossipVerdict.ACCEPT) == bool(opened) == (reason == "")
         assert not opened or pack([one.raw for one in opened]) == data
+        assert all(signed.sender == sender for signed in opened)
     assert weight(data) >= 1
 
 

@@ -36,7 +36,7 @@ from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.messages.deal import DataAnswer, DataRange, DataRequest, Given
 from cyxnode.protocol.order import AnswerOrder, ConversationOrder, TrainOrder, encode_order
 from cyxnode.protocol.tree import Tree
-from fuzz import byte_targets, machine_targets
+from fuzz import byte_targets, machine_targets, member_targets
 from fuzz.sample_receipt import awarded, receipt
 from gossip_world import TOPIC, frame, key, publishing, signed
 from sample_messages import ADDRESS, CID, CLAIM_FILE, GENESIS, INNER, KEY, MESSAGES
@@ -206,6 +206,8 @@ TARGETS: dict[str, Fuzzed] = {
     "message": Fuzzed(byte_targets.message, tuple(_messages()), _PACK),
     "envelope": Fuzzed(byte_targets.envelope, tuple(seal(KEY, GENESIS, one) for one in MESSAGES), _PACK),
     "bundle": Fuzzed(byte_targets.bundle, tuple(_bundles()), _PACK),
+    "member_list": Fuzzed(member_targets.member_list, (), _PACK),
+    "greeting": Fuzzed(member_targets.greeting, (), _PACK),
     "frames": Fuzzed(byte_targets.frames, tuple(_streams()), _STREAM),
     "frame_reader": Fuzzed(machine_targets.frame_reader, tuple(_yamux())),
     "gossip": Fuzzed(machine_targets.gossip, tuple(_gossip()), (TOPIC.encode(),)),

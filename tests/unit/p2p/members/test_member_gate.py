@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
+from random import Random
 import pytest
+from structlog.testing import capture_logs
+from cyxnode.bootstrap.server import open_bootstrap
 import trio
 from msgspec.structs import replace
 
@@ -17,7 +20,7 @@ from cyxnode.protocol.members.greeting import MEMBERS_PROTOCOL, vouch
 from cyxnode.protocol.members.member_list import Home
 from cyxnode.protocol.members.roster import Roster
 from cyxnode.protocol.messages.presence import PeersRequest
-from cyxnode.simulation.world.clock import VirtualClock
+from cyxnode.simulation.world.clock import SeededRandomness, VirtualClock
 from member_world import FOUNDER, GENESIS, MemberNetwork, ask, founder_roster, remove
 from transport_world import key, memory_world
 
@@ -120,6 +123,16 @@ async def test_a_restored_founder_adopts_a_removal_although_the_removed_home_add
     await trio.sleep(ROUND_S)
     assert network.roster.names() == ("ada", "bob")
     assert not network.roster.admits(key(2).node_id)
+
+
+async def test_a_node_that_has_not_joined_is_told_once_to_ask_for_an_invite(network, autojump_clock):
+    founder = await network.founder()
+    stranger = await network.start(1)
+    ports = GENESIS, VirtualClock(), SeededRandomness(Random(1))
+    with capture_logs() as records:
+        async with open_bootstrap(FOUNDER, founder, *ports), open_bootstrap(key(1), stranger, *ports, founder.addresses()):
+            await trio.sleep(3 * ROUND_S)
+    assert sum("network join" in record.get("fix", "") for record in records) == 1
 
 
 async def test_a_malformed_greeting_is_refused(network, autojump_clock):
