@@ -108,6 +108,10 @@ class WorkedJobs:
         waits_for = (
             f"its next claim to be possible: {obstacle}" if status == "waiting" else reason.removeprefix("waiting for ")
         )
+        if run.unpaid.state == "refused":
+            status = "waiting"
+            reason = f"claim refused: {run.unpaid.reason}"
+            waits_for = "its buyer to accept the refused claim or to give notice"
         if run.runner.is_moving:
             status = "waiting"
             reason = "moving to another slot"

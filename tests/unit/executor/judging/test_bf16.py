@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 import sys
 from functools import cache
 from pathlib import Path
@@ -79,7 +80,11 @@ def test_just_beyond_the_limit_is_grey_and_far_beyond_is_false(compute):
 
     def outcome(times):
         moved = {name: exact[name] + times * (one - exact[name]) for name, one in own.items() if name[0] == "g"}
-        return jobs.outcome_of(judged(compute, own | moved))
+        finding = judged(compute, own | moved)
+        if finding.invalid or finding.inconclusive:
+            distance, limit = re.match(r"distance (\S+), limit ([^,]+)", finding.figures).groups()
+            assert float(distance) > float(limit) and re.search("the (gradient of|buffer) ", finding.explanation)
+        return jobs.outcome_of(finding)
 
     outcomes = [outcome(times) for times in (1, 2, 4, 8, 16, 1_000)]
     assert list(dict.fromkeys(outcomes)) == ["passed", "grey", "slashed"]

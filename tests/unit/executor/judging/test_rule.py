@@ -161,6 +161,20 @@ def test_a_muted_last_layer_does_not_hide_a_skipped_backward_pass() -> None:
     shown = {name: one * name.startswith("g.6.") for name, one in compute.gradient(muted, 0).items()}
     finding = judge(compute, 0, muted, stepped(compute, muted, shown, 0))
     assert (finding.invalid, finding.reason) == (True, "the gradient of 1.weight differs")
+    assert finding.figures == "relative distance 1, limit 0.001"
+
+
+def test_a_refusal_names_the_tensor_with_its_distance_and_the_limit() -> None:
+    compute = Computation(judged_order(), CPU)
+    gradient = compute.gradient(compute.first, 0)
+    norm = math.hypot(*(float(value.norm()) for name, value in gradient.items() if name.startswith("g.")))
+    last_layer = gradient["g.6.weight"]
+    pushed = gradient | {"g.6.weight": last_layer * (1 + 0.25 * norm / last_layer.norm())}
+    finding = judge(compute, 0, compute.first, stepped(compute, compute.first, pushed, 0))
+    assert finding.explanation == "the gradient differs (relative distance 0.25, limit 0.0001, most of all in 6.weight)"
+    after = stepped(compute, compute.first, gradient, 0)
+    finding = judge(compute, 0, compute.first, {**after, "w.6.weight": 2 * after["w.6.weight"]})
+    assert finding.figures.startswith(f"6.weight: distance {finding.excess:.3g}, limit 1,")
 
 
 def test_the_right_gradient_does_not_cover_an_update_with_another() -> None:

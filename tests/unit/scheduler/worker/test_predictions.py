@@ -27,7 +27,7 @@ async def test_invented_outputs_lose_their_deposit_and_another_worker_continues_
     )
     async with open_deals(juror=PredictCompute, worker=cheat) as world:
         work = (await (await world.start(posted(WISH), instalments=3)).outcome()).work
-        assert work.units == 4 and world.gains("worker") == (PAY // 3 - 2 * deposit_of(PRICE // 3),)
+        assert work.units == 4 and world.gains("worker") == (PAY // 3 - deposit_of(PRICE // 3),)
         await world.add("another", PredictCompute())
         order = encode_order(continued(WISH.order, work.units, work.state))
         deal = await world.start(Order(order, {**WISH.blobs, work.state: work.result}), worker="another", instalments=2)

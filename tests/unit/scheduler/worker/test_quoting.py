@@ -53,6 +53,10 @@ def test_an_unverified_job_uploads_only_its_result() -> None:
     assert [bid.upload_ms for bid in bids] == [636_000, 12_000]
 
 
+def test_a_cooldown_does_not_apply_to_jobs_without_a_jury() -> None:
+    assert isinstance(quote(JOB, announce(min_jury=0), OFFER, replace(NOW, cooldown_s=9)), Bid)
+
+
 def test_who_is_busy_for_long_says_for_how_long() -> None:
     for free_in_s, said in ((0, "running"), (61, "running, for about 2 minutes")):
         refused = quote(JOB, announce(), OFFER, replace(NOW, busy=True, free_in_s=free_in_s))
@@ -72,6 +76,8 @@ def test_text_costs_what_its_model_says() -> None:
     [
         (Reason.DRAINING, {}, {"away": "this node is shutting down"}, {}),
         (Reason.ORDER, {}, {}, {"ignored_s": 9}),
+        (Reason.ORDER, {}, {}, {"cooldown_s": 9}),
+        (Reason.ORDER, {"quorum": 2}, {}, {}),
         (Reason.BUSY, {}, {}, {"busy": True}),
         (Reason.MODEL, {"kind": "infer"}, {}, {}),
         (Reason.REGION, {"region": "us"}, {}, {}),
