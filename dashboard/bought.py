@@ -14,6 +14,7 @@ from ..client.requester.explanation import explain
 from ..client.requester.job_index import JobIndex
 from ..client.requester.summary import JobSummary, summarise
 from ..ledger.identity_journal import read_journal
+from ..protocol.evidence.verification import NOT_VERIFIED
 from ..protocol.limits.shared import MICRO
 from ..protocol.loss_curve import LossCurve
 from ..protocol.ports.machine import Journal
@@ -30,6 +31,7 @@ REREAD_PAUSE_FACTOR = 5  # the minimum pause between two reads of a journal, as 
 
 def bought_row(summary: JobSummary, identity: str) -> JobRow:
     progress_ppm = summary.progress.get("progress_ppm")
+    is_verified = bool(summary.verified_by) and summary.verification.verdict != NOT_VERIFIED
     return JobRow(
         job_id=summary.job_id,
         role="bought",
@@ -37,9 +39,12 @@ def bought_row(summary: JobSummary, identity: str) -> JobRow:
         name=summary.name,
         what=summary.what,
         kind=summary.kind,
-        status="detached" if summary.left else _status(summary.status, verified=bool(summary.verified_by)),
+        status="detached" if summary.left else _status(summary.status, verified=is_verified),
         active=summary.completed_at_ms is None and not summary.left,
-        reason=summary.reason or (summary.start_comparison.warning if summary.start_comparison else ""),
+        verification=summary.verification,
+        reason=summary.waiting
+        or summary.reason
+        or (summary.start_comparison.warning if summary.start_comparison else ""),
         peer=summary.worker,
         started_at_ms=summary.submitted_at_ms,
         ended_at_ms=summary.completed_at_ms,

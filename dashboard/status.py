@@ -12,6 +12,7 @@ from typing import Literal
 from msgspec import Struct
 from msgspec.structs import astuple
 
+from ..protocol.evidence.verification import Verification
 from ..protocol.loss_curve import LossCurve
 
 OPEN_STATUSES = ("running", "verifying", "waiting")  # of a worked job whose contract is not known to be closed
@@ -116,6 +117,7 @@ class JobRow(Struct, frozen=True, kw_only=True):
     active: bool = False
     reason: str = ""
     waits_for: str = ""  # while it is open
+    verification: Verification | None = None  # of a bought job
     peer: str = ""  # the worker of a bought job, else its buyer
     started_at_ms: int = 0
     ended_at_ms: int | None = None

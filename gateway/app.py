@@ -34,7 +34,7 @@ from .dialects import anthropic, ollama, openai
 from .dialects.reply import Answer, json_response
 from .files import serving as files
 from .files.files import Files
-from .jobs import looking
+from .jobs import deciding, looking
 from .jobs.receipts import keep_receipt, show_answer_receipt
 from .jobs.submitting import submit
 from .page.answers import ResponseHistory
@@ -84,6 +84,8 @@ JOB_ROUTES: dict[tuple[str, str], JobEndpoint] = {
     ("GET", "/v1/jobs"): looking.list_jobs,
     ("GET", "/v1/jobs/{name}"): looking.show_job,
     ("DELETE", "/v1/jobs/{name}"): looking.cancel_job,
+    ("POST", "/v1/jobs/{name}/accept"): deciding.accept_job,
+    ("POST", "/v1/jobs/{name}/retry"): deciding.retry_job,
     ("GET", "/v1/jobs/{name}/events"): looking.watch_job,
     ("GET", "/v1/jobs/{name}/curves"): looking.show_job_curves,
     ("GET", "/v1/jobs/{name}/result"): looking.fetch_result,

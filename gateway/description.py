@@ -27,6 +27,7 @@ from .dialects.openai.embeddings import EMBEDDING
 from .dialects.openai.responses import RESPONSE
 from .files.files import UPLOAD_PURPOSES
 from .files.serving import read_file, upload
+from .jobs.deciding import RETRY, retry_job
 from .jobs.looking import cancel_job, fetch_result, watch_job
 from .jobs.submitting import IGNORED_FIELDS, JOB, TRAINING, submit
 from .runs.serving import create_run, rerun, run_schemas
@@ -49,6 +50,7 @@ _BODIES: dict[Endpoint, Body[Any]] = {
     create_batch: BATCH,
     create_tuning: TUNING,
     submit: JOB,
+    retry_job: RETRY,
 }
 _JSON = "application/json"
 _EVENTS = "text/event-stream"
@@ -64,6 +66,7 @@ _MEDIA_TYPES: dict[Endpoint, tuple[str, ...]] = {
     read_file: ("application/octet-stream",),
     fetch_result: ("application/octet-stream",),
     cancel_job: (),
+    retry_job: (),
 }
 """The response media types of the endpoints that do not always return JSON."""
 _SCHEMAS = "#/components/schemas/{name}"

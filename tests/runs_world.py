@@ -83,7 +83,7 @@ class RunsWorld:
 
 
 @asynccontextmanager
-async def runs_world(folder: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[RunsWorld]:
+async def runs_world(folder: Path, monkeypatch: pytest.MonkeyPatch, nodes: int = 1) -> AsyncIterator[RunsWorld]:
     def weights_of(_: Any, blob: Any) -> bytes:
         return write_tensors({"q.lora_A.default.weight": np.frombuffer(blob, np.uint8)})
 
@@ -100,7 +100,7 @@ async def runs_world(folder: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIter
     monkeypatch.setattr("cyxnode.executor.program.document.decode_document", bytes)
     monkeypatch.setattr("cyxnode.executor.steps.delivery.saved_weights", weights_of)
     monkeypatch.setattr("cyxnode.client.requester.adapter._peft_weights", bytes)
-    async with open_laptop(nodes=1, min_jurors=0) as world.laptop:
+    async with open_laptop(nodes, min_jurors=0) as world.laptop:
         yield world
 
 

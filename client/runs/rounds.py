@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from ...protocol.evidence.verification import VERIFIED, PaidUnits, Verification, verification_of
+from ...protocol.evidence.verification import combined_verification
 from ...protocol.units import NodeId, parse_id
 from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.request import JobRequest, JobUpdate, Measured
@@ -68,19 +68,8 @@ def combined_result(jobs: Sequence[Result], weights: bytes, reason: str) -> Resu
         (),
         jobs[-1].receipt,
         money=money,
-        verification=_combined_verification(jobs),
+        verification=combined_verification([job.verification for job in jobs], ended=True),
     )
-
-
-def _combined_verification(jobs: Sequence[Result]) -> Verification:
-    """Return the verdict on a run's combined weights. Each job counts its own units, so no ranges are given."""
-    parts = [job.verification for job in jobs]
-    paid = [PaidUnits(basis) for basis in sorted({units.basis for part in parts for units in part.unverified})]
-    if any(part.verdict == VERIFIED for part in parts):
-        paid.append(PaidUnits("jurors"))
-    jury = next((part.jury for part in parts if part.jury is not None), None)
-    failed_claims = [claim for part in parts for claim in part.failed_claims]
-    return verification_of(kind="train", jury=jury, ended=True, paid=paid, failed_claims=failed_claims)
 
 
 def without_failed_workers(request: JobRequest, earlier_jobs: Sequence[Result]) -> JobRequest:

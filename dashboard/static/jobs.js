@@ -18,7 +18,7 @@ let rows = new Map(), latest = null, role = "";
 export function showJobs(status = latest) {
   latest = status;
   const text = $("search").value.trim().toLowerCase(), before = rows;
-  const matches = (job) => [job.name, job.what, job.job_id, job.status, job.identity].join(" ").toLowerCase().includes(text);
+  const matches = (job) => [job.name, job.what, job.job_id, job.status, job.identity, job.verification?.verdict].join(" ").toLowerCase().includes(text);
   const several = status.identities.filter((identity) => identity.is_node).length > 1;
   rows = new Map();
   for (const job of status.jobs.filter((entry) => [entry.role, ""].includes(role) && matches(entry))) {
@@ -59,7 +59,8 @@ function summary(job, several) {
   const end = job.ended_at_ms ?? (job.active ? latest.at_ms : job.started_at_ms);
   return [
     box("span", "what", element("span", job.name || job.what), element("small", [about, job.name && job.what, short(job.job_id)].filter(Boolean).join(" · "))),
-    box("span", "", element("span", status, `pill ${TONES[job.status] ?? (job.active ? "live" : "")}`, job.reason)),
+    box("span", "", element("span", status, `pill ${TONES[job.status] ?? (job.active ? "live" : "")}`, job.reason),
+      job.verification?.verdict === "not verified" && element("small", "not verified", "verdict", job.verification.detail)),
     box("span", "more", sparkline(trend(job.curve))),
     element("span", when(job.started_at_ms), "dim more"),
     element("span", end > job.started_at_ms ? duration(end - job.started_at_ms) : "–", "dim number more"),
@@ -86,6 +87,8 @@ function showDetails(row) {
   const job = row.job, [container, actions] = row.lastChild.lastChild.children, width = chartWidth(container);
   const facts = [
     ["Job id", job.job_id], [job.role === "bought" ? "Worker" : "Buyer", job.peer], ["Started", when(job.started_at_ms)],
+    ["Verification", job.verification && `${job.verification.verdict}: ${job.verification.detail}`],
+    ...(job.verification?.failed_claims ?? []).map((claim) => ["Failed claim", `no. ${claim.number} of ${short(claim.job_id)}, by ${short(claim.worker)}`]),
     ["Price", job.price_micro_cyx && `${cyx(job.price_micro_cyx)} CYX`], ["Locked", job.locked_micro_cyx && `${cyx(job.locked_micro_cyx)} CYX`],
     ["Paid", job.paid_units !== null && `${job.paid_units} of ${job.units} units`], ["Lost", job.lost_micro_cyx && `${cyx(job.lost_micro_cyx)} CYX`],
     ["Open claim", job.claim && `no. ${job.claim.number}: ${job.claim.units} units, ${job.claim.jurors} jurors`], ["Deposit", job.claim && `${cyx(job.claim.deposit_micro_cyx)} CYX`],
@@ -118,7 +121,7 @@ function result(job, path) {
   if (job.money.lamports) parts.push(`transaction fees ${sol(job.money.lamports)} SOL`);
   return [
     parts.length && element("p", `Cost: ${parts.join(", ")}`),
-    job.verified_by.length && element("p", `Verified by ${job.verified_by.map(short).join(", ")}`),
+    job.verified_by.length && element("p", `${job.verification.verdict === "not verified" ? "Only partly verified," : "Verified"} by ${job.verified_by.map(short).join(", ")}`),
     ...(Array.isArray(job.result) ? job.result.map((answer) => element("pre", answer.text.trimStart())) : []),
     job.receipt_id && saver("Save the receipt", `${path}/receipt`, `${job.job_id}.receipt.json`),
     job.receipt_id && job.kind === "train" && saver("Save the weights", `${path}/result`, `${job.job_id}.safetensors`)];

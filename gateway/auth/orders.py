@@ -15,6 +15,7 @@ from ...client.requester.session import JobSession
 from ...protocol.errors import DamagedRecord
 from ...protocol.limits.job import ACCOUNTS_RETRY_S, DEFAULT_BUDGET_PRICES
 from ...protocol.units import JobId, MicroCyx, format_cyx, parse_id
+from ...scheduler.buyer.job_run import JobPaused
 from ...scheduler.buyer.request import JobRequest
 from ...scheduler.wire.supervision import supervised
 from ..refusals import Refused
@@ -79,12 +80,23 @@ class Orders:
         for job_id, key in keys_by_job.items():
             self._follow(key, job_id)
 
+    async def wait_resumed(self, job_id: str) -> None:
+        """Wait until somebody resumes or cancels a job that has stopped. That may be another process."""
+        job_index = self.session.job_index
+        place = job_index.find(job_id).place
+        while (job_log := job_index.find(job_id)).place == place and not job_log.ended:  # noqa: ASYNC110
+            await trio.sleep(ACCOUNTS_RETRY_S)
+
     def _follow(self, key: Key, job_id: str) -> None:
         self.session.nursery.start_soon(supervised, JobId(parse_id(job_id, field="job_id")), self._charge, key, job_id)
 
     async def _charge(self, key: Key, job_id: str) -> None:
         """Charge a job once all its contracts have ended. If the exact cost is unknown, charge its upper bound."""
-        await self.session.ended(job_id)
+        try:
+            await self.session.ended(job_id)
+        except JobPaused:  # Its reservation stays until its buyer has retried or cancelled it.
+            while not self.session.job_index.find(job_id).ended:  # noqa: ASYNC110
+                await trio.sleep(ACCOUNTS_RETRY_S)
         while (money := self.session.job_index.find(job_id).account.money).locked_micro_cyx:  # noqa: ASYNC110
             await trio.sleep(ACCOUNTS_RETRY_S)
         if money.at_most_micro_cyx is None:

@@ -110,7 +110,8 @@ async def fetch_result(visible_jobs: VisibleJobs, request: Request) -> Response:
     path = next((path for kind, path in job_index.results(job_log).items() if kind in RESULTS), None)
     if path is None:
         raise Refused(404, f"{name} has no result: {job_log.shortcoming or job_log.phase.value}", field="job_id")
-    return FileResponse(path, media_type="application/octet-stream", filename=Path(path).name)
+    headers = {"x-cyxnode-verification": str(job_log.verification)}
+    return FileResponse(path, headers=headers, media_type="application/octet-stream", filename=Path(path).name)
 
 
 async def show_receipt(visible_jobs: VisibleJobs, request: Request) -> Response:

@@ -71,13 +71,15 @@ async def submit(runner: Runner, request: Request) -> Response:
     else:
         job = await _prompts_request(runner.market, JOB.parse(fields))
     job_id = await runner.orders.place(key, job)
-    return _accepted(job_id, runner.market.service.starts_in_s(job) or 0)
+    return _accepted(runner, job_id, runner.market.service.starts_in_s(job) or 0)
 
 
-def _accepted(job_id: str, starts_in_s: float, **extra_fields: object) -> Response:
+def _accepted(runner: Runner, job_id: str, starts_in_s: float, **extra_fields: object) -> Response:
     now = datetime.now(UTC)
     times = {"submitted_at": now.isoformat(), "estimated_start": (now + timedelta(seconds=starts_in_s)).isoformat()}
-    return json_response({"job_id": job_id, "status": "pending", **times, **extra_fields}, status=202)
+    verification = runner.orders.session.job_index.find(job_id).verification
+    body = {"job_id": job_id, "status": "pending", "verification": verification, **times, **extra_fields}
+    return json_response(body, status=202)
 
 
 async def _submit_graph(runner: Runner, key: Key, fields: dict[str, Any]) -> Response:
@@ -94,7 +96,7 @@ async def _submit_graph(runner: Runner, key: Key, fields: dict[str, Any]) -> Res
     if active_run.error is not None and not run.jobs:
         runner.remove(key, run)
         raise active_run.error
-    return _accepted(run.jobs[0], active_run.starts_in_s, notes=active_run.notes, run_id=run.id)
+    return _accepted(runner, run.jobs[0], active_run.starts_in_s, notes=active_run.notes, run_id=run.id)
 
 
 async def _training_request(market: Market, files: Files, body: TrainingFields) -> JobRequest:

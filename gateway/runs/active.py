@@ -24,6 +24,7 @@ from ...client.runs.plan import RunPlan
 from ...frontend.spec import SPECS, FinetuneSpec, JobSpec
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError
 from ...scheduler.buyer.capacity import NoNodeFits
+from ...scheduler.buyer.job_run import JobPaused
 from ...scheduler.buyer.request import JobRequest, Measured, Stage
 from ..auth.orders import Orders
 from ..refusals import Refused, status_of
@@ -60,7 +61,7 @@ class ActiveRun:
     async def execute(self) -> None:
         """Start or resume the run, and lead it to its end. Cancelling the task leaves it to the next gateway."""
         try:
-            await self._conclude(await (self._resume() if self.run.jobs else self._start()))
+            await self._conclude(await self._follow())
         except CyxError as error:
             self.fail(error)
         except OSError as error:
@@ -91,6 +92,19 @@ class ActiveRun:
     @property
     def _spec(self) -> JobSpec:
         return SPECS[self.run.kind].parse(self.run.spec)
+
+    async def _follow(self) -> RunOutcome:
+        """Follow the run to its end. If its one job stops and asks, wait until the buyer retries or cancels it."""
+        while True:
+            try:
+                return await (self._resume() if self.run.jobs else self._start())
+            except JobPaused as pause:
+                job = self.run.jobs[-1]
+                if self.run.spec.get("nodes") or self._session.job_index.find(job).wait is None:
+                    raise
+                self._warn(f"{pause.message}; go on with POST /v1/jobs/{job}/retry, or cancel the run")
+            await self._orders.wait_resumed(job)
+            self._driver.running_jobs.clear()
 
     async def _start(self) -> RunOutcome:
         if self.run.status == "cancelled":
@@ -173,7 +187,9 @@ class ActiveRun:
         result = outcome.result
         if not result.weights:
             raise ExecutionFailed(f"the job produced no result: {result.reason or result.status}")
-        self._update(best_step=result.best_step, start_comparison=result.start_comparison)
+        self._update(
+            best_step=result.best_step, start_comparison=result.start_comparison, verification=result.verification
+        )
         if result.start_comparison is not None and result.start_comparison.is_worse:
             self._warn(result.start_comparison.warning)
         if self._host.adapter:

@@ -21,6 +21,7 @@ from .active import ActiveRun
 from .planning import ModelSlots
 from .sources import MODEL_SETTINGS, check_spec
 from .stored import KeyRuns, StoredRun
+from .verdicts import with_verdict
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +40,9 @@ class Runner:
         """Return a run's record, or None if it ended under an earlier release or the record was deleted."""
         record = RunRecord.open(self.orders.session.folder, run.record)
         return record if run.record and record.folder.is_dir() else None
+
+    def with_verdict(self, run: StoredRun) -> StoredRun:
+        return with_verdict(run, self.orders.session.job_index)
 
     def create(self, key: Key, spec: JobSpec, **details: Any) -> ActiveRun:
         """Store and start a run. `details` are fields of `StoredRun`. Raises LocalError if the key may not order it."""

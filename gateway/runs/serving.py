@@ -27,7 +27,7 @@ from .stored import StoredRun
 KINDS: dict[str, type[JobSpec]] = {FinetuneSpec.kind: FinetuneSpec, GraphSpec.kind: GraphSpec}
 _SHOWN_FIELDS = (
     "id", "kind", "status", "created_at", "finished_at", "error", "settings", "data_hashes", "rerun_of", "steps",
-    "jobs", "result_files", "best_step", "start_comparison",
+    "jobs", "result_files", "best_step", "start_comparison", "verification", "waiting",
 )  # fmt: skip
 
 
@@ -59,7 +59,7 @@ async def show_schemas(_: Runner, request: Request) -> Response:
 async def create_run(runner: Runner, request: Request) -> Response:
     """Start a fine-tuning, or the training of a model graph, from its settings."""
     spec = spec_of_run(await read_object(request))
-    return json_response(_run_json(runner.create(request.scope["key"], spec).run), status=202)
+    return json_response(_run_json(runner, runner.create(request.scope["key"], spec).run), status=202)
 
 
 async def rerun(runner: Runner, request: Request) -> Response:
@@ -74,12 +74,12 @@ async def rerun(runner: Runner, request: Request) -> Response:
         given=list(repetition.given.given()),
         data_hashes={name: digest for name, digest in run.data_hashes.items() if name not in repetition.changed},
     )
-    return json_response(_run_json(active_run.run), status=202)
+    return json_response(_run_json(runner, active_run.run), status=202)
 
 
 async def list_runs(runner: Runner, request: Request) -> Response:
     """List runs, newest first."""
-    return paginate(runner.runs_of(request.scope["key"]).records.all(), request, view=_run_json)
+    return paginate(runner.runs_of(request.scope["key"]).records.all(), request, view=partial(_run_json, runner))
 
 
 async def show_run(runner: Runner, request: Request) -> Response:
@@ -87,12 +87,14 @@ async def show_run(runner: Runner, request: Request) -> Response:
     run = _find_run(runner, request)
     record = runner.record_of(run)
     events = [] if record is None else await trio.to_thread.run_sync(partial(record.events, metrics=False))
-    return json_response(_run_json(run) | {"notes": [event.detail for event in events if event.level == "warn"]})
+    return json_response(
+        _run_json(runner, run) | {"notes": [event.detail for event in events if event.level == "warn"]}
+    )
 
 
 async def cancel_run(runner: Runner, request: Request) -> Response:
     """Cancel a run. Completed work is paid."""
-    return json_response(_run_json(await runner.cancel(_find_run(runner, request))))
+    return json_response(_run_json(runner, await runner.cancel(_find_run(runner, request))))
 
 
 async def remove_run(runner: Runner, request: Request) -> Response:
@@ -136,7 +138,8 @@ def _query_number(request: Request, name: str) -> int:
     return int(text)
 
 
-def _run_json(run: StoredRun) -> dict[str, Any]:
+def _run_json(runner: Runner, run: StoredRun) -> dict[str, Any]:
+    run = runner.with_verdict(run)
     return {name: getattr(run, name) for name in _SHOWN_FIELDS} | {
         "object": "run",
         "given": run.given_settings,

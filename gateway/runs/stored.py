@@ -10,6 +10,7 @@ from typing import Any, Literal
 import msgspec
 from msgspec.structs import replace
 
+from ...protocol.evidence.verification import Verification
 from ...scheduler.contract.start_comparison import StartComparison
 from ..auth.keys import Key, Keys
 from ..files.files import Files
@@ -59,6 +60,9 @@ class StoredRun(msgspec.Struct, frozen=True, kw_only=True):
     checkpoints: list[Checkpoint] = []
     best_step: int | None = None
     start_comparison: StartComparison | None = None
+    verification: Verification | None = None
+    """It is stored with the result. Until then, `with_verdict` reads it and `waiting` from the run's jobs."""
+    waiting: str = ""
     served_model: str | None = None
     error: dict[str, Any] | None = None
     finished_at: int | None = None

@@ -6,6 +6,7 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 
+from ...protocol.evidence.verification import Verification
 from ...protocol.units import Precision
 
 Status = Literal["validating_files", "queued", "running", "succeeded", "failed", "cancelled"]
@@ -81,6 +82,8 @@ class Tuning(msgspec.Struct, frozen=True, kw_only=True):
     settings: dict[str, Any] | None = None  # all settings, once the capture has resolved them
     data_hashes: dict[str, str] = {}
     worse_than_start: bool | None = None
+    verification: Verification | None = None
+    waiting: str = ""
 
 
 class TuningCheckpoint(msgspec.Struct, frozen=True, kw_only=True):

@@ -42,7 +42,7 @@ async def create_tuning(runner: Runner, request: Request) -> Response:
     active_run = runner.create(
         key, spec, route="fine_tuning", metadata=fields.metadata, suffix=fields.suffix, written_terms=terms
     )
-    return json_response(tuning_of(active_run.run))
+    return json_response(tuning_of(runner.with_verdict(active_run.run)))
 
 
 async def list_tunings(runner: Runner, request: Request) -> Response:
@@ -55,17 +55,17 @@ async def list_tunings(runner: Runner, request: Request) -> Response:
         for run in runner.runs_of(request.scope["key"]).records.all()
         if run.kind == FinetuneSpec.kind and metadata_filter <= (run.metadata or {}).items()
     ]
-    return paginate(runs, request, view=tuning_of)
+    return paginate(runs, request, view=lambda run: tuning_of(runner.with_verdict(run)))
 
 
 async def show_tuning(runner: Runner, request: Request) -> Response:
     """Get the status of a fine-tuning job."""
-    return json_response(tuning_of(_find_tuning(runner, request)))
+    return json_response(tuning_of(runner.with_verdict(_find_tuning(runner, request))))
 
 
 async def cancel_tuning(runner: Runner, request: Request) -> Response:
     """Cancel a fine-tuning job. Completed work is paid."""
-    return json_response(tuning_of(await runner.cancel(_find_tuning(runner, request))))
+    return json_response(tuning_of(runner.with_verdict(await runner.cancel(_find_tuning(runner, request)))))
 
 
 async def list_events(runner: Runner, request: Request) -> Response:

@@ -61,6 +61,8 @@ def tuning_of(run: StoredRun) -> Tuning:
         settings=run.settings,
         data_hashes=run.data_hashes,
         worse_than_start=run.worse_than_start,
+        verification=run.verification,
+        waiting=run.waiting,
     )
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, Literal
 
@@ -84,6 +84,16 @@ def verification_of(
     if failures:
         detail += f"; {len(failures)} claim{'s' * (len(failures) > 1)} failed"
     return Verification(verdict, detail, jury, unverified, failures)
+
+
+def combined_verification(jobs: Sequence[Verification], *, ended: bool) -> Verification:
+    """Return the verdict on a run of several jobs. Each job counts its own units, so no ranges are given."""
+    paid = [PaidUnits(basis) for basis in sorted({units.basis for job in jobs for units in job.unverified})]
+    if any(job.verdict == VERIFIED for job in jobs):
+        paid.append(PaidUnits("jurors"))
+    jury = next((job.jury for job in jobs if job.jury is not None), None)
+    failed_claims = [claim for job in jobs for claim in job.failed_claims]
+    return verification_of(kind="train", jury=jury, ended=ended, paid=paid, failed_claims=failed_claims)
 
 
 def _merged(paid: Iterable[PaidUnits]) -> list[PaidUnits]:

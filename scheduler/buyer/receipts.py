@@ -21,7 +21,7 @@ from ...protocol.evidence.verification import FailedClaim
 from ...protocol.messages.deal import Approval, ApprovedClaim
 from ...protocol.order import TrainOrder, decode_order
 from ...protocol.ports.machine import Store
-from ...protocol.units import Buffer, JobId, NodeId, base58
+from ...protocol.units import Buffer, JobId, NodeId
 from ..contract.instalments import read_claim
 from ..legacy.receipts import prove_former_stage
 from .log.costs import JurorFees, write_juror_fees
@@ -90,13 +90,10 @@ class ReceiptLog:
         buyer_fields = {name: stored[-1][name] for name in BUYER_FIELDS}
         return None if result is None else (result, self._chained_receipt(stored, buyer_fields))
 
-    def _failed_claims(self) -> list[FailedClaim]:
-        contracts = (record.contract for record in self.recorder.job_log.account.contracts)
-        return [
-            FailedClaim(base58(contract.job), base58(contract.worker), contract.claims)
-            for contract in contracts
-            if contract is not None and contract.unpaid_claim
-        ]
+    def _failed_claims(self) -> Sequence[FailedClaim]:
+        job_log = self.recorder.job_log
+        job_log.read_costs()
+        return job_log.verification.failed_claims
 
     def _prove_stage(self, work: PaidWork) -> ProvenStage | None:
         network = _network(self.chain)

@@ -1,0 +1,25 @@
+"""Reads from a run's jobs what was verified of it, and what it waits for."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from ...client.requester.job_index import JobIndex
+from ...protocol.errors import LocalError
+from ...protocol.evidence.verification import PaidUnits, combined_verification, verification_of
+from .stored import StoredRun
+
+
+def with_verdict(run: StoredRun, job_index: JobIndex) -> StoredRun:
+    """Return the run with its current `verification` and `waiting`. A run that has its result keeps the stored one."""
+    if run.verification is not None:
+        return run
+    try:
+        job_logs = [job_index.find(job) for job in (run.jobs if run.spec.get("nodes") else run.jobs[-1:])]
+    except LocalError:  # The journal keeps a limited number of jobs.
+        unknown = verification_of(kind="train", jury=None, ended=True, paid=[PaidUnits("unknown")])
+        return replace(run, verification=unknown)
+    parts = [job_log.verification for job_log in job_logs]
+    verification = parts[0] if len(parts) == 1 else combined_verification(parts, ended=not run.is_active)
+    waits = (job_log.wait.text(job_log.name) for job_log in job_logs if job_log.wait is not None)
+    return replace(run, verification=verification, waiting=next(waits, ""))
