@@ -81,7 +81,7 @@ def test_every_interface_gives_the_same_verdict(scene, nodes, line, tmp_path, mo
             world.laptop.peer.journal = journal
             async with world.gateway() as http:
                 run = await run_with(http, await scene(world, http))
-                assert run["status"] == "succeeded", run
+                assert run["status"] == "succeeded", run["error"]
                 await trio.sleep(60)  # of virtual time, in which the key is charged
                 assert not Budgets(world.keys).owed(world.keys.authenticate(world.secret))
                 (job,) = run["jobs"]
@@ -99,7 +99,6 @@ def test_every_interface_gives_the_same_verdict(scene, nodes, line, tmp_path, mo
 
     with closing(open_buyer_journal(folder / "journal")) as journal:
         result = trio.run(buy, journal, clock=MockClock(autojump_threshold=0))
-    monkeypatch.undo()
     commands = [("job", name, result.job) for name in ("status", "result", "explain")]
     for command in (*commands, ("receipt", "verify", result.files["receipt"])):
         assert line in in_process(tmp_path, *command).stdout, command
