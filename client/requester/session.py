@@ -265,7 +265,7 @@ class JobSession:
         LocalError if there is no such job.
         """
         job_log = self.job_index.find(name)
-        for job in self.jobs:
+        for job in reversed(self.jobs):  # An earlier attempt to follow it may have stopped with an error.
             number = job.resumed_number or (job.run.recorder.job_log.number if job.run is not None else 0)
             if number == job_log.number and (job_log.ended or job.failure is None):
                 return job

@@ -39,7 +39,8 @@ async def accepted_run(world, http):
     assert (await http.post(path)).status_code == 409
     juror = next(peer for peer in world.laptop.world.peers if peer is not world.laptop.worker())
     world.laptop.world.network.kill(juror.node_id)
-    assert "jurors are missing" in (await run_with(http, run_id, "waiting"))["waiting"]
+    await trio.sleep(150)
+    assert "jurors are missing" in (await http.get(f"/runs/{run_id}")).json()["waiting"]
     assert (await http.post(path, headers={"x-api-key": world.keys.add("other")})).status_code == 404
     assert (await http.post(path, json={"units": 1})).status_code == 400
     assert (await http.post(path)).json()["units"] == 400
