@@ -79,7 +79,7 @@ class RetainedTransactions:
         if (data := self._archive.get(_BY_SIGNATURE + signature.encode(errors="replace"))) is None:
             return None
         try:
-            return msgspec.msgpack.decode(data, type=Entry)
+            return msgspec.msgpack.decode(data, type=tuple[int, TransactionRecord])
         except msgspec.DecodeError as error:
             raise DamagedRecord(f"the archived transaction {signature}", error) from None
 

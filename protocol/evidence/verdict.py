@@ -46,12 +46,15 @@ def assess(receipt: dict[str, Any], *, on_chain: bool = False, failures: Sequenc
     contracts = [open_receipt(part) for part in contract_receipts(receipt)]
     last = contracts[-1]
     kind = last.award.announce.kind
+    failed_claims = tuple(dict.fromkeys((*named_failures(receipt), *failures)))
+    # Before release 0.4.0 every job had a jury, and without one no claim can fail.
+    had_jury = bool(failed_claims) or any(getattr(part.contract.terms, "min_jury", 1) for part in contracts)
     verification = verification_of(
         kind=kind,
-        jury=kind != "converse" and any(getattr(part.contract.terms, "min_jury", 1) for part in contracts),
+        jury=kind != "converse" and had_jury,
         ended=True,
         paid=_paid_units(receipt, contracts),
-        failed_claims=dict.fromkeys((*named_failures(receipt), *failures)),
+        failed_claims=failed_claims,
     )
     not_checked = list(_not_checked(receipt, contracts, on_chain))
     chain_proves_result = on_chain and (isinstance(last, receipt5.Settled) or bool(last.contract.right))

@@ -69,7 +69,7 @@ async def retried_run(world, http):
         (plain_run, 2, "approved by jurors: jurors checked a sample of every paid claim"),
         (plain_run, 1, "not verified: the job was sold without a jury"),
         (accepted_run, 2, "not verified: steps 1 to 400 were accepted by the buyer"),
-        (retried_run, 2, "not verified: the job was sold without a jury; 2 claims failed"),
+        (retried_run, 2, "not verified: steps 1 to 20 were sold without a jury; 2 claims failed"),
     ],
     ids=["jury", "no jury", "accepted", "retried"],
 )
