@@ -37,7 +37,8 @@ def check_result(receipt: dict[str, Any], receipt_path: Path, result_path: Path 
     if result_path is None:
         paths, not_checked = _files_beside(receipt_path, receipt["job"])
     else:
-        paths, not_checked = [result_path], []
+        paths = [result_path]
+        not_checked = []
     checked = []
     for path in paths:
         if _compare(path, uri):

@@ -70,17 +70,23 @@ def verification_of(
     failures = tuple(failed_claims)
     verdict: Verdict
     if jury is False and len(unverified) == len(ranges):
-        verdict, detail = NOT_VERIFIED, "the job was sold without a jury"
+        verdict = NOT_VERIFIED
+        detail = "the job was sold without a jury"
     elif unverified:
-        verdict, detail = NOT_VERIFIED, _ranges_text(kind, unverified)
+        verdict = NOT_VERIFIED
+        detail = _ranges_text(kind, unverified)
     elif ended and ranges:
-        verdict, detail = VERIFIED, "jurors checked a sample of every paid claim"
+        verdict = VERIFIED
+        detail = "jurors checked a sample of every paid claim"
     elif ended:
-        verdict, detail = NOTHING_PAID, "the job ended without a paid claim"
+        verdict = NOTHING_PAID
+        detail = "the job ended without a paid claim"
     elif jury or ranges:
-        verdict, detail = PENDING, "jurors check each claim before it is paid"
+        verdict = PENDING
+        detail = "jurors check each claim before it is paid"
     else:
-        verdict, detail = UNDECIDED, Verification().detail
+        verdict = UNDECIDED
+        detail = Verification().detail
     if failures:
         detail += f"; {len(failures)} claim{'s' * (len(failures) > 1)} failed"
     return Verification(verdict, detail, jury, unverified, failures)
