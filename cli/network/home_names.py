@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import unicodedata
+from collections.abc import Iterable
 
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
@@ -29,10 +30,17 @@ def unique_name(members: MemberList, key: bytes, preferred: str) -> str:
     return next(name for name in names if _comparable(name) not in used_names)
 
 
-def find_home(members: MemberList, name: str) -> Home:
-    """Return the home with this name, or with a key whose id begins with it. Raises LocalError unless there is one."""
+def find_home(members: MemberList, name: str, display_names: Iterable[tuple[bytes, str]] = ()) -> Home:
+    """Return the home with this name, or with a key whose id begins with it. Raises LocalError unless there is one.
+
+    If none matches, `display_names` is searched, which pairs providers' keys with the names that they gave themselves.
+    """
     matches = [home for home in members.homes if name in map(base58, home.all_keys)]
     matches = matches or [home for home in members.homes if _matches(home, name)]
+    nodes = {node for node, text in display_names if text and _comparable(text) == _comparable(name)}
+    was_removed = any(_matches(home, name) for home in members.removed)
+    if not matches and not was_removed:  # Repeating a removal must not hit a provider with the same display name.
+        matches = [home for home in members.homes if not nodes.isdisjoint(home.keys)]
     if len(matches) == 1:
         return matches[0]
     if matches:
@@ -40,7 +48,7 @@ def find_home(members: MemberList, name: str) -> Home:
         raise LocalError(f"{name!r} matches {len(matches)} members", field="name", fix=f"write {choices}")
     names = shortened(", ".join(repr(home.name) for home in members.homes), 300)
     fix = f"give an id from `cyxnode network status`, or one of {names}"
-    if any(_matches(home, name) for home in members.removed):
+    if was_removed:
         raise LocalError(f"{name!r} has already been removed", field="name", fix=fix)
     if not members.closed:
         fix += "; to exclude somebody who has not enrolled, run `cyxnode network close --new-invite`"

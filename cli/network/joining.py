@@ -40,12 +40,17 @@ json_option = click.option("--json", "as_json", is_flag=True, help="Print one JS
 @json_option
 def join(invite: Path, home: Path, switch: bool, display_name: str, as_json: bool) -> None:
     """Verify the INVITE file and make its network the default for all commands, the gateway and the Python API."""
+    from ...client.network.enrolment import invite_token
     from ...client.network.joining import join_network
     from ...client.network.membership import current_view
 
     result = join_network(home, invite, switch=switch, display_name=display_name, confirm=True)
     for setting in overriding_settings(home, current_view(home, result.invite)):
         click.echo(f"warning: {setting} overrides the invite (fix: remove it)", err=True)
+    if result.home_name is None and invite_token(result.invite):
+        from .founder_release import unenrolled_warning
+
+        click.echo(f"warning: {trio.run(unenrolled_warning, current_view(home, result.invite))}", err=True)
     if result.is_new:
         warn_of_running_nodes(home)
     if as_json:

@@ -13,6 +13,7 @@ from ...client.network.enrolment import ENROL_TIMEOUT_S, FOUNDER_KEY_FILE
 from ...client.network.invite import Invite, read_invite
 from ...client.network.member_file import read_list
 from ...client.profile import load_key
+from ...dashboard.roster import load_roster
 from ...p2p.transport import Libp2pTransport
 from ...protocol.envelope import codec
 from ...protocol.errors import LocalError, PeerUnreachable
@@ -48,7 +49,8 @@ def list_members(home: Path) -> MemberList:
 
 async def remove_member(home: Path, name: str) -> tuple[Home, ChangeResult]:
     """Remove the member with this name or id, close the network, and replace the invite. Raises CyxError."""
-    member = find_home(list_members(home), name)
+    display_names = [(provider.node, provider.name) for provider in load_roster(home).members]
+    member = find_home(list_members(home), name, display_names)
     if member.key == load_key(home / FOUNDER_KEY_FILE).node_id:
         raise LocalError(f"{member.name!r} is the founder's own home", field="name", fix="name another member")
     return member, await _change(home, ListChange(remove=member.key, new_invite=True))

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 def remove(member: str, home: Path, as_json: bool) -> None:
     """Remove a member with all its keys, and replace the invite. The other members need to do nothing.
 
-    NAME is a home's name, or an id, from `cyxnode network status`. An open network is also closed.
+    NAME is the name or id of a home or provider in `cyxnode network status`. An open network is also closed.
     """
     from .managing import list_members, remove_member
 

@@ -38,7 +38,8 @@ def status(home: Path, rpc: str | None, program: str | None, bootstrap: SeedSour
     from .homes import current_providers, membership_lines, membership_status
 
     network = trio.run(_survey, home, rpc, program, _follow_network(home, rpc, bootstrap))
-    membership = membership_status(home, network.members)
+    is_excluded = any(problem.code == "membership" for problem in network.problems)
+    membership = None if is_excluded else membership_status(home, network.members)
     home_lines = []
     if membership is not None:
         network = msgspec.structs.replace(network, members=current_providers(membership, network.members))

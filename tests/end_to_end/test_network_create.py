@@ -11,7 +11,7 @@ import pytest
 from commands import in_process, ready_line, started, until
 from cyxnode.client.account import find_account
 from cyxnode.client.network.invite import read_invite
-from cyxnode.client.network.membership import joined_invite
+from cyxnode.client.network.membership import joined_invite, save_settings
 from cyxnode.client.profile import make_key
 from cyxnode.ledger.client.routes import token_of, with_token
 from cyxnode.ledger.endpoint.behavior import parse_behavior
@@ -109,6 +109,9 @@ def test_a_member_is_removed_while_the_network_runs_and_returns_with_its_money(t
         for home in (ben, tmp_path / "second-home"):
             assert "no longer accepts this invite" in fails(home, "network", "join", old_invite)
         succeeds(ann, "chain", "airdrop", "--cyx", "500")
+        (ann / "network.token").unlink()
+        save_settings(ann, joined_invite(ann))
+        assert "500.000000 CYX" in succeeds(ann, "wallet", "balance"), "a refused command enrols by itself"
         assert 'this home is "Ann-2"' in succeeds(ben, "network", "join", invite)
         assert "500.000000 CYX" in succeeds(ben, "wallet", "balance")
         stopped(network)

@@ -184,6 +184,17 @@ def test_a_name_differs_from_those_of_present_and_removed_homes(preferred, name)
     assert unique_name(members, key(9).node_id, preferred) == name
 
 
+def test_a_providers_display_name_counts_only_if_no_home_has_or_had_that_name():
+    ann = Home(name="ann", key=key(1).node_id)
+    ben = Home(name="ben", key=key(2).node_id, keys=(key(3).node_id, key(4).node_id))
+    members = MemberList(closed=True, homes=(ann, ben))
+    display_names = list(zip(ben.keys, ("attic PC", "ann"), strict=True))
+    assert find_home(members, "attic PC", display_names) == ben
+    assert find_home(members, "ann", display_names) == ann
+    with pytest.raises(LocalError, match="already been removed"):
+        find_home(members.without_home(ann), "ann", display_names)
+
+
 def test_a_name_that_imitates_an_id_removes_nobody_by_mistake():
     ann = Home(name="ann", key=key(1).node_id)
     imitator = Home(name=base58(ann.key)[:8], key=key(2).node_id)
