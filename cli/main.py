@@ -152,6 +152,8 @@ def error_line(error: CyxError) -> str:
     """Format an error as one line that says what is wrong and how to fix it."""
     if isinstance(error, TransactionUnknown | NotFinalYet):
         return f"error: {plain(str(error))}"
+    if isinstance(error, RpcRefused) and error.code == 401:  # Its text already has the fix.
+        return f"error: rpc: {plain(str(error))}"
     if isinstance(error, RpcRefused):
         return f"error: rpc: {plain(str(error))} (fix: give --rpc the URL of an endpoint that serves this)"
     if isinstance(error, ChainUnreachable):
