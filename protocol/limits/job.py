@@ -26,6 +26,7 @@ JURORS_ASKED_MAX = 16  # jurors that a buyer probes to see whether they are onli
 JURORS_ASKED_S = 10.0  # timeout for those probes
 CPU_PRICED_MAX_S = 7_200  # CPUs that would take longer do not set the default price of a job that fits a GPU
 CONTRACT_LAMPORTS = 8_000_000  # escrowed per contract, for its refundable rent
+FORMER_WORKER_LAMPORTS = 60_000  # what a contract from before release 0.4.0 gives a paid worker for its transactions
 RELEASE_LAMPORTS = 5_000  # the fee of a Release, which the program upgrade adds to each contract that it converts
 DEFAULT_BUDGET_PRICES = 3  # the default budget as a multiple of the price limit, since a failover may cost more
 ACCOUNTS_POLL_S = 600.0  # interval between checks for overdue contracts of the wallet

@@ -9,6 +9,7 @@ from functools import partial
 import pytest
 from solders.instruction import Instruction
 from solders.pubkey import Pubkey
+from solders.rent import Rent
 
 from contract_world import CLAIM_DEPOSIT, CYX, HOUR, MEMORY_MB, POOL, PROGRAM, refused, signs
 from cyxnode.ledger.contracts import layout
@@ -106,8 +107,22 @@ def converted(name: str, steps: Steps, fee: int = 50_000) -> W:
     assert closed.result == (DIGEST if former.approved and former.claimed else bytes(32))
     assert world.purse(world.worker).failed == 0
     world.submit(world.buyer, ix.Release(world.job))
-    assert (world.purse(world.buyer).lamports, world.purse(world.worker).lamports) == (10**8, 10**8)
+    tip = 60_000 * former.approved
+    assert (world.purse(world.buyer).lamports, world.purse(world.worker).lamports) == (10**8 - tip, 10**8 + tip)
     return world
+
+
+def test_a_contract_is_converted_after_a_rise_in_rent_and_keeps_its_lamports() -> None:
+    world = played(CARRIED)
+    world.upgrade()
+    world.svm.set_rent(Rent(6_960, 1.5, 50))
+    with refused(109):
+        world.send([convert(PROGRAM, world.config, world.raw)], [world.admin])
+    world.svm.set_rent(Rent(7_000, 1.0, 50))
+    lamports = world.purse(world.worker).lamports
+    world.send([convert(PROGRAM, world.config, world.raw)], [world.admin])
+    assert world.contract().paid_units > 0
+    assert world.purse(world.worker).lamports == lamports
 
 
 @pytest.mark.parametrize("fee", [50_000, 2 * CYX])

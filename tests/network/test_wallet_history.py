@@ -45,10 +45,10 @@ class Town:
         return await read_history(ContractHistory(self.rpc, LOCAL_PROGRAM_ID), address, config, **{"limit": 50, **page})
 
     async def ended_job(self) -> Contract:
-        """A job with a replaced claim, a paid one, and one that is open when the worker closes."""
+        """A job with a repeated claim, a paid one, and one that is open when the worker closes."""
         parties = await Parties.open(self.cluster, self.rpc)
         job = (await parties.start()).job
-        await parties.claim(job, seat=False)
+        await parties.claim(job)
         await parties.judge(await parties.claim(job))
         await parties.buyer.submit(ix.Notice(job))
         await parties.claim(job, 1, seat=False)

@@ -37,6 +37,7 @@ from cyxnode.protocol.contract.accounts import Waits
 from cyxnode.protocol.contract.instructions import Release
 from cyxnode.protocol.contract.statements import job_id
 from cyxnode.protocol.errors import LocalError
+from cyxnode.protocol.limits.job import FORMER_WORKER_LAMPORTS
 from endpoint_world import connect, public_chain
 from ledger_town import BUYER, WORKER
 
@@ -123,7 +124,7 @@ async def test_releasing_converted_contracts_costs_their_buyer_no_sol(endings, t
         await ensure_genesis(cluster)
         for contract in await buyer.contracts(BUYER.node_id):
             await buyer.submit(Release(contract.job))
-        assert lamports() == before
+        assert before - lamports() == len(CONVERTED_COSTS) * FORMER_WORKER_LAMPORTS
 
 
 async def test_every_ending_is_rebuilt_and_explained_from_the_history(endings, tmp_path):

@@ -6,6 +6,7 @@
 
 #define FORMER_FEES 5      /* juror fees that the buyer locked on top of the price; the worker locked equal stake */
 #define FORMER_QUORUM 3    /* approvals that paid a claim */
+#define FORMER_LAMPORTS 60000 /* what the buyer added to the rent for a paid worker's transactions */
 #define CONVERT_ACCOUNTS 5 /* number of accounts before the approvers' purses */
 
 enum { WAS_CARRIED = 3, WAS_OBJECTED = 4, WAS_PAID = 5, WAS_UPHELD = 6, WAS_DISMISSED = 11, WAS_WITHDRAWN = 13 };
@@ -85,6 +86,7 @@ NOINLINE u64 convert(const Input *in) {
   FormerContract *old = (FormerContract *)(WORK + 1); /* a copy, on the heap */
   Deal deal;
   Purse *buyer;
+  u64 rent;
   REQUIRE(in->length == 1, E_INSTRUCTION_LENGTH);
   REQUIRE(in->count >= CONVERT_ACCOUNTS, E_ACCOUNTS_COUNT);
   REQUIRE(has_tag(contract, in, CONTRACT_TAG, sizeof(Contract)), E_CONTRACT_MISSING);
@@ -104,5 +106,10 @@ NOINLINE u64 convert(const Input *in) {
   deal.worker->at_risk -= deal.k->terms.price;
   buyer->balance += deal.k->terms.price - deal.k->spent;
   (old->state == WAS_WITHDRAWN ? deal.worker : buyer)->balance += old->bond;
+  TRY(rent_minimum(sizeof(Contract), &rent));
+  if (approved && *contract->lamports >= rent + FORMER_LAMPORTS) { /* after a rise in rent, moving them would fail */
+    *contract->lamports -= FORMER_LAMPORTS;
+    *in->accounts[3].lamports += FORMER_LAMPORTS;
+  }
   return 0;
 }

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ....protocol.contract.accounts import Contract
+from ....protocol.limits.job import FORMER_WORKER_LAMPORTS
 from ...contract.events import ending
 from .costs import JurorFees, Settlement
 
@@ -33,4 +34,11 @@ def settlement(contract: Contract) -> Settlement:
         price=price,
         fees=contract.spent - price,
         returned=contract.terms.price - contract.spent,
+        lamports=FORMER_WORKER_LAMPORTS if contract.paid_units and _is_former(contract) else 0,
     )
+
+
+def _is_former(contract: Contract) -> bool:
+    """Return whether a contract is from before release 0.4.0, whose terms did not state the jurors' work."""
+    terms = contract.terms
+    return terms.instalment > 0 and terms.min_jury > 0 and terms.judged_mflop == terms.fetch_mb == 0
