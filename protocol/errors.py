@@ -34,6 +34,10 @@ class LocalError(CyxError):
         super().__init__(f"{text} (fix: {fix})" if fix else text)
 
 
+class ContractUndone(CyxError):
+    """The chain was restored from a backup that lacks a contract, or some of its claims."""
+
+
 class ChainReset(LocalError):
     """The chain's genesis hash has changed: a local chain lost its data, or the RPC server serves another chain."""
 

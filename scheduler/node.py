@@ -14,8 +14,9 @@ import trio
 
 from ..protocol.contract.accounts import Contract
 from ..protocol.contract.statements import model_pool
+from ..protocol.errors import CyxError
 from ..protocol.limits.compute import OFFERS_POLL_S
-from ..protocol.limits.deal import LEAVING_S
+from ..protocol.limits.deal import LEAVING_S, RESTORE_CHECK_S, STAKE_RETRY_S
 from ..protocol.order import ConversationOrder, decode_order
 from ..protocol.ports.compute import Compute, Models, Order
 from ..protocol.ports.ledger import Faucet
@@ -171,10 +172,35 @@ class Node:
         """Resume this key's open contracts whenever no other process is running with the key."""
         while True:
             await self.presence.duplicate_guard.alone.wait()
-            served = dict.fromkeys(stored_conversations(self.party.journal))
-            # Pass a live view: before a slow endpoint responds, we may start a new contract that its response lists.
-            await self.worker.resume(but=ChainMap[JobId, Any](self.bidder.active_leases, served))
+            await self._resume_now()
             await self.presence.duplicate_guard.duplicate_detected.wait()
+
+    async def _resume_now(self) -> None:
+        served = dict.fromkeys(stored_conversations(self.party.journal))
+        # Pass a live view: before a slow endpoint responds, we may start a new contract that its response lists.
+        await self.worker.resume(but=ChainMap[JobId, Any](self.bidder.active_leases, served))
+
+    async def follow_restores(self, faucet: Faucet | None) -> None:
+        """After each restore of the chain, stake again and pick up the contracts that are open in the backup."""
+        ledger = self.party.ledger
+        handled_restores = ledger.restores
+        while True:
+            await trio.sleep(RESTORE_CHECK_S)
+            if (restores := ledger.restores) == handled_restores:
+                continue
+            for run in self.worker.runs.values():
+                run.followed.hint()
+            try:
+                if faucet is not None:
+                    await faucet(0)
+                await fill_purse(ledger, "stake", "the stake is short by", stake=self.settings.stake, faucet=faucet)
+            except CyxError as error:
+                log.warning("could not stake again on the restored chain", cause=str(error))
+                await trio.sleep(STAKE_RETRY_S)
+            else:
+                await self.presence.duplicate_guard.alone.wait()
+                await self._resume_now()
+                handled_restores = restores
 
     # pausing and leaving --------------------------------------------------------------------------------------------
 
@@ -278,6 +304,7 @@ async def open_node(
         nursery.start_soon(node.resume_contracts)
         nursery.start_soon(supervised, NO_JOB, Bookkeeper(ports.ledger, ports.journal, ports.clock).run)
         nursery.start_soon(node.publish_changes)
+        nursery.start_soon(node.follow_restores, ports.faucet)
         nursery.start_soon(prune_periodically, records)
         if ports.faucet is not None:
             nursery.start_soon(keep_sol, ports.faucet)

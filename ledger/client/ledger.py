@@ -24,6 +24,7 @@ from ...protocol.contract.instructions import (
     Start,
     Withdraw,
 )
+from ...protocol.contract.restores import RESTORES_ADDRESS, Restore, decode_restores
 from ...protocol.contract.statements import job_id
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import ChainRejected, LocalError, RemoteError, RpcRefused
@@ -98,6 +99,8 @@ class LedgerClient:
         # Other parties' contracts that were read recently.
         self._foreign_jobs = BoundedDict[JobId, None](RPC_ACCOUNTS_MAX)
         self._listing_refused = False
+        self.restores: tuple[Restore, ...] = ()
+        self._informed_slot = 0  # Restores up to this slot need no warning.
 
     @property
     def program(self) -> bytes:
@@ -120,6 +123,9 @@ class LedgerClient:
     async def resume(self, journal: Journal) -> None:
         memory = ChainMemory(journal, (await self.config()).genesis + self.program)
         self._memory = memory
+        self._informed_slot = memory.slot or self._rpc.seen_slot
+        if 0 < memory.slot < self._rpc.seen_slot:
+            await self.genesis()
         slots_behind = memory.slot - self._rpc.seen_slot
         if slots_behind <= 0 or (slots_behind > ROLLBACK_SLOTS and not memory.jobs):
             return
@@ -152,7 +158,12 @@ class LedgerClient:
 
     async def genesis(self) -> bytes:
         """Read the genesis hash from Config without caching. Returns empty bytes if the program is not initialised."""
-        account = await self._rpc.get_account(bytes(config_address(self._program)))
+        account, restores = await self._rpc.get_accounts([bytes(config_address(self._program)), RESTORES_ADDRESS])
+        self.restores = () if restores is None else decode_restores(restores.data)
+        if self.restores and 0 < self._informed_slot < self.restores[-1].resumed_slot:
+            log.warning(f"{self.restores[-1]}: later payments are undone, and later contracts are dropped")
+            self._informed_slot = self.restores[-1].resumed_slot
+            self._memory.saw_slot(self._rpc.seen_slot)
         return b"" if account is None else decode_config(self._program_data(account)).genesis
 
     async def slot(self) -> int:

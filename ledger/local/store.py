@@ -33,6 +33,7 @@ _ACCOUNT = b"a"
 _SLOT = b"s"
 _TRANSACTION = b"t"
 _GENESIS = b"genesis"
+_ORIGIN = b"origin"
 T = TypeVar("T")
 Batch = dict[bytes, bytes | None]  # keys and their new values; None deletes
 
@@ -72,6 +73,13 @@ class ChainStore:
     def genesis(self) -> bytes | None:
         """Return the genesis hash, or None for a new directory."""
         return self._database.get(_GENESIS)
+
+    def origin(self) -> bytes | None:
+        """Return the value by which a private chain tells its own folder from a copy."""
+        return self._database.get(_ORIGIN)
+
+    def set_origin(self, origin: bytes) -> None:
+        self.write({_ORIGIN: origin})
 
     def begin(self, genesis: bytes, accounts: Mapping[Pubkey, Account | None]) -> None:
         """Store the genesis hash and the first accounts of a new chain."""

@@ -28,6 +28,7 @@ from .access import ChainAccess
 from .endpoint import HTTP_LIMITS, PrivateEndpoint
 from .methods import PrivateMethods
 from .quotas import FaucetQuota, JurorQuota, MemberLimits
+from .restoring import skip_lost_slots
 
 CHAIN_FOLDER = "chain"
 QUOTAS_FOLDER = "quotas"
@@ -54,6 +55,7 @@ async def open_private_chain(
 
     The plan's payer holds all SOL and pays the faucet's grants. A program of an earlier release is upgraded.
     """
+    skip_lost_slots(folder / CHAIN_FOLDER, _now_s())
     with (
         closing(LocalChain(os.urandom, now_unix_s=_now_s(), path=folder / CHAIN_FOLDER, faucet=plan.payer)) as cluster,
         closing(open_node_journal(folder / QUOTAS_FOLDER)) as journal,

@@ -15,6 +15,7 @@ assert CLAIM_MAX_BYTES + 4_096 < FRAME_MAX_BYTES, "a claim would fit no frame"
 HISTORY_MAX_BYTES = 16 * 1024**2  # total size of a contract's earlier claims and their approvals
 PROOF_MAX = 32  # hashes that lead from a leaf to the root
 assert 2**PROOF_MAX > UNITS_MAX, "no proof would reach the root"
+RESTORE_CHECK_S = 5.0  # interval at which a node checks whether its ledger client has seen a restore of the chain
 RESULTS_KEPT_S = 7 * 24 * 3_600  # retention of results for a buyer that is offline
 
 # reading the chain

@@ -7,6 +7,7 @@ from typing import Protocol
 
 from ..contract import instructions
 from ..contract.accounts import Config, Contract, JurorRegistry, Purse, Wallet
+from ..contract.restores import Restore
 from ..units import JobId, NodeId
 from .machine import Journal
 
@@ -47,6 +48,10 @@ class Ledger(Protocol):
         """
 
     async def config(self) -> Config: ...
+    @property
+    def restores(self) -> tuple[Restore, ...]:
+        """The times that the chain was restored from a backup, oldest first, as of the last call of `genesis`."""
+
     async def genesis(self) -> bytes:
         """Return the current genesis hash of the chain. `config` has the hash that was read at startup."""
 

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from ...protocol.contract.accounts import NO_DIGEST, Contract, Purse, Waits
 from ...protocol.contract.instructions import Close, Notice, Release
 from ...protocol.contract.money import closable_from, instalment_slots
+from ...protocol.contract.restores import restore_that_lost
 from ...protocol.errors import ChainRejected, CyxError
 from ...protocol.limits import job as limits
 from ...protocol.limits.deal import LATENESS_FACTOR, RESULTS_KEPT_S
@@ -267,7 +268,7 @@ class Bookkeeper:
         job = JobId(record.job)
         # Read the escrow account first, since a lagging endpoint would make a started contract look released.
         is_used = _is_used(await ledger.purse(NodeId(record.requester or ledger.signer)), record.number)
-        if is_used is False:
+        if is_used is False and record.contract is None:
             if self.clock.unix_ms() > record.offered_ms + 1_000 * limits.ORDER_KEPT_S:
                 self.unsold(job)
             return
@@ -277,6 +278,10 @@ class Bookkeeper:
                 return await self.release(contract)
             return self.see(contract)
         if await ledger.genesis() != (await ledger.config()).genesis:
+            return
+        if record.contract is not None and restore_that_lost(ledger.restores, record.contract.started_slot):
+            return self._update_record(job, status="unsold", contract=None)
+        if is_used is False:
             return
         if not record.stays and (contract := await ledger.former_contract(job)) is not None:
             return self.see(contract)

@@ -15,7 +15,7 @@ from itertools import count
 import trio
 
 from ...protocol.contract.accounts import Contract
-from ...protocol.errors import CyxError, LocalError
+from ...protocol.errors import ContractUndone, CyxError, LocalError
 from ...protocol.limits import job as limits
 from ...protocol.messages.deal import Progress
 from ...protocol.messages.trade import Reason
@@ -184,6 +184,13 @@ class JobRun:
                         self._plan, "cancelled" if self._seller.cancelled else "failed", reason
                     )
                 current = None
+        except ContractUndone as error:
+            if isinstance(current, Purchase) and current.work is not None:
+                await self._ending.save(current.work.result)
+                self._plan = None  # The result of an earlier contract must not replace these weights.
+            return await self._ending.end_early(
+                self._plan, "cancelled" if self._seller.cancelled else "failed", str(error)
+            )
         except ResultUnavailable as error:
             if self.recorder.clock.unix_ms() < (self.recorder.job_log.deadline_ms or 0) + UNFETCHED_KEPT_MS:
                 raise

@@ -16,6 +16,7 @@ import trio
 from ...protocol.bounded_dict import BoundedDict
 from ...protocol.contract.accounts import Config, Contract
 from ...protocol.contract.instructions import Instruction
+from ...protocol.contract.restores import restore_that_lost
 from ...protocol.errors import ChainRejected, ChainReset, TransactionUnknown, TransientError
 from ...protocol.limits import deal as limits
 from ...protocol.messages.deal import Progress
@@ -88,6 +89,16 @@ class ContractWatcher:
         self._readings[job] = trio.current_time(), contract
         return contract
 
+    async def was_undone(self, old: Contract, new: Contract | None) -> bool:
+        """Return whether a restore of the chain has removed a contract, or some of its claims, between two reads."""
+        ledger = self.party.ledger
+        if new is None:  # `read` has just updated the restores.
+            return restore_that_lost(ledger.restores, old.started_slot) is not None
+        if new.claims >= old.claims and new.paid_units >= old.paid_units:
+            return False
+        await self.ask(ledger.genesis, job=old.job)
+        return bool(ledger.restores)
+
     async def recent(self, job: JobId) -> Contract | None:
         """Return a contract's state from a short-lived cache, so that requests from peers cannot flood the chain."""
         read_at, contract = self._readings.get(job, (-limits.CONTRACT_CACHE_S, None))
@@ -140,13 +151,19 @@ class ContractWatcher:
 
 
 class FollowedContract:
-    """Tracks one of our contracts by polling. `on_change` is called with the old and the new state."""
+    """Tracks one of our contracts by polling. `on_change` is called with the old and the new state.
+
+    `undone` is set if a restore of the chain has removed or rewound the contract. With `freezes_if_undone`, its state
+    then stays as it was.
+    """
 
     def __init__(
         self,
         chain: ContractWatcher,
         contract: Contract,
         on_change: Callable[[Contract, Contract], None] = lambda old, new: None,
+        *,
+        freezes_if_undone: bool = False,
     ) -> None:
         self.contract = contract
         self._chain = chain
@@ -154,6 +171,12 @@ class FollowedContract:
         self._changed = trio.Event()
         self._hinted = trio.Event()
         self._read_lock = trio.Lock()
+        self._freezes_if_undone = freezes_if_undone
+        self.undone = trio.Event()
+
+    @property
+    def _is_frozen(self) -> bool:
+        return self._freezes_if_undone and self.undone.is_set()
 
     async def run(self) -> None:
         """Poll until the contract is closed, with a backoff that `hint` resets. May raise ChainReset."""
@@ -179,6 +202,10 @@ class FollowedContract:
             chain = self._chain
             old = self.contract
             new = old if old.closed else await chain.read(old.job)
+            if await chain.was_undone(old, new):
+                self.undone.set()
+            if self._is_frozen:
+                return old
             if new is None and old.requester == chain.party.me:
                 new = await chain.ask(chain.party.ledger.former_contract, old.job, job=old.job)
             self.contract = new = new or replace(old, claim=None, closed=True)
@@ -197,7 +224,7 @@ class FollowedContract:
     async def commit(self, *instructions: Instruction, done: Callable[[Contract], object]) -> Contract:
         """Resend a transaction until `done` is true of the contract, or the contract is closed."""
         for delay_s in backoff(limits.CHAIN_BACKOFF_S):
-            if self.contract.closed or done(self.contract):
+            if self.contract.closed or self._is_frozen or done(self.contract):
                 break
             await self._chain.send(self.contract.job, *instructions)
             if not ((await self.refresh()).closed or done(self.contract)):

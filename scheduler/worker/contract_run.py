@@ -118,6 +118,7 @@ class ContractRun:
             nursery.start_soon(self.followed.run)
             nursery.start_soon(self.progress.run)
             nursery.start_soon(self._work_and_close)
+            nursery.start_soon(self._close_if_undone)
             await self.followed.until(lambda contract: False)
             nursery.cancel_scope.cancel()
         self._on_computed(0)
@@ -126,6 +127,11 @@ class ContractRun:
         outcome = ending(self.contract)
         self._chain.party.counts[f"jobs_ended/{outcome.ending}"] += 1
         self._chain.emit(self.job, outcome)
+
+    async def _close_if_undone(self) -> None:
+        """Close a contract that a restore of the chain has rewound, since its earlier states are no longer stored."""
+        await self.followed.undone.wait()
+        await self.followed.commit(Close(self.job), done=lambda contract: False)
 
     def _on_change(self, old: Contract, new: Contract) -> None:
         if new.notice_slot and not old.notice_slot:

@@ -63,6 +63,10 @@ class ModelLedger:
     async def config(self) -> Config:
         return self.chain.program.config
 
+    @property
+    def restores(self) -> tuple[()]:
+        return ()
+
     async def genesis(self) -> bytes:
         return self.chain.program.config.genesis
 

@@ -19,7 +19,7 @@ from ....protocol.causes import shortened
 from ....protocol.contract.accounts import NO_DIGEST, Contract
 from ....protocol.contract.instructions import Close, Notice
 from ....protocol.contract.money import closable_from
-from ....protocol.errors import CyxError, LocalError, RemoteError, TransientError
+from ....protocol.errors import ContractUndone, CyxError, LocalError, RemoteError, TransientError
 from ....protocol.evidence.ranking import units_text
 from ....protocol.limits import deal as limits
 from ....protocol.limits.job import CLOSING_TIMEOUT_S, RESALE_INTERVAL_S, UNPAID_POLL_S
@@ -92,7 +92,7 @@ class Purchase:
         self._save = save
         self._rules = rules
         self._kind = decode_order(records.of(contract.job).order).kind
-        self.followed = FollowedContract(self._chain, contract, self._on_change)
+        self.followed = FollowedContract(self._chain, contract, self._on_change, freezes_if_undone=True)
         self.monitor = WorkerMonitor(
             self._chain, contract.job, contract.worker, AwakeClock(self._chain.party.wire.clock)
         )
@@ -159,6 +159,7 @@ class Purchase:
             with self.scope:
                 async with plain_nursery() as nursery:
                     nursery.start_soon(self.monitor.awake.run)
+                    nursery.start_soon(self._end_if_undone)
                     await self.followed.refresh()
                     nursery.start_soon(self._supervise)
                     await self._conclude(await self._fetch_checkpoints())
@@ -173,6 +174,14 @@ class Purchase:
             raise
         finally:
             self.concluded.set()
+
+    async def _end_if_undone(self) -> None:
+        await self.followed.undone.wait()
+        if (contract := await self._chain.read(self.job)) is not None and not contract.closed:
+            await self._chain.send(self.job, Notice(self.job))
+        self._records.update(self.job, closed=True)
+        loss = "this job's contract" if contract is None else "this job's latest claims"
+        raise ContractUndone(f"{self._chain.party.ledger.restores[-1]}, which lacks {loss} (fix: submit the job again)")
 
     def _on_change(self, old: Contract, new: Contract) -> None:
         chain = self._chain

@@ -1,0 +1,77 @@
+"""Buyers and nodes drop what a restored chain does not know, and work again."""
+
+import pytest
+import structlog
+import trio
+from solders.account import Account
+from solders.pubkey import Pubkey
+
+from cyxnode.executor.inprocess.simulated import simulated_order
+from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
+from cyxnode.ledger.runtime.addresses import SYSTEM_PROGRAM, TOKEN_PROGRAM
+from cyxnode.protocol.contract.restores import RESTORES_ADDRESS, Restore, encode_restores
+from cyxnode.scheduler.buyer.request import JobRequest
+from cyxnode.simulation.world.world import STAKE
+from laptop_world import MACHINE, open_laptop
+
+pytestmark = pytest.mark.slow
+
+
+def request(steps):
+    return JobRequest.of_flat(*simulated_order(steps, data=b"rows"), work_mflop=250 * steps, state_bytes=300)
+
+
+def back_up(chain):
+    """Return a function that restores the accounts of the program and of CYX to their present state."""
+
+    def accounts():
+        return dict(chain.program_accounts(LOCAL_PROGRAM_ID) + chain.program_accounts(bytes(TOKEN_PROGRAM)))
+
+    def restore():
+        record = encode_restores([Restore(first_lost_slot, chain.slot, 0)])
+        backup[Pubkey(RESTORES_ADDRESS)] = Account(10**7, record, SYSTEM_PROGRAM)
+        for address in accounts() | backup:
+            chain._svm.set_account(address, backup.get(address, Account(0, b"", SYSTEM_PROGRAM)))
+
+    backup = accounts()
+    first_lost_slot = chain.slot
+    return restore
+
+
+@pytest.mark.parametrize("loss", ["contract", "latest claims"])
+async def test_a_job_ends_with_the_reason_and_the_next_one_works(autojump_clock, loss):
+    async with open_laptop(1, min_jurors=0) as laptop:
+        restore = back_up(laptop.world.cluster)
+        laptop.submit(request(3_000))
+        await laptop.reaches("checkpoint")
+        if loss == "latest claims":
+            restore = back_up(laptop.world.cluster)
+        await laptop.reaches("checkpoint", 2)
+        with structlog.testing.capture_logs() as logs:
+            restore()
+            result = await laptop.result()
+            await trio.sleep(30)
+        assert f"restored from a backup of 1970-01-01 00:00 UTC, which lacks this job's {loss}" in result.reason
+        assert sum("later contracts are dropped" in line["event"] for line in logs) == 2
+        assert len(laptop.saved) == 1
+        assert not laptop.worker().node.worker.runs
+        assert await laptop.contracts() == ()
+        if loss == "contract":
+            assert not result.money.cost_micro_cyx
+        laptop.submit(request(100))
+        assert (await laptop.result()).receipt is not None
+
+
+async def test_a_node_that_staked_after_the_backup_stakes_again(autojump_clock):
+    async with open_laptop(1, min_jurors=0) as laptop:
+        world = laptop.world
+        peer = world.new_peer("late", MACHINE, micro_cyx=STAKE)
+        ledger = world.ledger(peer.key)
+        restore = back_up(world.cluster)
+        await world.start(peer)
+        await trio.sleep(5)
+        restore()
+        assert await ledger.purse(peer.node_id) is None
+        await peer.node.party.ledger.genesis()  # `on_one_chain` polls this in a real process.
+        await trio.sleep(10)
+        assert (await ledger.purse(peer.node_id)).stake == STAKE
