@@ -6,6 +6,8 @@ acts as a buyer, and a node of that identity then uses the SQLite database too.
 
 from __future__ import annotations
 
+import shutil
+import sqlite3
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
@@ -14,11 +16,12 @@ from pathlib import Path
 from ..protocol.errors import LocalError
 from ..protocol.ports.machine import Journal
 from .journal import JOURNAL_FORMAT, JournalInUse, LevelJournal, MemoryJournal, has_leveldb, has_plyvel, unusable_store
-from .journal_copy import open_copy
+from .journal_copy import copy_leveldb, open_copy
 from .limits import JOURNAL_LOCK_RETRY_S, JOURNAL_LOCK_TIMEOUT_S
 from .locks import FileLock
 from .sqlite_conversion import move_to_sqlite
-from .sqlite_journal import SqliteJournal, has_sqlite
+from .sqlite_journal import DATABASE_FILE, SqliteJournal, has_sqlite
+from .store_format import FORMAT_FILE
 
 
 def open_buyer_journal(folder: Path) -> SqliteJournal:
@@ -58,6 +61,23 @@ def read_journal(folder: Path) -> Iterator[Journal]:
         if journal is None or has_sqlite(folder):  # also if it moved while the LevelDB was copied
             journal = stack.enter_context(closing(SqliteJournal(folder, snapshot=True)))
         yield journal
+
+
+def copy_database(path: Path, copy: Path) -> None:
+    """Copy a LevelDB or SQLite store that may be in use into the new folder `copy`. Raises LocalError or OSError."""
+    if not has_sqlite(path):
+        return copy_leveldb(path, copy)
+    copy.mkdir()
+    shutil.copyfile(path / FORMAT_FILE, copy / FORMAT_FILE)
+    try:
+        with (
+            closing(sqlite3.connect(path / DATABASE_FILE)) as source,
+            closing(sqlite3.connect(copy / DATABASE_FILE)) as target,
+        ):
+            source.backup(target)
+    except sqlite3.Error as error:
+        fix = "check its owner, its permissions and the free disk space"
+        raise LocalError(f"{path} cannot be copied: {error}", field="data dir", fix=fix) from error
 
 
 @contextmanager

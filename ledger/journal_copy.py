@@ -7,7 +7,6 @@ copy equals what a crash would leave, and lacks at most the writes in progress. 
 from __future__ import annotations
 
 import shutil
-import sqlite3
 import tempfile
 import time
 from collections.abc import Iterator
@@ -17,8 +16,6 @@ from pathlib import Path
 from ..protocol.errors import LocalError
 from .journal import JOURNAL_FORMAT, LevelJournal, MemoryJournal, has_plyvel, read_without_plyvel
 from .limits import JOURNAL_COPY_RETRY_S, JOURNAL_COPY_TRIES_MAX
-from .sqlite_journal import DATABASE_FILE, has_sqlite
-from .store_format import FORMAT_FILE
 
 APPENDED = ".log"
 SKIPPED = {"LOCK", "LOG", "LOG.old"}
@@ -31,29 +28,12 @@ def open_copy(path: Path) -> Iterator[LevelJournal | MemoryJournal]:
     with tempfile.TemporaryDirectory(prefix="cyxnode-journal-", ignore_cleanup_errors=True) as folder:
         copy = Path(folder) / "journal"
         try:
-            _copy(path, copy)
+            copy_leveldb(path, copy)
         except OSError as error:
             fix = "check its owner, its permissions and the free disk space"
             raise LocalError(f"{path} cannot be read: {error.strerror}", field=_FIELD, fix=fix) from error
         with closing(LevelJournal(path, copy) if has_plyvel() else _load(path, copy)) as journal:
             yield journal
-
-
-def copy_database(path: Path, copy: Path) -> None:
-    """Copy a LevelDB or SQLite store that may be in use into the new folder `copy`. Raises LocalError or OSError."""
-    if not has_sqlite(path):
-        return _copy(path, copy)
-    copy.mkdir()
-    shutil.copyfile(path / FORMAT_FILE, copy / FORMAT_FILE)
-    try:
-        with (
-            closing(sqlite3.connect(path / DATABASE_FILE)) as source,
-            closing(sqlite3.connect(copy / DATABASE_FILE)) as target,
-        ):
-            source.backup(target)
-    except sqlite3.Error as error:
-        fix = "check its owner, its permissions and the free disk space"
-        raise LocalError(f"{path} cannot be copied: {error}", field=_FIELD, fix=fix) from error
 
 
 def _load(path: Path, copy: Path) -> MemoryJournal:
@@ -63,7 +43,7 @@ def _load(path: Path, copy: Path) -> MemoryJournal:
     return journal
 
 
-def _copy(path: Path, copy: Path) -> None:
+def copy_leveldb(path: Path, copy: Path) -> None:
     if not path.is_dir():
         raise LocalError(f"{path} does not exist", field=_FIELD, fix="give the --home and --name of an identity")
     for _ in range(JOURNAL_COPY_TRIES_MAX):

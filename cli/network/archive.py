@@ -12,8 +12,8 @@ from zipfile import ZIP_DEFLATED, BadZipFile, ZipFile
 
 import msgspec
 
+from ...ledger.identity_journal import copy_database
 from ...ledger.journal import has_leveldb
-from ...ledger.journal_copy import copy_database
 from ...ledger.sqlite_journal import has_sqlite
 from ...protocol.errors import LocalError
 from ...protocol.stored import refuse_newer

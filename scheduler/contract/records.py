@@ -241,10 +241,13 @@ class ContractStore:
         self._needed_blobs[job] = replace(record, claims=tuple(remaining)).needed_blobs
         if len(remaining) < len(record.claims):
             self.update(job, claims=tuple(remaining))
-            blobs = self.data_for(record).blobs
-            for cid in record.needed_blobs:
-                if not any(other.requester == record.requester for _, other in self._recent_users(cid)):
-                    blobs.drop(cid)
+            self._drop_unneeded(record)
+
+    def _drop_unneeded(self, record: StoredContract) -> None:
+        blobs = self.data_for(record).blobs
+        for cid in record.needed_blobs:
+            if not any(other.requester == record.requester for _, other in self._recent_users(cid)):
+                blobs.drop(cid)
 
     def _recent_users(self, cid: str) -> Iterator[tuple[JobId, StoredContract]]:
         """Yield the recently used contracts that need a blob."""
@@ -312,6 +315,14 @@ class ContractStore:
             if is_on_chain and not await self._may_fetch_blob(cid, other_job, NodeId(record.requester)):
                 return True
         return False
+
+    def drop_unpaid_outputs(self, contract: Contract) -> None:
+        """Delete a closed contract's unpaid results and states, which its buyer could otherwise name in an order."""
+        record = self.of(contract.job)
+        unpaid_claims = record.claims_after(contract.result)
+        paid_claims = tuple(entry for entry in record.claims if entry not in unpaid_claims)
+        self._needed_blobs[contract.job] = replace(record, claims=paid_claims).needed_blobs
+        self._drop_unneeded(record)
 
     def release_inputs(self, is_over: Callable[[JobId], bool]) -> None:
         """Let the inputs of this worker's finished contracts expire, unless the buyer's other contracts need them.

@@ -172,6 +172,7 @@ class Worker:
             self.runs.pop(job, None)
             self.computed(job, 0)
         self.records.open(job, contract.requester, contract.worker)  # Keep the result for a week from now.
+        self.records.drop_unpaid_outputs(run.contract)
         self.records.release_inputs(lambda other_job: other_job == job)
         await run.progress.report_end()
 

@@ -106,7 +106,7 @@ def test_a_backup_overwrites_nothing(backup, name, message):
         ({"authority.json": "[]"}, "does not match its hash"),
         ({"authority.json": None}, "authority.json"),
         ({MANIFEST: None}, "not a network's backup"),
-        ({MANIFEST: '{"version": 2}'}, "newer"),
+        ({MANIFEST: '{"version": 2}'}, "format version 2"),
         ({MANIFEST: '{"version": 1, "sha256": {}}'}, "settings.json is missing"),
         ({MANIFEST: '{"version": 1, "sha256": {"../x": ""}}', "../x": ""}, "outside its folder"),
     ],

@@ -71,7 +71,7 @@ async def test_a_node_that_staked_after_the_backup_stakes_again(autojump_clock):
         await world.start(peer)
         await trio.sleep(5)
         restore()
-        assert await ledger.purse(peer.node_id) is None
+        assert (await ledger.purse(peer.node_id)).stake == 0
         await peer.node.party.ledger.genesis()  # `on_one_chain` polls this in a real process.
         await trio.sleep(10)
         assert (await ledger.purse(peer.node_id)).stake == STAKE

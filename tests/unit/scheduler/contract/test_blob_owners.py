@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from cyxnode.executor.inprocess.simulated import SimulatedCompute
 from cyxnode.p2p.store.store import BlobStore
 from cyxnode.protocol import stored
-from cyxnode.protocol.contract.instructions import Release
+from cyxnode.protocol.contract.instructions import Close, Release
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.hub import HubFile, HubTensor
 from cyxnode.protocol.order import decode_order, encode_order
@@ -93,6 +93,9 @@ async def test_a_buyer_cannot_name_its_unpaid_result_as_an_input(autojump_clock)
         order = order_naming(train=cid_of(deal.weights()))
         with pytest.raises(NotFetched):
             await gather_order(world["worker"].node.data.of_buyer(buyer), bytes(32), order.encoded, [buyer])
+        await world["worker"].ledger.submit(Close(deal.job))
+        await trio.sleep(120)
+        assert not holds(world["worker"], deal.weights())
 
 
 @pytest.mark.parametrize("holder", ["buyer", "juror0"])
