@@ -30,6 +30,7 @@ from ..protocol.units import JobId, NodeId, base58
 from ..scheduler.buyer.log.phases import FINAL
 from .continuity import continuity_faults
 from .promises import JUROR_PROMISE, PAYMENT_PROMISE, ContractChange, NoticeWatch, breaches
+from .verification import VerificationAuditor
 from .world.buyers import MarketJob
 from .world.world import World
 
@@ -46,6 +47,9 @@ INVARIANTS = {
     9: "no unit of a job is bought twice, and no job is cut short",
     10: "after its notice a buyer pays at most two instalments, and can close in time",
     11: "a juror never loses tokens, and only the treasury receives a lost deposit",
+    12: "no honest juror approves a false drawn step, and correct steps deliver the true weights",
+    13: "a claim's steps are drawn once, and a job survives one failed claim, at another home",
+    14: "no step of a verified job is paid unverified without its buyer's signature, or called verified then",
 }
 """The description of each invariant by its number. A run that crashes violates number 0."""
 # These two invariants are checked in `accounts`.
@@ -79,10 +83,12 @@ class Auditor:
     lost_deposits: Counter[NodeId] = field(default_factory=Counter)
     unpaid: Counter[NodeId] = field(default_factory=Counter)  # the prices of claims that were closed unpaid
     transactions: defaultdict[JobId, list[str]] = field(default_factory=lambda: defaultdict(list))
+    verification: VerificationAuditor = field(init=False)
     _job_by_address: dict[bytes, JobId] = field(default_factory=dict)  # Contracts whose account still exists.
     _notices: defaultdict[JobId, NoticeWatch] = field(default_factory=lambda: defaultdict(NoticeWatch))
 
     def __post_init__(self) -> None:
+        self.verification = VerificationAuditor(self.world)
         for _, account in self.world.cluster.program_accounts(LOCAL_PROGRAM_ID):
             if len(account.data) == PURSE_BYTES and account.data[0] == PURSE_TAG:
                 self._update_balance(bytes(account.data))
@@ -141,7 +147,7 @@ class Auditor:
         old = old or Contract(job=job, requester=new.requester, worker=worker, terms=new.terms, started_slot=0)
         is_signed = acceptance_message(self.config.genesis, LOCAL_PROGRAM_ID, new, new.paid_units) in record.raw
         change = ContractChange(self.config, record.slot, old, new, gains, is_signed, self._computed_units(new))
-        for number, text in (*breaches(change), *self._notices[job].breaches(change)):
+        for number, text in (*breaches(change), *self._notices[job].breaches(change), *self.verification.breaches(change)):
             self.record_violation(number, f"contract {base58(job)[:8]}: {text}")
         self.pay[worker] += gains.get(worker, 0) if change.paid_units else 0
         self.lost_deposits[worker] += change.lost_deposit
@@ -160,6 +166,10 @@ class Auditor:
     @property
     def open_contracts(self) -> list[Contract]:
         return [contract for contract in self.contracts.values() if not contract.closed]
+
+    def contracts_of(self, job: MarketJob) -> list[Contract]:
+        """Return the contracts that were started for a job, oldest first."""
+        return [self.contracts[job_id] for job_id in job.contracts if job_id in self.contracts]
 
     def final(self, jobs: Iterable[MarketJob]) -> None:
         """Check the invariants that apply at the end of a run."""
@@ -183,7 +193,9 @@ class Auditor:
         result = record.result
         if not record.error and (result is None or result.phase not in FINAL):
             return self.record_violation(5, f"job {record.number} never ended; stages {list(record.stages)}")
-        contracts = [self.contracts[job] for job in record.contracts if job in self.contracts]
+        contracts = self.contracts_of(record)
+        for number, text in self.verification.job_breaches(record, contracts):
+            self.record_violation(number, f"job {record.number}: {text}")
         cost = -sum(self.moved[contract.job][buyer] for contract in contracts)
         cheaters = {peer.node_id for peer in self.world.peers if peer.cheat}
         honest = not any(contract.worker in cheaters for contract in contracts)

@@ -63,6 +63,7 @@ PROFILES = {
     ),
 }
 TOKEN_CHEATS = ("overcharger", "padder")
+PEERS_MIN = 4  # A worker and the minimum jury of a public network.
 MFLOP_PER_STEP = 250
 MBIT = 125_000  # One Mbit/s in bytes per second.
 WARM_UP_S = 5.0  # virtual seconds before the first job and the first fault
@@ -104,6 +105,14 @@ class Plan:
     """The share of jobs that have several instalments."""
     nights: float = 0.0
     """The share of nodes that are switched off for a night."""
+    private: bool = False
+    """Whether this is a private network, with a member list, a faucet and no minimum jury."""
+    removals: float = 0.0
+    """The share of a private network's nodes whose home is removed, and then tries to stay connected."""
+    accepts: float = 0.0
+    """The share of a private network's jobs whose buyer uses `job accept` when jurors are missing or refuse."""
+    steps: int = 0
+    """The number of steps of every job, or 0 to derive it from the seed."""
 
     @property
     def prompt_share(self) -> float:
@@ -116,7 +125,9 @@ class Plan:
     @property
     def endpoint_behavior(self) -> str:
         """How the chain's RPC endpoint behaves in this world."""
-        return PROFILES[self.faults].endpoint if self.endpoint is None else self.endpoint
+        if self.endpoint is not None:
+            return self.endpoint
+        return IDEAL_ENDPOINT if self.private else PROFILES[self.faults].endpoint
 
     @property
     def gpu_nodes(self) -> int:
@@ -142,6 +153,10 @@ class Plan:
             parts.append(f"--long-jobs {self.long_jobs * 100:g}%")
         if self.nights:
             parts.append(f"--nights {self.nights * 100:g}%")
+        if self.private:
+            parts.append(f"--private --removals {self.removals * 100:g}% --accepts {self.accepts * 100:g}%")
+        if self.steps:
+            parts.append(f"--steps {self.steps}")
         if self.endpoint is not None:
             parts.append(f"--endpoint {self.endpoint}")
         parts += [f"--cheat {name}" for name in self.cheats]
@@ -314,6 +329,8 @@ def machine(plan: Plan, number: int) -> Machine:
 
 def job_steps(plan: Plan, number: int) -> int:
     """Return the step count of job `number`: 20 to 120 seconds at 5,000 MFLOP/s, or 4 to 8 minutes for a long job."""
+    if plan.steps:
+        return plan.steps
     is_long = Random(f"{plan.seed}/long/{number}").random() < plan.long_jobs
     return Random(f"{plan.seed}/steps/{number}").randint(*((240, 480) if is_long else (20, 120))) * 20
 

@@ -69,8 +69,7 @@ def _buyer_profit(peer: Peer, auditor: Auditor, jobs: Iterable[MarketJob]) -> in
     total = sum(gains[peer.node_id] for gains in auditor.moved.values())
     for record in jobs:
         if record.requester == peer.name and record.result is not None and record.result.result is not None:
-            contracts = [auditor.contracts[job] for job in record.contracts if job in auditor.contracts]
-            total += sum(contract.spent for contract in contracts)
+            total += sum(contract.spent for contract in auditor.contracts_of(record))
     return total
 
 

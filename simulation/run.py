@@ -19,6 +19,7 @@ from .accounts import check_accounts
 from .cheaters.decoys import add_treasury
 from .cheaters.recruiting import recruit
 from .invariants import Auditor, Violation
+from .outcomes import JobOutcome, job_outcomes
 from .plan import Plan, machine, schedule
 from .profits import Profits, count, node_profit
 from .world.buyers import MarketJob, SimulatedBuyer
@@ -70,6 +71,7 @@ class SimulationRun:
     profits: Profits
     virtual_s: float
     contracts: list[Contract]  # The final state of each contract.
+    outcomes: list[JobOutcome]  # Only of honest buyers' jobs.
     cpu_seconds: float = field(default=0.0)
 
 
@@ -107,6 +109,7 @@ async def _main(plan: Plan, jobs: list[MarketJob], prepare: Prepare) -> Simulati
             profits=count(world, auditor, jobs),
             virtual_s=virtual_s,
             contracts=list(auditor.contracts.values()),
+            outcomes=job_outcomes(auditor, jobs),
         )
 
 

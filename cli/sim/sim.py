@@ -6,6 +6,7 @@ to standard output, and progress and problems to standard error.
 
 from __future__ import annotations
 
+import dataclasses
 import functools
 import json
 import signal
@@ -20,7 +21,7 @@ import click
 from ...common.options import Heading, option
 from ...ledger.endpoint.behavior import parse_behavior
 from ...protocol.errors import LocalError
-from ...simulation.plan import IDEAL_ENDPOINT, PROFILES, Plan
+from ...simulation.plan import IDEAL_ENDPOINT, PEERS_MIN, PROFILES, Plan
 
 INVARIANT_VIOLATED = 8
 PEERS_MAX = 5_000
@@ -59,8 +60,8 @@ PLAN_OPTIONS = (
         "--peers",
         default=12,
         show_default=True,
-        type=click.IntRange(4, PEERS_MAX),
-        help="Simulated nodes.",
+        type=click.IntRange(1, PEERS_MAX),
+        help=f"Simulated nodes; at least {PEERS_MIN} without --private.",
         group=Heading.WORKLOAD,
     ),
     option(
@@ -188,6 +189,35 @@ PLAN_OPTIONS = (
         group=Heading.FAULTS,
     ),
     option(
+        "--steps",
+        default=0,
+        type=click.IntRange(0, 100_000),
+        help="Training steps of every job, at about 20 per second (default: random).",
+        group=Heading.WORKLOAD,
+    ),
+    option(
+        "--private",
+        is_flag=True,
+        help="Simulate a private network, with a member list, free money and no minimum jury.",
+        group=Heading.WORKLOAD,
+    ),
+    option(
+        "--removals",
+        default="0%",
+        show_default=True,
+        type=Share(),
+        help="Fraction of nodes that are removed from the private network, and try to stay connected.",
+        group=Heading.FAULTS,
+    ),
+    option(
+        "--accepts",
+        default="0%",
+        show_default=True,
+        type=Share(),
+        help="Fraction of the private network's jobs whose buyer uses `job accept` if jurors are missing or refuse.",
+        group=Heading.WORKLOAD,
+    ),
+    option(
         "--cheat", "cheats", multiple=True, help="Use only this kind of cheating; repeatable.", group=Heading.FAULTS
     ),
 )
@@ -198,12 +228,10 @@ def plan_options(command: Command) -> Command:
 
     @functools.wraps(command)
     def with_plan(*args: Any, cheats: tuple[str, ...], **options: Any) -> Any:
-        names = ("peers", "minutes", "jobs", "requesters", "faults", "haste", "cheaters", "decoys", "real_jobs", "gpus")
-        fields = {
-            name: options.pop(name)
-            for name in (*names, "endpoint", "prompt_jobs", "absent", "interruptions", "long_jobs", "nights")
-        }
+        names = {field.name for field in dataclasses.fields(Plan)} - {"seed", "cheats", "drop"}
+        fields = {name: options.pop(name) for name in names}
         _check_cheats(cheats)
+        _check_network(Plan(seed=0, **fields))
 
         def plan_of(seed: int, drop: tuple[int, ...] = ()) -> Plan:
             return Plan(seed=seed, cheats=cheats, drop=drop, **fields)
@@ -214,6 +242,19 @@ def plan_options(command: Command) -> Command:
     for add_option in reversed(PLAN_OPTIONS):
         decorated = add_option(decorated)
     return decorated
+
+
+def _check_network(plan: Plan) -> None:
+    """Raise LocalError if an option does not apply to the plan's kind of network."""
+    if plan.private:
+        if plan.endpoint_behavior != IDEAL_ENDPOINT:
+            raise LocalError("a private chain has no public endpoint", field="endpoint", fix="leave it or --private out")
+    elif plan.peers < PEERS_MIN:
+        fix = f"use at least {PEERS_MIN}, or add --private"
+        raise LocalError("a public network needs a worker and three jurors", field="peers", fix=fix)
+    elif plan.removals or plan.accepts:
+        field = "removals" if plan.removals else "accepts"
+        raise LocalError("this is simulated only on a private network", field=field, fix="add --private")
 
 
 def _check_cheats(names: tuple[str, ...]) -> None:

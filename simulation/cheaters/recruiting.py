@@ -24,11 +24,12 @@ from ...scheduler.buyer.request import JobRequest
 from ...scheduler.node import Ports
 from ...scheduler.wire.protocols import CANCEL, CLAIM_FILE, PROGRESS, SHOW, SUMMONS, UPDATE
 from ...scheduler.wire.wire import DATA
-from ..plan import TOKEN_CHEATS, Plan
-from ..world.world import Peer, World
+from ..plan import TOKEN_CHEATS, Plan, machine
+from ..world.world import Peer, World, stake_of
 from . import actions, orders
 from .overcharging import deliver_unpadded
 from .ports import CheatingTransport, FilteringLedger, Obstruction
+from .redrawing import EverySecondStep, RedrawingLedger
 
 JUMP_DELAY = 20
 """The number of correct steps that a DelayedJump computes first."""
@@ -55,6 +56,7 @@ class Cheat:
     says: VerdictOverride | None = None
     colludes: bool = False  # Approves the claims of peers with the same strategy without verifying them.
     pads: bool = False
+    redraws: bool = False  # Tries to escape unlucky draws. On a private network its home runs a second node.
     buys: bool = False
     order: Callable[[JobRequest], JobRequest] | None = None
     network: Obstruction = Obstruction()  # noqa: RUF009 - frozen
@@ -68,6 +70,7 @@ INVENTED = Misbehavior(false_share=1.0, costs=0.0)
 CHEATS: dict[str, Cheat] = {
     # workers
     "faker": Cheat(Misbehavior(false_share=0.5, costs=0.5)),
+    "redrawer": Cheat(EverySecondStep(costs=0.5), redraws=True),
     "nibbler": Cheat(Misbehavior(false_share=0.05, costs=0.95)),
     "jumper": Cheat(Misbehavior(jumps=True, costs=0.01)),
     "delayed-jumper": Cheat(DelayedJump(costs=0.04)),
@@ -134,6 +137,11 @@ def recruit(world: World) -> None:
     for peers, buys in ((world.peers, False), (world.requesters, True)):
         for number, name in drawn(world.plan, len(peers), buys=buys).items():
             corrupt(world, peers[number], name)
+            if CHEATS[name].redraws and world.plan.private:
+                home = peers[number].home
+                hardware = machine(world.plan, number)
+                peers.append(world.new_peer(f"{home}-second", hardware, micro_cyx=stake_of(hardware), home=home))
+                corrupt(world, peers[-1], name)
 
 
 def corrupt(world: World, peer: Peer, name: str) -> None:
@@ -145,9 +153,12 @@ def corrupt(world: World, peer: Peer, name: str) -> None:
     def wrap_ports(ports: Ports) -> Ports:
         transport = cast(Transport, CheatingTransport(ports.transport, cheat.network, buyers, on_gossip))
         ledger = cast(Ledger, FilteringLedger(ports.ledger, cheat.blocked_instructions))
+        if cheat.redraws:
+            ledger = cast(Ledger, RedrawingLedger(world, peer, ledger))
         return cheat.ports(replace(ports, transport=transport, ledger=ledger))
 
     peer.cheat = name
+    peer.judges_honestly = cheat.says is None and not cheat.colludes
     peer.pads = cheat.pads
     peer.wrap_ports = wrap_ports
     peer.edit_request = cheat.order or peer.edit_request

@@ -14,6 +14,7 @@ from typing import Any
 
 from ...scheduler.buyer.log.phases import JobPhase
 from ..cheaters.decoys import TREASURY
+from ..outcomes import summarize
 from ..profits import mean
 from ..run import SimulationRun
 from ..world.buyers import MarketJob
@@ -62,6 +63,7 @@ def report_of(run: SimulationRun) -> Report:
         "jobs": len(jobs),
         "paid": sum(job["paid"] for job in jobs),
         "refunded": sum(job["refunded"] for job in jobs),
+        "honest_buyers": summarize(run.plan.seed, run.outcomes),
         "cheaters": dict(sorted(Counter(node.cheat for node in run.nodes if node.cheat not in ("", TREASURY)).items())),
         "profits": mean(run.profits),
         "totals": {kind: list(total) for kind, total in sorted(run.profits.items())},

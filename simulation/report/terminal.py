@@ -18,6 +18,7 @@ def show_report(console: Console, report: Report) -> None:
     """Print the summary of one run."""
     if "messages" in report:
         _show_market(console, report)
+        _show_honest_buyers(console, report["honest_buyers"])
         _show_times(console, report)
         _show_costs(console, report)
         _show_profits(console, report["profits"], {kind: total[2] for kind, total in report["totals"].items()})
@@ -41,6 +42,7 @@ def show_sweep(console: Console, totals: Report) -> None:
         f" {totals['cpu_seconds']:.0f} CPU s",
         highlight=False,
     )
+    _show_honest_buyers(console, totals["honest_buyers"])
     _show_profits(console, totals["profits"], totals["nodes"])
     for violation in totals["against"]:
         console.print(f"[red]violated[/]  6: {INVARIANTS[6]}: {escape(violation)}", highlight=False, soft_wrap=True)
@@ -84,6 +86,15 @@ def _show_market(console: Console, report: Report) -> None:
         highlight=False,
     )
     console.print(f"jobs {report['jobs']}: {phases}", highlight=False)
+
+
+def _show_honest_buyers(console: Console, summary: Report) -> None:
+    lines = [
+        f"honest buyers: {summary['completed']} of {summary['jobs']} jobs completed, {summary['verified']} verified;"
+        f" false weights in {summary['false_verified']} verified and {summary['false_unverified']} unverified results"
+    ]
+    lines += [f"  seed {job['seed']}, job {job['job']}: {job['cause']}: {job['message']}" for job in summary["incomplete"]]
+    console.print("\n".join(lines), highlight=False, soft_wrap=True, markup=False)
 
 
 def _show_times(console: Console, report: Report) -> None:

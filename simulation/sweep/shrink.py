@@ -8,10 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from ..plan import IDEAL_ENDPOINT, Plan, ScheduledEvent, schedule, smaller
+from ..plan import IDEAL_ENDPOINT, PEERS_MIN, Plan, ScheduledEvent, schedule, smaller
 
 TRIALS_MAX = 200  # The maximum number of runs per search.
-PEERS_MIN = 4
 MINUTES_MIN = 0.5
 MILDER = {"harsh": ("none", "default"), "default": ("none",), "none": ()}
 Fails = Callable[[Plan], bool]
@@ -58,6 +57,8 @@ def _by_faults(plan: Plan) -> Iterator[Plan]:
         yield smaller(plan, long_jobs=0.0)
     if plan.absent:
         yield smaller(plan, absent=0.0)
+    if plan.accepts:
+        yield smaller(plan, accepts=0.0)
     if plan.prompt_jobs:
         yield smaller(plan, prompt_jobs=0.0)
 
@@ -92,7 +93,7 @@ MEASURES: tuple[Measure, ...] = (
     _by_sizes,
     _by_cheats,
     _by_field("minutes", lambda plan: MINUTES_MIN),
-    _by_field("peers", lambda plan: PEERS_MIN),
+    _by_field("peers", lambda plan: 1 if plan.private else PEERS_MIN),
     _by_field("jobs", lambda plan: 0),
     _by_field("requesters", lambda plan: 1),
 )

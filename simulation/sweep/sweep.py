@@ -11,6 +11,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
 
 from ...protocol.errors import ExecutionFailed
+from ..outcomes import add_summaries
 from ..plan import Plan
 from ..profits import against, mean, summed
 from ..report.report import Report, crashed
@@ -18,7 +19,7 @@ from .process import RunProcesses
 from .shrink import TRIALS_MAX, shrink
 
 SUMMED_KEYS = ("jobs", "paid", "refunded", "cpu_seconds")
-SUMMARY_KEYS = ("seed", "trace_hash", "totals", *SUMMED_KEYS)
+SUMMARY_KEYS = ("seed", "trace_hash", "totals", "honest_buyers", *SUMMED_KEYS)
 """The report keys that a sweep keeps for each run. They are few because there may be a million runs."""
 ReportCallback = Callable[[Plan, Report], None]
 
@@ -115,6 +116,7 @@ def totals(result: Sweep) -> Report:
     return {
         "seeds": len(result.reports),
         **{name: round(sum(report[name] for report in result.reports), 2) for name in SUMMED_KEYS},
+        "honest_buyers": add_summaries([report["honest_buyers"] for report in result.reports if report["jobs"]]),
         "trace_hashes": {str(report["seed"]): report["trace_hash"] for report in result.reports},
         "profits": mean(profits),
         "nodes": {kind: nodes for kind, (_, _, nodes) in sorted(profits.items())},

@@ -13,6 +13,7 @@ from ...protocol.contract.draw import JURORS_MIN
 from ...protocol.contract.statements import job_id
 from ...protocol.errors import CyxError
 from ...protocol.limits.trade import REFERENCE_MFLOP_PER_S
+from ...protocol.order import encode_order
 from ...protocol.units import JobId
 from ...scheduler.buyer.auction.sale import NUMBER_KEY
 from ...scheduler.buyer.log.account import Limits
@@ -41,6 +42,20 @@ class MarketJob:
     error: str = ""
     units: int = 0  # Training steps, or 0 for an inference job.
     limits: Limits = Limits()  # noqa: RUF009  # Frozen. The limits that the user set.
+    order: bytes = b""  # The encoded order, from which the true weights follow.
+    accepted_units: int = 0  # The units that the user signed for with `job accept`.
+
+    @property
+    def reason(self) -> str:
+        """The explanation with which the job ended for its user."""
+        return self.error or ("" if self.result is None else self.result.reason)
+
+    @property
+    def is_called_verified(self) -> bool:
+        """Whether the job's result or its receipt says that jurors approved it."""
+        if self.result is None or self.result.result is None:
+            return False
+        return (self.result.receipt or {}).get("verification") == "approved by jurors"
 
     def between_ms(self, start: str, end: str) -> float | None:
         """Return the milliseconds between two stages, or None unless the job reached both."""
@@ -82,6 +97,7 @@ class SimulatedBuyer:
                 request = await limited_request(self.world.plan, record.number, service, self._request(record.number))
                 record.limits = Quote.of(request).limits
                 record.units = request.units if request.kind == "train" else 0
+                record.order = encode_order(request.order)
                 interruption = None if self.peer.cheat else interruption_of(self.world.plan, record.number)
                 if interruption:
                     self.world.trace.event("job", f"{record.number} {interruption.kind} after {interruption.moment}")

@@ -7,10 +7,10 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 
 from ...executor.inprocess.costs import Workload
-from ...executor.inprocess.hash_chain import Misbehavior
+from ...executor.inprocess.hash_chain import HONEST, Misbehavior, next_weights
 from ...executor.inprocess.simulated import SimulatedCompute, SimulatedWork, fixed_verdict
 from ...protocol.envelope.cid import cid_of
-from ...protocol.ports.compute import ClaimStatus, Finding, JudgingTask, Order, RevealState
+from ...protocol.ports.compute import ClaimStatus, Finding, JudgingTask, Order, RevealState, WorkDone
 from ...protocol.units import Buffer
 
 TRAP = b"data whose steps depend on the last bits of a sum"
@@ -18,7 +18,20 @@ TRAP = b"data whose steps depend on the last bits of a sum"
 _TRAP_CID = cid_of(TRAP)
 
 
-class _UntimedUploads(SimulatedWork):
+class _RecordedWork(SimulatedWork):
+    compute: WorldCompute
+
+    def _finish(self, units: int, stop_reason: str, *, fault: bool = False) -> WorkDone:
+        """Finish the work, and record its false steps for the auditor."""
+        work_done = super()._finish(units, stop_reason, fault=fault)
+        if self.compute.lies is not HONEST:
+            self.compute.false_units[work_done.root] = frozenset(
+                unit for unit in range(1, units + 1) if next_weights(self.weights[unit - 1]) != self.weights[unit]
+            )
+        return work_done
+
+
+class _UntimedUploads(_RecordedWork):
     async def _upload(self) -> None:
         """Do nothing, because UplinkTransport simulates the upload time."""
 
@@ -34,11 +47,13 @@ class WorldCompute(SimulatedCompute):
     decoys: set[bytes] = field(default_factory=set)
     times_uploads: bool = True  # False if an UplinkTransport simulates the upload time instead.
     workloads: dict[bytes, Workload | None] = field(default_factory=dict)  # by contract
+    false_units: dict[bytes, frozenset[int]] = field(default_factory=dict)  # by the Merkle root of the work
     is_ally: Callable[[JudgingTask], Awaitable[bool]] | None = None
 
     @asynccontextmanager
     async def work(self, order: Order) -> AsyncIterator[SimulatedWork]:
-        async with super().work(order) as session:
+        async with super().work(order):
+            session = _RecordedWork(self, order)
             if session.workload is not None and not self.times_uploads:
                 session = _UntimedUploads(self, order)
                 self.workloads[order.job[:32]] = session.workload

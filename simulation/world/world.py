@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
+from functools import partial
 from hashlib import sha256
 from random import Random
 from typing import Any, cast
@@ -22,7 +23,7 @@ from ...ledger.client.ledger import LedgerClient
 from ...ledger.contracts.layout import LOCAL_PROGRAM_ID
 from ...ledger.journal import MemoryJournal
 from ...ledger.local.chain import LocalChain
-from ...ledger.local.faucet import airdrop, fund_purse
+from ...ledger.local.faucet import airdrop, fund_purse, give_tokens
 from ...ledger.local_chain import tick
 from ...ledger.server.direct import DirectRpc
 from ...p2p.memory.network import MemoryNetwork
@@ -37,6 +38,7 @@ from ...protocol.ports.transport import Transport
 from ...protocol.units import NodeId
 from ...scheduler.buyer.request import JobRequest, JobUpdate
 from ...scheduler.buyer.service import BuyerService, open_requester
+from ...scheduler.contract.records import ContractStore
 from ...scheduler.node import Node, NodeSettings, Ports, open_node, open_presence
 from ...scheduler.wire.wire import Wire
 from ..geography import Geography
@@ -80,7 +82,9 @@ class Peer:
     compute: WorldCompute
     hub: SimulatedHub
     journal: MemoryJournal = field(default_factory=MemoryJournal)
+    home: str = ""  # The name of the home that owns its key.
     cheat: str = ""
+    judges_honestly: bool = True  # Many cheaters do, because they cheat in another role.
     pads: bool = False  # Whether its language model overstates the length of prompts.
     wrap_ports: Callable[[Ports], Ports] = lambda ports: ports
     """Lets a cheater wrap its ports. Honest peers leave them unchanged."""
@@ -89,6 +93,7 @@ class Peer:
     act: Callable[[], Awaitable[None]] | None = None  # A cheater's background task.
     other_keys: list[NodeId] = field(default_factory=list)  # other keys of the same owner
     node: Node | None = None
+    records: ContractStore | None = None  # Those of its latest node, which stay readable after a crash.
     service: BuyerService | None = None
     scope: trio.CancelScope | None = None
     lives: int = 0
@@ -116,7 +121,7 @@ class World:
     rpc: SimulatedRpc | None = None
     """The endpoint through which peers reach the chain; None where they call the cluster directly."""
 
-    def new_peer(self, name: str, machine: Machine | None = None, *, micro_cyx: int = 0) -> Peer:
+    def new_peer(self, name: str, machine: Machine | None = None, *, micro_cyx: int = 0, home: str = "") -> Peer:
         """Create a funded peer at a location derived from the seed. Pass `machine` for a peer that sells compute."""
         key = KeyPair(sha256(f"{self.plan.seed}/{name}".encode()).digest())
         location = place(self.plan, name)
@@ -137,6 +142,7 @@ class World:
             rate_micro_per_s=specs.rate,
             mflop_per_s=specs.mflop_per_s,
             stake=stake_of(specs),
+            stake_grows=self.plan.private,
             judges_least=self.min_jurors,
         )
         judge_s = (0 if specs.gpu else 0.5) + 8 * unit_s  # a GPU juror's process starts on a CPU core
@@ -144,7 +150,7 @@ class World:
         compute.times_uploads = not self.plan.real_jobs
         store = memory_store(specs.disk_mb * MICRO, clock)
         hub = SimulatedHub(bytes_per_s=specs.downlink_bytes_per_s)
-        return Peer(name, key, location.region, clock, store, settings, compute, hub)
+        return Peer(name, key, location.region, clock, store, settings, compute, hub, home=home or name)
 
     def ledger(self, key: KeyPair) -> LedgerClient:
         """Return a chain client for `key` that bypasses the RPC endpoint and its faults."""
@@ -162,7 +168,15 @@ class World:
             randomness=SeededRandomness(Random(f"{self.plan.seed}/{peer.name}/{peer.lives}")),
             opener=self.opened,
             hub=peer.hub,
+            faucet=partial(self._refill_wallet, peer.key) if self.plan.private else None,
         )
+
+    async def _refill_wallet(self, key: KeyPair, micro_cyx: int) -> str:
+        """Implement the `Faucet` port without any quota, so that no loss deters a cheater."""
+        wallet = await self.ledger(key).wallet(key.node_id)
+        if micro_cyx > wallet.micro_cyx:
+            give_tokens(self.cluster, key.node_id, micro_cyx - wallet.micro_cyx)
+        return ""
 
     async def start(self, peer: Peer) -> None:
         """Start or restart a node, and return when it is ready."""
@@ -195,6 +209,7 @@ class World:
                 ports.transport.run(),
                 open_node(peer.wrap_ports(timed_ports), self._compute(peer), peer.settings) as peer.node,
             ):
+                peer.records = peer.node.records
                 peer.node.worker.is_audit = peer.compute.decoys.__contains__
                 self.trace.event("up", peer.name)
                 task_status.started()
@@ -275,6 +290,8 @@ async def open_world(plan: Plan) -> AsyncIterator[World]:
     async with network.run(), trio.open_nursery() as nursery:
         nursery.start_soon(tick, cluster, lambda: START_S + int(trio.current_time()))
         world = World(plan, network, geography, cluster, trace, nursery, rpc=rpc)
+        if plan.private:
+            world.min_jurors = 0
         world.bootstrap = await nursery.start(world.serve_bootstrap, world.new_peer("bootstrap"))
         yield world
         nursery.cancel_scope.cancel()

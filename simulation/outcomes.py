@@ -1,0 +1,85 @@
+"""Summarizes the jobs of honest buyers: what each delivered, or why it was not completed.
+
+Cheating buyers cancel and sabotage their own jobs, so those say nothing about the network.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from ..protocol.contract.accounts import Contract
+from ..scheduler.buyer.log.phases import JobPhase
+from .invariants import Auditor
+from .verification import FAILED_CLAIMS_PER_JOB, has_false_weights
+from .world.buyers import MarketJob
+
+COUNTS = ("jobs", "completed", "verified", "accepted", "false_verified", "false_unverified", "failed_claims")
+UNEXPLAINED = "unexplained"
+Summary = dict[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class JobOutcome:
+    """The outcome of one honest buyer's job. `cause` and `message` are empty if it was completed."""
+
+    number: int
+    is_verified: bool  # As its buyer was told.
+    is_accepted: bool  # Its buyer used `job accept`.
+    has_false_weights: bool
+    failed_claims: int
+    cause: str  # The simulator's classification.
+    message: str  # The reason that its buyer was given.
+
+
+def job_outcomes(auditor: Auditor, jobs: Iterable[MarketJob]) -> list[JobOutcome]:
+    """Return the outcome of each job that an honest buyer ordered."""
+    honest_buyers = {peer.name for peer in auditor.world.requesters if not peer.cheat}
+    return [_outcome(auditor, job) for job in jobs if job.requester in honest_buyers]
+
+
+def _outcome(auditor: Auditor, job: MarketJob) -> JobOutcome:
+    contracts = auditor.contracts_of(job)
+    failed_claims = sum(auditor.verification.histories[contract.job].has_failed_claim for contract in contracts)
+    is_completed = job.result is not None and job.result.phase is JobPhase.SETTLED
+    return JobOutcome(
+        number=job.number,
+        is_verified=job.is_called_verified,
+        is_accepted=bool(job.accepted_units),
+        has_false_weights=has_false_weights(job, contracts),
+        failed_claims=failed_claims,
+        cause="" if is_completed else _cause(job, contracts, failed_claims),
+        message="" if is_completed else job.reason,
+    )
+
+
+def _cause(job: MarketJob, contracts: Sequence[Contract], failed_claims: int) -> str:
+    if failed_claims >= FAILED_CLAIMS_PER_JOB:
+        return "two claims failed"
+    return UNEXPLAINED
+
+
+def summarize(seed: int, outcomes: Sequence[JobOutcome]) -> Summary:
+    """Return the counts of one run, and an entry for each job that was not completed."""
+    completed = [outcome for outcome in outcomes if not outcome.cause]
+    return {
+        "jobs": len(outcomes),
+        "completed": len(completed),
+        "verified": sum(outcome.is_verified for outcome in completed),
+        "accepted": sum(outcome.is_accepted and not outcome.is_verified for outcome in completed),
+        "false_verified": sum(outcome.has_false_weights and outcome.is_verified for outcome in outcomes),
+        "false_unverified": sum(outcome.has_false_weights and not outcome.is_verified for outcome in outcomes),
+        "failed_claims": sum(outcome.failed_claims for outcome in outcomes),
+        "incomplete": [
+            {"seed": seed, "job": outcome.number, "cause": outcome.cause, "message": outcome.message}
+            for outcome in outcomes
+            if outcome.cause
+        ],
+    }
+
+
+def add_summaries(summaries: Sequence[Summary]) -> Summary:
+    """Add up the summaries of several runs."""
+    counts = {name: sum(summary[name] for summary in summaries) for name in COUNTS}
+    return {**counts, "incomplete": [job for summary in summaries for job in summary["incomplete"]]}
