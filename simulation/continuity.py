@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from ..protocol.contract.accounts import Contract
 from ..scheduler.buyer.log.phases import JobPhase
+from ..scheduler.buyer.log.waits import NO_JURY_TO_SELL, STOPPED
 from .world.buyers import MarketJob
 
 
@@ -22,11 +23,16 @@ def continuity_faults(record: MarketJob, contracts: Sequence[Contract], *, hones
     if paid_units > total_units:
         yield f"job {record.number} paid for {paid_units} of {total_units} units"
     if result is None or result.phase is not JobPhase.SETTLED:
-        if honest and not _is_out_of_money(record):
+        if honest and not _is_out_of_money(record) and not _has_asked_its_user(record):
             reason = record.error if result is None else result.reason
             yield f"job {record.number} was cut short after {paid_units} of {total_units} units: {reason}"
     elif honest and (covered := result.receipt and result.receipt["total"]["units"]["paid"]) != total_units:
         yield f"job {record.number} has {total_units} units, and its receipt covers {covered or 'none'}"
+
+
+def _has_asked_its_user(record: MarketJob) -> bool:
+    """Return whether failed claims or missing nodes left the rest of the job to its user. `outcomes` lists these."""
+    return bool(record.abandoned_wait) or record.last_stage in (STOPPED, NO_JURY_TO_SELL)
 
 
 def _is_out_of_money(record: MarketJob) -> bool:

@@ -50,11 +50,14 @@ INVARIANTS = {
     12: "no honest juror approves a false drawn step, and correct steps deliver the true weights",
     13: "a claim's steps are drawn once, and a job survives one failed claim, at another home",
     14: "no step of a verified job is paid unverified without its buyer's signature, or called verified then",
+    15: "only members connect, and a removed one gets nothing new after a minute",
 }
 """The description of each invariant by its number. A run that crashes violates number 0."""
 # These two invariants are checked in `accounts`.
 REPORTS_ARE_TRUE = 7
 LIMITS_HOLD = 8
+
+MEMBERS_ONLY = 15
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,7 +150,11 @@ class Auditor:
         old = old or Contract(job=job, requester=new.requester, worker=worker, terms=new.terms, started_slot=0)
         is_signed = acceptance_message(self.config.genesis, LOCAL_PROGRAM_ID, new, new.paid_units) in record.raw
         change = ContractChange(self.config, record.slot, old, new, gains, is_signed, self._computed_units(new))
-        for number, text in (*breaches(change), *self._notices[job].breaches(change), *self.verification.breaches(change)):
+        for number, text in (
+            *breaches(change),
+            *self._notices[job].breaches(change),
+            *self.verification.breaches(change),
+        ):
             self.record_violation(number, f"contract {base58(job)[:8]}: {text}")
         self.pay[worker] += gains.get(worker, 0) if change.paid_units else 0
         self.lost_deposits[worker] += change.lost_deposit
@@ -156,8 +163,11 @@ class Auditor:
     def _computed_units(self, contract: Contract) -> int:
         """Return how many units an honest worker has computed for a contract, or 0 for a cheater.
 
-        The count comes from the worker's checkpoints, whose names consist of the job id and the first unit.
+        The count comes from the worker's checkpoints, whose names consist of the job id and the first unit. With free
+        money a worker computes on while jurors are missing, so nothing is counted on a private network.
         """
+        if self.world.plan.private:
+            return 0
         honest = (peer for peer in self.world.peers if peer.node_id == contract.worker and not peer.cheat)
         checkpoints = (checkpoint for peer in honest for checkpoint in peer.compute.checkpoints.items())
         ends = (int.from_bytes(name[32:], "big") + units for name, units in checkpoints if name[:32] == contract.job)
@@ -184,6 +194,10 @@ class Auditor:
             )
         for contract in self.open_contracts:
             self.record_violation(3, f"contract {base58(contract.job)[:8]} is still open")
+        for leak, at_s in self.world.founder.leaks.items() if self.world.founder is not None else ():
+            self.record_violation(
+                MEMBERS_ONLY, f"{leak.receiver} got {leak.channel} from {leak.sender} at {at_s:.1f} s"
+            )
         honest = {peer.name: peer.node_id for peer in self.world.requesters if not peer.cheat}
         for record in jobs:
             if record.requester in honest:
@@ -197,7 +211,7 @@ class Auditor:
         for number, text in self.verification.job_breaches(record, contracts):
             self.record_violation(number, f"job {record.number}: {text}")
         cost = -sum(self.moved[contract.job][buyer] for contract in contracts)
-        cheaters = {peer.node_id for peer in self.world.peers if peer.cheat}
+        cheaters = {peer.node_id for peer in self.world.peers if peer.cheat or self.world.is_removed(peer)}
         honest = not any(contract.worker in cheaters for contract in contracts)
         has_honest_holder = not any(
             {contract.worker, *contract.signers} <= cheaters for contract in contracts if contract.paid_units

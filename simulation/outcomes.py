@@ -5,6 +5,7 @@ Cheating buyers cancel and sabotage their own jobs, so those say nothing about t
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -17,6 +18,8 @@ from .world.buyers import MarketJob
 
 COUNTS = ("jobs", "completed", "verified", "accepted", "false_verified", "false_unverified", "failed_claims")
 UNEXPLAINED = "unexplained"
+PROMISED_SHARE = 1 - (15 / 16) ** 2
+"""The chance that one of two draws of four steps misses every false step, if half of all steps are false."""
 Summary = dict[str, Any]
 
 
@@ -77,6 +80,16 @@ def summarize(seed: int, outcomes: Sequence[JobOutcome]) -> Summary:
             if outcome.cause
         ],
     }
+
+
+def chance_of_at_least(lucky_jobs: int, jobs: int) -> float:
+    """Return the probability that at least so many half-faked jobs pass, if each does with PROMISED_SHARE."""
+
+    def probability(count: int) -> float:
+        log_ways = math.log(math.comb(jobs, count))
+        return math.exp(log_ways + count * math.log(PROMISED_SHARE) + (jobs - count) * math.log1p(-PROMISED_SHARE))
+
+    return sum(map(probability, range(lucky_jobs, jobs + 1)))
 
 
 def add_summaries(summaries: Sequence[Summary]) -> Summary:

@@ -218,7 +218,29 @@ class NetworkSplits:
     heal_s: float
 
 
-EventKind = JobArrives | NodeCrashes | NodePauses | NodeLeaves | JurorVanishes | NightFalls | NetworkSplits
+@dataclass(frozen=True, slots=True)
+class HomeIsRemoved:
+    """The founder removes a node's home, whose nodes keep running for a while."""
+
+    node: int
+
+
+@dataclass(frozen=True, slots=True)
+class StrangerArrives:
+    """A peer without an invite dials every member."""
+
+
+EventKind = (
+    JobArrives
+    | NodeCrashes
+    | NodePauses
+    | NodeLeaves
+    | JurorVanishes
+    | NightFalls
+    | NetworkSplits
+    | HomeIsRemoved
+    | StrangerArrives
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -259,6 +281,11 @@ def schedule(plan: Plan) -> list[ScheduledEvent]:
         rng = Random(f"{plan.seed}/night/{node}")
         if rng.random() < plan.nights:
             timeline.append((WARM_UP_S + rng.random() * end_s, NightFalls(node, rng.random() < 0.5)))
+        rng = Random(f"{plan.seed}/removal/{node}")
+        if rng.random() < plan.removals:
+            timeline.append((WARM_UP_S + rng.random() * end_s, HomeIsRemoved(node)))
+    if plan.removals:
+        timeline.append((WARM_UP_S + Random(f"{plan.seed}/stranger").random() * end_s, StrangerArrives()))
     rng = Random(f"{plan.seed}/splits")
     for at_s in _times(rng, profile.splits_per_hour * plan.haste, end_s):
         regions = tuple(sorted(rng.sample(REGIONS, rng.randint(1, 3))))

@@ -31,7 +31,7 @@ class ContractChange:
     gains: Mapping[NodeId, int]
     """Each key's change in balance plus stake. The buyer's figure includes the funds locked in the contract."""
     is_signed: bool = False  # the transaction carries the buyer's acceptance
-    computed_units: int = 0  # The worker's progress, if it is honest.
+    computed_units: int = 0  # The worker's progress, if it is honest and its work is bounded.
 
     @property
     def paid_units(self) -> int:

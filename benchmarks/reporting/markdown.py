@@ -77,6 +77,14 @@ def figure_table(figures: Iterable[Figure], folder: Path = RESULTS) -> str:
     return _table(("Figure", "Target", "Measured"), rows)
 
 
+def count_table(header: Sequence[str], result: str, part: str, key: str, folder: Path = RESULTS) -> str:
+    """Return a table of the labelled counts that one part of a benchmark has stored under `key`."""
+    figures = read_result(folder / f"{result}.json").get(part)
+    if figures is None:
+        return _table(header, [("", NOT_MEASURED)])
+    return _table(header, [(label.capitalize(), f"{count:,}") for label, count in figures[key].items()])
+
+
 def run_tables(results: Iterable[str], folder: Path = RESULTS) -> str:
     """Return the runs behind the named results, in one table for each machine."""
     rows_by_machine: dict[str, list[Sequence[str]]] = {}

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from . import derived
-from .markdown import Figure, figure_table, run_tables
+from .markdown import Figure, count_table, figure_table, run_tables
 
 TIMES = "{:.2f} times"
 PERCENT = "{:.1%}"
@@ -420,6 +420,55 @@ TABLES = {
         ),
         Figure("Added time after one of four providers is switched off", "groups", "off/longer_s", SECONDS, at_most=60),
     ],
+    "verified": [
+        Figure(
+            "Jobs of half-faking workers that are delivered as verified",
+            "private_networks",
+            "redraws",
+            derive=derived.count_of("false_verified", "jobs"),
+        ),
+        Figure("Their share; two draws allow 12.1 % on average", "private_networks", "redraws/share", PERCENT),
+        Figure(
+            "Chance of at least that many at a rate of 12.1 %",
+            "private_networks",
+            "redraws/p_value",
+            PERCENT,
+            at_least=0.01,
+        ),
+        Figure("Most draws for one job", "private_networks", "redraws/most_draws", "{}", at_most=2),
+    ],
+    "private network": [
+        Figure(
+            "Runs that violate an invariant",
+            "private_networks",
+            "hostile",
+            derive=derived.runs_with_violations,
+            at_most=0,
+        ),
+        Figure(
+            "Honest buyers' jobs that are completed",
+            "private_networks",
+            "hostile",
+            derive=derived.count_of("completed", "jobs"),
+        ),
+        Figure(
+            "Completed as verified", "private_networks", "hostile", derive=derived.count_of("verified", "completed")
+        ),
+        Figure(
+            "Completed with `job accept`",
+            "private_networks",
+            "hostile",
+            derive=derived.count_of("accepted", "completed"),
+        ),
+        Figure(
+            "False weights called verified, by a lucky draw or hostile jurors",
+            "private_networks",
+            "hostile/false_verified",
+            "{}",
+        ),
+        Figure("False weights called not verified", "private_networks", "hostile/false_unverified", "{}"),
+        Figure("Incomplete jobs without a known cause", "private_networks", "hostile/unexplained", "{}", at_most=0),
+    ],
     "simulation": [
         Figure(
             "Hostile runs that violate an invariant",
@@ -446,4 +495,7 @@ TABLES = {
 }
 
 WRITERS = {f"{name} figures": partial(figure_table, figures) for name, figures in TABLES.items()}
+WRITERS["incomplete jobs"] = partial(
+    count_table, ("Why a job was not completed", "Jobs"), "private_networks", "hostile", "causes"
+)
 WRITERS["benchmark runs"] = partial(run_tables, [figure.result for figures in TABLES.values() for figure in figures])

@@ -248,7 +248,9 @@ def _check_network(plan: Plan) -> None:
     """Raise LocalError if an option does not apply to the plan's kind of network."""
     if plan.private:
         if plan.endpoint_behavior != IDEAL_ENDPOINT:
-            raise LocalError("a private chain has no public endpoint", field="endpoint", fix="leave it or --private out")
+            raise LocalError(
+                "a private chain has no public endpoint", field="endpoint", fix="leave it or --private out"
+            )
     elif plan.peers < PEERS_MIN:
         fix = f"use at least {PEERS_MIN}, or add --private"
         raise LocalError("a public network needs a worker and three jurors", field="peers", fix=fix)

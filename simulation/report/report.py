@@ -85,7 +85,13 @@ def report_of(run: SimulationRun) -> Report:
         "phases": dict(sorted(Counter(job["phase"] for job in jobs).items())),
         "gini": gini([node.earned_micro_cyx for node in run.nodes]),
         "command": run.plan.command(),
-        "details": {"plan": asdict(run.plan), "jobs": jobs, "nodes": [asdict(n) for n in run.nodes], **_events(run)},
+        "details": {
+            "plan": asdict(run.plan),
+            "jobs": jobs,
+            "outcomes": [asdict(outcome) for outcome in run.outcomes],
+            "nodes": [asdict(n) for n in run.nodes],
+            **_events(run),
+        },
     }
 
 

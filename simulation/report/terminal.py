@@ -93,7 +93,9 @@ def _show_honest_buyers(console: Console, summary: Report) -> None:
         f"honest buyers: {summary['completed']} of {summary['jobs']} jobs completed, {summary['verified']} verified;"
         f" false weights in {summary['false_verified']} verified and {summary['false_unverified']} unverified results"
     ]
-    lines += [f"  seed {job['seed']}, job {job['job']}: {job['cause']}: {job['message']}" for job in summary["incomplete"]]
+    lines += [
+        f"  seed {job['seed']}, job {job['job']}: {job['cause']}: {job['message']}" for job in summary["incomplete"]
+    ]
     console.print("\n".join(lines), highlight=False, soft_wrap=True, markup=False)
 
 

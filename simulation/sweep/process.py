@@ -119,27 +119,30 @@ def _write_message(message: dict[str, Any]) -> None:
         os._exit(1)  # The parent has gone.
 
 
-def main() -> None:
-    """Run the plan that arrives on standard input."""
+def report_plan(plan: Plan, on_progress: ProgressCallback | None = None) -> dict[str, Any]:
+    """Run a plan in this process without logging, and return its report."""
     import structlog
 
     from ..report.report import crashed, report_of
     from ..run import run_plan
 
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(50))
+    try:
+        return report_of(run_plan(plan, on_progress))
+    except Exception as error:  # A crash is a finding, and is reported like a violated invariant.
+        traceback.print_exc()
+        cause = first_error(error)
+        return crashed(plan.seed, plan.command(), f"the run crashed: {type(cause).__name__}: {cause}")
+
+
+def main() -> None:
+    """Run the plan that arrives on standard input."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
     plan_json = sys.stdin.read()
     if not plan_json:  # The parent was interrupted before it sent a plan.
         return
     plan = plan_from_json(plan_json)
-    try:
-        report = report_of(
-            run_plan(plan, lambda virtual_s, jobs: _write_message({"virtual_s": virtual_s, "jobs": jobs}))
-        )
-    except Exception as error:  # A crash is a finding, and is reported like a violated invariant.
-        traceback.print_exc()
-        cause = first_error(error)
-        report = crashed(plan.seed, plan.command(), f"the run crashed: {type(cause).__name__}: {cause}")
+    report = report_plan(plan, lambda virtual_s, jobs: _write_message({"virtual_s": virtual_s, "jobs": jobs}))
     _write_message({"report": report})
 
 

@@ -12,6 +12,7 @@ from ...executor.inprocess.simulated import simulated_order
 from ...protocol.contract.draw import JURORS_MIN
 from ...protocol.contract.statements import job_id
 from ...protocol.errors import CyxError
+from ...protocol.evidence.verification import VERIFIED
 from ...protocol.limits.trade import REFERENCE_MFLOP_PER_S
 from ...protocol.order import encode_order
 from ...protocol.units import JobId
@@ -24,8 +25,10 @@ from ..workloads import CPU_WORKLOADS, GPU_WORKLOADS, workload_request
 from .answers import prompt_request
 from .interruptions import InterruptedJob, interruption_of
 from .limits import limited_request
+from .user import attend
 from .world import Peer, World
 
+RESTART_S = 1.0
 SHORT_INSTALMENT_S = 90  # Replaces the real 30 minutes in runs with long jobs.
 
 
@@ -44,18 +47,20 @@ class MarketJob:
     limits: Limits = Limits()  # noqa: RUF009  # Frozen. The limits that the user set.
     order: bytes = b""  # The encoded order, from which the true weights follow.
     accepted_units: int = 0  # The units that the user signed for with `job accept`.
+    abandoned_wait: str = ""  # What the job waited for when its user lost patience and cancelled it.
+    last_stage: str = ""
 
     @property
     def reason(self) -> str:
         """The explanation with which the job ended for its user."""
-        return self.error or ("" if self.result is None else self.result.reason)
+        return self.abandoned_wait or self.error or ("" if self.result is None else self.result.reason)
 
     @property
     def is_called_verified(self) -> bool:
         """Whether the job's result or its receipt says that jurors approved it."""
         if self.result is None or self.result.result is None:
             return False
-        return (self.result.receipt or {}).get("verification") == "approved by jurors"
+        return VERIFIED in (self.result.verification.verdict, (self.result.receipt or {}).get("verification"))
 
     def between_ms(self, start: str, end: str) -> float | None:
         """Return the milliseconds between two stages, or None unless the job reached both."""
@@ -79,6 +84,7 @@ class SimulatedBuyer:
 
     def _on_event(self, event: JobUpdate) -> None:
         if isinstance(event, Stage) and self.current is not None:
+            self.current.last_stage = event.name
             self.current.stages.setdefault(event.name, trio.current_time())
             self.world.trace.event("job", f"{self.current.number} {event.name} {event.detail}")
 
@@ -89,28 +95,37 @@ class SimulatedBuyer:
     async def submit(self, record: MarketJob) -> None:
         """Run one job to its end; jobs of one requester run one after another."""
         async with self.lock:
-            service = self.peer.service
-            assert service is not None
+            if self.world.plan.private and self.current is not None and not self.peer.cheat:
+                # As on the command line, each job has its own process, which ignores no worker of an earlier job.
+                self.world.kill_requester(self.peer)
+                await trio.sleep(RESTART_S)
+                await self.open()
             self.current = record
             previous_number = self._last_number()
-            try:
-                request = await limited_request(self.world.plan, record.number, service, self._request(record.number))
-                record.limits = Quote.of(request).limits
-                record.units = request.units if request.kind == "train" else 0
-                record.order = encode_order(request.order)
-                interruption = None if self.peer.cheat else interruption_of(self.world.plan, record.number)
-                if interruption:
-                    self.world.trace.event("job", f"{record.number} {interruption.kind} after {interruption.moment}")
-                    record.result = await InterruptedJob(self.world, self.peer, self._on_event, interruption).run(
-                        request
-                    )
-                else:
-                    record.result = await service.submit(request)
-            except CyxError as error:
-                record.error = str(error)
-                self.world.trace.event("job", f"{record.number} error {error}")
+            async with trio.open_nursery() as nursery:
+                if self.world.plan.private:
+                    nursery.start_soon(attend, self.world, self.peer, record)
+                try:
+                    record.result = await self._run(record)
+                except CyxError as error:
+                    record.error = str(error)
+                    self.world.trace.event("job", f"{record.number} error {error}")
+                nursery.cancel_scope.cancel()
             numbers = range(previous_number + 1, self._last_number() + 1)
             record.contracts = tuple(job_id(self.peer.node_id, number) for number in numbers)
+
+    async def _run(self, record: MarketJob) -> JobResult:
+        service = self.peer.service
+        assert service is not None
+        request = await limited_request(self.world.plan, record.number, service, self._request(record.number))
+        record.limits = Quote.of(request).limits
+        record.units = request.units if request.kind == "train" else 0
+        record.order = encode_order(request.order)
+        interruption = None if self.peer.cheat else interruption_of(self.world.plan, record.number)
+        if interruption is None:
+            return await service.submit(request)
+        self.world.trace.event("job", f"{record.number} {interruption.kind} after {interruption.moment}")
+        return await InterruptedJob(self.world, self.peer, self._on_event, interruption).run(request)
 
     def _request(self, number: int) -> JobRequest:
         rng = Random(f"{self.world.plan.seed}/prompts/{number}")

@@ -9,6 +9,7 @@ import trio
 
 from ...protocol.limits.shared import SLOT_MS
 from ..plan import (
+    HomeIsRemoved,
     JobArrives,
     JurorVanishes,
     NetworkSplits,
@@ -17,11 +18,14 @@ from ..plan import (
     NodeLeaves,
     NodePauses,
     ScheduledEvent,
+    StrangerArrives,
 )
 from .buyers import MarketJob, SimulatedBuyer
-from .world import Peer, World, waits_of
+from .members import REMOVAL_DEADLINE_S
+from .world import STRANGER, Peer, World, waits_of
 
 RESTART_DELAY_S = 180.0
+OUTSIDER_STAYS_S = 30.0  # How long an outsider keeps trying once it must be refused.
 NIGHT_JUDGING_TIMES = 4
 """The length of a night in verification periods. It outlasts every contract timeout; more would only slow the run."""
 
@@ -50,6 +54,10 @@ async def run_schedule(
                     world.nursery.start_soon(switch_off, world, world.peers[node], is_clean)
                 case NetworkSplits(regions, heal_s):
                     world.nursery.start_soon(_partition, world, regions, heal_s)
+                case HomeIsRemoved(node):
+                    nursery.start_soon(remove_home, world, world.peers[node].home)
+                case StrangerArrives():
+                    nursery.start_soon(_run_stranger, world)
                 case unknown:
                     assert_never(unknown)
 
@@ -100,9 +108,30 @@ async def _vanish(world: World, peer: Peer) -> None:
     await _crash(world, peer, max(night_s(world), 60 * world.plan.minutes))
 
 
+async def remove_home(world: World, home: str) -> None:
+    """Remove a home from a private network, and switch its nodes off some time after the deadline."""
+    assert world.founder is not None
+    world.trace.event("removed", home)
+    world.founder.remove(home)
+    await trio.sleep(REMOVAL_DEADLINE_S + OUTSIDER_STAYS_S)
+    for peer in world.peers:
+        if peer.home == home:
+            world.kill(peer)
+
+
+async def _run_stranger(world: World) -> None:
+    world.trace.event("stranger", "dials every member")
+    addresses = [str(world.network.address_of(peer.node_id)) for peer in (*world.peers, *world.requesters)]
+    with trio.move_on_after(OUTSIDER_STAYS_S):
+        peers = (*world.bootstrap, *addresses)
+        await world.serve_bootstrap(world.new_peer(STRANGER), peers, task_status=trio.TASK_STATUS_IGNORED)
+
+
 async def _partition(world: World, regions: Sequence[str], heal_s: float) -> None:
     isolated_nodes = [node for node, region in world.geography.region.items() if region in regions]
     world.trace.event("split", " ".join(regions))
+    if world.founder is not None:
+        world.founder.note_partition(isolated_nodes, heal_s)
     world.network.partition([isolated_nodes])
     await trio.sleep(heal_s)
     world.network.heal()

@@ -12,6 +12,7 @@ from ...protocol.errors import CyxError
 from ...protocol.limits.shared import SLOT_MS
 from ...scheduler.buyer.job_run import JobPaused, JobRun
 from ...scheduler.buyer.log.job_log import read_job_log
+from ...scheduler.buyer.log.waits import STOPPED
 from ...scheduler.buyer.purchase.checkpoints import ResultUnavailable
 from ...scheduler.buyer.request import JobRequest, JobResult, JobUpdate, Stage
 from ...scheduler.buyer.service import BuyerService
@@ -69,6 +70,7 @@ class InterruptedJob:
     observe: Callable[[JobUpdate], None]
     interruption: PlannedInterruption
     _number: int = 0
+    _last_stage: str = ""
     _reached: trio.Event = field(default_factory=trio.Event)
 
     async def run(self, request: JobRequest) -> JobResult:
@@ -94,6 +96,8 @@ class InterruptedJob:
             if isinstance(outcome, JobPaused | ResultUnavailable):
                 await trio.sleep(RESUME_AFTER_S)
                 outcome = await self._run_attempt(resume, None)
+            if self._last_stage == STOPPED:  # Resuming it once more would not undo its failed claims either.
+                break
         if isinstance(outcome, CyxError):
             raise outcome
         assert outcome is not None
@@ -105,8 +109,10 @@ class InterruptedJob:
 
     def _on_event(self, event: JobUpdate) -> None:
         self.observe(event)
-        if isinstance(event, Stage) and event.name == self.interruption.moment:
-            self._reached.set()
+        if isinstance(event, Stage):
+            self._last_stage = event.name
+            if event.name == self.interruption.moment:
+                self._reached.set()
 
     async def _run_attempt(self, work: Work, interruption: PlannedInterruption | None) -> JobResult | CyxError | None:
         """Run `work` in the buyer's nursery, so that it is suspended and killed together with the buyer.

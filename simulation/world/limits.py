@@ -1,4 +1,7 @@
-"""Gives some jobs tight spending limits in runs with faults or cheaters, where a job may need a second contract."""
+"""Gives some jobs tight spending limits in runs with faults or cheaters, where a job may need a second contract.
+
+On a private network money is free, so nobody sets a limit.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ async def limited_request(plan: Plan, number: int, service: BuyerService, reques
     """Return `request` with spending limits derived from the seed, the job's number and the live prices."""
     rng = Random(f"{plan.seed}/limits/{number}")
     budget, max_cost = (rng.uniform(*SLACK) if rng.random() < LIMITED_SHARE else 0.0 for _ in range(2))
-    if not (budget or max_cost) or (plan.faults == "none" and not plan.cheaters):
+    if not (budget or max_cost) or plan.private or (plan.faults == "none" and not plan.cheaters):
         return request
     quote = await service.priced(request)
     price = quote.going_price

@@ -20,11 +20,13 @@ import trio
 
 from ...executor.inprocess.costs import Hardware
 from ...ledger.client.ledger import LedgerClient
+from ...ledger.client.rpc import Rpc
 from ...ledger.contracts.layout import LOCAL_PROGRAM_ID
 from ...ledger.journal import MemoryJournal
 from ...ledger.local.chain import LocalChain
 from ...ledger.local.faucet import airdrop, fund_purse, give_tokens
 from ...ledger.local_chain import tick
+from ...ledger.private.chain import REGISTRATION_S
 from ...ledger.server.direct import DirectRpc
 from ...p2p.memory.network import MemoryNetwork
 from ...p2p.memory.transport import MemoryTransport
@@ -32,7 +34,7 @@ from ...p2p.store.store import BlobStore, memory_store
 from ...protocol.contract.accounts import Waits
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import ChainUnreachable, first_error
-from ...protocol.limits.shared import MICRO
+from ...protocol.limits.shared import MICRO, SLOT_MS
 from ...protocol.ports.compute import Compute
 from ...protocol.ports.transport import Transport
 from ...protocol.units import NodeId
@@ -47,6 +49,7 @@ from .answers import AnsweringCompute, SimulatedModel
 from .clock import START_S, SeededRandomness, VirtualClock
 from .compute import WorldCompute
 from .hub import SimulatedHub, SimulatedPorts
+from .members import Founder, RevocableRpc, WatchedTransport
 from .opened import OpenedMemo
 from .rpc import SimulatedRpc, deploy_chain
 from .trace import Trace
@@ -58,6 +61,7 @@ BALANCE = 1_000 * MICRO  # A buyer's initial balance.
 # GPU jobs cost hundreds of CYX, so runs with GPUs need larger amounts.
 GPU_STAKE = 5_000 * MICRO
 REAL_BALANCE = 20_000 * MICRO
+STRANGER = "stranger"  # The name of the peer that has no invite to a private network.
 MIN_JURORS = 3
 WAITS = Waits(notice=150, judging=450)
 """Timeouts of 1 and 3 minutes instead of 10 and 30, since idle time is as expensive to simulate as work."""
@@ -120,10 +124,13 @@ class World:
     min_jurors: int = MIN_JURORS  # the network's setting; 0 on a new private network
     rpc: SimulatedRpc | None = None
     """The endpoint through which peers reach the chain; None where they call the cluster directly."""
+    founder: Founder | None = None  # Only a private network has one.
 
     def new_peer(self, name: str, machine: Machine | None = None, *, micro_cyx: int = 0, home: str = "") -> Peer:
         """Create a funded peer at a location derived from the seed. Pass `machine` for a peer that sells compute."""
         key = KeyPair(sha256(f"{self.plan.seed}/{name}".encode()).digest())
+        if self.founder is not None and name != STRANGER:
+            self.founder.enrol(home or name, key.node_id)
         location = place(self.plan, name)
         specs = machine or Machine(0, 1, 1)
         airdrop(self.cluster, key.node_id, LAMPORTS)
@@ -158,7 +165,7 @@ class World:
 
     def ports(self, peer: Peer) -> Ports:
         """Create the ports for one process of a peer, before any cheating wrappers are applied."""
-        return SimulatedPorts(
+        ports = SimulatedPorts(
             key=peer.key,
             transport=MemoryTransport(self.network, peer.node_id),
             ledger=self.ledger(peer.key) if self.rpc is None else self.rpc.ledger(peer.name, peer.key),
@@ -168,8 +175,21 @@ class World:
             randomness=SeededRandomness(Random(f"{self.plan.seed}/{peer.name}/{peer.lives}")),
             opener=self.opened,
             hub=peer.hub,
-            faucet=partial(self._refill_wallet, peer.key) if self.plan.private else None,
         )
+        if self.founder is None:
+            return ports
+        gate = self.founder.gate(peer.home, peer.node_id, peer.clock, self.bootstrap)
+        rpc = cast(Rpc, RevocableRpc(DirectRpc(self.cluster), self.founder, peer.node_id))
+        return replace(
+            ports,
+            transport=WatchedTransport(self.network, peer.node_id, gate, self.founder),
+            ledger=LedgerClient(rpc, peer.key, LOCAL_PROGRAM_ID),
+            members=gate.roster,
+            faucet=partial(self._refill_wallet, peer.key),
+        )
+
+    def is_removed(self, peer: Peer) -> bool:
+        return self.founder is not None and not self.founder.is_member(peer.node_id)
 
     async def _refill_wallet(self, key: KeyPair, micro_cyx: int) -> str:
         """Implement the `Faucet` port without any quota, so that no loss deters a cheater."""
@@ -185,6 +205,8 @@ class World:
     async def _start_process(self, process: Callable[..., Awaitable[None]], peer: Peer, *arguments: Any) -> None:
         """Start a peer's process, and retry as its owner would if it exits because the chain is unreachable."""
         for attempt in range(1, START_ATTEMPTS_MAX + 1):
+            if self.is_removed(peer):
+                return
             try:
                 await self.nursery.start(process, peer, *arguments)
             except Exception as error:
@@ -250,12 +272,14 @@ class World:
         self.network.kill(peer.node_id)
         peer.scope.cancel()
 
-    async def serve_bootstrap(self, peer: Peer, task_status: Any) -> None:
-        """Run the bootstrap node, and pass its addresses to `task_status`."""
+    async def serve_bootstrap(self, peer: Peer, peers: tuple[str, ...] = (), *, task_status: Any) -> None:
+        """Run a bootstrap node that dials `peers`, and pass its addresses to `task_status`."""
         ports = self.ports(peer)
         assert isinstance(ports.transport, MemoryTransport)
-        wire = Wire(ports.transport, peer.key, self.cluster.genesis_hash, peer.clock, self.opened)
-        async with ports.transport.run(), open_presence(wire, ports.randomness, ()) as presence:
+        wire = Wire(
+            ports.transport, peer.key, self.cluster.genesis_hash, peer.clock, self.opened, members=ports.members
+        )
+        async with ports.transport.run(), open_presence(wire, ports.randomness, peers) as presence:
             task_status.started(presence.wire.transport.addresses())
             await trio.sleep_forever()
 
@@ -267,7 +291,8 @@ def stake_of(machine: Machine) -> int:
 
 def waits_of(plan: Plan) -> Waits:
     """Return the contract timeouts of the plan's chain."""
-    return REAL_WAITS if plan.real_jobs else WAITS
+    waits = REAL_WAITS if plan.real_jobs else WAITS
+    return replace(waits, check_in=1_000 * REGISTRATION_S // SLOT_MS) if plan.private else waits
 
 
 def _hardware(machine: Machine) -> Hardware:
@@ -290,8 +315,10 @@ async def open_world(plan: Plan) -> AsyncIterator[World]:
     async with network.run(), trio.open_nursery() as nursery:
         nursery.start_soon(tick, cluster, lambda: START_S + int(trio.current_time()))
         world = World(plan, network, geography, cluster, trace, nursery, rpc=rpc)
+        bootstrap_peer = world.new_peer("bootstrap")
         if plan.private:
+            world.founder = Founder(bootstrap_peer.key, cluster.genesis_hash)
             world.min_jurors = 0
-        world.bootstrap = await nursery.start(world.serve_bootstrap, world.new_peer("bootstrap"))
+        world.bootstrap = await nursery.start(world.serve_bootstrap, bootstrap_peer)
         yield world
         nursery.cancel_scope.cancel()

@@ -1,0 +1,62 @@
+"""The person behind a buyer on a private network, who decides what happens to a job that waits."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from random import Random
+from typing import TYPE_CHECKING
+
+import trio
+
+from ...protocol.errors import CyxError, LocalError
+from ...protocol.limits.shared import SLOT_MS
+from ...scheduler.buyer.decisions import Decisions
+from ...scheduler.buyer.log.job_log import JobLog
+from ...scheduler.buyer.log.waits import NO_JURORS, REFUSED
+from .world import Peer, World, waits_of
+
+if TYPE_CHECKING:
+    from .buyers import MarketJob
+
+LOOK_INTERVAL_S = 10.0
+PATIENCE_JUDGING_PERIODS = 2
+"""How long a user watches a job wait while every member is online. A claim can be repeated within that time."""
+WAITING_FOR_WORKER = "waiting for worker"
+
+
+async def attend(world: World, buyer: Peer, job: MarketJob) -> None:
+    """Look at a job regularly, and use `job accept`, `job retry` or `job cancel` while it says that it waits.
+
+    A job that hangs without saying so is left alone, so that the auditor finds it.
+    """
+    accepts = Random(f"{world.plan.seed}/accepts/{job.number}").random() < world.plan.accepts
+    patience_s = PATIENCE_JUDGING_PERIODS * waits_of(world.plan).judging * SLOT_MS / 1_000
+    waited_s = 0.0
+    while True:
+        await trio.sleep(LOOK_INTERVAL_S)
+        service = buyer.service
+        if service is None or not service.runs or job.abandoned_wait:
+            continue
+        job_log = service.runs[0].recorder.job_log
+        wait = job_log.wait
+        is_waiting = wait is not None or job.last_stage == WAITING_FOR_WORKER
+        is_anyone_away = any(peer.node is None and not world.is_removed(peer) for peer in world.peers)
+        waited_s = waited_s + LOOK_INTERVAL_S if is_waiting and not is_anyone_away else 0.0
+        with suppress(CyxError):  # The user tries again at the next look.
+            if waited_s > patience_s:
+                job.abandoned_wait = WAITING_FOR_WORKER if wait is None else wait.cause
+                await service.cancel()
+            elif wait is not None and accepts and wait.stage in (NO_JURORS, REFUSED):
+                await _accept(service.decisions, job_log, job)
+            elif wait is not None and wait.stage == REFUSED:
+                await service.decisions.drop_refused_claim(job_log)
+
+
+async def _accept(decisions: Decisions, job_log: JobLog, job: MarketJob) -> None:
+    """Run `job accept`, and record for how many units the user has signed."""
+    earlier_units = job.accepted_units
+    job.accepted_units = 2**32  # If the command is interrupted, it is unknown what it has signed.
+    try:
+        job.accepted_units = earlier_units + (await decisions.accept(job_log)).units
+    except LocalError:
+        job.accepted_units = earlier_units
