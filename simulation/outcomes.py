@@ -10,14 +10,25 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from ..protocol.contract.accounts import Contract
 from ..scheduler.buyer.log.phases import JobPhase
+from ..scheduler.buyer.log.waits import NO_JURY_TO_SELL, STOPPED
 from .invariants import Auditor
 from .verification import FAILED_CLAIMS_PER_JOB, has_false_weights
 from .world.buyers import MarketJob
+from .world.world import World
 
 COUNTS = ("jobs", "completed", "verified", "accepted", "false_verified", "false_unverified", "failed_claims")
 UNEXPLAINED = "unexplained"
+CAUSES_BY_PHRASE = {
+    "no provider is online": "no provider was reachable",
+    " busy": "the providers were busy",
+    "short of jurors": "too few jurors were online",
+    "until jurors are online": "too few jurors were online",
+    "too expensive": "the remaining providers cost more than its limit",
+    "max_cost": "the remaining providers cost more than its limit",
+    "no other worker accepts": "its worker left, and no other took the job",
+}
+"""The causes of unsold jobs, by a phrase of the message that their buyer gets. The first match counts."""
 PROMISED_SHARE = 1 - (15 / 16) ** 2
 """The chance that one of two draws of four steps misses every false step, if half of all steps are false."""
 Summary = dict[str, Any]
@@ -52,15 +63,23 @@ def _outcome(auditor: Auditor, job: MarketJob) -> JobOutcome:
         is_accepted=bool(job.accepted_units),
         has_false_weights=has_false_weights(job, contracts),
         failed_claims=failed_claims,
-        cause="" if is_completed else _cause(job, contracts, failed_claims),
+        cause="" if is_completed else _cause(auditor.world, job, failed_claims),
         message="" if is_completed else job.reason,
     )
 
 
-def _cause(job: MarketJob, contracts: Sequence[Contract], failed_claims: int) -> str:
+def _cause(world: World, job: MarketJob, failed_claims: int) -> str:
+    """Classify why a job was not completed. An endless wait is unexplained unless the world gave a reason for it."""
+    members = [peer for peer in world.peers if not world.is_removed(peer)]
     if failed_claims >= FAILED_CLAIMS_PER_JOB:
         return "two claims failed"
-    return UNEXPLAINED
+    if len(members) < min(2, len(world.peers)) and (not members or job.abandoned_wait or job.last_stage == NO_JURY_TO_SELL):
+        return "a removal left no worker or no juror"
+    if job.abandoned_wait:
+        return "its buyer stopped waiting for a hostile provider" if any(peer.cheat for peer in members) else UNEXPLAINED
+    if failed_claims and job.last_stage == STOPPED:
+        return "a claim failed, and no other home took the job"
+    return next((cause for phrase, cause in CAUSES_BY_PHRASE.items() if phrase in job.reason), UNEXPLAINED)
 
 
 def summarize(seed: int, outcomes: Sequence[JobOutcome]) -> Summary:
