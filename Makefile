@@ -154,7 +154,7 @@ sim-soak: setup-tests
 # Each decoder is fuzzed for FUZZ_SECONDS. A crash, which is written to build/fuzz/, or a fuzzer that cannot start fails the run.
 FUZZ_SECONDS ?= 30
 TARGETS ?= message envelope bundle frames frame_reader gossip answer question blob seeds dns address receipt order proof program tensors accounts \
-	transaction rpc_answer
+	transaction rpc_answer member_list greeting enrolment invite
 fuzz: $(READY)
 	@$(BIN)/python -c 'import atheris' 2>/dev/null || \
 		$(ADD_EXTRAS) fuzz

@@ -73,10 +73,14 @@ def _cause(world: World, job: MarketJob, failed_claims: int) -> str:
     members = [peer for peer in world.peers if not world.is_removed(peer)]
     if failed_claims >= FAILED_CLAIMS_PER_JOB:
         return "two claims failed"
-    if len(members) < min(2, len(world.peers)) and (not members or job.abandoned_wait or job.last_stage == NO_JURY_TO_SELL):
+    if len(members) < min(2, len(world.peers)) and (
+        not members or job.abandoned_wait or job.last_stage == NO_JURY_TO_SELL
+    ):
         return "a removal left no worker or no juror"
     if job.abandoned_wait:
-        return "its buyer stopped waiting for a hostile provider" if any(peer.cheat for peer in members) else UNEXPLAINED
+        return (
+            "its buyer stopped waiting for a hostile provider" if any(peer.cheat for peer in members) else UNEXPLAINED
+        )
     if failed_claims and job.last_stage == STOPPED:
         return "a claim failed, and no other home took the job"
     return next((cause for phrase, cause in CAUSES_BY_PHRASE.items() if phrase in job.reason), UNEXPLAINED)

@@ -22,7 +22,7 @@ from ...protocol.units import JobId
 from ..world.world import Peer, World
 
 DRAWS_MAX = 100  # If the program allowed this many, one of them would be lucky in 99.8 % of all claims.
-STALLING_SHARE = 0.1
+STALLING_SHARE = 0.03
 """The share of unlucky claims that stay open until the buyer gives notice, to look like an outage."""
 POLL_INTERVAL_S = 5.0
 

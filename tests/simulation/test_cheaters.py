@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from dataclasses import replace
 from functools import cache
+from pathlib import Path
 
 import pytest
 import trio
@@ -280,4 +281,5 @@ def test_a_clean_shutdown_costs_no_more_than_a_power_cut(node):
 def test_every_cheat_is_played_here():
     with open(__file__, encoding="utf-8") as file:
         source = file.read()
+    source += Path(__file__).with_name("test_private_networks.py").read_text(encoding="utf-8")
     assert [name for name in CHEATS if f'"{name}"' not in source] == []
