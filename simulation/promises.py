@@ -101,8 +101,8 @@ def _is_approved(change: ContractChange) -> bool:
     if claim is None or (claim.units, claim.digest) != (change.paid_units, change.new.result):
         return False
     jury = set(claim.jury) - {old.requester, old.worker}
-    is_enough = 2 * len(signers) > len(claim.jury) or 0 < old.terms.quorum <= len(signers)
-    return signers <= jury and is_enough and len(claim.jury) >= old.terms.min_jury
+    is_majority = 2 * len(signers) > len(claim.jury)
+    return signers <= jury and is_majority and len(claim.jury) >= old.terms.min_jury
 
 
 def _third_party_breaches(change: ContractChange) -> Iterator[str]:

@@ -17,9 +17,9 @@ import trio
 from cheating_world import Outcome, Scene
 from cyxnode.executor.inprocess import hash_chain, simulated
 from cyxnode.protocol.contract.accounts import Waits
-from cyxnode.protocol.limits import deal
 from cyxnode.scheduler.buyer import job_run
 from cyxnode.scheduler.buyer.auction import bids
+from cyxnode.scheduler.buyer.plan import JobPlan
 from cyxnode.scheduler.buyer.purchase import checkpoints
 from cyxnode.scheduler.buyer.purchase.monitor import WorkerMonitor
 from cyxnode.scheduler.buyer.quote import Quote
@@ -193,20 +193,20 @@ def _has_absent(tracker: quorum.QuorumTracker) -> bool:
 
 def test_a_refusing_majority_wins_nothing_of_the_deposits_that_it_destroys():
     refused = lawful(ONE, n1="false-accuser", n2="false-accuser")
-    assert refused.run.contracts[0].claims == 2 and refused.worker.lost_deposits_micro_cyx > 0
+    assert refused.run.contracts[0].claims == 1 and refused.worker.lost_deposits_micro_cyx > 0
     assert sum(node.earned_micro_cyx for node in refused.run.nodes) <= refused.cost - lost_deposits(refused)
 
 
 # buyers -------------------------------------------------------------------------------------------------------------
 
 
-def test_an_order_that_no_juror_reproduces_gains_nothing_and_costs_a_worker_two_deposits(monkeypatch):
+def test_an_order_that_no_juror_reproduces_gains_nothing_and_costs_two_workers_one_deposit_each(monkeypatch):
     fair, trapped = honest(ONE), lawful(ONE, requester0="trapper")
     assert not trapped.has_result and trapped.run.profits["trapper"][0] == 0
-    assert 0 < -trapped.worker.earned_micro_cyx < 2 * fair.cost
-    assert {contract.claims for contract in trapped.run.contracts} == {2}
-    monkeypatch.setattr(deal, "FAILED_CLAIMS_MAX", 4)
-    assert ONE.play(requester0="trapper").worker.earned_micro_cyx == 2 * trapped.worker.earned_micro_cyx
+    assert 0 < -trapped.worker.earned_micro_cyx < fair.cost
+    assert [contract.claims for contract in trapped.run.contracts] == [1, 1]
+    monkeypatch.setattr(JobPlan, "needs_consent", False)
+    assert lost_deposits(ONE.play(requester0="trapper")) > lost_deposits(trapped)
 
 
 @pytest.mark.parametrize(
