@@ -11,8 +11,8 @@ from typing import Any
 import click
 
 from ...protocol.stored import FIRST_RELEASE
-from ...simulation.plan import Plan
-from ..sim.sim import PEERS_MAX, SEED_MAX, SEEDS_MAX, Share, plan_options
+from ...simulation.plan import PEERS_MIN, Plan
+from ..sim.sim import SEED_MAX, SEEDS_MAX, Share, plan_options
 from .extending import (
     Callback,
     Json,
@@ -27,7 +27,6 @@ from .extending import (
     wrap,
 )
 
-PEERS_MIN = 4
 DEFAULTS = {"peers": 20, "minutes": 10.0, "jobs": 10}
 REAL_DEFAULTS = {"peers": 8, "minutes": 2.0, "jobs": 4, "requesters": 2, "haste": 5.0}
 CHEATS = {
@@ -56,7 +55,6 @@ def extend_sim(group: click.Command) -> None:
         jurors = "up to seven jurors are drawn, of whom a majority has to agree"
         add_removed_option(command, "--k", jurors, type=click.Choice(["3", "5", "7"]), default="3")
         add_option(command, "--prompts", type=Share(), default="0%")
-        parameter(command, "peers").type = click.IntRange(1, PEERS_MAX)
         wrap(command, _plan)
     run = subcommand(group, "run")
     add_removed_option(run, "--real", "the nodes run in virtual time; `cyxnode demo` runs processes", is_flag=True)
@@ -85,7 +83,7 @@ def _plan(proceed: Callback, prompts: float, **parameters: Any) -> Any:
     )
     if is_given("prompts"):
         parameters["prompt_jobs"] = prompts
-    if parameters["peers"] < PEERS_MIN:
+    if parameters["peers"] < PEERS_MIN and not parameters["private"]:
         warn(f"a job needs a worker and three jurors, so {PEERS_MIN} nodes are simulated")
         parameters["peers"] = PEERS_MIN
     return proceed(**parameters)

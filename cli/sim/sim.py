@@ -251,9 +251,6 @@ def _check_network(plan: Plan) -> None:
             raise LocalError(
                 "a private chain has no public endpoint", field="endpoint", fix="leave it or --private out"
             )
-    elif plan.peers < PEERS_MIN:
-        fix = f"use at least {PEERS_MIN}, or add --private"
-        raise LocalError("a public network needs a worker and three jurors", field="peers", fix=fix)
     elif plan.removals or plan.accepts:
         field = "removals" if plan.removals else "accepts"
         raise LocalError("this is simulated only on a private network", field=field, fix="add --private")

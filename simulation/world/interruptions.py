@@ -96,8 +96,8 @@ class InterruptedJob:
             if isinstance(outcome, JobPaused | ResultUnavailable):
                 await trio.sleep(RESUME_AFTER_S)
                 outcome = await self._run_attempt(resume, None)
-            if self._last_stage == STOPPED:  # Resuming it once more would not undo its failed claims either.
-                break
+            if self._last_stage == STOPPED or any(map(self.world.is_removed, self.world.peers)):
+                break  # Time undoes neither failed claims nor a removal.
         if isinstance(outcome, CyxError):
             raise outcome
         assert outcome is not None

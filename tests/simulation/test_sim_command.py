@@ -68,7 +68,7 @@ class Played(RunProcesses):
 def test_the_printed_command_plays_the_same_plan(plan: Plan, monkeypatch: pytest.MonkeyPatch) -> None:
     Played.plans = []
     monkeypatch.setattr(process, "RunProcesses", Played)
-    assert asked(*shlex.split(plan.command())[2:]).return_value == 8
+    assert CliRunner().invoke(main.cli, shlex.split(plan.command())[1:], standalone_mode=False).return_value == 8
     assert Played.plans == [plan]
 
 
@@ -80,7 +80,7 @@ def test_a_cheat_whose_mechanism_is_gone_is_replaced_with_a_warning(monkeypatch:
     assert end.stderr.count("no longer allow the cheat") == 2
 
 
-@pytest.mark.parametrize("options", ["--peers 3", "--removals 10%", "--accepts 10%", "--endpoint public --private"])
+@pytest.mark.parametrize("options", ["--removals 10%", "--accepts 10%", "--endpoint public --private"])
 def test_an_option_for_the_other_kind_of_network_is_refused(options: str) -> None:
     error = asked("run", *options.split()).exception
     assert isinstance(error, LocalError) and options.startswith(f"--{error.field}") and "--private" in error.fix
