@@ -15,7 +15,6 @@ from ..patches import quiet as libp2p_quiet  # noqa: F401 -- before anything of 
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
-from functools import partial
 
 import structlog
 import trio
@@ -55,7 +54,11 @@ class Lan:
         while True:
             send, receive = trio.open_memory_channel[tuple[NodeId, tuple[str, ...]] | None](LAN_QUEUE_MAX)
             try:
-                session = await trio.to_thread.run_sync(partial(self._open, send, trio.lowlevel.current_trio_token()))
+                addresses = self._addresses()  # This needs trio's clock, so it cannot run in the thread.
+                token = trio.lowlevel.current_trio_token()
+                session = await trio.to_thread.run_sync(
+                    _ZeroconfSession, self._service, self._node, addresses, self.counts, send, token
+                )
             except OSError as error:
                 _log.warning("lan_not_available", cause=str(error), fix="--no-mdns, or enable multicast")
                 return
@@ -70,11 +73,6 @@ class Lan:
                     await trio.to_thread.run_sync(session.close)
             _log.warning("lan_flooded", records=LAN_RECORDS_MAX, pause_s=LAN_PAUSE_S)
             await trio.sleep(LAN_PAUSE_S)
-
-    def _open(
-        self, send: trio.MemorySendChannel[tuple[NodeId, tuple[str, ...]] | None], token: trio.lowlevel.TrioToken
-    ) -> _ZeroconfSession:
-        return _ZeroconfSession(self._service, self._node, self._addresses(), self.counts, send, token)
 
 
 class _ZeroconfSession(ServiceListener, RecordUpdateListener):

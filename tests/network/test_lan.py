@@ -146,3 +146,15 @@ def test_announcements_name_one_peer_at_addresses_of_its_own() -> None:
     assert announced([at(B).encode(), b"junk", None, at(B).encode()]) == (B, (at(B),))
     for values in ([], [b""], [None], [at(B).encode()[:-3]], [at(A).encode(), at(B).encode()], [b"/ip4/1.2.3.4/tcp/1"]):
         assert announced(values) is None
+
+
+async def test_the_addresses_are_read_in_the_event_loop() -> None:
+    """A transport that holds a relay reservation needs trio's clock to list its addresses."""
+    threads = []
+
+    def addresses() -> tuple[str, ...]:
+        threads.append(threading.current_thread())
+        raise OSError("end the run before anything is announced")
+
+    await Lan(SERVICE, A, addresses, lambda *_: None).run()
+    assert threads == [threading.current_thread()]
