@@ -51,6 +51,13 @@ class Laptop:
 
         self._start(work)
 
+    def retry(self, **consent):
+        async def work(service, run):
+            await service.decisions.allow_retry(self.told, **consent)
+            return await run.resume(self.told)
+
+        self._start(work)
+
     def _start(self, work):
         self.done, self.outcome, self.scope = trio.Event(), None, trio.CancelScope()
         self.world.nursery.start_soon(self._live, work, self.scope, self.done)
@@ -145,10 +152,10 @@ class Laptop:
 
 
 @asynccontextmanager
-async def open_laptop(nodes=4, machine=MACHINE, endpoint=None, min_jurors=3):
+async def open_laptop(nodes=4, machine=MACHINE, endpoint=None, min_jurors=3, private=False):
     failure = None
-    async with open_world(replace(PLAN, endpoint=endpoint)) as world:
-        world.min_jurors = min_jurors
+    async with open_world(replace(PLAN, endpoint=endpoint, private=private)) as world:
+        world.min_jurors = 0 if private else min_jurors
         await add_nodes(world, nodes, machine)
         laptop = Laptop(world, world.new_peer("buyer", micro_cyx=BALANCE))
         try:

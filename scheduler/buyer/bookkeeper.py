@@ -31,6 +31,7 @@ from ..contract.retention import UNFETCHED_KEPT_MS
 from .log.costs import ContractRecord, JurorFees, pending_numbers, set_pending, write_contract, write_fee
 from .log.job_log import JobLog, number_of, read_job_log
 from .log.settlement import count_juror_fees, settlement
+from .purchase.unpaid import registry_wait
 
 log = structlog.get_logger()
 
@@ -187,6 +188,7 @@ class Bookkeeper:
             contract = listed_contract
             closable_slot = closable_from(listed_contract, waits)
             is_due = not contract.closed and slot >= (closable_slot or abandoned_from(contract, waits))
+            is_due = is_due and not await self._waits_for_jurors(contract, slot)
             if is_due and await self._send(Close(contract.job) if closable_slot else Notice(contract.job)):
                 contract = await self.ledger.contract(contract.job) or contract
             self.see(contract)
@@ -195,6 +197,15 @@ class Bookkeeper:
             elif self._can_release(contract, slot):
                 await self.release(contract)
         return still_open
+
+    async def _waits_for_jurors(self, contract: Contract, slot: int) -> bool:
+        """Return whether missing jurors excuse a worker's delay. A notice would discard the work that awaits them."""
+        is_recent = (slot - _last_change(contract)) * self.ledger.slot_ms < 1_000 * RESULTS_KEPT_S
+        if contract.notice_slot or not is_recent:
+            return False
+        registry = await self.ledger.roll(contract.terms.pool)
+        is_worker_online = any(entry.key == contract.worker and entry.until >= slot for entry in registry.places)
+        return is_worker_online and registry_wait(contract, registry, slot) is not None
 
     def _can_release(self, contract: Contract, slot: int) -> bool:
         """Return whether a closed contract's account can be released.

@@ -18,7 +18,6 @@ from ...protocol.contract.accounts import Contract
 from ...protocol.errors import ContractUndone, CyxError, LocalError
 from ...protocol.limits import job as limits
 from ...protocol.messages.deal import Progress
-from ...protocol.messages.trade import Reason
 from ...protocol.order import TrainOrder, decode_order, encode_order
 from ...protocol.ports.machine import Store
 from ...protocol.units import JobId, NodeId, format_cyx
@@ -34,9 +33,11 @@ from .job_sale import JobSeller
 from .jury import JuryChoice
 from .log.job_log import JobLog
 from .log.phases import JobPhase
-from .log.waits import NO_JURY_TO_SELL, STOPPED, WAIT_OVER, Wait
+from .log.waits import STOPPED, WAIT_OVER, Wait
 from .metrics_reader import MetricsReader
 from .named_nodes import absence_text
+from .pausing import JobPaused as JobPaused
+from .pausing import ask_buyer, pause, wait_for_jurors_s
 from .plan import JobPlan, forget_plan, read_plan, write_plan
 from .purchase.awake import AwakeClock
 from .purchase.checkpoints import ResultLost, ResultUnavailable, Save
@@ -46,10 +47,6 @@ from .purchase.saved_states import KeepCheckpoint
 from .quote import Quote
 from .recorder import EarlyStopping, JobRecorder
 from .request import JobRequest, JobResult
-
-
-class JobPaused(LocalError):
-    """No node currently accepts the rest of a job, or its claims have failed. The job stays open for its buyer."""
 
 
 @dataclass(slots=True)
@@ -272,7 +269,9 @@ class JobRun:
         if plan is None:
             raise _CannotResume("no worker had started it, or its records are gone")
         if plan.needs_consent and not self._seller.cancelled:
-            raise self._ask_buyer(Wait(STOPPED, f"{len(plan.failed_contracts)} claims failed; the last: {plan.cause}"))
+            raise ask_buyer(
+                self.recorder, Wait(STOPPED, f"{len(plan.failed_contracts)} claims failed; the last: {plan.cause}")
+            )
         job_log = self.recorder.job_log
         if job_log.wait is not None:
             self.recorder.stage(WAIT_OVER, "the job is offered again")
@@ -301,29 +300,13 @@ class JobRun:
             outcome = await self._run_auction(quote)
             if isinstance(outcome, Purchase):
                 break
-            jurors_timeout_s = self._wait_for_jurors_s(quote.jury, outcome)
+            jurors_timeout_s = wait_for_jurors_s(self.recorder, quote.jury, outcome)
             if attempt * limits.RESALE_INTERVAL_S >= max(timeout_s, jurors_timeout_s):
                 break
             if not jurors_timeout_s:
                 quote = replace(quote, default_budget=False)  # Later attempts may use the whole remaining budget.
             delay_s = max(0.0, limits.RESALE_INTERVAL_S - (trio.current_time() - began_s))
         return outcome
-
-    def _wait_for_jurors_s(self, jury: JuryChoice | None, unsold: Unsold) -> float:
-        """If nodes have declined for lack of jurors, log that and return how long to keep offering the job."""
-        if jury is None or not jury.min_jury or Reason.ROLL not in unsold.reasons.values():
-            if self.recorder.job_log.wait is not None:
-                self.recorder.stage(WAIT_OVER, "no node declines for lack of jurors")
-            return 0.0
-        if jury.is_decided:
-            self.recorder.stage(NO_JURY_TO_SELL, "it began with a jury, and keeps it")
-            return limits.RESALE_TIMEOUT_S
-        if jury.awaits_expiry:
-            self.recorder.stage(
-                "waiting", "for the registrations of offline jurors to expire, since a majority decides"
-            )
-            return limits.ABSENT_JURORS_WAIT_S
-        return 0.0
 
     async def _prepare_rest(self, rest: Quote) -> Quote:
         """Prepare the next auction: reload the data, apply the remaining budget, and fund the escrow account."""
@@ -419,25 +402,17 @@ class JobRun:
             cause = plan.inconclusive[-1] if plan.inconclusive else plan.cause
             reason = f"{cause}; no other worker accepts the job: {reason}"
         if (wait := self.recorder.job_log.wait) is not None and not self._seller.cancelled:
-            raise self._ask_buyer(wait)
+            raise ask_buyer(self.recorder, wait)
         if plan is not None and plan.failed_contracts and not self._seller.cancelled:
-            raise self._ask_buyer(Wait(STOPPED, reason))
+            raise ask_buyer(self.recorder, Wait(STOPPED, reason))
         if plan is not None and not self._seller.cancelled and self._ending.receipts.before(plan.request.order.before):
             done_units = plan.request.order.before
-            raise self._pause(f"{done_units} of {done_units + plan.request.units} units are done and paid: {reason}")
+            raise pause(
+                self.recorder, f"{done_units} of {done_units + plan.request.units} units are done and paid: {reason}"
+            )
         if self.recorder.job_log.phase is JobPhase.DRAFT and not self._seller.cancelled:
             self.recorder.stage("announced", "to nobody")
         return await self._ending.end_early(self._plan, "cancelled" if self._seller.cancelled else "unsold", reason)
-
-    def _ask_buyer(self, wait: Wait) -> JobPaused:
-        self.recorder.stage(wait.stage, wait.detail)
-        return JobPaused(wait.cause, field="job", fix="; or ".join(wait.choices(self.recorder.job_log.name)))
-
-    def _pause(self, reason: str) -> JobPaused:
-        name = self.recorder.job_log.name
-        self.recorder.stage("paused", reason)
-        fix = f"cyxnode job result {name} resubmits the rest; cyxnode job cancel {name} keeps the partial result"
-        return JobPaused(reason, field="job", fix=fix)
 
 
 class _CannotResume(Exception):

@@ -301,5 +301,5 @@ def test_every_account_of_an_unverified_job_says_so(job: Command, journal: Sqlit
     (folder := tmp_path / "requester" / "results").mkdir()
     (folder / f"{NAME}.safetensors").write_bytes((2).to_bytes(8, "little") + b"{}")
     (folder / f"{NAME}.receipt.json").write_text("{}")
-    assert all("\nnot verified  " in job(command, NAME).out for command in ("status", "result"))
+    assert all("\nverification  not verified: " in job(command, NAME).out for command in ("status", "result"))
     assert "without a juror's approval" in job("explain", NAME).out

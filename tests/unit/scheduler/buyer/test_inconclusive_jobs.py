@@ -14,6 +14,7 @@ from cyxnode.protocol.ports.compute import ClaimStatus, Finding
 from cyxnode.scheduler.buyer.auction.sellers import Sellers
 from cyxnode.scheduler.buyer.log.job_log import read_job_logs
 from cyxnode.scheduler.buyer.log.phases import JobPhase
+from cyxnode.scheduler.buyer.pausing import JobPaused
 from cyxnode.simulation.world.world import BALANCE, open_world
 from fixed_slots import cpu_slot
 from node_world import PLAN, add_nodes, wish
@@ -39,19 +40,20 @@ async def submit(says, *, one_seller=False):
         await world.open_requester(buyer, lambda news: None)
         await trio.sleep(5)
         only = Sellers(only=frozenset({world.peers[0].node_id}))
-        result = await buyer.service.submit(BF16.with_terms(sellers=only) if one_seller else BF16)
+        try:
+            result = await buyer.service.submit(BF16.with_terms(sellers=only) if one_seller else BF16)
+        except JobPaused as error:
+            result = error
         purse = await world.ledger(buyer.key).purse(buyer.node_id)
         (told,) = read_job_logs(buyer.journal, 9)
     return result, told, BALANCE - purse.balance
 
 
-@pytest.mark.parametrize(("one_seller", "phase", "workers"), [(False, JobPhase.FAILED, 2), (True, JobPhase.UNSOLD, 1)])
-async def test_a_job_that_stays_inconclusive_costs_nothing_and_names_float32(
-    autojump_clock, one_seller, phase, workers
-):
+@pytest.mark.parametrize(("one_seller", "workers"), [(False, 2), (True, 1)])
+async def test_a_job_that_stays_inconclusive_costs_nothing_and_names_float32(autojump_clock, one_seller, workers):
     result, told, lost = await submit(fixed_verdict(ClaimStatus.INCONCLUSIVE), one_seller=one_seller)
-    assert (result.phase, result.result, lost) == (phase, None, 0) and 'precision="float32"' in result.reason
-    assert [one.status for one in result.money.contracts] == ["refunded"] * workers
+    assert (type(result), lost) == (JobPaused, 0) and 'precision="float32"' in result.message
+    assert [one.status for one in told.account.money.contracts] == ["refunded"] * workers
     said = explain(told, told.ended_at_ms, running=False)
     assert 'precision="float32"' in " ".join((said.why, *said.advice))
 

@@ -33,7 +33,7 @@ def winners(laptop):
 
 
 async def test_only_named_nodes_win_after_the_buyer_restarts_and_the_worker_dies(autojump_clock):
-    async with open_laptop(1, min_jurors=0) as laptop:
+    async with open_laptop(1, private=True) as laptop:
         named_nodes = await add_expensive_nodes(laptop, 2)
         laptop.submit(job_for(*named_nodes, steps=1_200, replace_after_s=30))
         await laptop.reaches("checkpoint")

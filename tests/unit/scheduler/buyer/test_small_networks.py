@@ -37,11 +37,8 @@ async def bought(laptop, job=JOB):
         (0, "a", "a", "x", 1, 0, ""),
         (0, "ab", "ab", "a", 1, 0, ""),
         (0, "abcd", "abc", "abcd", 1, 0, ""),
-        (0, "abcd", "ab", "abcd", 1, 0, ""),
-        (0, "abcd", "a", "abcd", 0, 1, "a"),
-        (1, "abcde", "ab", "ab", 1, 0, ""),
-        (2, "abcde", "ab", "ab", 2, 1, ""),
-        (0, "abcdefghi", "ab", "ab", 0, 1, ""),  # a draw of seven could miss the only one
+        (0, "abcd", "ab", "abcd", 0, 1, ""),
+        (1, "abcde", "ab", "ab", 1, 2, ""),
         (3, "ab", "ab", "ab", 3, 2, ""),
     ],
 )
@@ -110,10 +107,10 @@ def _deaf(presence):
 
 
 @pytest.mark.parametrize(("off", "after_s", "signers"), [(1, 0, 2), (2, 0, 1), (2, 120, 1), (3, 0, 0)])
-async def test_providers_that_are_switched_off_delay_the_next_job_by_under_a_minute(
+async def test_providers_that_are_switched_off_delay_the_next_job_only_until_their_registrations_expire(
     autojump_clock, off, after_s, signers
 ):
-    async with open_laptop(4, min_jurors=0) as laptop:
+    async with open_laptop(4, private=True) as laptop:
         world, buyer, job = laptop.world, laptop.peer, wish(200)
         await world.open_requester(buyer, lambda news: None)
         await trio.sleep(5)
@@ -128,19 +125,9 @@ async def test_providers_that_are_switched_off_delay_the_next_job_by_under_a_min
         receipt = (await buyer.service.submit(job)).receipt
         delay_s = trio.current_time() - began_s - usual_ms / 1_000
         print(f"{off} off, ordered {after_s} s later: {delay_s:.1f} s longer")  # for docs/figures.md
-        assert delay_s < 60 and verify_receipt(receipt) and len(receipt["verified_by"]) == signers
-
-
-async def test_a_job_whose_only_juror_leaves_ends_its_contract_and_goes_on_unverified(autojump_clock):
-    """Its worker is late, and nobody else could bid."""
-    async with open_laptop(2, min_jurors=0) as laptop:
-        laptop.submit(JOB)
-        await laptop.reaches("checkpoint")
-        laptop.world.kill(next(peer for peer in laptop.world.peers if peer is not laptop.worker()))
-        ended = await laptop.result()
-        assert "the worker is late" in laptop.heard("notice")[0] and len(laptop.heard("not verified")) == 1
-        assert [len(stage["verified_by"]) for stage in ended.receipt["stages"]] == [1, 0]
-        assert verify_receipt(ended.receipt) and ended.receipt["verification"] == "not verified"
+        assert not open_receipt(receipt).award.terms.quorum
+        assert delay_s < (180 if (off, after_s) == (2, 0) else 60)
+        assert verify_receipt(receipt) and len(receipt["verified_by"]) == signers
 
 
 async def switched_off(laptop, count):
@@ -150,15 +137,10 @@ async def switched_off(laptop, count):
     return laptop.peer.service
 
 
-@pytest.mark.parametrize("nodes", range(2, 9))
-def test_a_majority_of_the_online_jurors_suffices_only_where_one_of_the_registered_is_not_online(nodes):
-    """The Solana program draws absent ones too."""
-    for off in range(nodes):
-        online, jurors = set(range(off, nodes)), nodes - off - 1
-        choice, has_majority = choose_jury(0, set(range(nodes)), online, online), 2 * jurors > nodes - 1
-        assert (choice.min_jury, choice.quorum) == (jurors > 0, jurors // 2 + 1 if jurors and not has_majority else 0)
-        strict = choose_jury(1, set(range(nodes)), online, online, needs_majority=True)
-        assert not strict.quorum and (strict.refusal() is None) == has_majority
+@pytest.mark.parametrize(("absent", "waits"), [(0, False), (1, False), (2, True), (9, True)])
+def test_absent_jurors_delay_a_job_but_do_not_make_it_unverified(absent, waits):
+    choice = choose_jury(0, set("abc"), set("abc"), set("abc"), absent=absent)
+    assert (choice.min_jury, choice.awaits_expiry) == (1, waits)
 
 
 async def test_an_absent_juror_does_not_count_if_its_registration_ends_before_the_first_claim(
@@ -168,8 +150,8 @@ async def test_an_absent_juror_does_not_count_if_its_registration_ends_before_th
     async with open_laptop(3, min_jurors=0) as laptop:
         service = await switched_off(laptop, 1)
         await trio.sleep(60)
-        assert (await service.priced(wish(200))).jury.quorum == 1
-        assert not (await service.priced(wish(3_000))).jury.quorum
+        assert (await service.priced(wish(200))).jury.awaits_expiry
+        assert not (await service.priced(wish(3_000))).jury.awaits_expiry
         assert len((await service.submit(wish(3_000))).receipt["verified_by"]) == 1
 
 

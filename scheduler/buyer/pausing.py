@@ -1,0 +1,44 @@
+"""Decides how long a job without a worker waits for jurors, and logs why it pauses."""
+
+from __future__ import annotations
+
+from ...protocol.errors import LocalError
+from ...protocol.limits.job import ABSENT_JURORS_WAIT_S, RESALE_TIMEOUT_S
+from ...protocol.messages.trade import Reason
+from .auction.auction import Unsold
+from .jury import JuryChoice
+from .log.waits import NO_JURY_TO_SELL, WAIT_OVER, Wait
+from .recorder import JobRecorder
+
+
+class JobPaused(LocalError):
+    """No node currently accepts the rest of a job, or its claims have failed. The job stays open for its buyer."""
+
+
+def wait_for_jurors_s(recorder: JobRecorder, jury: JuryChoice | None, unsold: Unsold) -> float:
+    """If nodes have declined for lack of jurors, log that and return how long to keep offering the job."""
+    if jury is None or not jury.min_jury or Reason.ROLL not in unsold.reasons.values():
+        if recorder.job_log.wait is not None:
+            recorder.stage(WAIT_OVER, "no node declines for lack of jurors")
+        return 0.0
+    if jury.is_decided:
+        recorder.stage(NO_JURY_TO_SELL, "it began with a jury, and keeps it")
+        return RESALE_TIMEOUT_S
+    if jury.awaits_expiry:
+        recorder.stage("waiting", "for the registrations of offline jurors to expire, since a majority decides")
+        return ABSENT_JURORS_WAIT_S
+    return 0.0
+
+
+def ask_buyer(recorder: JobRecorder, wait: Wait) -> JobPaused:
+    """Log that a job needs its buyer's decision, and return the error that lists the choices."""
+    recorder.stage(wait.stage, wait.detail)
+    return JobPaused(wait.cause, field="job", fix="; or ".join(wait.choices(recorder.job_log.name)))
+
+
+def pause(recorder: JobRecorder, reason: str) -> JobPaused:
+    """Log that a partly paid job has found no worker, and return the error that says how to resume it."""
+    name = recorder.job_log.name
+    recorder.stage("paused", reason)
+    fix = f"cyxnode job result {name} resubmits the rest; cyxnode job cancel {name} keeps the partial result"
+    return JobPaused(reason, field="job", fix=fix)
