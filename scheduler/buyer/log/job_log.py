@@ -17,7 +17,7 @@ from itertools import islice
 
 from ....protocol import stored
 from ....protocol.errors import DamagedRecord, LocalError
-from ....protocol.evidence.verification import PaidUnits, Verification
+from ....protocol.evidence.verification import Basis, PaidUnits, Verification, verification_of
 from ....protocol.limits.job import JOB_LOG_NOTES_MAX, JOB_LOGS_MAX
 from ....protocol.ports.machine import Journal
 from ....protocol.units import JobId, base58, parse_id
@@ -44,7 +44,7 @@ from .account import JobAccount, Limits
 from .archived import ARCHIVED, ArchivedJob
 from .costs import ContractRecord, CostRecords, Settlement, forget_costs, read_costs
 from .phases import FINAL, JobPhase, phase_after
-from .verification import job_verification
+from .verification import failed_claims, payments
 from .waits import WAIT_ENDING_STAGES, WAIT_OVER, WAIT_STAGES, Wait
 
 RECORDS = b"job/"
@@ -115,7 +115,29 @@ class JobLog:
 
     @property
     def verification(self) -> Verification:
-        return job_verification(self)
+        """What was verified, over all contracts. Older releases logged less, so their jobs lack unit counts."""
+        kind = self.placed.kind if self.placed is not None else ""
+        contracts = [record.contract for record in self.account.contracts if record.contract is not None]
+        was_judged = self.opinions or self.archived is not None or "carried" in self.stages
+        basis: Basis = "jurors" if was_judged and not self.unverified and self.min_jury is None else "unknown"
+        paid = list[PaidUnits]()
+        for contract in contracts:
+            accepted = self.accepted if contract.job == self.job else frozenset()
+            paid += payments(contract, self.fetched.get(contract.job, ()), accepted, basis)
+        if not paid and (self.phase is JobPhase.SETTLED or self.unverified):
+            paid = [PaidUnits(basis)]
+        jury = False if kind == "converse" else self._has_jury()
+        return verification_of(
+            kind=kind, jury=jury, ended=self.ended, paid=paid, failed_claims=failed_claims(contracts)
+        )
+
+    def _has_jury(self) -> bool | None:
+        """Return whether the job has a jury. The lack of one is reported from the announcement on."""
+        if not self.was_awarded and self.archived is None:
+            return False if self.min_jury == 0 and not self.ended else None
+        if self.min_jury is None:
+            return "not verified" not in self.stages or self.stages["not verified"] > self.stages.get("awarded", 0)
+        return bool(self.min_jury)
 
     @property
     def unsold_reasons(self) -> tuple[str, ...]:

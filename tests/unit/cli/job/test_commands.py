@@ -239,6 +239,7 @@ def test_a_result_that_is_here_is_named(job: Command, journal: SqliteJournal, tm
     ended = job("result", NAME[:8], "--json")
     said = ended.json
     assert said.pop("money")["cost_micro_cyx"] == said.pop("cost_micro_cyx") == 1_428_000
+    assert said.pop("verification") == job("status", NAME, "--json").json["verification"]
     assert ended.code == 0 and said == {
         "worse_than_start": None,
         "start_comparison": None,

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from cyxnode.cli.submit.render import last_lines
 from cyxnode.client.requester.result import Result
+from cyxnode.protocol.evidence.verification import Verification
 from cyxnode.scheduler.buyer.log.account import Money
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.contract.training_metrics import TrainingMetrics
@@ -19,11 +20,13 @@ def ended(phase: JobPhase, reason: str, receipt: dict[str, object] | None) -> Re
 def test_files_figures_and_cost() -> None:
     result = ended(JobPhase.SETTLED, "", {"completed_in_ms": 1_500, "paid": {"worker": 2_000_000, "returned": 9}})
     result = replace(result, money=Money(5_000_000, 4_900_000, 100_000, locked_micro_cyx=3_000_000, lamports=65_000))
+    result = replace(result, verification=Verification("not verified", "a cause"))
     files = {"weights": "w.safetensors", "receipt": "r.json"}
     lines = last_lines(replace(result, files=files, validation_metrics={"loss": 0.25, "accuracy": 0.5}))
     assert [line[14:] for line in lines[1:]] == [
         "settled", "w.safetensors", "loss 0.25  accuracy 0.5", "r.json", "1.50 s", "5.000000 CYX",
         "work 4.900000, verification 0.100000", "3.000000 CYX; the unspent part is refunded", "0.000065000 SOL",
+        "not verified: a cause",
     ]  # fmt: skip
 
 
