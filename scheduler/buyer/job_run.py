@@ -170,7 +170,7 @@ class JobRun:
                     current = await self._buy_rest()
                 if isinstance(current, Unsold):
                     if not self._reprice(current):
-                        return await self._end_unsold(current.why)
+                        return await self._end_unsold(current)
                     current = None
                     continue
                 outcome = await self._await_outcome(current)
@@ -223,7 +223,7 @@ class JobRun:
             return outcome.cause
         if outcome.has_failed_claim:
             plan = plan.with_failed_claim(contract)
-            quote = plan.quote.with_terms(sellers=plan.request.terms.sellers.among(self.sales.party.wire.members))
+            quote = plan.quote
         else:
             quote = plan.quote.with_terms(sellers=after_leaving(plan.request.terms.sellers, contract, outcome))
         if work is not None and work.state:
@@ -363,6 +363,9 @@ class JobRun:
         async def has_jurors() -> bool:
             return self._plan is None or await self.has_jurors(self._plan.request, contract.worker)
 
+        members = self.sales.party.wire.members
+        if self._plan is not None and (home := members.home_of(contract.worker)) is not None:
+            self._save_plan(replace(self._plan, worker_home=tuple(sorted(members.keys_of(home)))))
         replace_after_s = self._plan.request.terms.replace_after_s if self._plan is not None else 0
         rules = JobRules(
             has_other_worker, replace_after_s, has_jurors, self.keep_checkpoint, self.recorder.job_log.wait
@@ -396,8 +399,9 @@ class JobRun:
             self.purchases, self.funds, self.recorder, self.save, lambda: self._seller.cancelled, early_stop_reason
         )
 
-    async def _end_unsold(self, reason: str) -> JobResult:
+    async def _end_unsold(self, unsold: Unsold) -> JobResult:
         plan = self._plan
+        reason = unsold.cause if plan is not None and plan.failed_contracts else unsold.why
         if plan is not None and plan.cause and not self._seller.cancelled:
             cause = plan.inconclusive[-1] if plan.inconclusive else plan.cause
             reason = f"{cause}; no other worker accepts the job: {reason}"

@@ -17,6 +17,7 @@ from ...protocol.errors import DamagedRecord
 from ...protocol.limits.job import JOB_FAILED_CLAIMS_MAX
 from ...protocol.order import decode_order, encode_order
 from ...protocol.ports.machine import Journal
+from ...protocol.units import NodeId
 from .quote import Quote
 from .request import JobRequest, OrderSize
 from .terms import JobTerms
@@ -34,6 +35,7 @@ class _PlanRecord(msgspec.Struct, frozen=True):
     cause: str = ""
     failed_contracts: tuple[bytes, ...] = ()
     failures_excused: int = 0
+    worker_home: tuple[NodeId, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +52,7 @@ class JobPlan:
     cause: str = ""  # why the last worker left
     failed_contracts: tuple[bytes, ...] = ()  # The contracts that closed with an unpaid claim.
     failures_excused: int = 0  # How many of them there were when the buyer last said to go on.
+    worker_home: tuple[NodeId, ...] = ()  # The keys of the latest worker's home, which may not list that worker.
 
     @property
     def request(self) -> JobRequest:
@@ -65,7 +68,8 @@ class JobPlan:
         if contract.job in self.failed_contracts:
             return self
         sellers = self.request.terms.sellers
-        sellers = replace(sellers, failed=sellers.failed | {contract.worker}, proven_first=True)
+        keys = self.worker_home if contract.worker in self.worker_home else (contract.worker,)
+        sellers = replace(sellers, failed=sellers.failed.union(keys), proven_first=True)
         failed_contracts = (*self.failed_contracts, contract.job)
         return replace(self, quote=self.quote.with_terms(sellers=sellers), failed_contracts=failed_contracts)
 
@@ -81,6 +85,7 @@ def write_plan(journal: Journal, number: int, plan: JobPlan) -> None:
         plan.cause,
         plan.failed_contracts,
         plan.failures_excused,
+        plan.worker_home,
     )
     journal.put(_key(number), stored.encode(record))
 
@@ -106,7 +111,13 @@ def read_plan(journal: Journal, number: int) -> JobPlan | None:
     except TypeError as error:
         raise DamagedRecord(description, error) from None
     return JobPlan(
-        quote, record.after, record.inconclusive, record.cause, record.failed_contracts, record.failures_excused
+        quote,
+        record.after,
+        record.inconclusive,
+        record.cause,
+        record.failed_contracts,
+        record.failures_excused,
+        record.worker_home,
     )
 
 

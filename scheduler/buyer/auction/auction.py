@@ -157,7 +157,7 @@ class Auction:
     # inputs ---------------------------------------------------------------------------------------------------------
 
     def on_bid(self, bid: Signed[Bid], now_ms: int) -> None:
-        if bid.sender in self.ignored and self.bidders.sellers.is_wanted(bid.sender):
+        if bid.sender in self.ignored and self.bidders.sellers.admit(bid.sender):
             self._record_reason(bid.sender, "ignored after a timeout on an earlier award")
             self.ignored_bids[bid.sender] = bid
             return
