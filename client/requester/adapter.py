@@ -132,9 +132,13 @@ def write_adapter_weights(weights: bytes | memoryview, folder: Path) -> None:
 
 
 def _peft_weights(weights: bytes | memoryview) -> bytes:
-    from ...executor.data.tensors import read_tensors, write_tensors  # numpy takes 11 MB, and few programs fine-tune
+    from ...executor.data.tensors import BadTensors, read_tensors, write_tensors  # numpy takes 11 MB
 
-    tensors = read_tensors(weights).items()
+    try:
+        tensors = read_tensors(weights).items()
+    except BadTensors as error:  # Unverified work can be any bytes.
+        fix = "submit the job again with a jury, or to another node"
+        raise LocalError(f"the worker delivered no valid weights: {error}", field="adapter", fix=fix) from None
     if others := [name for name, _ in tensors if not _ADAPTER_NAME.search(name) and not name.startswith("cyxnode:")]:
         text = f"training also changed {summarize_names(others)}, which only the job's weights file holds"
         warnings.warn_explicit(f"adapter: {text}", UserWarning, "cyxnode", 0)

@@ -277,7 +277,8 @@ class JobRun:
             self.recorder.stage(WAIT_OVER, "the job is offered again")
         if job_log.was_awarded and plan.quote.jury is not None and not plan.quote.jury.is_waived:
             plan = replace(plan, quote=plan.quote.with_jury(JuryChoice.decided(plan.request.terms.min_jury)))
-        elif not (job_log.was_awarded or self._is_repriced or self._seller.cancelled):
+        is_undecided = not (job_log.was_awarded or self._is_repriced)
+        if (is_undecided or plan.quote.has_decided_jury) and not self._seller.cancelled:
             plan = replace(plan, quote=await self.with_jury(plan.quote))
         self._save_plan(plan)
         return await self._offer(plan.quote)

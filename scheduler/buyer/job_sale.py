@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+import trio
+
 from ...protocol.contract.accounts import Contract
 from ...protocol.contract.statements import job_id
 from ...protocol.limits import job as limits
 from ...protocol.limits.deal import LATENESS_FACTOR
+from ...protocol.limits.trade import CHAIN_REREAD_S
 from ...protocol.order import encode_order
 from ..contract.events import Bound, Kept, Named, Sent
 from ..wire.supervision import plain_nursery
@@ -70,6 +73,8 @@ class JobSeller:
         if quote.jury is not None and not quote.jury.min_jury:
             sellers = quote.jury.restrict(sellers)
             self.recorder.stage("not verified", quote.jury.warning)
+        elif quote.jury is not None and quote.jury.ready_slot:
+            await self._wait_for_expiry(quote.jury.ready_slot)
         upload = UploadMeter(self.recorder, quote.request.data_bytes - quote.request.hub_bytes)
         self._sale = Sale(self.sales, announce, encoded, self.recorder.emit, sellers, upload.add)
         until_ms = self.recorder.clock.unix_ms() + round(1_000 * limits.ORDER_KEPT_S)
@@ -91,6 +96,14 @@ class JobSeller:
             if outcome.transaction:
                 self.recorder.emit(Sent("start", outcome.transaction))
         return outcome
+
+    async def _wait_for_expiry(self, ready_slot: int) -> None:
+        """Wait for absent jurors to leave the draw. A jury without an online majority would take far longer."""
+        while not self.cancelled and await self.purchases.chain.slot() < ready_slot:
+            self.recorder.stage(
+                "waiting", "for the registrations of offline jurors to expire, since a majority decides"
+            )
+            await trio.sleep(CHAIN_REREAD_S)
 
     def void(self) -> None:
         """Record that the latest auction can no longer lead to a contract."""

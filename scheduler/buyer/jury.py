@@ -13,7 +13,7 @@ import trio
 
 from ...protocol.contract.draw import JURORS_MIN, capable_jurors, majority
 from ...protocol.errors import LocalError
-from ...protocol.limits.job import JURORS_ASKED_MAX, JURORS_ASKED_S
+from ...protocol.limits.job import ABSENT_JURORS_WAIT_S, JURORS_ASKED_MAX, JURORS_ASKED_S
 from ...protocol.limits.trade import CHAIN_REREAD_S
 from ...protocol.messages.presence import Capability
 from ...protocol.order import ProgramOrder
@@ -36,6 +36,7 @@ class JuryChoice:
     """If not empty, only these nodes may work unverified, because they could verify any other worker."""
     is_waived: bool = False  # Whether the buyer has ordered the job without a jury.
     absent: int = 0  # Further jurors that did not answer, and can be selected until their registrations expire.
+    ready_slot: int = 0  # If not 0, a claim of work that starts before this slot could draw too many of those.
     is_decided: bool = False  # Whether an earlier award has fixed the choice, whoever is online now.
 
     @staticmethod
@@ -154,18 +155,28 @@ class JuryFinder:
         possible_workers = workers.keys() or request.terms.sellers.only
         return await self._choose(request, self.least(request), possible_workers, _earliest_claim_ms(request, workers))
 
+    async def keep(self, request: JobRequest, workers: Mapping[NodeId, Capability]) -> JuryChoice:
+        """Return the choice for a job whose minimum jury is decided. Only its wait for absent jurors can change."""
+        choice = JuryChoice.decided(request.terms.min_jury)
+        if self.network_min or not choice.min_jury:
+            return choice
+        current = await self._choose(request, choice.min_jury, workers.keys(), _earliest_claim_ms(request, workers))
+        return replace(choice, ready_slot=current.ready_slot)
+
     async def can_approve(self, request: JobRequest, worker: NodeId) -> bool:
         """Return whether enough jurors are online to approve a claim that `worker` makes now."""
         if not request.terms.min_jury:
             return True
-        choice = await self._choose(request, request.terms.min_jury, {worker}, 0)
+        choice = await self._choose(request, request.terms.min_jury, {worker}, 0, worker)
         return not (choice.missing or choice.awaits_expiry)
 
-    async def _choose(self, request: JobRequest, min_jury: int, workers: Set[NodeId], claim_in_ms: int) -> JuryChoice:
+    async def _choose(
+        self, request: JobRequest, min_jury: int, workers: Set[NodeId], claim_in_ms: int, *excluded: NodeId
+    ) -> JuryChoice:
         ledger = self.party.ledger
         slot = await ledger.slot()
         registry = await ledger.roll(request.pool)
-        capable = capable_jurors(registry, slot + 1, request.juror_memory_mb, self.party.me)
+        capable = capable_jurors(registry, slot + 1, request.juror_memory_mb, self.party.me, *excluded)
         candidates = set(self.presence.exchange.rotated(sorted(capable))[:JURORS_ASKED_MAX])
         online = set[NodeId]()
         now_s = trio.current_time()
@@ -194,6 +205,10 @@ class JuryFinder:
         choice = choose_jury(min_jury, registered, online, workers, absent=len(eligible_at_claim - registered))
         if choice.missing or choice.awaits_expiry:
             self._silent_until_s |= dict.fromkeys(silent, trio.current_time() + JURORS_ASKED_S)
+        if choice.awaits_expiry and not choice.missing:
+            absent_until = max(entry.until for entry in registry.places if entry.key in eligible_at_claim - registered)
+            wait_slots = min(absent_until + 2 - claim_slot, int(1_000 * ABSENT_JURORS_WAIT_S) // ledger.slot_ms)
+            return replace(choice, ready_slot=slot + wait_slots)
         return choice
 
     async def _wait_for_answer(self, node: NodeId) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ...protocol.errors import LocalError
-from ...protocol.limits.job import ABSENT_JURORS_WAIT_S, RESALE_TIMEOUT_S
+from ...protocol.limits.job import RESALE_TIMEOUT_S
 from ...protocol.messages.trade import Reason
 from .auction.auction import Unsold
 from .jury import JuryChoice
@@ -17,17 +17,12 @@ class JobPaused(LocalError):
 
 def wait_for_jurors_s(recorder: JobRecorder, jury: JuryChoice | None, unsold: Unsold) -> float:
     """If nodes have declined for lack of jurors, log that and return how long to keep offering the job."""
-    if jury is None or not jury.min_jury or Reason.ROLL not in unsold.reasons.values():
+    if jury is None or not (jury.is_decided and jury.min_jury) or Reason.ROLL not in unsold.reasons.values():
         if recorder.job_log.wait is not None:
             recorder.stage(WAIT_OVER, "no node declines for lack of jurors")
         return 0.0
-    if jury.is_decided:
-        recorder.stage(NO_JURY_TO_SELL, "it began with a jury, and keeps it")
-        return RESALE_TIMEOUT_S
-    if jury.awaits_expiry:
-        recorder.stage("waiting", "for the registrations of offline jurors to expire, since a majority decides")
-        return ABSENT_JURORS_WAIT_S
-    return 0.0
+    recorder.stage(NO_JURY_TO_SELL, "it began with a jury, and keeps it")
+    return RESALE_TIMEOUT_S
 
 
 def ask_buyer(recorder: JobRecorder, wait: Wait) -> JobPaused:

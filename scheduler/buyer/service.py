@@ -227,7 +227,7 @@ class BuyerService:
     async def with_jury(self, quote: Quote) -> Quote:
         """Return `quote` with a minimum jury that suits the jurors currently online, unless it is decided."""
         if quote.has_decided_jury:
-            return quote
+            return quote.with_jury(await self.juries.keep(quote.request, self.offers(quote.request)))
         return quote.with_jury(
             await self.juries.find(quote.request, self.offers(self._without_optional_jury(quote).request))
         )

@@ -63,7 +63,7 @@ def reported_wait(unpaid: Unpaid, contract: Contract, genesis: bytes) -> Wait | 
         return None
     if unpaid.state == "no jurors":
         instalments = "1 computed instalment waits" if count == 1 else f"{count} computed instalments wait"
-        return Wait(NO_JURORS, f"{instalments}; the worker reports: {unpaid.reason}")
+        return Wait(NO_JURORS, f"{instalments} (as reported: {unpaid.reason})")
     if unpaid.state != "refused" or (claim := contract.claim) is None:
         return None
     for juror, opinion in signed_opinions(unpaid.opinions, genesis, contract.job, claim.jury).items():

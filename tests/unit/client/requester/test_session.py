@@ -87,3 +87,9 @@ def test_an_adapter_that_cannot_be_written_does_not_cost_the_result(tmp_path):
     )
     failed = finish(result, adapter=plan, folder=tmp_path / "job.adapter" / WEIGHTS)
     assert failed.weights == weights and [error.field for error in failed.errors] == ["output"]
+
+
+def test_unverified_bytes_that_are_no_weights_give_an_error_instead_of_an_adapter(tmp_path):
+    result = Result("job", "settled", "", 0, b"invented", (), None)
+    (error,) = finish(result, adapter=AdapterPlan({}).encode(), folder=tmp_path).errors
+    assert "no valid weights" in str(error)

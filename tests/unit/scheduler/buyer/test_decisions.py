@@ -13,7 +13,7 @@ from cyxnode.client.requester.summary import summarise
 from cyxnode.executor.inprocess.hash_chain import Misbehavior, states
 from cyxnode.protocol.contract.instructions import Close
 from cyxnode.protocol.errors import LocalError, RemoteError
-from cyxnode.protocol.evidence.receipt import assess
+from cyxnode.protocol.evidence.verdict import assess
 from cyxnode.protocol.evidence.verification import PaidUnits
 from cyxnode.protocol.limits import job as limits
 from cyxnode.protocol.messages.deal import Approval, UnpaidInstalment
@@ -54,7 +54,7 @@ def reports(laptop):
 
 
 async def test_a_worker_that_closes_while_the_juror_is_away_is_not_paid_unverified(autojump_clock):
-    job = wish(800)
+    job = wish(1_200)
     async with open_laptop(2, private=True) as laptop:
         world = laptop.world
         laptop.submit(job)
