@@ -10,7 +10,6 @@ CHAIN_HISTORY_MAX = 5_000  # transactions in memory; those of contracts then mov
 REGISTRATIONS_KEPT = (
     2_000  # jurors' registrations in memory, beside those; their senders must have time to confirm them
 )
-REGISTRATIONS_LISTED = 4  # registrations in an address's history, which they would otherwise fill
 RPC_BODY_MAX_BYTES = 1024 * 1024
 RPC_HEADERS_MAX_BYTES = 16 * 1024
 RPC_CONNECTIONS_MAX = 256

@@ -82,11 +82,10 @@ Entry = tuple[int, TransactionRecord]
 
 
 class TransactionHistory:
-    """The last `capacity` transactions, of which each address lists at most the last `listed_max`."""
+    """The last `capacity` transactions."""
 
-    def __init__(self, capacity: int, *, listed_max: int | None = None) -> None:
+    def __init__(self, capacity: int) -> None:
         self._capacity = capacity
-        self._listed_max = listed_max
         self._entries: OrderedDict[str, Entry] = OrderedDict()
         self._by_address: dict[bytes, deque[str]] = {}
 
@@ -98,7 +97,7 @@ class TransactionHistory:
         """Add a transaction, and return the one that it evicts, if any."""
         self._entries[record.signature] = (sequence, record)
         for address in set(record.addresses):
-            self._by_address.setdefault(address, deque(maxlen=self._listed_max)).append(record.signature)
+            self._by_address.setdefault(address, deque()).append(record.signature)
         if len(self._entries) <= self._capacity:
             return None
         signature, evicted = self._entries.popitem(last=False)

@@ -22,7 +22,7 @@ from ...protocol.ports.machine import Journal
 from ..contracts.instructions import CHECK_IN, CONTRACT_AT
 from ..contracts.layout import FIRST_LOCAL_PROGRAM_ID, config_address
 from ..legacy.former import FORMER_CONTRACT_AT
-from ..limits import CHAIN_HISTORY_MAX, REGISTRATIONS_KEPT, REGISTRATIONS_LISTED
+from ..limits import CHAIN_HISTORY_MAX, REGISTRATIONS_KEPT
 from .history import Entry, TransactionHistory, TransactionRecord
 
 _BY_SIGNATURE = b"kept/"
@@ -37,7 +37,7 @@ class RetainedTransactions:
         self._archive = archive
         self._read_account = read_account
         self._recent = TransactionHistory(CHAIN_HISTORY_MAX)
-        self._registrations = TransactionHistory(REGISTRATIONS_KEPT, listed_max=REGISTRATIONS_LISTED)
+        self._registrations = TransactionHistory(REGISTRATIONS_KEPT)
 
     def __iter__(self) -> Iterator[TransactionRecord]:
         """Iterate over the transactions in memory, oldest first."""

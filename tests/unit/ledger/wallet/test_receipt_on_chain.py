@@ -147,4 +147,4 @@ async def test_registrations_displace_only_each_other(monkeypatch):
     registrations = [await chain.worker.submit(ix.CheckIn(FLOAT32, 1_000 + number)) for number in range(8)]
     assert list(filter(chain.cluster.transaction, registrations)) == registrations[2:]
     listed = [record.signature for record in chain.cluster.transactions_of(WORKER.node_id)]
-    assert listed[::-1] == [stake, *registrations[4:]]
+    assert listed[::-1] == [stake, *registrations[2:]]
