@@ -6,6 +6,7 @@ Cheating buyers cancel and sabotage their own jobs, so those say nothing about t
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -29,6 +30,7 @@ CAUSES_BY_PHRASE = {
     "no other worker accepts": "its worker left, and no other took the job",
 }
 """The causes of unsold jobs, by a phrase of the message that their buyer gets. The first match counts."""
+SILENCE_PHRASES = ("no node bid (fix", "no node that may take", "no worker that was awarded")
 PROMISED_SHARE = 1 - (15 / 16) ** 2
 """The chance that one of two draws of four steps misses every false step, if half of all steps are false."""
 Summary = dict[str, Any]
@@ -83,7 +85,17 @@ def _cause(world: World, job: MarketJob, failed_claims: int) -> str:
         )
     if failed_claims and job.last_stage == STOPPED:
         return "a claim failed, and no other home took the job"
+    if "started" not in job.stages and any(map(job.reason.startswith, SILENCE_PHRASES)) and _had_outage(world, job):
+        return "the providers were cut off or switched off during the auction"
     return next((cause for phrase, cause in CAUSES_BY_PHRASE.items() if phrase in job.reason), UNEXPLAINED)
+
+
+def _had_outage(world: World, job: MarketJob) -> bool:
+    """Return whether any provider was off, removed or behind a partition when the job's auction ended."""
+    ended_s = max(job.stages.values(), default=0.0)
+    counts = Counter(kind for at_s, kind, _ in world.trace.events if at_s <= ended_s)
+    running_nodes = counts["up"] - counts["down"]
+    return running_nodes < len(world.peers) or counts["split"] > counts["heal"] or counts["removed"] > 0
 
 
 def summarize(seed: int, outcomes: Sequence[JobOutcome]) -> Summary:

@@ -15,11 +15,13 @@ from cyxnode.ledger.deployment import founding
 from cyxnode.p2p.members.gate import MemberGate
 from cyxnode.protocol.contract.instructions import Close
 from cyxnode.protocol.members.member_list import MemberList
+from cyxnode.protocol.messages.trade import Award
 from cyxnode.protocol.ports.compute import ClaimStatus
 from cyxnode.scheduler.buyer import job_ending
 from cyxnode.scheduler.buyer.auction.sellers import Sellers
 from cyxnode.scheduler.buyer.jury import JuryChoice
 from cyxnode.scheduler.buyer.plan import JobPlan
+from cyxnode.scheduler.wire.wire import Wire
 from cyxnode.simulation.cheaters import redrawing
 from cyxnode.simulation.invariants import MEMBERS_ONLY
 from cyxnode.simulation.outcomes import chance_of_at_least, summarize
@@ -220,3 +222,21 @@ def test_a_job_keeps_its_jury_when_its_worker_leaves(monkeypatch):
     without_jury = JuryChoice.decided(0)
     monkeypatch.setattr(JuryChoice, "decided", lambda *_: without_jury)
     assert "only some of its contracts have a jury" in violations(run_with(PAIR, close_contract), STAYS_VERIFIED)
+
+
+# a single provider --------------------------------------------------------------------------------------------------
+
+
+def test_the_only_provider_gets_the_job_although_its_award_was_lost(monkeypatch):
+    lost_awards = []
+    post = Wire.post
+
+    async def lose_first_award(self, topic, *records, **options):
+        if not lost_awards and isinstance(self.opener(records[0], self.genesis).message, Award):
+            lost_awards.extend(records)
+        else:
+            await post(self, topic, *records, **options)
+
+    monkeypatch.setattr(Wire, "post", lose_first_award)
+    run = run_plan(replace(PAIR, peers=1))
+    assert lost_awards and [outcome.message for outcome in run.outcomes] == [""]

@@ -25,7 +25,7 @@ from ....protocol.envelope.envelope import Signed, open_as
 from ....protocol.envelope.gossip import trade_topic
 from ....protocol.errors import CyxError, LocalError, Refusal, RemoteError
 from ....protocol.limits.shared import GOSSIP_MESSAGE_MAX_BYTES, SLOT_MS
-from ....protocol.limits.trade import CHAIN_REREAD_S
+from ....protocol.limits.trade import CHAIN_REREAD_S, OPEN_AWARDS_MAX
 from ....protocol.messages.deal import OrderAnswer, OrderRequest, Started
 from ....protocol.messages.trade import Announce, Award, Bid, NoBid, Reason
 from ....protocol.units import JobId, NodeId, base58
@@ -42,6 +42,7 @@ from .sellers import ANYBODY, Sellers
 
 NUMBER_KEY = b"sale/number"
 UNANSWERED_AFTER = 3  # The number of announces after which a job counts as unanswered.
+AWARD_REPEAT_ANNOUNCES = 4  # Unanswered awards are published again once in this many announces.
 log = structlog.get_logger()
 
 
@@ -248,6 +249,8 @@ class Sale:
                 match effect:
                     case PublishAnnounce(repetition):
                         start(self._publish_announce, repetition)
+                        if repetition % AWARD_REPEAT_ANNOUNCES == 1 and auction.timed_out_winners:
+                            start(self._repeat_awards)
                     case ReadPurse(node):
                         start(self._read_purse, node)
                     case PublishAward():
@@ -277,6 +280,13 @@ class Sale:
             labels = Counter(decline_text(Reason(decline.reason).name, decline.hint).label for decline in declines)
             declined = "".join(f"; {counted(count, label)}" for label, count in labels.most_common(3))
             self.on_event(Reached("announced", f"{repetition + 1} times, to a growing set of nodes{declined}"))
+
+    async def _repeat_awards(self) -> None:
+        """Publish the awards of silent winners again, because gossip can be lost and no other bid is left."""
+        latest_awards = {worker: raw for (worker, _), raw in self._awards.items()}
+        for worker in self._auction.timed_out_winners[:OPEN_AWARDS_MAX]:
+            if worker in latest_awards and worker not in self.admitted and self._auction.bidders.sellers.admit(worker):
+                await self.party.wire.post(trade_topic(self.announce.pool), latest_awards[worker])
 
     async def _void_awards(self) -> None:
         """Cancel the awards on the chain. If a winner has started, this fails and `_watch_chain` finds the contract."""
