@@ -16,8 +16,10 @@ from ...common.text import size_text
 from ...frontend.spec import FinetuneSpec, JobSpec
 from ...protocol.errors import ExecutionFailed, LocalError
 from ...protocol.messages.trade import Reason
+from ...scheduler.buyer.log.waits import NO_JURORS, REFUSED, Wait
+from ...scheduler.buyer.pausing import JobStopped
 from ...scheduler.buyer.recorder import EarlyStopping
-from ...scheduler.buyer.request import JobRequest, JobUpdate
+from ...scheduler.buyer.request import JobRequest, JobUpdate, Stage
 from ...scheduler.contract.start_comparison import StartComparison
 from ..record.store import RunRecord
 from ..requester.estimate import Estimate, scale_estimate
@@ -162,7 +164,7 @@ class Driver:
                 await self.cancel()
             await self._host.watch(jobs[0], 0, forward)
             for job in jobs[1:]:
-                await self._host.watch(job, 0, _ignore)
+                await self._host.watch(job, 0, partial(self._note_wait, job))
         except (trio.Cancelled, GeneratorExit):
             raise
         except BaseException as error:
@@ -180,9 +182,25 @@ class Driver:
         return await self._results(pin=pin)
 
     async def _results(self, *, pin: bool) -> list[Result]:
-        results = [await self._host.result(job, pin=pin) for job in self.running_jobs]
+        results = [await self._result(job, pin=pin) for job in self.running_jobs]
         self.running_jobs = []
         return results
+
+    async def _result(self, job: str, *, pin: bool) -> Result:
+        try:
+            return await self._host.result(job, pin=pin)
+        except JobStopped as error:
+            if not self._previous_job:
+                raise
+            # A round cannot be resumed later, so it goes on with what this job has delivered.
+            await self._emit(Note(f"job {job} is cancelled: {error.message}"))
+            await self._host.cancel(job)
+            return await self._host.result(job, pin=pin)
+
+    async def _note_wait(self, job: str, update: JobUpdate) -> None:
+        """Report that a job whose progress is not shown needs its buyer."""
+        if isinstance(update, Stage) and update.name in (NO_JURORS, REFUSED):
+            await self._emit(Note(Wait(update.name, update.detail).text(job)))
 
     async def _run_rounds(self, rounds: Rounds, patience: int | None) -> tuple[Result, list[Result]]:
         """Run all rounds, and return the combined result and the result of each job."""

@@ -15,6 +15,10 @@ class JobPaused(LocalError):
     """No node currently accepts the rest of a job, or its claims have failed. The job stays open for its buyer."""
 
 
+class JobStopped(JobPaused):
+    """A job is paused after a failed claim or for lack of a jury."""
+
+
 def wait_for_jurors_s(recorder: JobRecorder, jury: JuryChoice | None, unsold: Unsold) -> float:
     """If nodes have declined for lack of jurors, log that and return how long to keep offering the job."""
     if jury is None or not (jury.is_decided and jury.min_jury) or Reason.ROLL not in unsold.reasons.values():
@@ -25,10 +29,10 @@ def wait_for_jurors_s(recorder: JobRecorder, jury: JuryChoice | None, unsold: Un
     return RESALE_TIMEOUT_S
 
 
-def ask_buyer(recorder: JobRecorder, wait: Wait) -> JobPaused:
+def ask_buyer(recorder: JobRecorder, wait: Wait) -> JobStopped:
     """Log that a job needs its buyer's decision, and return the error that lists the choices."""
     recorder.stage(wait.stage, wait.detail)
-    return JobPaused(wait.cause, field="job", fix="; or ".join(wait.choices(recorder.job_log.name)))
+    return JobStopped(wait.cause, field="job", fix="; or ".join(wait.choices(recorder.job_log.name)))
 
 
 def pause(recorder: JobRecorder, reason: str) -> JobPaused:

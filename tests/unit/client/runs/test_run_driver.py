@@ -3,6 +3,7 @@
 import subprocess
 import sys
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -13,15 +14,18 @@ from cyxnode.client.runs.driver import Driver
 from cyxnode.client.runs.events import Estimated, Note, Submitted
 from cyxnode.client.runs.hosts import RunCancelled, SessionHost
 from cyxnode.client.runs.plan import RunPlan
+from cyxnode.executor.inprocess.hash_chain import Misbehavior
 from cyxnode.executor.inprocess.simulated import SimulatedWork
 from cyxnode.frontend.spec import FinetuneSpec
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.messages.trade import Reason
+from cyxnode.protocol.units import base58
+from cyxnode.scheduler.buyer.auction.sellers import Sellers
 from cyxnode.scheduler.buyer.request import Measured
 from cyxnode.scheduler.wire.supervision import plain_nursery
 from cyxnode.scheduler.worker.awards import Unfit
 from laptop_world import open_laptop
-from node_world import wish
+from node_world import add_nodes, wish
 
 SPEC = FinetuneSpec(model="owner/model", data="chats.jsonl")
 
@@ -129,6 +133,44 @@ async def test_several_nodes_are_never_silently_run_as_one(autojump_clock, tmp_p
     async with open_network(tmp_path) as session:
         with pytest.raises(LocalError, match="nodes: needs the model"):
             await Driver(SessionHost(session)).start(RunPlan(wish().with_terms(nodes=2)))
+
+
+def plan_in_rounds(first_round, second_round):
+    rounds = SimpleNamespace(
+        rounds=2,
+        jobs=len(first_round) + len(second_round),
+        first_round=first_round,
+        next_round=lambda index: second_round,
+        combine=lambda *arguments: {},
+        weights=lambda: b"combined",
+    )
+    return RunPlan(wish(), rounds=rounds)
+
+
+async def test_a_run_that_began_without_a_jury_gets_none_in_a_later_round(autojump_clock, tmp_path):
+    async def add_juror(event):
+        if isinstance(event, Measured) and len(laptop.world.peers) == 1:
+            await add_nodes(laptop.world, 1)
+            await trio.sleep(15)
+
+    async with open_laptop(1, min_jurors=0) as laptop, open_server(laptop, tmp_path) as session:
+        outcome = await Driver(SessionHost(session), add_juror).start(plan_in_rounds([wish(20)], [wish(21)]))
+    assert [job.verification.jury for job in outcome.jobs] == [False, False]
+    assert outcome.result.verification.verdict == "not verified"
+
+
+async def test_a_run_goes_on_without_a_job_that_stopped_after_a_failed_claim(autojump_clock, tmp_path):
+    events = []
+    async with open_laptop(2, min_jurors=0) as laptop, open_server(laptop, tmp_path) as session:
+        honest, cheater = laptop.world.peers
+        cheater.compute.lies = Misbehavior(false_share=1.0)
+        requests = [wish().with_terms(sellers=Sellers(but=frozenset({peer.node_id}))) for peer in (cheater, honest)]
+        outcome = await Driver(SessionHost(session), events.append).start(plan_in_rounds(requests, [wish(21)]))
+    assert [job.status for job in outcome.jobs] == ["settled", "cancelled", "settled"]
+    assert [claim.worker for claim in outcome.result.verification.failed_claims] == [base58(cheater.node_id)]
+    assert not [event for event in events if isinstance(event, Submitted)][-1].request.terms.sellers.admit(
+        cheater.node_id
+    )
 
 
 def test_the_driver_imports_no_torch():

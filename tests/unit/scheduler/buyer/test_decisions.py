@@ -186,17 +186,6 @@ async def test_a_claim_that_failed_while_the_buyer_was_away_bars_its_worker_unti
         assert str((await laptop.result()).verification).endswith("every paid claim; 1 claim failed")
 
 
-async def test_a_later_job_of_a_run_shares_the_decision_of_the_one_before(autojump_clock):
-    async with open_laptop(1, private=True) as laptop:
-        laptop.submit(wish(20))
-        first_job = await laptop.result()
-        await add_provider(laptop, 50_000)
-        await trio.sleep(15)
-        for previous_job, has_jury in ((first_job.name, False), ("", True)):
-            laptop.submit(replace(wish(20), previous_job=previous_job))
-            assert (await laptop.result()).verification.jury is has_jury
-
-
 @pytest.mark.parametrize("totals", [(21,), (20, 20), (20, 15), (20, 26)])
 def test_the_buyer_signs_only_for_instalments_that_its_contract_allows(totals):
     contract = SimpleNamespace(paid_units=10, worker=bytes(32), terms=SimpleNamespace(instalment=10, units=25))

@@ -14,7 +14,7 @@ from cyxnode.protocol.ports.compute import ClaimStatus, Finding
 from cyxnode.scheduler.buyer.auction.sellers import Sellers
 from cyxnode.scheduler.buyer.log.job_log import read_job_logs
 from cyxnode.scheduler.buyer.log.phases import JobPhase
-from cyxnode.scheduler.buyer.pausing import JobPaused
+from cyxnode.scheduler.buyer.pausing import JobStopped
 from cyxnode.simulation.world.world import BALANCE, open_world
 from fixed_slots import cpu_slot
 from node_world import PLAN, add_nodes, wish
@@ -42,7 +42,7 @@ async def submit(says, *, one_seller=False):
         only = Sellers(only=frozenset({world.peers[0].node_id}))
         try:
             result = await buyer.service.submit(BF16.with_terms(sellers=only) if one_seller else BF16)
-        except JobPaused as error:
+        except JobStopped as error:
             result = error
         purse = await world.ledger(buyer.key).purse(buyer.node_id)
         (told,) = read_job_logs(buyer.journal, 9)
@@ -52,7 +52,7 @@ async def submit(says, *, one_seller=False):
 @pytest.mark.parametrize(("one_seller", "workers"), [(False, 2), (True, 1)])
 async def test_a_job_that_stays_inconclusive_costs_nothing_and_names_float32(autojump_clock, one_seller, workers):
     result, told, lost = await submit(fixed_verdict(ClaimStatus.INCONCLUSIVE), one_seller=one_seller)
-    assert (type(result), lost) == (JobPaused, 0) and 'precision="float32"' in result.message
+    assert (type(result), lost) == (JobStopped, 0) and 'precision="float32"' in result.message
     assert [one.status for one in told.account.money.contracts] == ["refunded"] * workers
     said = explain(told, told.ended_at_ms, running=False)
     assert 'precision="float32"' in " ".join((said.why, *said.advice))
