@@ -108,13 +108,13 @@ async def test_a_flood_of_records_ends_the_session_and_it_comes_back(monkeypatch
     monkeypatch.setattr(lan, "LAN_PAUSE_S", 0.2)
     stranger = await trio.to_thread.run_sync(Zeroconf)
     sessions = []
-    plain = Lan._open
+    plain = lan._ZeroconfSession
 
-    def counted(self: Lan, *arguments: object) -> object:
-        sessions.append(self)
-        return plain(self, *arguments)  # type: ignore[arg-type]
+    def counted(*arguments: object) -> object:
+        sessions.append(arguments)
+        return plain(*arguments)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(Lan, "_open", counted)
+    monkeypatch.setattr(lan, "_ZeroconfSession", counted)
     try:
         async with listening(A) as (_, heard):
             await trio.sleep(0.5)
