@@ -37,7 +37,7 @@ def backup(file: Path, home: Path, replace: bool, as_json: bool) -> None:
 
 
 @click.command()
-@click.argument("file", type=click.Path(path_type=Path, exists=True))
+@click.argument("file", type=click.Path(path_type=Path))
 @home_option
 @click.option("--replace", is_flag=True, help="Move a network that this home already has aside. It is not deleted.")
 @json_option
