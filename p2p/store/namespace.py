@@ -2,24 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from collections.abc import Set as AbstractSet
 from contextlib import AbstractAsyncContextManager
 from hashlib import sha256
-from typing import TYPE_CHECKING
+from typing import Protocol
 
-from ...protocol.ports.machine import Blob, BlobFile
+from ...protocol.ports.machine import Blob, BlobFile, Blobs
 from .intake import Source
 from .stored_blob import OWNER_SEPARATOR
 
-if TYPE_CHECKING:
-    from .store import BlobStore
+
+class KeyedBlobs(Blobs, Protocol):
+    """A store that accepts a longer key in place of each CID."""
+
+    async def put(self, source: Source, *, until_ms: int, key_of: Callable[[str], str] = str) -> str:
+        """Store a blob under the key of its CID, and return the CID."""
 
 
 class BlobNamespace:
     """Implements `Blobs` for one owner, by appending a hash of the owner to each CID except those in `inherited`."""
 
-    def __init__(self, store: BlobStore, owner: bytes, inherited: Collection[str]) -> None:
+    def __init__(self, store: KeyedBlobs, owner: bytes, inherited: Collection[str]) -> None:
         self._store = store
         self._suffix = OWNER_SEPARATOR + sha256(owner).hexdigest()[:32]
         self._inherited = inherited

@@ -21,6 +21,7 @@ from ..data.service import DataService
 from ..wire.party import Party
 from ..wire.wire import Wire
 from .records import ContractStore
+from .retention import start_pruning
 from .watcher import EventCallback, log_event, open_watcher
 
 
@@ -47,7 +48,9 @@ class Ports:
         genesis = (await self.ledger.config()).genesis
         wire = Wire(self.transport, self.key, genesis, self.clock, self.opener, members=self.members)
         party = Party(wire, self.ledger, self.journal, self.randomness, nursery, programs=self.programs)
-        return ContractStore(await open_watcher(party, on_event), DataService(wire, self.store, HubFetcher(self.hubs)))
+        return ContractStore(
+            await open_watcher(party, on_event), DataService(wire, self.store, HubFetcher(self.hubs)), start_pruning
+        )
 
 
 async def registered_nodes(ledger: Ledger, pool: bytes) -> tuple[frozenset[NodeId], int]:

@@ -39,11 +39,10 @@ from ...protocol.tree import PartHashes
 from ...protocol.units import Buffer, JobId, NodeId, base58
 from ..data.service import DataService
 from ..wire.protocols import CLAIM_FILE, JUDGED_ORDER
-from . import retention
 from .instalments import digest_of, read_claim
 from .watcher import ContractWatcher
 
-PREFIX = retention.RECORDS
+PREFIX = b"case/"
 HOLDS_INPUTS = b"inputs/"  # Marks the jobs whose inputs this worker has not released yet.
 IN_USE_S = 5 * 86_400.0
 """How long a record counts as in use after an access, in running time. No contract waits longer for its next step."""
@@ -165,6 +164,7 @@ class ContractStore:
 
     chain: ContractWatcher
     data: DataService
+    start_pruning: Callable[[ContractStore], None] = lambda records: None  # see `retention.py`
     _last_used_s: BoundedDict[JobId, float] = field(default_factory=lambda: BoundedDict(CONTRACTS_KNOWN_MAX))
     _needed_blobs: BoundedDict[JobId, frozenset[str]] = field(default_factory=lambda: BoundedDict(CONTRACTS_KNOWN_MAX))
     _delivered: BoundedDict[tuple[JobId, str], None] = field(default_factory=lambda: BoundedDict(CONTRACTS_KNOWN_MAX))
@@ -269,7 +269,7 @@ class ContractStore:
 
     def prune(self) -> None:
         """Start removing expired records in the background, at most once an hour."""
-        retention.start_pruning(self)
+        self.start_pruning(self)
 
     def is_in_use(self, job: JobId) -> bool:
         return job in self._last_used_s and trio.current_time() - self._last_used_s[job] < IN_USE_S

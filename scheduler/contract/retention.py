@@ -9,7 +9,6 @@ Neither a start nor a job ever waits for a pass over all records, so a journal m
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import structlog
 import trio
@@ -19,12 +18,10 @@ from ...protocol.limits.data import INDEFINITELY_MS
 from ...protocol.ports.machine import Journal
 from ...protocol.units import JobId
 from ..wire.supervision import supervised
+from .records import PREFIX, ContractStore, StoredContract
 from .watcher import NO_JOB
 
-if TYPE_CHECKING:
-    from .records import ContractStore, StoredContract
-
-RECORDS = b"case/"
+RECORDS = PREFIX
 METRICS_PAGES = b"metrics/"  # A worker's metrics log, by job and page number.
 LAST_PRUNED = b"pruned-at"
 FORMER_OPINIONS = b"juror/", b"pruning/"  # Jurors of older releases used these keys to avoid signing twice.
