@@ -24,6 +24,7 @@ PRICE_MARGIN_DIVISOR = (
 PRICE_SPREAD = 4  # the default offer is at most this multiple of the median live price
 JURORS_ASKED_MAX = 16  # jurors that a buyer probes to see whether they are online
 JURORS_ASKED_S = 10.0  # timeout for those probes
+JURORS_ASKED_AGAIN_S = 25.0  # timeout for a second probe of live jurors, without whom a job would have no jury
 CPU_PRICED_MAX_S = 7_200  # CPUs that would take longer do not set the default price of a job that fits a GPU
 CONTRACT_LAMPORTS = 8_000_000  # escrowed per contract, for its refundable rent
 FORMER_WORKER_LAMPORTS = 60_000  # what a contract from before release 0.4.0 gives a paid worker for its transactions

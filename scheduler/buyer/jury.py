@@ -13,7 +13,7 @@ import trio
 
 from ...protocol.contract.draw import JURORS_MIN, capable_jurors, majority
 from ...protocol.errors import LocalError
-from ...protocol.limits.job import ABSENT_JURORS_WAIT_S, JURORS_ASKED_MAX, JURORS_ASKED_S
+from ...protocol.limits.job import ABSENT_JURORS_WAIT_S, JURORS_ASKED_AGAIN_S, JURORS_ASKED_MAX, JURORS_ASKED_S
 from ...protocol.limits.trade import CHAIN_REREAD_S
 from ...protocol.messages.presence import Capability
 from ...protocol.order import ProgramOrder
@@ -184,8 +184,8 @@ class JuryFinder:
         self._silent_until_s = {node: end_s for node, end_s in self._silent_until_s.items() if end_s > now_s}
         silent = candidates - self._silent_until_s.keys()
 
-        async def ask(node: NodeId, scope: trio.CancelScope) -> None:
-            await self._wait_for_answer(node)
+        async def ask(node: NodeId, timeout_s: float, scope: trio.CancelScope) -> None:
+            await self._wait_for_answer(node, timeout_s)
             silent.discard(node)
             offer = self.presence.alive().get(node)
             if offer is None or offer.disk_mb >= fetch_mb:  # The worker applies the same disk check.
@@ -193,10 +193,15 @@ class JuryFinder:
             if not JuryChoice(min_jury, len(online) - 1, len(candidates) - 1).missing:
                 scope.cancel()
 
-        with trio.move_on_after(JURORS_ASKED_S):
-            async with plain_nursery() as nursery:
-                for node in sorted(silent):
-                    nursery.start_soon(ask, node, nursery.cancel_scope)
+        async def ask_all(nodes: Set[NodeId], timeout_s: float) -> None:
+            with trio.move_on_after(timeout_s):
+                async with plain_nursery() as nursery:
+                    for node in sorted(nodes):
+                        nursery.start_soon(ask, node, timeout_s, nursery.cancel_scope)
+
+        await ask_all(silent, JURORS_ASKED_S)
+        if silent and not choose_jury(min_jury, online, online, workers).min_jury:  # Our own link may be slow.
+            await ask_all(silent & self.presence.alive().keys(), JURORS_ASKED_AGAIN_S)
         claim_slot = slot + 1 + claim_in_ms // ledger.slot_ms
         eligible_at_claim = candidates & capable_jurors(registry, claim_slot, request.juror_memory_mb, self.party.me)
         registered = candidates - silent - self._silent_until_s.keys()
@@ -211,11 +216,11 @@ class JuryFinder:
             return replace(choice, ready_slot=slot + wait_slots)
         return choice
 
-    async def _wait_for_answer(self, node: NodeId) -> None:
+    async def _wait_for_answer(self, node: NodeId, timeout_s: float) -> None:
         exchange = self.presence.exchange
         if not exchange.knows(node):
             await exchange.join_bootstrap_nodes()
             await self.party.wire.find(node)
-        while not await exchange.ask(node, within_s=JURORS_ASKED_S / 2):
+        while not await exchange.ask(node, within_s=timeout_s / 2):
             await self.party.wire.find(node)  # The juror's address may have changed.
             await trio.sleep(CHAIN_REREAD_S)

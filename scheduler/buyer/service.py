@@ -216,6 +216,8 @@ class BuyerService:
 
     async def _has_other_worker(self, request: JobRequest, worker: NodeId) -> bool:
         """Return whether another live node could run the request, with enough nodes left to verify it."""
+        if not self.party.wire.members.admits(worker):  # A removed worker never returns, so waiting gains nothing.
+            return True
         await self.presence.exchange.survey(FLOAT32 if isinstance(request.order, ProgramOrder) else b"")
         await find_named_nodes(self.presence, request.terms.sellers.only - {worker})
         return bool(self.offers(request).keys() - {worker}) and len(self.presence.alive()) > request.terms.min_jury

@@ -77,7 +77,7 @@ DECLINES: Mapping[Reason, DeclineText] = {
     ),
     Reason.ROLL: DeclineText(
         "short of jurors",
-        "start more nodes (--judge-only is enough), or let the founder give `network run --min-jurors 0`",
+        "start more nodes (--judge-only is enough), or use --no-jury if the network has `--min-jurors 0`",
         "`cyxnode network status` shows who is missing. A juror needs the job's memory, precision or model.",
     ),
     Reason.SLOW: DeclineText(

@@ -69,7 +69,9 @@ class WorkerMonitor:
             if 2 * (contract.paid_units - last_progress.paid_units) >= terms.instalment:
                 last_progress = contract
                 last_progress_s = trio.current_time()
-            if (
+            if not self.chain.party.wire.members.admits(self.worker) and not await self.redial():
+                on_timeout("the worker is no longer a member of the network", False)
+            elif (
                 trio.current_time() - self._last_message_s <= limits.REDIAL_S
                 or await self.redial()
                 or await self.is_online()

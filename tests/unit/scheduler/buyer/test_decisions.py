@@ -126,7 +126,8 @@ async def test_a_worker_without_jurors_gets_no_notice_and_all_its_work_can_be_ac
         await laptop.reaches("started")
         laptop.world.kill(next(peer for peer in laptop.world.peers if peer is not laptop.worker()))
         await trio.sleep(420)  # The worker is now late, and its contract would count as abandoned.
-        assert not laptop.heard("notice")
+        (contract,) = await laptop.service.funds.bookkeeper.settle_abandoned()
+        assert not contract.notice_slot
         work = await laptop.service.decisions.accept(laptop.told)
         result = await laptop.result()
         assert (work.instalments, work.cost_micro_cyx) == (2, await laptop.spent())
@@ -184,6 +185,25 @@ async def test_a_claim_that_failed_while_the_buyer_was_away_bars_its_worker_unti
         assert "excluded after a failed claim" in str(await laptop.result())
         laptop.retry(same_workers=True)
         assert str((await laptop.result()).verification).endswith("every paid claim; 1 claim failed")
+
+
+async def test_a_job_does_not_wait_for_a_worker_that_was_removed(autojump_clock):
+    async with open_laptop(1, private=True) as laptop:
+        laptop.submit(wish(600))
+        await laptop.reaches("started")
+        laptop.world.founder.remove(laptop.worker().home)
+        await laptop.reaches("notice")
+        assert "no longer a member" in laptop.heard("notice")[0]
+
+
+async def test_a_juror_that_answers_slowly_still_makes_a_jury(autojump_clock):
+    async with open_laptop(2, private=True) as laptop:
+        await laptop.world.open_requester(laptop.peer, lambda event: None)
+        service = laptop.peer.service
+        await trio.sleep(5)
+        quote = await service.priced(wish())
+        laptop.world.network.stall(laptop.world.peers[1].node_id, limits.JURORS_ASKED_S + 2)
+        assert (await service.with_jury(quote)).jury.min_jury == 1
 
 
 @pytest.mark.parametrize("totals", [(21,), (20, 20), (20, 15), (20, 26)])
