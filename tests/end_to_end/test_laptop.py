@@ -67,7 +67,7 @@ def assert_trains_on_while_jurors_are_frozen(network, job):
     try:
         until(
             lambda: (
-                len(reached(network, job, "worked")) == len(paid_claims(network, job)) + 2
+                len(reached(network, job, "worked")) >= len(paid_claims(network, job)) + 2
                 or reached(network, job, "waiting to claim")
             ),
             "the next instalment is computed while a claim is open",

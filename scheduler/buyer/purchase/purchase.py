@@ -362,7 +362,9 @@ class Purchase:
         if has_failed and 2 * len(inconclusive_reasons) >= len(self._jury) > 0:
             return Unfinished(
                 work,
-                UNVERIFIABLE.format(reason=shortened(inconclusive_reasons[0], 200)),
+                UNVERIFIABLE.format(
+                    reason=shortened(self._refusal or self._worker_reason or inconclusive_reasons[0], 340)
+                ),
                 has_failed,
                 is_unverifiable=True,
             )
