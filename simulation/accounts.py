@@ -19,7 +19,7 @@ from ..scheduler.buyer.bookkeeper import Bookkeeper
 from ..scheduler.buyer.log.account import Money
 from ..scheduler.buyer.log.job_log import JobLog, numbers_kept, read_job_log
 from .invariants import LIMITS_HOLD, REPORTS_ARE_TRUE, Auditor
-from .world.buyers import MarketJob
+from .world.market_job import MarketJob
 from .world.world import Peer
 
 

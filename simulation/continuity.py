@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from ..protocol.contract.accounts import Contract
 from ..scheduler.buyer.log.phases import JobPhase
 from ..scheduler.buyer.log.waits import NO_JURY_TO_SELL, STOPPED
-from .world.buyers import MarketJob
+from .world.market_job import MarketJob
 
 
 def continuity_faults(record: MarketJob, contracts: Sequence[Contract], *, honest: bool) -> Iterator[str]:

@@ -31,7 +31,7 @@ from ..scheduler.buyer.log.phases import FINAL
 from .continuity import continuity_faults
 from .promises import JUROR_PROMISE, PAYMENT_PROMISE, ContractChange, NoticeWatch, breaches
 from .verification import VerificationAuditor
-from .world.buyers import MarketJob
+from .world.market_job import MarketJob
 from .world.world import World
 
 INVARIANTS = {

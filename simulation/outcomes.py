@@ -15,7 +15,7 @@ from ..scheduler.buyer.log.phases import JobPhase
 from ..scheduler.buyer.log.waits import NO_JURY_TO_SELL, STOPPED
 from .invariants import Auditor
 from .verification import FAILED_CLAIMS_PER_JOB, has_false_weights
-from .world.buyers import MarketJob
+from .world.market_job import MarketJob
 from .world.world import World
 
 COUNTS = ("jobs", "completed", "verified", "accepted", "false_verified", "false_unverified", "failed_claims")

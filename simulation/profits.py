@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from ..protocol.limits.trade import REFERENCE_MICRO_PER_S
 from .cheaters.decoys import TREASURY
 from .invariants import Auditor
-from .world.buyers import MarketJob
+from .world.market_job import MarketJob
 from .world.world import Peer, World
 
 HONEST = "honest"

@@ -22,8 +22,9 @@ from .invariants import Auditor, Violation
 from .outcomes import JobOutcome, job_outcomes
 from .plan import Plan, machine, schedule
 from .profits import Profits, count, node_profit
-from .world.buyers import MarketJob, SimulatedBuyer
+from .world.buyers import SimulatedBuyer
 from .world.faults import run_schedule
+from .world.market_job import MarketJob
 from .world.trace import Trace
 from .world.world import BALANCE, REAL_BALANCE, World, open_world, stake_of, waits_of
 

@@ -16,7 +16,7 @@ from ..protocol.contract.draw import drawn_units
 from ..protocol.tree import Part
 from ..protocol.units import JobId
 from .promises import Breach, ContractChange
-from .world.buyers import MarketJob
+from .world.market_job import MarketJob
 from .world.world import World
 
 # The numbers of these checks in `invariants.INVARIANTS`.

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 from cyxnode.simulation.invariants import Auditor
 from cyxnode.simulation.sweep import process
-from cyxnode.simulation.world.buyers import MarketJob
+from cyxnode.simulation.world.market_job import MarketJob
 
 PLANTED = 5
 _honest = Auditor.final

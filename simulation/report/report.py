@@ -17,7 +17,7 @@ from ..cheaters.decoys import TREASURY
 from ..outcomes import summarize
 from ..profits import mean
 from ..run import SimulationRun
-from ..world.buyers import MarketJob
+from ..world.market_job import MarketJob
 
 EVENTS_MAX = 50_000  # events of the timeline that a report keeps
 CRASHED = 0  # The number of the invariant that a crashed run violates.

@@ -1,4 +1,4 @@
-"""Simulated buyers, the jobs that they order, and the record of each job's outcome."""
+"""Simulated buyers, and the jobs that they order."""
 
 from __future__ import annotations
 
@@ -12,12 +12,9 @@ from ...executor.inprocess.simulated import simulated_order
 from ...protocol.contract.draw import JURORS_MIN
 from ...protocol.contract.statements import job_id
 from ...protocol.errors import CyxError
-from ...protocol.evidence.verification import VERIFIED
 from ...protocol.limits.trade import REFERENCE_MFLOP_PER_S
 from ...protocol.order import encode_order
-from ...protocol.units import JobId
 from ...scheduler.buyer.auction.sale import NUMBER_KEY
-from ...scheduler.buyer.log.account import Limits
 from ...scheduler.buyer.quote import Quote
 from ...scheduler.buyer.request import JobRequest, JobResult, JobUpdate, OrderSize, Stage
 from ..plan import A100, MFLOP_PER_STEP, Plan, job_steps
@@ -25,48 +22,12 @@ from ..workloads import CPU_WORKLOADS, GPU_WORKLOADS, workload_request
 from .answers import prompt_request
 from .interruptions import InterruptedJob, interruption_of
 from .limits import limited_request
+from .market_job import MarketJob
 from .user import attend
 from .world import Peer, World
 
 RESTART_S = 1.0
 SHORT_INSTALMENT_S = 90  # Replaces the real 30 minutes in runs with long jobs.
-
-
-@dataclass(slots=True)
-class MarketJob:
-    """The record of one simulated job. Times are virtual seconds, and `contracts` lists every contract offered."""
-
-    number: int
-    requester: str
-    at_s: float
-    stages: dict[str, float] = field(default_factory=dict)
-    contracts: tuple[JobId, ...] = ()
-    result: JobResult | None = None
-    error: str = ""
-    units: int = 0  # Training steps, or 0 for an inference job.
-    limits: Limits = Limits()  # noqa: RUF009  # Frozen. The limits that the user set.
-    order: bytes = b""  # The encoded order, from which the true weights follow.
-    accepted_units: int = 0  # The units that the user signed for with `job accept`.
-    abandoned_wait: str = ""  # What the job waited for when its user lost patience and cancelled it.
-    last_stage: str = ""
-
-    @property
-    def reason(self) -> str:
-        """The explanation with which the job ended for its user."""
-        return self.abandoned_wait or self.error or ("" if self.result is None else self.result.reason)
-
-    @property
-    def is_called_verified(self) -> bool:
-        """Whether the job's result or its receipt says that jurors approved it."""
-        if self.result is None or self.result.result is None:
-            return False
-        return VERIFIED in (self.result.verification.verdict, (self.result.receipt or {}).get("verification"))
-
-    def between_ms(self, start: str, end: str) -> float | None:
-        """Return the milliseconds between two stages, or None unless the job reached both."""
-        if start not in self.stages or end not in self.stages:
-            return None
-        return 1000 * (self.stages[end] - self.stages[start])
 
 
 @dataclass(slots=True)

@@ -20,7 +20,8 @@ from ..plan import (
     ScheduledEvent,
     StrangerArrives,
 )
-from .buyers import MarketJob, SimulatedBuyer
+from .buyers import SimulatedBuyer
+from .market_job import MarketJob
 from .members import REMOVAL_DEADLINE_S
 from .world import STRANGER, Peer, World, waits_of
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from contextlib import suppress
 from random import Random
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -13,10 +12,8 @@ from ...protocol.limits.shared import SLOT_MS
 from ...scheduler.buyer.decisions import Decisions
 from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.buyer.log.waits import NO_JURORS, REFUSED
+from .market_job import MarketJob
 from .world import Peer, World, waits_of
-
-if TYPE_CHECKING:
-    from .buyers import MarketJob
 
 LOOK_INTERVAL_S = 10.0
 PATIENCE_JUDGING_PERIODS = 2

@@ -20,7 +20,7 @@ import trio
 
 from ...executor.inprocess.costs import Hardware
 from ...ledger.client.ledger import LedgerClient
-from ...ledger.client.rpc import Rpc
+from ...ledger.client.rpc import HistoryRpc
 from ...ledger.contracts.layout import LOCAL_PROGRAM_ID
 from ...ledger.journal import MemoryJournal
 from ...ledger.local.chain import LocalChain
@@ -179,7 +179,7 @@ class World:
         if self.founder is None:
             return ports
         gate = self.founder.gate(peer.home, peer.node_id, peer.clock, self.bootstrap)
-        rpc = cast(Rpc, RevocableRpc(DirectRpc(self.cluster), self.founder, peer.node_id))
+        rpc = cast(HistoryRpc, RevocableRpc(DirectRpc(self.cluster), self.founder, peer.node_id))
         return replace(
             ports,
             transport=WatchedTransport(self.network, peer.node_id, gate, self.founder),

@@ -15,7 +15,8 @@ from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.envelope.gossip import trade_topic
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.simulation.plan import Plan, machine
-from cyxnode.simulation.world.buyers import MarketJob, SimulatedBuyer
+from cyxnode.simulation.world.buyers import SimulatedBuyer
+from cyxnode.simulation.world.market_job import MarketJob
 from cyxnode.simulation.world.world import BALANCE, STAKE, open_world
 from flooders import FLOODS, Flooder, flood
 

@@ -9,7 +9,7 @@ from cyxnode.scheduler.buyer.log.account import JobAccount
 from cyxnode.scheduler.buyer.quote import Quote
 from cyxnode.simulation.accounts import check_accounts
 from cyxnode.simulation.invariants import REPORTS_ARE_TRUE, Auditor
-from cyxnode.simulation.world.buyers import MarketJob
+from cyxnode.simulation.world.market_job import MarketJob
 from cyxnode.simulation.world.world import BALANCE, open_world
 from node_world import PLAN, add_nodes, wish
 
