@@ -15,10 +15,10 @@ from cyxnode.ledger.deployment import founding
 from cyxnode.p2p.members.gate import MemberGate
 from cyxnode.protocol.contract.instructions import Close
 from cyxnode.protocol.members.member_list import MemberList
+from cyxnode.protocol.members.roster import Roster
 from cyxnode.protocol.messages.trade import Award
 from cyxnode.protocol.ports.compute import ClaimStatus
 from cyxnode.scheduler.buyer import job_ending
-from cyxnode.scheduler.buyer.auction.sellers import Sellers
 from cyxnode.scheduler.buyer.jury import JuryChoice
 from cyxnode.scheduler.buyer.plan import JobPlan
 from cyxnode.scheduler.wire.wire import Wire
@@ -175,7 +175,7 @@ def test_with_the_program_of_release_0_4_0_the_cheater_beats_the_promised_rate(m
 
 
 def test_a_sale_to_the_second_key_of_a_home_is_found(unlucky_draws, monkeypatch):
-    monkeypatch.setattr(Sellers, "among", lambda self, *_: self)
+    monkeypatch.setattr(Roster, "home_of", lambda self, node: None)
     assert "sold to peer0 again" in violations(run_plan(replace(REDRAWERS, peers=1)), ONE_DRAW)
 
 
