@@ -34,7 +34,9 @@ class NotAMember(LocalError):
         super().__init__(message, field="network", fix=_REJOIN_FIX)
 
 
-def gate_of(home: Path, node: NodeId, program: bytes, *, temporary: bool = False, is_buyer: bool = False) -> MemberGate | None:
+def gate_of(
+    home: Path, node: NodeId, program: bytes, *, temporary: bool = False, is_buyer: bool = False
+) -> MemberGate | None:
     """Return the gate for a key of `home`, or None unless the home has joined the network of `program`.
 
     An observer's throwaway key is `temporary`. The transport raises NotAMember if the founder's node refuses the key.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ...protocol.errors import LocalError
+from ...protocol.errors import ExecutionFailed, LocalError
 from ...protocol.limits.job import RESALE_TIMEOUT_S
 from ...protocol.messages.trade import Reason
 from .auction.auction import Unsold
@@ -15,8 +15,11 @@ class JobPaused(LocalError):
     """No node currently accepts the rest of a job, or its claims have failed. The job stays open for its buyer."""
 
 
-class JobStopped(JobPaused):
-    """A job is paused after a failed claim or for lack of a jury."""
+class JobStopped(JobPaused, ExecutionFailed):
+    """A job is paused after a failed claim or for lack of a jury.
+
+    It is also an ExecutionFailed, which programs written for release 0.4.0 catch when a job cannot be verified.
+    """
 
 
 def wait_for_jurors_s(recorder: JobRecorder, jury: JuryChoice | None, unsold: Unsold) -> float:

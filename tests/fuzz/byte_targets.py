@@ -27,7 +27,14 @@ from cyxnode.p2p.streams.frame_cutter import FrameCutter, Signal, framed
 from cyxnode.protocol.contract.accounts import Config, Waits
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.envelope.envelope import KINDS, Envelope, open_any
-from cyxnode.protocol.envelope.gossip import PRESENCE_KINDS, STATUS_KINDS, TRADE_KINDS, check_gossip, claimed_sender, pack
+from cyxnode.protocol.envelope.gossip import (
+    PRESENCE_KINDS,
+    STATUS_KINDS,
+    TRADE_KINDS,
+    check_gossip,
+    claimed_sender,
+    pack,
+)
 from cyxnode.protocol.errors import ChainUnreachable, LocalError, RemoteError, TransientError
 from cyxnode.protocol.evidence import receipt as receipts
 from cyxnode.protocol.evidence.frozen import receipt2, receipt5, receipt6

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
+from random import Random
 from types import SimpleNamespace
 
-from random import Random
 import pytest
-from structlog.testing import capture_logs
-from cyxnode.bootstrap.server import open_bootstrap
 import trio
 from msgspec.structs import replace
+from structlog.testing import capture_logs
 
+from cyxnode.bootstrap.server import open_bootstrap
 from cyxnode.p2p.members.gate import MemberGate
 from cyxnode.protocol.envelope.envelope import seal
 from cyxnode.protocol.envelope.gossip import pack
@@ -130,7 +130,10 @@ async def test_a_node_that_has_not_joined_is_told_once_to_ask_for_an_invite(netw
     stranger = await network.start(1)
     ports = GENESIS, VirtualClock(), SeededRandomness(Random(1))
     with capture_logs() as records:
-        async with open_bootstrap(FOUNDER, founder, *ports), open_bootstrap(key(1), stranger, *ports, founder.addresses()):
+        async with (
+            open_bootstrap(FOUNDER, founder, *ports),
+            open_bootstrap(key(1), stranger, *ports, founder.addresses()),
+        ):
             await trio.sleep(3 * ROUND_S)
     assert sum("network join" in record.get("fix", "") for record in records) == 1
 
