@@ -31,6 +31,7 @@ from cyxnode.simulation.run import SimulationRun, run_plan
 from cyxnode.simulation.sweep.sweep import sweep, totals
 from cyxnode.simulation.verification import ONE_DRAW, STAYS_VERIFIED, TRUE_WEIGHTS
 from cyxnode.simulation.world import user
+from cyxnode.simulation.world.faults import remove_home
 from cyxnode.simulation.world.world import Peer, World
 
 pytestmark = pytest.mark.long
@@ -240,3 +241,15 @@ def test_the_only_provider_gets_the_job_although_its_award_was_lost(monkeypatch)
     monkeypatch.setattr(Wire, "post", lose_first_award)
     run = run_plan(replace(PAIR, peers=1))
     assert lost_awards and [outcome.message for outcome in run.outcomes] == [""]
+
+
+def test_a_buyer_stops_looking_for_a_result_that_only_a_removed_member_holds(monkeypatch):
+    async def remove_once_paid(world: World, worker: Peer) -> None:
+        while worker.node.worker.runs:  # noqa: ASYNC110
+            await trio.sleep(1)
+        await remove_home(world, worker.home)
+
+    monkeypatch.setattr("cyxnode.simulation.run.DRAIN_JUDGING_PERIODS", 2)
+    run = run_with(replace(PAIR, peers=1, cheaters=1.0, cheats=("hoarder",)), remove_once_paid)
+    assert run.violations == []
+    assert "no node that holds it is still a member" in run.outcomes[0].message

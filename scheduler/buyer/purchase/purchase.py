@@ -318,8 +318,11 @@ class Purchase:
                     last_error = str(error)
                     self._chain.warn(self.job, last_error)
             elapsed_s = min(self.monitor.awake.awake_s, trio.current_time() - started_s)
-            if contract.closed and elapsed_s >= limits.RESULT_SEARCH_S and await self.monitor.is_online():
-                raise await self._missing_result_error(last_error)
+            if contract.closed and elapsed_s >= limits.RESULT_SEARCH_S:
+                if not any(map(self._chain.party.wire.members.admits, holders(contract))):
+                    raise ResultUnavailable("the result is paid, but no node that holds it is still a member", self.job)
+                if await self.monitor.is_online():
+                    raise await self._missing_result_error(last_error)
             await trio.sleep(min(delay_s, limits.REDIAL_S))
             with trio.move_on_after(max(0.0, delay_s - limits.REDIAL_S)):
                 await self.followed.until(contract.__ne__)
