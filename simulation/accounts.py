@@ -109,11 +109,6 @@ async def _check_histories(auditor: Auditor) -> None:
                 for transaction in filter(None, transactions)
                 for entry in await movements(history, transaction, owner, config)
             ]
-            if auditor.verification.histories[job].unverified_units and any(
-                not entry.known and entry.contract is not None for entry in entries
-            ):
-                # An accepted claim's pay depends on its jury's size, which no transaction shows. The entry says so.
-                continue
             reported = (
                 sum(entry.earned - entry.cost for entry in entries) if all(entry.known for entry in entries) else None
             )

@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
 from ...protocol.contract.accounts import Config, Contract, OpenClaim
-from ...protocol.contract.draw import SIGNERS_MAX, majority
-from ...protocol.contract.money import claim_price, deposit, payments, worker_pay
+from ...protocol.contract.draw import SIGNERS_MAX
+from ...protocol.contract.money import claim_price, deposit, payments
 from ...protocol.contract.statements import TERMS, job_id
 from ...protocol.errors import RemoteError
 from ...protocol.units import MicroCyx, NodeId
@@ -21,7 +21,6 @@ from ..runtime.calls import ProgramCall
 TERMS_AT = 4  # offset of the terms in the data of `start`
 CLAIM_DATA = struct.Struct("<8xII32s")
 ACCEPT_DATA = struct.Struct("<4xI")
-_SEATED = b"?"  # a placeholder, because transactions reveal neither the seed nor the jury
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +35,6 @@ class ReplayedInstruction:
     paid: Counter[NodeId] = field(default_factory=Counter)
     lost_deposit: int = 0
     new_deposit: int = 0
-    known: bool = True  # False if the shares of worker and treasury depend on the size of the jury
 
 
 def started_by(call: ProgramCall) -> Contract | None:
@@ -74,8 +72,6 @@ def _step(contract: Contract, call: ProgramCall, config: Config) -> ReplayedInst
     claim = contract.claim
     if call.tag == opcodes.CLAIM:
         return _claim(contract, call, config)
-    if call.tag == opcodes.SEAT and claim is not None:
-        return ReplayedInstruction(replace(contract, claim=replace(claim, seed=_SEATED)))
     if call.tag == opcodes.JUDGE and claim is not None:
         approved = replace(contract, result=claim.digest, signers=call.signers, paid_slot=call.slot)
         return _pay(approved, claim.units, call.signers, config)
@@ -105,15 +101,12 @@ def _claim(contract: Contract, call: ProgramCall, config: Config) -> ReplayedIns
 def _accept(contract: Contract, call: ProgramCall, config: Config) -> ReplayedInstruction:
     """Replay a buyer's acceptance. The jurors' fees for an open claim go to the treasury instead."""
     claim = contract.claim
-    terms = contract.terms
     units = ACCEPT_DATA.unpack(call.instruction.data)[0] - contract.paid_units
     if claim is None:
         return _pay(contract, units, (), config)
     if units == claim.units:
         contract = replace(contract, result=claim.digest, signers=())
-    step = _pay(replace(contract, paid_slot=call.slot), units, (config.treasury,) * SIGNERS_MAX, config)
-    min_signers = majority(terms.min_jury) if claim.seed else SIGNERS_MAX
-    return replace(step, known=worker_pay(step.price, min_signers * terms.fee) == step.paid[contract.worker])
+    return _pay(replace(contract, paid_slot=call.slot), units, (config.treasury,) * SIGNERS_MAX, config)
 
 
 def _pay(contract: Contract, units: int, signers: Sequence[NodeId], config: Config) -> ReplayedInstruction:

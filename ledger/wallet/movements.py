@@ -147,8 +147,6 @@ def _step_movement(step: ReplayedInstruction, owner: NodeId) -> Movement | None:
     loss = step.lost_deposit
     if owner == contract.requester:
         return _refund(contract, contract.terms.price)
-    if not step.known:
-        return Movement("the amount is unknown: it depends on the size of the jury", known=False, contract=contract)
     if owner != contract.worker:
         if loss:
             return Movement(f"received a lost deposit of {format_cyx(loss)} CYX", loss, earned=loss, contract=contract)

@@ -93,9 +93,10 @@ def test_a_conversation_is_paid_by_signatures_and_without_fees() -> None:
     assert (closed.result, closed.paid_slot) == (NO_DIGEST, 0)
 
 
-@pytest.mark.parametrize(("seated", "worker"), [(True, 17_800_000), (False, 15_800_000)])
-def test_an_accepted_claim_pays_its_fees_to_the_treasury(seated: bool, worker: int) -> None:
-    """Those of its jury's majority, or four."""
+@pytest.mark.parametrize("seated", [True, False])
+def test_an_accepted_claim_pays_its_fees_to_the_treasury(seated: bool) -> None:
+    """They are four fees, whatever the size of its jury."""
+    worker = 15_800_000
     world = World(3)
     contract = (world.seated if seated else world.claimed)(world.started(fee=CYX))
     world.submit(world.worker, world.acceptance(contract, 4), ix.Close(contract.job))

@@ -245,7 +245,7 @@ class Program:
         need(units >= (claim.units if claim else 1) and one.units <= contract.terms.units, "units")
         message = acceptance_message(self.config.genesis, self.program, contract, one.units)
         need(self.verify(contract.requester, message, one.signature), "signature")
-        fees = 0 if claim is None else _approvals(contract.terms, claim) if claim.jury else SIGNERS_MAX
+        fees = 0 if claim is None else SIGNERS_MAX
         paid = self._pay(contract, units, (self.config.treasury,) * fees)
         if claim is not None:
             paid = replace(paid, paid_slot=self.now)

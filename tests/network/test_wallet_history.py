@@ -123,7 +123,7 @@ async def test_acceptances_unverified_claims_and_shortfalls_add_up(town: Town) -
     assert "because the jurors' fees exceeded the price" in (await amounts(town, WORKER.node_id))[1]
     await town.check_sums(WORKER.node_id)
     await parties.accept(await parties.claim(cheap.job, 3), 10)
-    assert "depends on the size of the jury" in (await amounts(town, WORKER.node_id))[-1]
+    await town.check_sums(WORKER.node_id)
 
 
 async def test_purse_and_wallet_are_told_apart(town: Town) -> None:

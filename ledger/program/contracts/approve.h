@@ -47,6 +47,7 @@ NOINLINE u64 judge(const Input *in) {
 }
 
 /* The fees of an open claim go to the treasury, so that a worker gains nothing by leaving its jurors unpaid.
+ * They are those of a full jury, so that the payment can be computed from the transactions, which do not show the jury.
  * Accounts: those of load_deal, signed by the worker, then the Instructions sysvar. */
 NOINLINE u64 accept(const Input *in) {
   const AcceptData *d = (const AcceptData *)in->data;
@@ -62,7 +63,7 @@ NOINLINE u64 accept(const Input *in) {
   build_acceptance(deal.c, in, k, &d->units);
   TRY(check_signature(&in->accounts[5], &k->requester));
   if (k->claim_units) {
-    fees = (k->jurors ? approvals_needed(k) : SIGNERS_MAX) * k->terms.fee;
+    fees = SIGNERS_MAX * k->terms.fee;
     if (units == k->claim_units) keep_result(k);
     k->paid_slot = now();
     end_claim(&deal);

@@ -1,7 +1,7 @@
 """Receipt version 6: adds claims that the buyer accepted, and claims that failed. After its release it never changes.
 
-An accepted claim has the buyer's signature in place of approvals, and makes the whole job "not verified". Its jurors'
-fees go to the treasury. Their number depends on a jury that no signature names, so `paid` assumes the largest.
+An accepted claim has the buyer's signature in place of approvals, and makes the whole job "not verified". Four
+jurors' fees go to the treasury.
 
 A job is also "not verified" if the evidence of its first units is missing.
 
