@@ -107,10 +107,10 @@ async def test_a_job_moves_with_its_checkpoints_and_is_shown_without_any_machine
                 first = await work.work(stop_at_a_checkpoint)
                 await until(lambda: work._mirror._steps and max(work._mirror._steps) == first.units)
                 task = task_of(order, first)
-                for juror, has_data in (("a/cpu0", True), ("b/cpu0", False)):
+                for juror in ("a/cpu0", "b/cpu0"):  # The first has a cached copy, which could be another buyer's.
                     seen, brought = partial_data(order, tmp_path / "part")
                     finding = await slots.runners[juror].judge(seen, task, first.result, shown_by(work))
-                    assert (finding.status, not brought) == (ClaimStatus.VALID, has_data)
+                    assert finding.status is ClaimStatus.VALID and brought
                 assert await work.recheck(task.drawn[:1]) == ""
                 assert finding.probe and (finding.probe,) == await work.probes(task.drawn[0], [task.probe_key])
                 actors["a"].close()

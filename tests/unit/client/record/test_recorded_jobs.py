@@ -76,7 +76,9 @@ async def test_a_detached_job_gets_every_step_from_its_worker(autojump_clock, tm
     with pytest.warns(UserWarning, match="worse than the start: its validation loss is 2, and was 1 at step 0"):
         warn_if_worse(result)
     assert warn_if_worse(result) == result  # Warnings are errors in tests.
-    await retention.prune(worker.journal, lambda job, value: True)
+    assert list(worker.journal.items(retention.METRICS_PAGES))
+    for key, value in list(worker.journal.items(retention.RECORDS)):
+        assert retention._delete(worker.journal, key.removeprefix(retention.RECORDS), value)
     assert not list(worker.journal.items(retention.METRICS_PAGES))
 
 
