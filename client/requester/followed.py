@@ -23,6 +23,7 @@ class FollowedJob:
     run: JobRun | None = None
     resumed_number: int = 0  # number of the resumed job log, which is known before `run` is set
     ended: bool = False
+    is_cancelled: bool = False
     failure: Exception | None = None
     encoded_answers: bytes | memoryview | None = None  # an inference result, as the bytes behind the receipt's CID
     event_count: int = 0  # includes events that the buffer has dropped
@@ -39,6 +40,12 @@ class FollowedJob:
         self._events.append(event)
         self.event_count += 1
         self._wake()
+
+    async def cancel(self) -> None:
+        """Cancel the job. If its task has not started yet, that task cancels it first."""
+        self.is_cancelled = True
+        if self.run is not None and not self.ended:
+            await self.run.cancel()
 
     def end(self, failure: Exception | None) -> None:
         """Mark the job as ended and wake the readers."""

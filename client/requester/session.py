@@ -188,9 +188,8 @@ class JobSession:
         job_log = self.job_index.find(name)
         if self._is_followed_elsewhere(job_log):
             return self.service.party.programs.request_cancel(job_log.number)
-        job = self._find_or_resume(name, cancel=True)
-        if job is not None and job.run is not None and not job.ended:
-            await job.run.cancel()
+        if (job := self._find_or_resume(name)) is not None:
+            await job.cancel()
 
     async def accept(self, name: str) -> AcceptedWork:
         """Sign for a job's instalments that wait for jurors or were refused. Raises LocalError if there are none."""
@@ -258,7 +257,7 @@ class JobSession:
         """The index of all jobs in the journal."""
         return JobIndex(self.folder, self.service.party.journal)
 
-    def _find_or_resume(self, name: str, *, cancel: bool = False) -> FollowedJob | None:
+    def _find_or_resume(self, name: str) -> FollowedJob | None:
         """Return a job that this process follows, resuming it first if it is detached.
 
         Returns None for a job that ended earlier, and for a conversation, which only its own process drives. Raises
@@ -273,12 +272,10 @@ class JobSession:
             return None
         if job_log.job is None:
             raise LocalError("was never announced", field="job", fix="submit it again")
-        return self._resume(job_log, cancel=cancel)
+        return self._resume(job_log)
 
-    def _resume(self, job_log: JobLog, *, cancel: bool = False) -> FollowedJob:
+    def _resume(self, job_log: JobLog) -> FollowedJob:
         async def work(run: JobRun) -> JobResult:
-            if cancel:
-                await run.cancel()
             return await run.resume(job_log)
 
         job = self._follow(work, self.job_index.results_folder(job_log), self.job_index.record_writer(job_log))
@@ -329,6 +326,8 @@ class JobSession:
             with job.scope, self.service.running(result_saver(results), on_event) as job.run:
                 job.run.keep_checkpoint = partial(keep_checkpoint, job.run.recorder, results)
                 job.run.recorder.sink = writer
+                if job.is_cancelled:
+                    await job.run.cancel()
                 result = await work(job.run)
                 save_result(result, results)
                 job.encoded_answers = result.result if result.kind == "infer" else None
