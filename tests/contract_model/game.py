@@ -168,9 +168,7 @@ class Game:
             wealth[before.requester] += terms.price - money.earned(terms, before.paid_units)
         price = money.claim_price(terms, before.paid_units, after.paid_units - before.paid_units)
         if isinstance(move, ix.Accept) and claim is not None:
-            pay = money.worker_pay(
-                price, (approvals_needed(len(claim.jury), terms.quorum) if claim.jury else 4) * terms.fee
-            )
+            pay = money.worker_pay(price, 4 * terms.fee)
             wealth.update({before.worker: pay, config.treasury: price - pay})
         else:
             signers = after.signers if isinstance(move, ix.Judge) else ()
