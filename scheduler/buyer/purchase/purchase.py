@@ -107,6 +107,7 @@ class Purchase:
         self._worker_reason = ""
         self._timeout_cause = ""
         self._is_silent = False
+        self._excused_until_s = trio.current_time()
         self._wait = rules.wait
         self._wait_changed = trio.Event()
         self._may_replace = rules.has_other_worker
@@ -251,7 +252,17 @@ class Purchase:
     def _on_timeout(self, cause: str, is_online: bool) -> None:
         self._timeout_cause = cause
         self._is_silent = not is_online
-        self._may_replace = self._rules.has_jurors if is_online and not self._refusal else self._rules.has_other_worker
+        self._may_replace = self._jurors_had_time if is_online and not self._refusal else self._rules.has_other_worker
+
+    async def _jurors_had_time(self) -> bool:
+        """Return whether jurors are online, and have had a whole judging time since they were last found missing.
+
+        A notice at the moment of their return would close the claim that they are about to approve.
+        """
+        if not await self._rules.has_jurors():
+            judging_s = self.contract.terms.judging_slots * self._chain.slot_s
+            self._excused_until_s = trio.current_time() + RESALE_INTERVAL_S + judging_s
+        return trio.current_time() >= self._excused_until_s
 
     async def _give_notice_when_due(self) -> None:
         cause = "cancelled" if self._records.of(self.job).cancelled else ""
