@@ -17,7 +17,10 @@ from .watch import watch
 
 @click.group()
 def job() -> None:
-    """List, inspect and cancel your jobs, download their results, or watch any job."""
+    """List, inspect and cancel your jobs, download their results, or watch any job.
+
+    A JOB_ID may be the whole id, a prefix of it, or the name that --run-name gave the job.
+    """
 
 
 for command in (

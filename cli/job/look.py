@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable
 from dataclasses import asdict
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -21,9 +21,6 @@ from ...protocol.errors import LocalError
 from ..options.settings import Command, home_option, name_option, program_option, rpc_option
 from .accounts import endpoint_options, given_rpc, updated_job_index
 from .detached import read_detached_state
-
-if TYPE_CHECKING:
-    pass
 
 JOBS_LISTED = 20
 
@@ -75,7 +72,7 @@ def list_jobs(home: Path, name: str, as_json: bool, limit: int, rpc: str | None,
 @job_options()
 @endpoint_options
 def status(job_id: str, home: Path, name: str, as_json: bool, rpc: str | None, program: str | None) -> None:
-    """Show a job's status, result, receipt, cost and settings. JOB_ID may be a prefix of the id."""
+    """Show a job's status, result, receipt, cost and settings. JOB_ID may be a prefix or a run's name."""
     from ...client.record.views import record_json
     from ...client.requester.job_index import RESULT_FILES
     from ...client.requester.summary import summarise

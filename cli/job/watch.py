@@ -26,7 +26,7 @@ from ...scheduler.contract.training_metrics import TrainingMetrics
 from ..limits import GOSSIP_QUEUE_MAX
 from ..options.paying import sends_no_transaction
 from ..options.seeding import IN_HOME, seed_options
-from ..options.settings import chain_options, home_option
+from ..options.settings import chain_options, home_option, name_option
 from ..submit.options import term_options
 
 if TYPE_CHECKING:
@@ -40,15 +40,23 @@ POLL_INTERVAL_S = 1.0
 @click.argument("job_id")
 @sends_no_transaction
 @home_option
+@name_option("requester")
 @chain_options
 @seed_options(IN_HOME)
 @term_options("report_to")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
 def watch(
-    job_id: str, home: Path, rpc: str, program: str | None, bootstrap: SeedSources, as_json: bool, terms: dict[str, Any]
+    job_id: str,
+    home: Path,
+    name: str,
+    rpc: str,
+    program: str | None,
+    bootstrap: SeedSources,
+    as_json: bool,
+    terms: dict[str, Any],
 ) -> None:
-    """Follow the contract and progress of any buyer's job, by its full JOB_ID, until it ends. --report-to gets the
-    losses and the learning rate from now on."""
+    """Follow the contract and progress of JOB_ID until it ends. Another buyer's job needs its full id. --report-to
+    gets the losses and the learning rate from now on."""
     from rich.console import Console
 
     from ...client.network.admission import gate_of
@@ -61,7 +69,7 @@ def watch(
     from ..chain.session import open_wallet
     from ..submit.render import JobView
 
-    job = JobId(parse_id(job_id, field="job_id"))
+    job = _resolve(job_id, home, name)
     key = KeyPair.generate()
     peers = seeds(home, current_sources(home, rpc, bootstrap))
     if not peers:
@@ -103,6 +111,19 @@ def watch(
 
     with open_reporters(terms.get("report_to", ()), name=base58(job)) as record:
         trio.run(main)
+
+
+def _resolve(text: str, home: Path, name: str) -> JobId:
+    """Return the contract that `text` stands for. A whole id may be any buyer's, and needs no journal."""
+    from ...client.requester.job_index import open_job_index
+
+    with suppress(LocalError):
+        return JobId(parse_id(text, field="job_id"))
+    with open_job_index(home, name) as job_index:
+        job_log = job_index.find(text)
+    if job_log.job is None:
+        raise LocalError("has no contract to watch", field="job_id", fix=f"see cyxnode job explain {job_log.name}")
+    return job_log.job
 
 
 async def follow_contract(ledger: Ledger, job: JobId) -> AsyncIterator[Contract | None]:

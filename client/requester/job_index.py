@@ -8,13 +8,13 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from ...common.text import plain
+from ...common.text import plain, utc_text
 from ...ledger.identity_journal import open_buyer_journal, read_journal
 from ...ledger.sqlite_journal import has_sqlite
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import CyxError, LocalError
 from ...protocol.ports.machine import Journal
-from ...scheduler.buyer.log.job_log import RECORDS, JobLog, numbers_named, read_job_log, read_job_logs
+from ...scheduler.buyer.log.job_log import RECORDS, JobLog, numbers_named, numbers_of_run, read_job_log, read_job_logs
 from ..limits import CANDIDATES_SHOWN_MAX
 from ..profile import identity_folder, program_id
 from ..programs import ProgramFiles
@@ -23,8 +23,9 @@ from ..record.store import RunRecord
 from ..record.writer import JobWriter
 from .explanation import OnChain
 from .locations import resolve_location
+from .summary import ID_SHOWN
 
-FIX_ID = "see cyxnode job list; --home and --name select the buyer; cyxnode job watch follows other buyers' jobs"
+FIX_ID = "see cyxnode job list; --home and --name select the buyer; job watch takes the full id of anybody's job"
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,22 +44,34 @@ class JobIndex:
         return list(read_job_logs(self.journal, limit)) if self.journal is not None else []
 
     def find(self, text: str) -> JobLog:
-        """Return the job whose id begins with `text`, or that has this number.
+        """Return the job that `text` stands for: an id, the prefix of an id, or the name of a run.
 
         Raises LocalError if no job or several jobs match.
         """
-        matches = numbers_named(self.journal, text) if self.journal is not None and text else {}
-        if len(set(matches.values())) > 1:
-            candidates = sorted(matches)[:CANDIDATES_SHOWN_MAX]
-            suffix = f" and {len(matches) - len(candidates)} more" if len(matches) > len(candidates) else ""
-            fix = f"give a longer prefix of one of {', '.join(candidates)}{suffix}"
-            raise LocalError(f"{plain(text)!r} matches {len(matches)} jobs", field="job_id", fix=fix)
-        job_log = None
-        if self.journal is not None and matches:
-            job_log = read_job_log(self.journal, next(iter(matches.values())))
-        if job_log is None:
-            raise LocalError(f"no job of this buyer begins with {plain(text)[:80]!r}", field="job_id", fix=FIX_ID)
+        if (job_log := self.lookup(text)) is None:
+            message = f"no job of this buyer has the name or id prefix {plain(text)[:80]!r}"
+            raise LocalError(message, field="job_id", fix=FIX_ID)
         return job_log
+
+    def lookup(self, text: str) -> JobLog | None:
+        """Resolve `text` as `find` does, but return None if no job matches. A whole id is never ambiguous."""
+        if self.journal is None or not text:
+            return None
+        matches = numbers_named(self.journal, text)
+        ids = {number: job_id for job_id, number in matches.items()}
+        run_numbers = [] if text in matches else numbers_of_run(self.journal, text)
+        numbers = sorted({*ids, *run_numbers}, reverse=True)
+        if len(numbers) < 2:
+            return read_job_log(self.journal, numbers[0]) if numbers else None
+        candidates = []
+        for number in numbers[:CANDIDATES_SHOWN_MAX]:
+            if number in ids:
+                candidates.append(ids[number])
+            elif (job_log := read_job_log(self.journal, number)) is not None:
+                candidates.append(f"{job_log.name[:ID_SHOWN]} of {utc_text(job_log.placed_at_ms // 1_000)}")
+        suffix = f" and {len(numbers) - len(candidates)} more" if len(numbers) > len(candidates) else ""
+        fix = f"give {'the id' if run_numbers else 'a longer prefix'} of one of them: {', '.join(candidates)}{suffix}"
+        raise LocalError(f"{plain(text)!r} matches {len(numbers)} jobs", field="job_id", fix=fix)
 
     def record(self, job_log: JobLog) -> RunRecord | None:
         """Return the record of a job's run, or None if the job is older, trains nothing, or its record was deleted."""

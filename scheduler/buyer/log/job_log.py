@@ -392,6 +392,18 @@ def numbers_named(journal: Journal, prefix: str) -> dict[str, int]:
     return {name: _number(value) for name, value in entries if name.startswith(prefix)}
 
 
+def numbers_of_run(journal: Journal, run_name: str) -> list[int]:
+    """Return the numbers of the jobs that were submitted under `run_name`. Only each log's first record is read."""
+    numbers = []
+    for number in numbers_kept(journal):
+        if value := journal.get(_prefix(number) + (1).to_bytes(PLACE_BYTES, "big")):
+            with suppress(DamagedRecord):  # Such a job is still found by its id.
+                event = stored.decode(value, Record, "a record of a job").fact
+                if isinstance(event, Placed) and event.name == run_name:
+                    numbers.append(number)
+    return numbers
+
+
 def archive_key(number: int) -> bytes:
     return ARCHIVED + number.to_bytes(NUMBER_BYTES, "big")
 

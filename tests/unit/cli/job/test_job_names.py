@@ -1,0 +1,51 @@
+"""Every `job` command finds its job by the prefix of its id or by the name of its run."""
+
+from contextlib import closing
+
+import pytest
+from msgspec.structs import replace
+
+from chronicles import JOB, NAMED, PLACED, STATES, write
+from cyxnode.cli.job.job import job
+from cyxnode.client.requester.job_index import JobIndex
+from cyxnode.ledger.identity_journal import open_buyer_journal
+from cyxnode.ledger.journal import MemoryJournal
+from cyxnode.protocol.errors import LocalError
+from cyxnode.protocol.units import base58
+
+ID = base58(JOB)
+SUBCOMMANDS = sorted(job.commands.keys() - {"list", "adapter", "reclaim"})  # These three take no job.
+
+
+def write_run(journal, name, job_id):
+    write(journal, (replace(PLACED, name=name), replace(NAMED, job=job_id), *STATES["unsold"][2:]))
+
+
+@pytest.mark.parametrize("subcommand", SUBCOMMANDS)
+def test_a_prefix_and_a_name_do_what_the_id_does(command, home, monkeypatch, subcommand):
+    monkeypatch.setattr("cyxnode.cli.job.look.now_unix_ms", lambda: 0)
+    with closing(open_buyer_journal(home / "requester" / "journal")) as journal:
+        write_run(journal, "Zoë's run", JOB)
+        write_run(journal, "sweep", b"a" * 32)
+        write_run(journal, "sweep", b"b" * 32)
+
+    def run(text):
+        return command("job", subcommand, text, *(["--output", str(home / "out")] * (subcommand == "checkpoint")))
+
+    assert run(ID) == run(ID[:4]) == run("Zoë's run")
+    assert "no job of this buyer" not in run(ID).err
+    assert "no job of this buyer has the name or id prefix 'swee'" in run("swee").err
+    ambiguous = run("sweep")
+    assert ambiguous.code == 2
+    assert all(part in ambiguous.err for part in ("matches 2 jobs", base58(b"a" * 32)[:10], base58(b"b" * 32)[:10]))
+
+
+def test_a_name_never_silently_hides_an_id(tmp_path):
+    journal = MemoryJournal()
+    write_run(journal, "", JOB)
+    write_run(journal, ID, b"a" * 32)
+    write_run(journal, ID[:2], b"b" * 32)
+    job_index = JobIndex(tmp_path, journal)
+    assert job_index.find(ID).job == JOB
+    with pytest.raises(LocalError, match="matches 2 jobs"):
+        job_index.find(ID[:2])
