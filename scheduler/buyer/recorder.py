@@ -319,4 +319,5 @@ class JobRecorder:
             money=job_log.account.money,
             training_metrics=metrics,
             verification=job_log.verification,
+            delay=job_log.delay,
         )

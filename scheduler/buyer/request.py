@@ -29,6 +29,7 @@ from ...protocol.units import JobKind, MicroCyx
 from ..contract.instalments import pool_of_order
 from .capacity import Requirement, requirements
 from .log.account import Money
+from .log.delays import Delay
 from .log.phases import JobPhase
 from .purchase.saved_states import SavedStates
 from .terms import JobTerms
@@ -272,6 +273,7 @@ class Stage:
     at_ms: int
     detail: str
     unverified: bool = field(default=False, kw_only=True)  # for the stage "carried": the claim was paid without a jury
+    delay: Delay | None = field(default=None, kw_only=True)  # set while the job is queued, downloading or paused
 
 
 @dataclass(frozen=True, slots=True)
@@ -311,3 +313,4 @@ class JobResult:
     training_metrics: Mapping[str, float] = field(default_factory=dict)  # see `TrainingMetrics.named`
     saved: SavedStates | None = None  # Set with `eval_steps` or `save_steps`. `result` is still the last step's.
     verification: Verification = field(default_factory=Verification)
+    delay: Delay | None = None  # Set if a detached job is not being computed yet.

@@ -43,6 +43,7 @@ from .accepted import forget_accepted, read_accepted
 from .account import JobAccount, Limits
 from .archived import ARCHIVED, ArchivedJob
 from .costs import ContractRecord, CostRecords, Settlement, forget_costs, read_costs
+from .delays import Delay, read_delay, write_delay
 from .phases import FINAL, JobPhase, phase_after
 from .verification import failed_claims, payments
 from .waits import WAIT_ENDING_STAGES, WAIT_OVER, WAIT_STAGES, Wait
@@ -95,6 +96,7 @@ class JobLog:
     fetched: dict[bytes, tuple[PaidUnits, ...]] = field(default_factory=dict)  # The downloaded work, by contract.
     accepted: frozenset[int] = frozenset()  # See `accepted.py`. It is read with the costs, for the current contract.
     wait: Wait | None = None
+    delay: Delay | None = None  # Why the current worker was not computing when it was last asked.
     _decline_codes: set[str] = field(default_factory=set)
     _contracts_from_events: dict[bytes, ContractRecord] = field(default_factory=dict)
     """The contract records derived from events, which are used if an older release stored no cost record."""
@@ -275,6 +277,8 @@ class JobLog:
                     self.unverified_places.add(self.place)
         if stage in WAIT_STAGES or stage in WAIT_ENDING_STAGES or self.ended:
             self._set_wait(stage, detail)
+        if self.ended or isinstance(event, Named | Paid):
+            self.delay = None
         if self.jobs:
             self._follow_contract(self.jobs[-1].job, event)
 
@@ -327,6 +331,7 @@ def begin_job_log(journal: Journal) -> JobLog:
         for event in expired_log.jobs:
             journal.note(BY_ID + event.job, b"")
             forget_accepted(journal, event.job)
+            write_delay(journal, event.job, None)
         for key, _ in list(journal.items(_prefix(expired_log.number))):
             journal.note(key, b"")
         forget_costs(journal, expired_log.number)
@@ -365,6 +370,8 @@ def read_job_log(journal: Journal, number: int) -> JobLog | None:
         except DamagedRecord:
             job_log.damaged += 1
     job_log.read_costs()
+    if job_log.job is not None and not job_log.ended and "paid" not in job_log.details:
+        job_log.delay = read_delay(journal, job_log.job)
     return job_log if exists else None
 
 

@@ -1,0 +1,64 @@
+"""Stores why the worker of an open contract is not computing: the job is queued, downloading or paused.
+
+Unlike a `Wait`, a delay ends without the buyer. Only the latest report is kept, since a download sends many.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Literal
+
+import msgspec
+
+from ....common.text import duration_text, size_text
+from ....protocol import stored
+from ....protocol.errors import DamagedRecord
+from ....protocol.ports.machine import Journal
+
+PREFIX = b"job-delay/"
+DELAY_STAGES = {"queued": "queued", "downloading": "downloading", "paused": "worker paused"}
+"""The name of the stage that reports each state."""
+RUNNING = "running"  # The stage that ends a delay.
+NO_PROVIDER = "awaiting provider"  # The stage of a job that no provider can take at the moment.
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Delay:
+    """A worker's report of why it is not computing a job. Times are Unix milliseconds on the buyer's clock."""
+
+    state: Literal["queued", "downloading", "paused"]
+    heard_at_ms: int
+    position: int = 0  # The job that runs next has position 1. It is 0 if unknown.
+    starts_at_ms: int | None = None
+    done_bytes: int = 0
+    total_bytes: int = 0
+    reason: str = ""  # Why the node is paused, in the worker's words.
+
+    @property
+    def stage(self) -> str:
+        return DELAY_STAGES[self.state]
+
+    @property
+    def detail(self) -> str:
+        """The known facts as one line."""
+        facts = [self.reason] if self.reason else []
+        if self.state == "downloading":
+            facts.append(f"{size_text(self.done_bytes)} of {size_text(self.total_bytes)}")
+        if self.position:
+            facts.append(f"position {self.position}")
+        if self.starts_at_ms is not None and self.starts_at_ms > self.heard_at_ms:
+            facts.append(f"starts in about {duration_text((self.starts_at_ms - self.heard_at_ms) / 1_000)}")
+        return ", ".join(facts)
+
+
+def write_delay(journal: Journal, job: bytes, delay: Delay | None) -> None:
+    journal.note(PREFIX + job, b"" if delay is None else msgspec.msgpack.encode(delay))
+
+
+def read_delay(journal: Journal, job: bytes) -> Delay | None:
+    """Return a contract's latest delay. A damaged record counts as none, since the worker can be asked again."""
+    value = journal.get(PREFIX + job)
+    try:
+        return stored.decode(value, Delay, "a job's delay") if value else None
+    except DamagedRecord:
+        return None
