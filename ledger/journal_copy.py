@@ -26,7 +26,7 @@ _FIELD = "data dir"
 def open_copy(path: Path) -> Iterator[LevelJournal | MemoryJournal]:
     """Open a temporary copy of the journal at `path`. Raises LocalError if it is damaged or unreadable."""
     with tempfile.TemporaryDirectory(prefix="cyxnode-journal-", ignore_cleanup_errors=True) as folder:
-        copy = Path(folder) / "journal"
+        copy = Path(folder) / "copy"
         try:
             copy_leveldb(path, copy)
         except OSError as error:

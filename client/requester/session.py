@@ -344,8 +344,8 @@ class JobSession:
 async def open_session(
     account: Account, observe: Callable[[JobUpdate], None] | None = None
 ) -> AsyncIterator[JobSession]:
-    """Join the network as `account`."""
+    """Join the network as `account`. An error is raised as it is, not in an exception group."""
     open_service, folder = connection(account)
-    async with open_service(lambda event: None) as service, plain_nursery() as nursery:
+    async with plain_nursery(), open_service(lambda event: None) as service, plain_nursery() as nursery:
         yield JobSession(service, nursery, folder, observe)
         nursery.cancel_scope.cancel()

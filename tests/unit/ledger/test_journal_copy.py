@@ -109,3 +109,13 @@ def test_files_that_never_rest_are_given_up_on(tmp_path: Path, monkeypatch: pyte
     with pytest.raises(LocalError, match="changes faster"):
         open_copy(tmp_path).__enter__()
     assert len(pauses) == JOURNAL_COPY_TRIES_MAX
+
+
+@needs_plyvel
+def test_a_copy_in_the_home_does_not_look_like_another_identity(tmp_path, monkeypatch):
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    path = tmp_path / "requester" / "journal"
+    path.parent.mkdir()
+    LevelJournal(path).close()
+    with open_copy(path):
+        assert list(tmp_path.glob("*/journal")) == [path]
