@@ -210,7 +210,7 @@ class MachineAgent:
                     blobs[cid] = await _receive_partial(channel, file.fileno(), Path(file.name), header.sizes[cid])
                 else:
                     await self._cache.add(cid, header.sizes[cid], channel.receive_file)
-            yield Order(header.encoded, blobs, header.job, header.placement)
+            yield Order(header.encoded, blobs, header.job, header.placement, header.has_jury)
 
 
 async def _receive_partial(channel: SlotChannel, file: int, path: Path, size: int) -> BlobFile:

@@ -44,6 +44,7 @@ class OrderHeader:
     partial: frozenset[str]  # blobs of which a juror has only some chunks
     job: bytes
     placement: Placement
+    has_jury: bool = True
 
 
 @dataclass(frozen=True, slots=True)

@@ -152,7 +152,7 @@ async def judge_remotely(
 def _header(order: Order) -> OrderHeader:
     sizes = {cid: len(blob) for cid, blob in order.blobs.items()}
     partial = frozenset(cid for cid, blob in order.blobs.items() if isinstance(blob, BlobFile) and blob.bring)
-    return OrderHeader(order.encoded, sizes, partial, order.job, order.placement)
+    return OrderHeader(order.encoded, sizes, partial, order.job, order.placement, order.has_jury)
 
 
 async def _send_blobs(channel: SlotChannel, order: Order) -> None:

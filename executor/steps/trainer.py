@@ -33,6 +33,7 @@ from .events import EpochDone, Event, Leaves, StartEvaluated, StepProgress, Trai
 from .model import State
 from .recorder import StepRecord, open_recorder
 from .replay import Replay, gradient_bytes, gradients_to_keep, pieces_of, rebuild
+from .restart_checkpoints import RestartCheckpoints
 from .step_journal import StepDigest, StepJournal, journal_bytes
 from .validation import evaluate, to_micro
 
@@ -43,10 +44,13 @@ class Trainer:
     """Trains one order, keeping up to `bytes_max` bytes of checkpoints in `file` or in a temporary file.
 
     A named file outlives the process. In that case the step journal is written to it too, and training resumes from the
-    latest checkpoint in it.
+    latest checkpoint in it. Without `has_jury`, few checkpoints are written, so revealing an early state is slow.
     """
 
-    def __init__(self, computation: Computation, *, bytes_max: int, file: int | None = None) -> None:
+    def __init__(
+        self, computation: Computation, *, bytes_max: int, file: int | None = None, has_jury: bool = True
+    ) -> None:
+        self._checkpoints_type = Checkpoints if has_jury else RestartCheckpoints
         self._computation = computation
         self._order = computation.order
         self._journal = StepJournal(file, self._order.units) if file is not None and os.fstat(file).st_nlink else None
@@ -88,7 +92,7 @@ class Trainer:
         layout = compute.layout
         report_timer = ReportTimer()
         on_cpu = compute.device.type == "cpu"
-        checkpoints = Checkpoints(
+        checkpoints = self._checkpoints_type(
             self._scratch,
             first_step=step,
             units=end - step,

@@ -82,6 +82,7 @@ class TrainingWork:
     ) -> None:
         self._scratch_bytes = scratch_bytes
         self._scratch = scratch
+        self._has_jury = order.has_jury
         available = VRAM_SHARE * gpu_memory(device).free_bytes if device.type == "cuda" else RAM_SHARE * ram_bytes
         self._computation = load(order, device, available_bytes=int(available))
         self._device = device
@@ -151,7 +152,9 @@ class TrainingWork:
 
     def _train(self, units: int, *, repeating: bool) -> Generator[BatchDone | None, None, WorkDone]:
         order = self._computation.order
-        trainer = self._trainer = Trainer(self._computation, bytes_max=self._scratch_bytes, file=self._scratch)
+        trainer = self._trainer = Trainer(
+            self._computation, bytes_max=self._scratch_bytes, file=self._scratch, has_jury=self._has_jury
+        )
         losses = bytearray()
         training = trainer.train(units or None, repeating=repeating)
         start_s = time.monotonic()

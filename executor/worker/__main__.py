@@ -251,7 +251,8 @@ class WorkerService(Service):
                 allow_mapped(sum(sizes.values()), scratch_bytes=command.scratch_bytes)
                 self._scratch = command.scratch_bytes, self._files.pop() if command.scratch_bytes else None
                 blobs = zip(sizes.items(), self._files, strict=True)
-                self._order = Order(encoded, {cid: map_file(file, size) for (cid, size), file in blobs})
+                mapped_blobs = {cid: map_file(file, size) for (cid, size), file in blobs}
+                self._order = Order(encoded, mapped_blobs, has_jury=command.has_jury)
                 self._data_is_partial = in_part
                 return Alive()
             case TryUnit(deadline, perturbed_runs):

@@ -188,7 +188,7 @@ class ProcessRunner:
             )
             ram_bytes = sum(runner.capacity.job_ram_bytes() for runner in group)
             ram_bytes = self.capacity.replay_ram_bytes() if contract_fingerprint else ram_bytes
-            load = replace(load, memory_bytes=ram_bytes, scratch_bytes=quota or 1)
+            load = replace(load, memory_bytes=ram_bytes, scratch_bytes=quota or 1, has_jury=order.has_jury)
             for runner in group:
                 stack.enter_context(runner.capacity.leased_to(pipe, len(group)))
             max_bytes = max(self._settings.memory_bytes, self.slot.vram_mb * MICRO)

@@ -71,6 +71,7 @@ class LoadOrder:
     in_part: bool = False  # the training data is incomplete, so chunks must be requested
     memory_bytes: int | None = None  # the session's RAM limit, if lower than the one at startup
     scratch_bytes: int = 0  # size limit of the checkpoint file, which is the last descriptor; 0 if none
+    has_jury: bool = True
 
 
 @dataclass(frozen=True, slots=True)

@@ -41,6 +41,7 @@ class Order:
     blobs: Mapping[str, Blob]
     job: bytes = field(default=b"", compare=False)
     placement: Placement = field(default=Placement(), compare=False)
+    has_jury: bool = field(default=True, compare=False)  # If not, only the checkpoints for a restart are written.
 
 
 @dataclass(frozen=True, slots=True)
