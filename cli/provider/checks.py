@@ -17,6 +17,10 @@ from ..node.config import NodeConfig
 NETWORK_CHECKS = {"port", "rpc", "genesis", "clock", "peers", "reach"}
 # `up` creates the key and checks the funds itself, and the DHT check is only informative.
 SKIPPED_CHECKS = {"key", "wallet", "dht"}
+DISK_WRITES_NOTE = (
+    "note: a verified 8B fine-tuning writes up to 1.8 TB of checkpoints a day; "
+    "--max-disk 100G cuts that to a quarter, for 4 % more computing (see docs/disk.md)"
+)
 
 
 class ChecksFailed(LocalError):
@@ -46,3 +50,5 @@ async def check_machine(options: NodeConfig, notify: Callable[[str], None], *, n
         fix = "apply the fixes above, then run this command again"
         raise ChecksFailed(f"{', '.join(failed)} failed; nothing was staked", field="checks", fix=fix)
     notify(f"checked this machine: {len(checks)} checks, no failure")
+    if options.owner.max_disk is None and not options.judge_only:
+        notify(DISK_WRITES_NOTE)

@@ -74,11 +74,14 @@ class HostBudget:
         return sum(pipe.lease.ram_bytes for pipe in {id(pipe): pipe for pipe in self.sessions}.values() if pipe.alive)
 
     @contextmanager
-    def scratch_quota(self, slot: str, file: Path | None) -> Iterator[int]:
+    def scratch_quota(self, slot: str, file: Path | None, *, has_jury: bool = False) -> Iterator[int]:
         """Reserve and yield the size limit of a session's checkpoint file. `file` is None for an anonymous file.
 
         Jobs share three quarters of the free disk; the rest is for their results and for others. Only the latest
         session of a slot still trains, so earlier ones count with the size that their files have.
+
+        A job with a jury fills whatever it gets, and its file stays while the next instalment or job is computed. It
+        therefore gets half of what the owner's limit leaves.
         """
         growth_by_slot = dict(self._growth.values())
         reserved_bytes = sum(growth() for name, growth in growth_by_slot.items() if name != slot)
@@ -91,6 +94,8 @@ class HostBudget:
                 self.scratch_bytes // self.slot_count - _size(file),
                 self.scratch_bytes - used_bytes - reserved_bytes,
             )
+            if has_jury:
+                available_bytes = (available_bytes - _size(file)) // 2
         quota = _size(file) + max(0, available_bytes)
         key = object()
         self._growth[key] = slot, lambda: max(0, quota - _size(file))

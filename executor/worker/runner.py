@@ -184,7 +184,9 @@ class ProcessRunner:
             with scratch_file(folder) if checkpoints is None else checkpoints.open(order.job) as scratch:
                 load = _pass_files(order, pipe, scratch.fileno())  # from then on the worker alone has it open
             quota = stack.enter_context(
-                self._budget.scratch_quota(self._name, checkpoints.path(order.job) if checkpoints else None)
+                self._budget.scratch_quota(
+                    self._name, checkpoints.path(order.job) if checkpoints else None, has_jury=order.has_jury
+                )
             )
             ram_bytes = sum(runner.capacity.job_ram_bytes() for runner in group)
             ram_bytes = self.capacity.replay_ram_bytes() if contract_fingerprint else ram_bytes

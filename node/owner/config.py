@@ -81,7 +81,8 @@ class OwnerConfig:
     )
     max_disk: int | None = setting(
         None,
-        "Maximum disk space for the data, checkpoints and results of jobs, as in 200G.",
+        "Maximum disk space for the data, checkpoints and results of jobs, as in 200G. With less space, verified "
+        "jobs write fewer checkpoints to the disk and take longer to replay steps for jurors.",
         metavar="SIZE",
         parse=partial(parse_size, field="max-disk", min_mb=DISK_MIN_MB),
     )

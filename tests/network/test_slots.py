@@ -163,6 +163,16 @@ def test_slots_share_what_is_free_and_never_more_disk_than_the_limit(tmp_path):
             assert (first, second, third) == (500, 500, 200)
 
 
+def test_a_verified_instalment_leaves_disk_space_for_the_next_one_also_after_a_pause(tmp_path):
+    budget = HostBudget(4 * GB, 1, tmp_path, scratch_bytes=1_000)
+    quotas = []
+    for name in ("first", "first", "second"):
+        with budget.scratch_quota("cpu0", tmp_path / name, has_jury=True) as quota:
+            (tmp_path / name).write_bytes(bytes(quota))
+            quotas.append(quota)
+    assert quotas == [500, 500, 250]
+
+
 FREEZER = """
 import subprocess, sys
 from cyxnode.executor.worker.family import ProcessFamily
