@@ -46,6 +46,11 @@ class DeviceSlot:
         """Free memory of the device that computes: where weights, optimizer state and activations must fit."""
         return self.vram_mb if self.kind == "cuda" else self.ram_mb
 
+    @property
+    def unshared_memory_mb(self) -> int:
+        """The free memory plus what this node's own sessions have reserved."""
+        return self.memory_mb + (self.reserved_vram_mb if self.kind == "cuda" else self.reserved_ram_mb)
+
     def reproduces(self, fingerprint: bytes) -> bool:
         """Return whether this slot can compute the same bits as a slot with this fingerprint."""
         return fingerprint in (b"", self.fingerprint) or fingerprint in self.also_computes

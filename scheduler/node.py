@@ -110,6 +110,8 @@ class Node:
         self.worker = Worker(
             chain, records, compute, policy, self.bidder.leave, self.bidder.leases, self._is_live, stake_keeper.free
         )
+        self.queue = self.worker.queue
+        self.queue.pause_reason = self.offers.pause_reason
         self.bidder.starts_small = self.worker.starts_small = settings.stake_grows
         self.awards = AwardHandler(self.bidder, MarketTopics(party), data, self._run_contract)
         known_peers = KnownPeers(party.journal, party.wire.clock, party.wire.genesis)
@@ -226,6 +228,7 @@ class Node:
         self.offers.paused = paused
         slots = self.compute.slots
         self.awards.abandon_trials(paused)
+        self.queue.dispatch()
         self.worker.hand_over("the worker's owner paused it", hand_over)
         if self.conversations is not None and main_slot(slots).name in paused:
             self.conversations.interrupt("the worker's owner paused it")

@@ -11,7 +11,7 @@ from cyxnode.protocol import inference, order
 from cyxnode.protocol.envelope.envelope import KINDS, Envelope
 from cyxnode.protocol.evidence import replies
 from cyxnode.protocol.evidence.frozen import receipt3
-from cyxnode.protocol.messages import deal, metrics, presence
+from cyxnode.protocol.messages import deal, metrics, presence, queue
 from cyxnode.scheduler.wire import protocols, wire
 from cyxnode.scheduler.wire.protocols import CONVERSATION, ORDER, STARTED
 
@@ -33,6 +33,9 @@ ROUTES: dict[str, str] = {
     "OrderAnswer": "answer to OrderRequest",
     "Started": f"`{STARTED}`, worker to buyer",
     "Progress": f"`{protocols.PROGRESS}`, worker to buyer; {JOBS}",
+    "QueueBid": f"`{protocols.QUEUE_BID}`, provider to buyer",
+    "QueueRequest": f"`{protocols.QUEUE}`, member to provider",
+    "QueueList": "answer to QueueRequest",
     "UnpaidRequest": f"`{protocols.UNPAID}`, buyer to worker",
     "AcceptRequest": f"`{protocols.ACCEPT}`, buyer to worker",
     "Unpaid": f"answer to `{protocols.UNPAID}` and `{protocols.ACCEPT}`",
@@ -65,6 +68,7 @@ NESTED_TYPES: dict[str, tuple[type[msgspec.Struct], str]] = {
     "Approval": (deal.Approval, "inside ApprovedClaim"),
     "UnpaidInstalment": (deal.UnpaidInstalment, "inside Unpaid"),
     "Acceptance": (deal.Acceptance, "inside AcceptRequest"),
+    "QueueEntry": (queue.QueueEntry, "inside QueueList"),
     "WorkReport": (receipt3.WorkReport, "encoded, inside ClaimFile"),
     "Replies": (replies.Replies, "encoded: the blob that the ClaimFile of a job of prompts names"),
     "Reply": (replies.Reply, "inside Replies; encoded, inside Prompt, and the part 'w' of an answer's leaf"),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.inference import InferTask
-from cyxnode.protocol.messages import conversation, deal, trade
+from cyxnode.protocol.messages import conversation, deal, queue, trade
 from cyxnode.protocol.messages.fields import Message
 from cyxnode.protocol.messages.presence import Capability, Heartbeat, ModelOffer, PeersAnswer, PeersRequest, SlotGroup
 
@@ -90,6 +90,9 @@ MESSAGES: tuple[Message, ...] = (
         instalments=(deal.UnpaidInstalment(units=1_000, digest=run(19), accepted=False),),
     ),
     deal.AcceptRequest(job=JOB, acceptances=(deal.Acceptance(units=1_000, signature=run(27, 64)),)),
+    queue.QueueBid(job=JOB, response=b"bid", position=2, starts_at_ms=NOW_MS),
+    queue.QueueRequest(job=JOB),
+    queue.QueueList(NOW_MS, (queue.QueueEntry(JOB, run(19), "ada", "train", "queued", 2, NOW_MS),), "a game runs"),
     deal.Cancel(job=JOB),
     deal.ClaimRequest(job=JOB, digest=run(19)),
     conversation.Prompt(job=JOB, number=3, task=InferTask(prompts=("Why?",)), reply=b""),

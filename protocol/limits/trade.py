@@ -97,3 +97,13 @@ EMPTY_AWARDS_MAX = 2  # awards that never started, after which the party that lo
 IGNORED_MAX = 1_024
 LONG_WORK_MS = 60_000  # for longer work, a node advertises when it expects to be free
 JOBS_HEARD_MAX = 1_024  # answered jobs that a node remembers per pool
+# a provider's queue, on a members' network
+QUEUED_JOBS_PER_HOME_MAX = 100
+QUEUED_MB_PER_HOME_MAX = 50_000  # uploaded data of a home's waiting jobs; a blob that they share counts once
+QUEUED_JOBS_MAX = 500
+QUEUE_LISTED_MAX = 1_024
+QUEUE_BID_S = 4.0  # time allowed for delivering a bid directly to its buyer
+UNKNOWN_START_MS = 86_400_000  # the wait that a bid states for the end of a pause, if that is unknown
+TURN_RECHECK_S = 2.0  # interval at which a waiting job checks a slot that is free but cannot be used yet
+TURN_BUSY_RECHECK_S = 300.0  # that interval while all slots are taken or paused, since a slot may be added
+JURORS_FIRST_S = 600.0  # how long a free slot waits for this node's verifications before the next job takes it

@@ -1,5 +1,7 @@
 """The protocol ids that a contract's buyer, worker and jurors use with each other (docs/protocol.md)."""
 
+# Served by the buyer to the providers of a members' network.
+QUEUE_BID = "/cyx/1/queue-bid"
 # Served by the buyer to nodes that received an award.
 ORDER = "/cyx/1/order"
 STARTED = "/cyx/1/started"
@@ -12,6 +14,7 @@ CANCEL = "/cyx/1/cancel"
 UNPAID = "/cyx/1/unpaid"
 ACCEPT = "/cyx/1/accept"
 METRICS = "/cyx/1/metrics"
+QUEUE = "/cyx/1/queue"
 CONVERSATION = "/cyx/1/conversation"
 # Buyer and worker serve the order to jurors. Nodes that store a paid claim serve it to the buyer.
 JUDGED_ORDER = "/cyx/1/judged-order"

@@ -215,7 +215,9 @@ class Bidder:
         concurrency = self._max_concurrency(kind, pool, group)
         if not self.leases.is_free(group, concurrency):
             return None
-        self.active_leases[job] = Lease(tuple(slot.name for slot in group), concurrency)
+        self.active_leases[job] = Lease(
+            tuple(slot.name for slot in group), concurrency, granted_at_ms=self.party.wire.clock.unix_ms()
+        )
         return self.active_leases[job]
 
     def _max_concurrency(self, kind: str, pool: bytes, group: Group) -> int:
@@ -225,7 +227,7 @@ class Bidder:
     def leave(self, job: JobId, units: int = 0) -> None:
         """Release a job's slots, and update the throughput estimate from the `units` that it completed."""
         group = self.group_of(job)
-        lease = self.active_leases.pop(job, None)
+        lease = self.leases.release(job)
         if lease is not None and lease.announce is not None and len(lease.slots) == 1:
             self.throughput_of(group[0]).observe_job(lease.announce, units, self.now_ms() - lease.began_ms)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import takewhile
 
@@ -29,6 +29,7 @@ class Lease:
     stake: int = 0  # Stake reserved for the deposits of the job's claims.
     announce: Announce | None = None  # known once the contract has started
     began_ms: int = 0
+    granted_at_ms: int = 0  # Unix time
     free_at_ms: int = 0  # when long work should end, Unix time
 
 
@@ -37,6 +38,15 @@ class Leases:
     """All leases of a node, in the order of their awards."""
 
     by_job: dict[JobId, Lease] = field(default_factory=dict)
+    reserved: set[str] = field(default_factory=set)  # The slots for which a job of the queue is waiting.
+    on_release: Callable[[], None] = lambda: None
+
+    def release(self, job: JobId) -> Lease | None:
+        """Remove and return a job's lease, if it has one."""
+        lease = self.by_job.pop(job, None)
+        if lease is not None:
+            self.on_release()
+        return lease
 
     def on(self, slot: DeviceSlot) -> dict[JobId, Lease]:
         return {job: lease for job, lease in self.by_job.items() if slot.name in lease.slots}
@@ -46,6 +56,8 @@ class Leases:
 
         Only conversations share a slot, up to the model's concurrency.
         """
+        if any(slot.name in self.reserved for slot in group):
+            return False
         leases = [lease for slot in group for lease in self.on(slot).values()]
         return len(leases) < min(concurrency, CONVERSATIONS_MAX, *(lease.concurrency for lease in leases))
 

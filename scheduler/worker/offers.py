@@ -68,7 +68,7 @@ class OfferSource:
             kinds=frozenset(("train", "predict") if precision else ("infer", *(("converse",) if model else ()))),
             memory_mb=min(member.memory_mb for member in group) if precision else slot.judging_mb,
             disk_mb=self._disk_for(group),
-            away=self._pause_reason(group),
+            away=self.pause_reason(group),
             mflop_per_s=self.bidder.throughput_of(slot).current(precision) if precision else REFERENCE_MFLOP_PER_S,
             rate_micro_per_s=self.settings.rate_micro_per_s,
             region=self.settings.region,
@@ -119,9 +119,9 @@ class OfferSource:
                 kind=kind,
                 model=model,
                 slots=len(slots),
-                memory_mb=min(COUNT_MAX, max(map(_total_memory_mb, slots))),
+                memory_mb=min(COUNT_MAX, max(slot.unshared_memory_mb for slot in slots)),
                 busy=sum(bool(self.bidder.leases.on(slot)) for slot in slots),
-                paused=sum(bool(slot.failure or self._pause_reason((slot,))) for slot in slots),
+                paused=sum(bool(slot.failure or self.pause_reason((slot,))) for slot in slots),
             )
             for (kind, model), slots in groups.items()
         )[:SLOT_GROUPS_MAX]
@@ -147,12 +147,12 @@ class OfferSource:
                 mflop_per_s=0 if slot.failure else self.bidder.throughput_of(slot).mflop_per_s,
                 jobs=tuple(map(base58, self.bidder.leases.on(slot))),
                 utilization=slot.utilization,
-                paused=slot.failure or self._pause_reason((slot,)),
+                paused=slot.failure or self.pause_reason((slot,)),
             )
             for slot in self.bidder.compute.slots
         )
 
-    def _pause_reason(self, group: Group) -> str:
+    def pause_reason(self, group: Group) -> str:
         return self.away or next((self.paused[slot.name] for slot in group if slot.name in self.paused), "")
 
     @property
@@ -169,8 +169,3 @@ class OfferSource:
         share_mb = self.settings.checkpoints_bytes * len(group) // max(1, len(self.bidder.compute.slots)) // MICRO
         other_leases = (lease for lease in self.bidder.active_leases.values() if group[0].name not in lease.slots)
         return min(self._disk_mb, share_mb + sum(lease.disk_mb for lease in other_leases))
-
-
-def _total_memory_mb(slot: DeviceSlot) -> int:
-    """Return a slot's free memory plus the memory that this node's jobs have reserved."""
-    return slot.memory_mb + (slot.reserved_vram_mb if slot.kind == "cuda" else slot.reserved_ram_mb)

@@ -31,6 +31,7 @@ from .jurors import IsLive
 from .leases import Lease, Leases
 from .metrics_log import serve_metrics
 from .policy import WorkerPolicy
+from .queue import JobQueue
 from .runner import Instalment, InstalmentRunner
 from .session import SessionHandle
 from .unpaid import prune_unpaid_records, read_unpaid_record
@@ -55,7 +56,11 @@ class Worker:
     starts_small: bool = False  # see `ContractRun`
     is_audit: Callable[[bytes], bool] = lambda order: False
     runs: dict[JobId, ContractRun] = field(default_factory=dict)
+    queue: JobQueue = field(init=False)
     _resuming: set[JobId] = field(default_factory=set)
+
+    def __post_init__(self) -> None:
+        self.queue = JobQueue(self.records, self.leases, lambda: self.compute.slots)
 
     def start(self) -> None:
         wire = self.chain.party.wire

@@ -1,0 +1,78 @@
+"""The direct messages about a provider's queue. None of them is gossiped, so release 0.4.0 never receives one."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from msgspec import Meta
+
+from ..limits.compute import GPUS_MAX
+from ..limits.trade import QUEUE_LISTED_MAX
+from ..units import Bytes32, JobKind
+from .fields import Count, Evidence, JobMessage, Message, Ppm, Text, UInt53, Word
+
+QueueState = Literal[
+    "uploading",  # The buyer's data is arriving, and the contract has not started.
+    "downloading",  # The worker fetches weights from a hub.
+    "queued",
+    "running",
+    "paused",  # The job has begun, and waits for the node's owner.
+    "verifying",  # The job holds no slot while its claim is verified and paid.
+    "no jurors",
+    "no funds",
+    "refused",
+    "closed",
+]
+QueueEnding = Literal[
+    "order",  # The order failed its trial, and would do so on any node.
+    "node",  # This node cannot compute the job, but another one might.
+    "hub",  # The hub does not provide the weights.
+    "gated",  # The node has no access to gated weights, and could take the job if they were uploaded.
+    "cancelled",
+    "evicted",
+]
+
+
+class QueueBid(JobMessage, frozen=True):
+    """A member's response to an announcement. A buyer that accepts this message agrees that its job may be queued."""
+
+    response: Evidence  # the envelope of a Bid, whose `starts_in_ms` includes the wait, or of a NoBid
+    position: Count = 0  # 1 if the job would be the next to get a slot; 0 if it would not wait for one
+    starts_at_ms: UInt53 | None = None  # None if it is unknown
+    reason: Text = ""  # why the node is paused
+    is_full: bool = False  # whether the job is declined because its home has reached a limit of the queue
+
+
+class QueueRequest(Message, frozen=True):
+    """A member's request for a node's queue, or a buyer's for one of its jobs. The answer is a QueueList."""
+
+    job: Bytes32 | None = None
+
+
+class QueueEntry(JobMessage, frozen=True):
+    """The state of one job at its worker. Times are estimates, and None if they are unknown."""
+
+    buyer: Bytes32
+    home: Word  # empty if the member list does not name the buyer
+    kind: JobKind
+    state: QueueState
+    position: Count = 0  # 1 for the next job to get a slot; 0 if the job does not wait for one
+    starts_at_ms: UInt53 | None = None  # when it gets a slot, or got the one that it holds
+    ends_at_ms: UInt53 | None = None
+    progress_ppm: Ppm = 0
+    downloaded_bytes: UInt53 = 0
+    download_bytes: UInt53 = 0  # the size of the weights that come from a hub
+    bytes_per_s: UInt53 = 0  # the speed of that download
+    waits_for: Literal["", "hub", "disk", "memory"] = ""  # what holds up the download, or the turn on a free slot
+    slots: Annotated[tuple[Word, ...], Meta(max_length=GPUS_MAX)] = ()  # the names of the slots that it holds
+    reason: Text = ""  # why it waits, or why it was closed
+    ending: QueueEnding | None = None  # set if the state is "closed"
+
+
+class QueueList(Message, frozen=True):
+    """A node's open jobs. Those that wait for a slot come last, in their expected order."""
+
+    sent_at_ms: UInt53
+    entries: Annotated[tuple[QueueEntry, ...], Meta(max_length=QUEUE_LISTED_MAX)]
+    paused: Text = ""  # the reason, if all of the node's slots are paused
+    resumes_at_ms: UInt53 | None = None  # when that pause ends, if it is known

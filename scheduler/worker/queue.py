@@ -1,0 +1,199 @@
+"""Decides which open contract holds a slot. A contract's task waits for its turn, and releases the slot afterwards."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+import trio
+
+from ...protocol.contract.footprint import disk_mb
+from ...protocol.errors import LocalError
+from ...protocol.limits import trade as limits
+from ...protocol.messages.queue import QueueEnding
+from ...protocol.messages.trade import Announce
+from ...protocol.slots import DeviceSlot
+from ...protocol.units import JobId, NodeId, base58
+from ..contract.records import ContractStore
+from .leases import Group, Lease, Leases, slots_needed
+from .queue_store import QueueStore
+from .turn_order import Ticket, TurnOrder, WorkingPeriod, always_working
+
+
+@dataclass(slots=True)
+class JobQueue:
+    """The jobs that wait for this node's slots.
+
+    A job that cannot have its slots yet reserves them, so that smaller jobs and buyers without a queue do not pass it.
+    """
+
+    records: ContractStore
+    leases: Leases
+    slots: Callable[[], Sequence[DeviceSlot]]
+    pause_reason: Callable[[Group], str] = lambda group: ""
+    suitable_slots: Callable[[Announce, Sequence[DeviceSlot]], Sequence[DeviceSlot]] = lambda announce, slots: slots
+    """Returns the slots that could run a job when they are free, the best first."""
+    resumes_at_ms: Callable[[str], int | None] = lambda slot: None  # When a slot's pause ends, if that is known.
+    working_period: WorkingPeriod = always_working
+    is_juror_waiting: Callable[[], bool] = lambda: False  # Whether a verification needs the device.
+    is_almost_ready: Callable[[JobId], bool] = lambda job: False  # Whether a job is about to wait for its turn.
+    is_restoring: bool = False  # After a restart, new jobs wait until the interrupted ones are back.
+    tickets: dict[JobId, Ticket] = field(default_factory=dict)
+    short_of_memory: set[JobId] = field(default_factory=set)  # The jobs whose memory other programs are using.
+    store: QueueStore = field(init=False)
+    _waiters: dict[JobId, trio.Event] = field(default_factory=dict)
+    _jurors_first_until_s: float = math.inf
+    _recheck: trio.CancelScope | None = None
+
+    def __post_init__(self) -> None:
+        party = self.records.chain.party
+        self.store = QueueStore(party.journal, party.wire.clock)
+        self.leases.on_release = self.dispatch
+
+    @property
+    def has_waiting_jobs(self) -> bool:
+        """Whether a job is ready and waits for a slot."""
+        return bool(self._waiters)
+
+    def home_of(self, buyer: NodeId) -> str:
+        """Return the name under which a buyer takes turns. A key that the member list lacks is a home of its own."""
+        return self.records.chain.party.wire.members.home_of(buyer) or base58(buyer)
+
+    def new_ticket(self, job: JobId, buyer: NodeId, announce: Announce | None) -> Ticket:
+        """Return a ticket behind all present ones, without adding it."""
+        arrival = 1 + max((ticket.arrival for ticket in self.tickets.values()), default=0)
+        return Ticket(job, buyer, self.home_of(buyer), arrival, announce, had_turn=announce is None)
+
+    async def wait_for_turn(self, job: JobId) -> None:
+        """Return when a job holds its slots. A job without a ticket has begun earlier, and goes before all others."""
+        while job not in self.leases.by_job:
+            if job not in self.tickets:
+                self.tickets[job] = self.new_ticket(job, NodeId(self.records.of(job).requester), None)
+            event = self._waiters.setdefault(job, trio.Event())
+            try:
+                self.dispatch()
+                await event.wait()
+            finally:
+                if not event.is_set():
+                    self._stop_waiting(job)
+                    self.dispatch()
+
+    def take_now(self, job: JobId) -> None:
+        """Lease slots to a job even if they are taken or paused, because its open claim cannot wait."""
+        if job not in self.leases.by_job:
+            record = self.records.of(job)
+            placement = self.leases.place(job, self.slots(), record.fingerprint, record.slot_count)
+            self.leases.by_job[job] = Lease(placement.slots, granted_at_ms=self.store.clock.unix_ms())
+            self._stop_waiting(job)
+
+    def release(self, job: JobId) -> None:
+        """Give a job's slots, if it holds any, to the next job."""
+        self.leases.release(job)
+
+    def record_ending(self, job: JobId, buyer: NodeId, ending: QueueEnding, reason: str) -> None:
+        """Store why this node closes a contract, for a buyer that asks later."""
+        record = self.records.get(job)
+        with suppress(LocalError):  # A full disk must not keep the contract open.
+            self.store.save_ending(job, buyer, record.order if record else b"", ending, reason)
+
+    def candidates(self, ticket: Ticket, slots: Sequence[DeviceSlot]) -> tuple[Sequence[DeviceSlot], int]:
+        """Return the slots that a job could use, and how many of them it needs."""
+        working_slots = [slot for slot in slots if not slot.failure]
+        if ticket.announce is not None:
+            return self.suitable_slots(ticket.announce, working_slots), slots_needed(ticket.announce)
+        record = self.records.of(ticket.job)
+        usable_slots = [slot for slot in working_slots if slot.reproduces(record.fingerprint)] or working_slots
+        return usable_slots, record.slot_count if self.leases.groups(usable_slots, record.slot_count) else 1
+
+    def dispatch(self) -> None:
+        """Give the free slots to the jobs whose turn it is. Call this whenever a slot may have become available."""
+        self.leases.reserved.clear()
+        self.short_of_memory.clear()
+        if not self.tickets:
+            self._jurors_first_until_s = math.inf
+            return
+        slots = self.slots()
+        open_slots = {slot.name for slot in slots if not self.pause_reason((slot,))}
+        order = TurnOrder(self.tickets.values(), self.store.last_turns)
+        while open_slots and (ticket := order.pop(self._is_ready)) is not None:
+            if (group := self._best_group(ticket, slots, open_slots)) is None:
+                continue
+            names = {slot.name for slot in group}
+            open_slots -= names
+            order.count_turn(ticket)
+            if self._can_start(ticket, group):
+                self._grant(ticket, group)
+            else:
+                self.leases.reserved |= names
+        if self._waiters or self.leases.reserved:
+            is_busy = bool(slots) and all(self.leases.on(slot) or self.pause_reason((slot,)) for slot in slots)
+            self._dispatch_within(limits.TURN_BUSY_RECHECK_S if is_busy else limits.TURN_RECHECK_S)
+
+    def _is_ready(self, ticket: Ticket) -> bool:
+        job = ticket.job
+        return job not in self.leases.by_job and (job in self._waiters or self.is_almost_ready(job))
+
+    def _best_group(self, ticket: Ticket, slots: Sequence[DeviceSlot], open_slots: set[str]) -> Group | None:
+        """Return the slots that a job should take or wait for, or None if later jobs may pass it."""
+        candidates, count = self.candidates(ticket, slots)
+        candidates = [slot for slot in candidates if slot.name in open_slots]
+        needed_mb = ticket.announce.memory_mb if ticket.announce else 0
+        fitting_slots = [slot for slot in candidates if self.leases.on(slot) or needed_mb <= slot.unshared_memory_mb]
+        groups = self.leases.groups(fitting_slots, count)
+        if not groups and len(fitting_slots) < len(candidates):
+            self.short_of_memory.add(ticket.job)
+
+        def rank(group: Group) -> tuple[int, bool, int]:
+            taken_count = sum(bool(self.leases.on(slot)) for slot in group)
+            return taken_count, any(needed_mb > slot.memory_mb for slot in group), candidates.index(group[0])
+
+        return min(groups, key=rank, default=None)
+
+    def _can_start(self, ticket: Ticket, group: Group) -> bool:
+        if ticket.job not in self._waiters or not self.leases.is_free(group):
+            return False
+        if ticket.announce is None:
+            return True
+        # The previous job keeps its memory until the states of its claim are saved.
+        if self.is_restoring or any(ticket.announce.memory_mb > slot.memory_mb for slot in group):
+            return False
+        if self.is_juror_waiting():
+            self._jurors_first_until_s = min(self._jurors_first_until_s, trio.current_time() + limits.JURORS_FIRST_S)
+            return trio.current_time() >= self._jurors_first_until_s
+        return True
+
+    def _grant(self, ticket: Ticket, group: Group) -> None:
+        lease = Lease(tuple(slot.name for slot in group), granted_at_ms=self.store.clock.unix_ms())
+        if (announce := ticket.announce) is not None:
+            lease.disk_mb = working_disk_mb(announce)
+        self.leases.by_job[ticket.job] = lease
+        self._jurors_first_until_s = math.inf
+        if not ticket.had_turn:
+            ticket.had_turn = True
+            self.store.count_turn(ticket.home, ticket.job)
+        self._stop_waiting(ticket.job)
+
+    def _stop_waiting(self, job: JobId) -> None:
+        if (event := self._waiters.pop(job, None)) is not None:
+            event.set()
+        if job in self.tickets and self.tickets[job].announce is None:
+            del self.tickets[job]
+
+    def _dispatch_within(self, delay_s: float) -> None:
+        if self._recheck is None:
+            self._recheck = trio.CancelScope()
+            self.records.chain.party.nursery.start_soon(self._dispatch_later, self._recheck)
+        self._recheck.deadline = min(self._recheck.deadline, trio.current_time() + delay_s)
+
+    async def _dispatch_later(self, timer: trio.CancelScope) -> None:
+        with timer:
+            await trio.sleep_forever()
+        self._recheck = None
+        self.dispatch()
+
+
+def working_disk_mb(announce: Announce) -> int:
+    """Return the disk space that a job needs during its turn, in addition to its data."""
+    return disk_mb(announce.kind, 0, announce.state_mb, announce.units, announce.saved_mb or 0)
