@@ -10,8 +10,8 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import AsyncGenerator, Sequence
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from contextlib import aclosing, asynccontextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import urljoin, urlsplit
@@ -21,14 +21,15 @@ import trio
 from ..protocol.errors import LocalError
 from ..protocol.hub import HubFile
 from ..protocol.limits.data import HUB_REDIRECTS_MAX, HUB_RETRY_DELAYS_S, HUB_TIMEOUT_S, HUB_WAIT_MAX_S
-from ..protocol.ports.hub import HubBusy, HubFailed
+from ..protocol.ports.hub import HubBusy, HubFailed, HubUnavailable
 
 if TYPE_CHECKING:
     import httpx2
 
 HUGGING_FACE = "https://huggingface.co"
 _STORAGE_HOSTS = ("huggingface.co", "hf.co")  # Hugging Face and its mirrors redirect there for large files
-_BUSY_STATUSES = (408, 429, 500, 502, 503, 504)
+_BUSY_STATUSES = (408, 429, *range(500, 600))
+_EXPIRED_STATUSES = (400, 403, 410)  # how storage servers answer a signed URL that has expired
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 
 
@@ -109,17 +110,17 @@ class HttpHub:
         scheme, host, port = origin
         return origin in self._origins or ((scheme, port) == ("https", 443) and f".{host}".endswith(self._domains))
 
-    async def download(self, file: HubFile, *, wait: bool = True) -> AsyncGenerator[bytes, None]:
-        """Yield a file's bytes, retrying with backoff and resuming after a broken connection.
+    async def download(self, file: HubFile, *, start: int = 0, wait: bool = True) -> AsyncGenerator[bytes, None]:
+        """Yield a file's bytes from `start`, retrying with backoff and resuming after a broken connection.
 
-        Raises HubFailed when it gives up. If `wait` is false, a transient failure before the first byte raises HubBusy
-        instead of being retried.
+        Raises HubFailed if the hub refuses the file, and HubUnavailable after several retries without progress. If
+        `wait` is false, a transient failure before the first byte raises HubBusy instead of being retried.
         """
         import httpx2
 
         from ..common.proxies import AsyncRoutedTransport
 
-        received = 0
+        received = start
         backoff = iter(HUB_RETRY_DELAYS_S)
         requested_wait_s = 0.0
         async with httpx2.AsyncClient(
@@ -127,9 +128,10 @@ class HttpHub:
         ) as client:
             while True:
                 try:
-                    async with aclosing(await self._open(client, file, received)) as response:
-                        offset = received if response.status_code == 206 else 0  # a server may ignore Range
-                        async for chunk in response.aiter_raw():
+                    response = await self._open(client, file, received)
+                    async with aclosing(response), _body_of(response) as chunks:
+                        offset = _first_byte(response, received)
+                        async for chunk in chunks:
                             offset += len(chunk)
                             if offset > file.size:
                                 raise HubFailed(f"{self.url} sends more than {file.size} bytes")
@@ -137,6 +139,7 @@ class HttpHub:
                                 yield chunk[received - offset :]
                                 received = offset
                                 backoff = iter(HUB_RETRY_DELAYS_S)
+                                requested_wait_s = 0.0
                     retry = _Retry(f"sends {received} bytes instead of {file.size}")
                 except _Retry as error:
                     retry = error
@@ -149,8 +152,8 @@ class HttpHub:
                 pause_s = next(backoff, None)
                 requested_wait_s += retry.pause_s
                 if pause_s is None or requested_wait_s > HUB_WAIT_MAX_S:
-                    raise HubFailed(f"{self.url} {retry}")
-                if not wait and not received:
+                    raise HubUnavailable(f"{self.url} {retry}")
+                if not wait and received == start:
                     raise HubBusy(f"{self.url} {retry}")
                 await trio.sleep(retry.pause_s or pause_s)
 
@@ -167,9 +170,9 @@ class HttpHub:
                 await response.aclose()
                 auth_headers = headers | {"Authorization": f"Bearer {self._token}"}
                 response = await client.send(client.build_request("GET", url, headers=auth_headers), stream=True)
-            if response.status_code in _BUSY_STATUSES:
+            if problem := _transient_problem(response, file.size, is_redirected=hop > 0):
                 await response.aclose()
-                raise _Retry(f"answers HTTP {response.status_code}", _retry_after_s(response))
+                raise _Retry(problem, _retry_after_s(response))
             is_redirect = response.has_redirect_location
             # the ETag of the storage behind a hub is not the file's hash
             tag = response.headers.get("x-linked-etag") or (
@@ -190,6 +193,44 @@ class HttpHub:
         raise HubFailed(f"{self.url} redirects more than {HUB_REDIRECTS_MAX} times")
 
 
+@asynccontextmanager
+async def _body_of(response: httpx2.Response) -> AsyncIterator[AsyncIterator[bytes]]:
+    """Yield a body that may be left unread. Only a cancellation closes all of the HTTP client's nested generators."""
+    import httpx2
+
+    chunks = response.aiter_raw()
+    try:
+        yield chunks
+    finally:
+        with suppress(httpx2.HTTPError), trio.move_on_after(0):
+            async for _ in chunks:
+                pass
+
+
+def _transient_problem(response: httpx2.Response, size: int, *, is_redirected: bool) -> str:
+    """Describe a failure that a new request to the hub may not have, or return an empty string."""
+    status = response.status_code
+    has_expired = is_redirected and status in _EXPIRED_STATUSES and "x-error-code" not in response.headers
+    if status in _BUSY_STATUSES or has_expired:
+        return f"answers HTTP {status}"
+    is_web_page = status == 200 and response.headers.get("content-type", "").startswith("text/html")
+    if is_web_page and response.headers.get("content-length") != str(size):  # such as a maintenance notice
+        return "sends a web page instead of the file"
+    return ""
+
+
+def _content_range(response: httpx2.Response) -> re.Match[str] | None:
+    return re.fullmatch(r"bytes ([0-9]{1,20})-[0-9]+/([0-9]{1,20}|\*)", response.headers.get("content-range", ""))
+
+
+def _first_byte(response: httpx2.Response, start: int) -> int:
+    """Return the offset at which the body begins. A server may ignore the requested range, or send another one."""
+    if response.status_code != 206:
+        return 0
+    content_range = _content_range(response)
+    return int(content_range[1]) if content_range else start
+
+
 def _retry_after_s(response: httpx2.Response) -> float:
     """Return the delay that the rate limit headers request, plus a second since they round down, or 0."""
     limit = re.search(r";\s*r\s*=\s*0\s*;\s*t\s*=\s*([0-9]{1,9})", response.headers.get("ratelimit", ""))
@@ -208,7 +249,13 @@ def _hash_problem(etag: str, file: HubFile) -> str:
 
 def _body_problem(response: httpx2.Response, size: int, start: int) -> str:
     if response.status_code not in (200, 206):
-        return f"answers HTTP {response.status_code}"
+        explanation = ": the model is gated" if _is_gated(response) else ""
+        explanation = ": the file does not exist" if response.status_code == 404 else explanation
+        return f"answers HTTP {response.status_code}{explanation}"
+    if response.status_code == 206 and (content_range := _content_range(response)):
+        if int(content_range[1]) > start:
+            return f"sends the file from byte {content_range[1]} instead of {start}"
+        return "" if content_range[2] in ("*", str(size)) else f"offers {content_range[2]} bytes instead of {size}"
     expected = str(size - start if response.status_code == 206 else size)
     length = response.headers.get("content-length", expected)
     return "" if length == expected else f"offers {length[:20]} bytes instead of {expected}"

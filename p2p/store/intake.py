@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from ...protocol.envelope.cid import CHUNK_BYTES
@@ -32,18 +32,6 @@ def chunks_of(source: Source) -> Iterator[bytes]:
             del buffer[:CHUNK_BYTES]
             has_yielded = True
     if buffer or not has_yielded:
-        yield bytes(buffer)
-
-
-async def chunks_of_stream(pieces: AsyncIterable[bytes]) -> AsyncGenerator[bytes, None]:
-    """Split a non-empty download into chunks of CHUNK_BYTES."""
-    buffer = bytearray()
-    async for piece in pieces:
-        buffer += piece
-        while len(buffer) >= CHUNK_BYTES:
-            yield bytes(buffer[:CHUNK_BYTES])
-            del buffer[:CHUNK_BYTES]
-    if buffer:
         yield bytes(buffer)
 
 

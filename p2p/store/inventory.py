@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import structlog
 
-from ...protocol.envelope.cid import is_cid
+from ...protocol.envelope.cid import LEAF_BYTES, chunks_in, is_cid
 from ...protocol.errors import LocalError
+from ...protocol.hub import HubFile
 from ...protocol.limits.data import INDEFINITELY_MS, STORED_MAX_BYTES
 from ...protocol.limits.shared import MICRO
 from ...protocol.ports.machine import Clock
 from ..limits.transport import DISK_SPARE_BYTES
 from .backends import BlobStorage
-from .stored_blob import TRAILER, StoredBlob, cid_in, length_of
+from .stored_blob import DOWNLOAD_MARK, TRAILER, StoredBlob, cid_in, download_key, length_of
 
 _log = structlog.get_logger()
 PART = ".part"
@@ -24,12 +25,14 @@ class BlobInventory:
 
     def __init__(self, storage: BlobStorage, quota_bytes: int, clock: Clock) -> None:
         self._storage = storage
-        self._quota = quota_bytes
+        self.quota_bytes = quota_bytes
         self._clock = clock
         self.blobs: dict[str, StoredBlob] = {}
         self.pending_bytes = 0
         """Bytes in the storage that belong to no blob yet."""
         self.is_expiry_paused = False
+        self.pinned_files: tuple[HubFile, ...] = ()
+        """The hub files that are never evicted. Their full size counts as used, even before they arrive."""
         self._links: dict[str, str] = {}
         lengths = storage.lengths()
         for name, length in lengths.items():
@@ -52,10 +55,40 @@ class BlobInventory:
             until_ms, spare_ms, size = TRAILER.unpack(self._storage.read(name, length - TRAILER.size, TRAILER.size))
             if size <= STORED_MAX_BYTES and length_of(size) == length:
                 self.blobs[cid] = StoredBlob(size, until_ms, spare_ms, is_scanned=not is_partial)
+                if DOWNLOAD_MARK in cid:
+                    self.blobs[cid].missing.update(self._unwritten_chunks(name, size))
                 return
         if is_cid(cid_in(cid)) or name.endswith(NEW):
             _log.info("blob_unfinished", name=name, bytes=length)
             self._storage.remove(name)
+
+    def _unwritten_chunks(self, name: str, size: int) -> list[int]:
+        leaves = self._storage.read(name, size, LEAF_BYTES * chunks_in(size))
+        return [
+            index for index in range(chunks_in(size)) if not any(leaves[index * LEAF_BYTES : (index + 1) * LEAF_BYTES])
+        ]
+
+    def commit(self, name: str, cid: str, size: int, until_ms: int) -> None:
+        """Turn a temporary array into a blob, unless that blob is already complete."""
+        blob = self.blobs.setdefault(cid, StoredBlob(size, until_ms, 0, is_scanned=False))
+        if not blob.is_complete:
+            self._storage.remove(cid + PART)
+            self._storage.rename(name, cid)
+            blob.missing.clear()
+            blob.is_scanned = blob.leaves_verified = True
+            previous_until_ms = blob.until_ms
+            blob.until_ms = until_ms  # as in the new array's trailer, so that `keep` writes a later expiry to it
+            until_ms = max(previous_until_ms, until_ms)
+        self.keep(cid, until_ms)
+
+    def key_of(self, file: HubFile) -> str:
+        """Return the key of a hub file's blob, which may be unfinished or absent."""
+        cid = self._links.get(file.cid, "")
+        return cid if cid in self.blobs else download_key(file)
+
+    def available_bytes(self) -> int:
+        """Return the bytes that are free or can be evicted. The result is negative if space is overcommitted."""
+        return self._free_bytes() + self._evictable_bytes()
 
     def room(self) -> int:
         """Remove the expired blobs, and return the largest size that a new blob may have."""
@@ -63,14 +96,17 @@ class BlobInventory:
         for cid in self._evictable():
             if self.blobs[cid].spare_ms <= now_ms and not self.is_expiry_paused:
                 self.drop(cid)
-        free = self._free_bytes() + self._evictable_bytes()
+        free = self.available_bytes()
         return max(0, free - (length_of(free) - free)) if free > 0 else 0
 
     def _evictable(self) -> list[str]:
         """Return the blobs that may be evicted, least recently used first. Unfetched results come last."""
         now_ms = self._clock.unix_ms()
+        pinned_keys = set(map(self.key_of, self.pinned_files))
         expired_cids = [
-            cid for cid, blob in self.blobs.items() if blob.until_ms <= now_ms and not blob.active_downloads
+            cid
+            for cid, blob in self.blobs.items()
+            if blob.until_ms <= now_ms and not blob.active_downloads and cid not in pinned_keys
         ]
         return sorted(
             expired_cids, key=lambda cid: (self.blobs[cid].spare_ms == INDEFINITELY_MS, self.blobs[cid].until_ms)
@@ -81,13 +117,14 @@ class BlobInventory:
 
     def _free_bytes(self) -> int:
         """Return the free bytes under both the quota and the disk. The result is negative if space is overcommitted."""
-        used_bytes = self.pending_bytes
-        reserved_total = 0
-        for blob in self.blobs.values():
-            reserved_bytes = min(blob.missing_bytes, blob.reserved_bytes)
+        pinned_sizes = {self.key_of(file): file.size for file in self.pinned_files}
+        reserved_total = sum(length_of(size) for key, size in pinned_sizes.items() if key not in self.blobs)
+        used_bytes = self.pending_bytes + reserved_total
+        for key, blob in self.blobs.items():
+            reserved_bytes = min(blob.missing_bytes, pinned_sizes.get(key, blob.reserved_bytes))
             used_bytes += blob.bytes - blob.missing_bytes + reserved_bytes
             reserved_total += reserved_bytes
-        return min(self._quota - used_bytes, self._storage.free_bytes() - reserved_total - DISK_SPARE_BYTES)
+        return min(self.quota_bytes - used_bytes, self._storage.free_bytes() - reserved_total - DISK_SPARE_BYTES)
 
     def link(self, name: str, cid: str) -> None:
         """Give a blob a second name, for as long as it is held."""
@@ -154,7 +191,7 @@ class BlobInventory:
                 self.drop(cid)
                 free = self._free_bytes() + reserved_bytes
         if count > free:
-            free_mb = min(self._quota, self._storage.free_bytes()) / MICRO
+            free_mb = min(self.quota_bytes, self._storage.free_bytes()) / MICRO
             reserved_mb = DISK_SPARE_BYTES / MICRO
             message = (
                 f"{self._storage}: {count / MICRO:.1f} MB do not fit: {free_mb:.0f} MB are free, "

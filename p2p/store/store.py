@@ -9,11 +9,10 @@ A namespace (`namespace.py`) passes a longer key in place of each CID.
 
 from __future__ import annotations
 
-import hashlib
 import weakref
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator
 from collections.abc import Set as AbstractSet
-from contextlib import aclosing, asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
@@ -25,13 +24,13 @@ from ...protocol.envelope.cid import CHUNK_BYTES, LEAF_BYTES, chunks_in, cid_of_
 from ...protocol.errors import LocalError, RemoteError
 from ...protocol.ports.machine import Blob, BlobFile, Clock
 from .backends import BlobStorage, FolderStorage, MemoryStorage
-from .intake import Source, chunks_of, chunks_of_stream, size_of
+from .hub_files import HubFileStore
+from .intake import Source, chunks_of, size_of
 from .inventory import NEW, PART, BlobInventory, stored_name
 from .namespace import BlobNamespace
 from .stored_blob import TRAILER, StoredBlob, cid_in, leaves_match, length_of
 
 _log = structlog.get_logger()
-_VERIFIED_KEPT_MS = 60_000  # initial retention of a verified blob, until the caller extends it with `keep`
 
 
 @dataclass(slots=True)
@@ -48,10 +47,10 @@ class BlobStore:
 
     def __init__(self, storage: BlobStorage, quota_bytes: int, clock: Clock) -> None:
         self._storage = storage
-        self._clock = clock
         self._inventory = BlobInventory(storage, quota_bytes, clock)
         self._blobs = self._inventory.blobs
         self._numbers = count()
+        self.hub_files = HubFileStore(storage, self._inventory, clock)
 
     def namespace(self, owner: bytes, inherited: Collection[str] = ()) -> BlobNamespace:
         return BlobNamespace(self, owner, inherited)
@@ -91,21 +90,6 @@ class BlobStore:
                 await self._append(new_blob, chunk)
             return await self._finish(new_blob, until_ms, key_of)
 
-    async def put_verified(self, pieces: AsyncIterable[bytes], size: int, sha256: bytes, name: str) -> bool:
-        """Store a download if it has the expected hash. Otherwise leave nothing behind and return False."""
-        digest = hashlib.sha256()
-        with self._new_blob(size) as new_blob:
-            async with aclosing(chunks_of_stream(pieces)) as chunks:
-                async for chunk in chunks:
-                    if new_blob.size + len(chunk) > size:
-                        return False
-                    digest.update(chunk)
-                    await self._append(new_blob, chunk)
-            if digest.digest() != sha256:
-                return False
-            self._inventory.link(name, await self._finish(new_blob, self._clock.unix_ms() + _VERIFIED_KEPT_MS))
-            return True
-
     @contextmanager
     def _new_blob(self, size: int) -> Iterator[_NewBlob]:
         self._inventory.make_room(length_of(size))
@@ -130,41 +114,14 @@ class BlobStore:
         )
         await self._storage.sync(new_blob.name)
         cid = cid_of_leaves(bytes(new_blob.leaves), new_blob.size)
-        self._commit(new_blob.name, key_of(cid), new_blob.size, until_ms)
+        self._inventory.commit(new_blob.name, key_of(cid), new_blob.size, until_ms)
         return cid
-
-    async def verify(self, cid: str, sha256: bytes, name: str) -> bool:
-        """Hash a whole stored blob, and link it as `name` if the hash matches."""
-        digest = hashlib.sha256()
-        for index in range(chunks_in(self.size(cid) or 0)):
-            if (chunk := self.chunk(cid, index)) is None:
-                return False
-            digest.update(chunk)
-            await trio.lowlevel.checkpoint()
-        if digest.digest() != sha256:
-            return False
-        self.keep(cid, self._clock.unix_ms() + _VERIFIED_KEPT_MS)
-        self._inventory.link(name, cid)
-        return True
 
     def resolve(self, name: str) -> str:
         return self._inventory.resolve(name)
 
     def is_hub_file(self, name: str) -> bool:
         return self._inventory.is_linked(name)
-
-    def _commit(self, name: str, cid: str, size: int, until_ms: int) -> None:
-        """Turn a temporary array into a blob, unless that blob is already complete."""
-        blob = self._blobs.setdefault(cid, StoredBlob(size, until_ms, 0, is_scanned=False))
-        if not blob.is_complete:
-            self._storage.remove(cid + PART)
-            self._storage.rename(name, cid)
-            blob.missing.clear()
-            blob.is_scanned = blob.leaves_verified = True
-            previous_until_ms = blob.until_ms
-            blob.until_ms = until_ms  # as in the new array's trailer, so that `keep` writes a later expiry to it
-            until_ms = max(previous_until_ms, until_ms)
-        self.keep(cid, until_ms)
 
     async def read(self, cid: str, start: int = 0, count: int | None = None) -> bytes | None:
         """Read a range chunk by chunk, yielding to other tasks in between."""

@@ -8,10 +8,12 @@ from dataclasses import dataclass, field
 import trio
 
 from ...protocol.envelope.cid import CHUNK_BYTES, LEAF_BYTES, chunks_in, cid_of_leaves
+from ...protocol.hub import HubFile, digest_cid
 from ...protocol.limits.data import STORED_MAX_BYTES
 
 TRAILER = struct.Struct(">QQQ")  # the fields `until_ms`, `spare_ms` and `size`
 OWNER_SEPARATOR = "@"  # A blob in a namespace is stored under its CID, this character, and a hash of its owner.
+DOWNLOAD_MARK = OWNER_SEPARATOR + "hub-"  # It occurs only in the keys of unfinished hub files.
 
 
 @dataclass(slots=True)
@@ -53,6 +55,11 @@ class StoredBlob:
 def cid_in(key: str) -> str:
     """Return the CID of the blob that is stored under `key`."""
     return key.rsplit(OWNER_SEPARATOR, 1)[0]
+
+
+def download_key(file: HubFile) -> str:
+    """Return the key of an unfinished hub file. An order that misstates the size or the gate gets another key."""
+    return f"{digest_cid(file.sha256)}{DOWNLOAD_MARK}{file.size}{'-gated' if file.gated else ''}"
 
 
 def leaves_match(leaves: bytes, size: int, key: str) -> bool:

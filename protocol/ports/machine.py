@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, Awaitable, Callable, Collection, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from collections.abc import Set as AbstractSet
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
+
+from .hub import HubFileCache
 
 
 class Journal(Protocol):
@@ -123,17 +125,14 @@ class Store(Blobs, Protocol):
         """Pause or resume the deletion of expired blobs. They can still be evicted if their space is needed."""
 
     def is_hub_file(self, name: str) -> bool:
-        """Return whether `put_verified` or `verify` has given this name to a blob."""
+        """Return whether a finished download has given this `HubFile.cid` to a blob."""
 
     def room(self) -> int:
         """Return the number of bytes available for another blob."""
 
-    async def put_verified(self, pieces: AsyncIterable[bytes], size: int, sha256: bytes, name: str) -> bool:
-        """Store a download of `size` bytes if it has this hash; `resolve(name)` then finds it. The caller must `keep`
-        it."""
-
-    async def verify(self, cid: str, sha256: bytes, name: str) -> bool:
-        """Return whether a stored blob has this hash as a whole; if so, `resolve(name)` finds it from now on."""
+    @property
+    def hub_files(self) -> HubFileCache:
+        """The downloads and reservations of hub files."""
 
     def resolve(self, name: str) -> str:
         """Return the CID of the verified blob whose `HubFile.cid` is `name`. Other names are returned unchanged."""

@@ -8,6 +8,7 @@ in a separate namespace, and `retention.py` decides how long they stay.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -20,8 +21,8 @@ from ...protocol import stored
 from ...protocol.bounded_dict import BoundedDict
 from ...protocol.contract.accounts import NO_DIGEST, Contract
 from ...protocol.envelope.envelope import Signed
-from ...protocol.errors import NotReady, Refusal
-from ...protocol.hub import GATED
+from ...protocol.errors import DamagedRecord, NotReady, Refusal, RemoteError
+from ...protocol.hub import GATED, HubFile
 from ...protocol.limits.data import FETCHED_KEPT_S, INDEFINITELY_MS
 from ...protocol.limits.deal import CONTRACTS_KNOWN_MAX, RESULTS_KEPT_S
 from ...protocol.messages.deal import (
@@ -133,6 +134,10 @@ class StoredContract(msgspec.Struct, frozen=True, kw_only=True):
         return claims
 
     @property
+    def hub_files(self) -> tuple[HubFile, ...]:
+        return decode_order(self.order).hub_files if self.order else ()
+
+    @property
     def order_blobs(self) -> tuple[str, ...]:
         order = decode_order(self.order) if self.order else None
         referenced = (*order.blobs, *(file.cid for file in order.hub_files)) if order is not None else ()
@@ -172,11 +177,24 @@ class ContractStore:
 
     def start(self) -> None:
         """Start serving orders, claims and blobs, including those stored before a restart."""
+        self._reserve_weights()
         self.prune()
         self.data.by_contract = self._blobs_to_serve
         self.data.is_unpaid_output = self._is_unpaid_output
         self.chain.party.wire.serve(JUDGED_ORDER, OrderRequest, self._serve_order)
         self.chain.party.wire.serve(CLAIM_FILE, ClaimRequest, self._serve_claim)
+
+    def _reserve_weights(self) -> None:
+        """Protect the hub files of open contracts after a restart. The most complete models get their space first."""
+        weights = self.data.weights
+        models = list[tuple[float, JobId, tuple[HubFile, ...]]]()
+        for key, _ in list(self.chain.party.journal.items(HOLDS_INPUTS)):
+            job = JobId(key.removeprefix(HOLDS_INPUTS))
+            with suppress(DamagedRecord, RemoteError):  # The contract's own task reports a damaged record.
+                if (record := self.get(job)) is not None and (files := record.hub_files):
+                    models.append((weights.missing_bytes(files) / sum(file.size for file in files), job, files))
+        for _, job, files in sorted(models):
+            weights.reserve(job, files)
 
     def kept_until_ms(self) -> int:
         """Return the expiry time for data that is stored now, one week ahead."""
@@ -212,6 +230,7 @@ class ContractStore:
         record = self.get(job) or StoredContract(requester=requester, worker=worker, until_ms=0, inherited_blobs=())
         if worker == self.chain.party.me and "order" in fields:
             self.chain.party.journal.note(HOLDS_INPUTS + job, b"1")
+            self.data.weights.reserve(job, replace(record, **fields).hub_files)
         self._save(job, replace(record, **fields))
         self.prune()
 
@@ -341,6 +360,7 @@ class ContractStore:
                 for cid in record.order_blobs:
                     if (record.requester, cid) not in needed and cid not in record.blobs_outside_namespace:
                         self.data_for(record).blobs.expire(cid, expiry_ms)
+            self.data.weights.release(job)
             journal.note(HOLDS_INPUTS + job, b"")
 
     # serving --------------------------------------------------------------------------------------------------------
@@ -392,7 +412,8 @@ class ContractStore:
             return False
         if cid.startswith(GATED):
             # only the worker has seen the buyer's proof of access, and only for the files of the order
-            is_worker = bool(record.order) and record.worker == self.chain.party.me
+            # A queued job's proof is checked after the download, so the buyer itself is never served.
+            is_worker = bool(record.order) and record.worker == self.chain.party.me and node != record.requester
             return is_worker and any(cid == file.cid for file in decode_order(record.order).gated_files)
         if cid in record.order_blobs:
             return True

@@ -1,13 +1,15 @@
 """Fetches an order's model hub files from the local store, an allowed hub or peers, in that order.
 
-A file is accepted only if its SHA-256 matches the order. A peer's chunk hashes cannot be verified until the file is
-complete, so peers are tried one at a time.
+A file is accepted only if its SHA-256 matches the order. Each source continues where the previous attempt ended. A
+peer's chunk hashes cannot be verified until the file is complete, so peers are tried one at a time.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import AsyncExitStack, aclosing
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import Set as AbstractSet
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from weakref import WeakValueDictionary
@@ -15,12 +17,17 @@ from weakref import WeakValueDictionary
 import structlog
 import trio
 
-from ...protocol.errors import LocalError
+from ...protocol.envelope.cid import CHUNK_BYTES, LEAF_BYTES, chunks_in, leaf_of
+from ...protocol.errors import LocalError, RemoteError
 from ...protocol.hub import HubFile, access_key
-from ...protocol.limits.data import FETCHED_KEPT_S, FROZEN_KEPT_S, HUB_TIMEOUT_S, HUB_WAIT_MAX_S, READS_MAX
-from ...protocol.limits.trade import DATA_MIN_BYTES_PER_S
+from ...protocol.limits.data import (
+    FETCHED_KEPT_S,
+    FROZEN_KEPT_S,
+    RATE_WINDOW_S,
+    READS_MAX,
+)
 from ...protocol.order import AnyOrder
-from ...protocol.ports.hub import HubBusy, HubFailed, WeightHub
+from ...protocol.ports.hub import HubBusy, HubFailed, HubUnavailable, PartialFile, WeightHub
 from ...protocol.ports.machine import Blob, Clock, Store
 from .source import BlobDownload, NotFetched
 
@@ -28,49 +35,91 @@ Peer = Callable[[BlobDownload], Awaitable[None]]  # fetches a whole blob from on
 _log = structlog.get_logger()
 
 
+@dataclass
+class _Transfer:
+    """The lock and the rate of one file's download, which exist while some task needs the file."""
+
+    lock: trio.Lock = field(default_factory=trio.Lock)
+    _received_bytes: int = 0
+    _samples: deque[tuple[float, int]] = field(default_factory=deque)  # Times, and the bytes received until then.
+
+    def record(self, count: int) -> None:
+        now_s = trio.current_time()
+        self._received_bytes += count
+        while self._samples and self._samples[0][0] < now_s - RATE_WINDOW_S:
+            self._samples.popleft()
+        self._samples.append((now_s, self._received_bytes))
+
+    @property
+    def bytes_per_s(self) -> int:
+        now_s = trio.current_time()
+        for time_s, received_bytes in self._samples:
+            if now_s - RATE_WINDOW_S <= time_s < now_s:
+                return round((self._received_bytes - received_bytes) / (now_s - time_s))
+        return 0
+
+
 @dataclass(slots=True)
 class HubFetcher:
     """Downloads hub files into the store. Jobs that need the same file at the same time share one download."""
 
     hubs: Sequence[WeightHub] = ()
-    _locks: WeakValueDictionary[str, trio.Lock] = field(default_factory=WeakValueDictionary)
+    _transfers: WeakValueDictionary[str, _Transfer] = field(default_factory=WeakValueDictionary)
+
+    def is_complete(self, file: HubFile, store: Store) -> bool:
+        # A small blob's CID is its SHA-256, so an order could otherwise pass it off as a hub file.
+        return store.is_hub_file(file.cid) and store.size(store.resolve(file.cid)) is not None
+
+    def stored_bytes(self, file: HubFile, store: Store) -> int:
+        return store.hub_files.stored_bytes(file)
+
+    def rate_of(self, file: HubFile) -> int:
+        """Return the recent rate of a file's download, or 0 if none is running."""
+        transfer = self._transfers.get(file.cid)
+        return transfer.bytes_per_s if transfer is not None and transfer.lock.locked() else 0
 
     async def lend(self, file: HubFile, store: Store, clock: Clock, peers: Sequence[Peer]) -> Blob:
-        """Return a reference to the stored file, downloading it if necessary and caching it for later jobs.
+        """Return a reference to the stored file, after a `fetch` if necessary, and cache it for later jobs."""
+        for _ in range(READS_MAX):
+            await self.fetch(file, store, peers)
+            cid = store.resolve(file.cid)
+            now_ms = clock.unix_ms()
+            store.keep(cid, now_ms + round(1_000 * FETCHED_KEPT_S))
+            store.spare(cid, now_ms + round(1_000 * FROZEN_KEPT_S))
+            if (blob := await store.lend(cid)) is not None:
+                return blob
+        raise _repeatedly_corrupted(file)
 
-        Raises HubFailed, or LocalError(field='disk').
+    async def fetch(self, file: HubFile, store: Store, peers: Sequence[Peer]) -> None:
+        """Download what is missing of a file, for as long as bytes arrive.
+
+        Raises HubUnavailable if a source may deliver it later, HubFailed if none will, or LocalError(field='disk').
         """
-        lock = self._locks.setdefault(file.cid, trio.Lock())
-        async with lock:
-            for _ in range(READS_MAX):
-                # A small blob's CID is its SHA-256, so an order could otherwise pass it off as a hub file.
-                if not store.is_hub_file(file.cid) or store.size(store.resolve(file.cid)) is None:
-                    await self._fetch(file, store, peers)
-                cid = store.resolve(file.cid)
-                now_ms = clock.unix_ms()
-                if (size := store.size(cid)) != file.size:
-                    raise HubFailed(f"{file} has {size} bytes, but the order declares {file.size}")
-                store.keep(cid, now_ms + round(1_000 * FETCHED_KEPT_S))
-                store.spare(cid, now_ms + round(1_000 * FROZEN_KEPT_S))
-                if (blob := await store.lend(cid)) is not None:
-                    return blob
-        raise LocalError(f"{file} is repeatedly corrupted on disk", field="disk", fix="check the disk")
+        transfer = self._transfers.setdefault(file.cid, _Transfer())
+        async with transfer.lock:
+            if not self.is_complete(file, store):
+                await self._try_sources(file, store, peers, transfer)
+        if (size := store.size(store.resolve(file.cid))) != file.size:
+            raise HubFailed(f"{file} has {size} bytes, but the order declares {file.size}")
 
-    async def _fetch(self, file: HubFile, store: Store, peers: Sequence[Peer]) -> None:
+    async def _try_sources(self, file: HubFile, store: Store, peers: Sequence[Peer], transfer: _Transfer) -> None:
         """Try each source in turn. Wait for a busy hub only after all other sources have failed."""
         problems = []
-        sources = [partial(_from_hub, hub, wait=False) for hub in self.hubs]
-        sources += [partial(_from_peer, peer) for peer in peers]
+        failure = HubFailed
+        sources = [("the hub", partial(_from_hub, hub, file, transfer, wait=False)) for hub in self.hubs]
+        sources += [("a peer", partial(_from_peer, peer, file, transfer)) for peer in peers]
         while sources:
-            fetch = sources.pop(0)
+            source_name, download = sources.pop(0)
             try:
-                return await fetch(file, store)
+                return await _complete(file, store, source_name, download)
             except HubBusy:
-                sources.append(partial(fetch, wait=True))
+                sources.append((source_name, partial(download, wait=True)))
             except (HubFailed, NotFetched) as error:
                 _log.warning("hub_file_not_fetched", file=str(file), cause=str(error))
                 problems.append(str(error))
-        raise HubFailed(f"{'; '.join(problems) or 'this node uses no hub'} ({file})")
+                if isinstance(error, HubUnavailable) or (isinstance(error, NotFetched) and error.is_temporary):
+                    failure = HubUnavailable
+        raise failure(f"{'; '.join(problems) or 'this node uses no hub'} ({file})")
 
 
 async def stored_access_key(order: AnyOrder, store: Store) -> bytes:
@@ -84,18 +133,82 @@ async def stored_access_key(order: AnyOrder, store: Store) -> bytes:
     return access_key(samples)
 
 
-async def _from_hub(hub: WeightHub, file: HubFile, store: Store, *, wait: bool) -> None:
-    with trio.move_on_after(HUB_TIMEOUT_S + HUB_WAIT_MAX_S + file.size / DATA_MIN_BYTES_PER_S):
-        async with aclosing(hub.download(file, wait=wait)) as pieces:
-            if not await store.put_verified(pieces, file.size, file.sha256, file.cid):
-                raise HubFailed("the file from the hub does not match its hash")
-        return
-    raise HubFailed(f"the download from the hub is slower than {DATA_MIN_BYTES_PER_S} bytes/s")
+async def _complete(
+    file: HubFile, store: Store, source_name: str, download: Callable[[PartialFile], Awaitable[None]]
+) -> None:
+    """Complete a file from one source. A wrong hash counts against the source only if it sent every byte."""
+    is_resumed = True
+    while is_resumed:
+        with store.hub_files.resume(file) as partial_file:
+            is_resumed = len(partial_file.missing) < chunks_in(file.size)
+            for _ in range(READS_MAX):
+                if partial_file.missing:
+                    await download(partial_file)
+                await partial_file.check_chunks()
+            if partial_file.missing:
+                raise _repeatedly_corrupted(file)
+            if await partial_file.finish():
+                return
+    raise HubFailed(f"the file from {source_name} does not match its hash")
 
 
-async def _from_peer(peer: Peer, file: HubFile, store: Store) -> None:
+def _repeatedly_corrupted(file: HubFile) -> LocalError:
+    return LocalError(f"{file} is repeatedly corrupted on disk", field="disk", fix="check the disk")
+
+
+def _chunk_bytes(file: HubFile, index: int) -> int:
+    return min(CHUNK_BYTES, file.size - index * CHUNK_BYTES)
+
+
+async def _from_hub(
+    hub: WeightHub, file: HubFile, transfer: _Transfer, partial_file: PartialFile, *, wait: bool
+) -> None:
+    """Download each run of missing chunks with one request."""
+    while partial_file.missing:
+        index = min(partial_file.missing)
+        buffer = bytearray()
+        async with aclosing(hub.download(file, start=index * CHUNK_BYTES, wait=wait)) as pieces:
+            async for piece in pieces:
+                transfer.record(len(piece))
+                buffer += piece
+                while index in partial_file.missing and len(buffer) >= (count := _chunk_bytes(file, index)):
+                    partial_file.write(index, bytes(buffer[:count]))
+                    del buffer[:count]
+                    index += 1
+                if index < chunks_in(file.size) and index not in partial_file.missing:
+                    break
+
+
+async def _from_peer(peer: Peer, file: HubFile, transfer: _Transfer, partial_file: PartialFile) -> None:
     async with AsyncExitStack() as stack:
-        arrival = BlobDownload(store, stack, file.cid, file.size, until_ms=0, unverified=True)
-        await peer(arrival)
-        if not await store.verify(arrival.stored, file.sha256, file.cid):
-            raise HubFailed("the file from a peer does not match its hash")
+        await peer(BlobDownload(_PeerChunks(file, transfer, partial_file), stack, file.cid, file.size, until_ms=0))
+
+
+@dataclass(slots=True)
+class _PeerChunks:
+    """A `ChunkSink` that writes a peer's chunks into a partial hub file, if they match the peer's own chunk hashes."""
+
+    file: HubFile
+    transfer: _Transfer
+    partial_file: PartialFile
+    _leaves: bytes = b""
+
+    def leaves(self, cid: str) -> None:
+        return None
+
+    @asynccontextmanager
+    async def bring(
+        self, cid: str, size: int, leaves: bytes, *, until_ms: int, chunks: int | None = None
+    ) -> AsyncIterator[AbstractSet[int]]:
+        if size != self.file.size:
+            raise RemoteError(f"it offers {size} bytes instead of {self.file.size}")
+        self._leaves = leaves
+        yield self.partial_file.missing
+
+    def write(self, cid: str, index: int, chunk: bytes) -> bool:
+        leaf = self._leaves[index * LEAF_BYTES : (index + 1) * LEAF_BYTES]
+        if len(chunk) != _chunk_bytes(self.file, index) or leaf_of(chunk) != leaf:
+            return False
+        self.partial_file.write(index, chunk)
+        self.transfer.record(len(chunk))
+        return True

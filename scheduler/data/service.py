@@ -9,7 +9,7 @@ make us store other data. Several sources are used in parallel, and take over th
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Hashable, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -35,9 +35,10 @@ from ...protocol.units import Buffer, JobId, NodeId, base58
 from ..wire.protocols import JUDGED_ORDER, ORDER
 from ..wire.supervision import plain_nursery
 from ..wire.wire import DATA, Wire, send_frame
-from .hub import HubFetcher
+from .hub import HubFetcher, Peer
 from .places import PeerLimiter
 from .source import BlobDownload, BlobSource, FetchCause, NotFetched
+from .weights import JobWeights, Reservation
 
 T = TypeVar("T")
 AccessRule = Callable[[NodeId], Awaitable[bool]] | Collection[NodeId]
@@ -70,6 +71,12 @@ class DataService:
     )
     _download_limiter: PeerLimiter = field(default_factory=lambda: PeerLimiter(limits.SERVED_PER_PEER_MAX))
     _namespace: Blobs | None = None
+    _reservations: dict[Hashable, Reservation] = field(default_factory=dict)
+
+    @property
+    def weights(self) -> JobWeights:
+        """The hub files of this node's jobs, which all buyers share."""
+        return JobWeights(self.store, self.wire.clock, self.hub, self._reservations)
 
     @property
     def blobs(self) -> Blobs:
@@ -81,10 +88,8 @@ class DataService:
         return replace(self, _namespace=None if buyer == self.wire.me else self.store.namespace(buyer, inherited))
 
     def keep(self, cid: str, until_ms: int) -> None:
-        """Keep a blob or a hub file at least until `until_ms`."""
+        """Keep a blob at least until `until_ms`. Hub files are kept by reservations in `weights` instead."""
         self.blobs.keep(cid, until_ms)
-        if self.store.is_hub_file(cid):
-            self.store.keep(self.store.resolve(cid), until_ms)
 
     def start(self) -> None:
         self.wire.transport.serve_stream(DATA, self.serve)
@@ -206,12 +211,15 @@ class DataService:
 
         Raise HubFailed if all of them fail.
         """
-        remote_nodes = [node for node in dict.fromkeys(peers) if node != self.wire.me][: limits.SOURCES_MAX]
-        sources = [
-            partial(self._download_from, sources=[BlobSource(self.wire, node, job, self._download_limiter)])
-            for node in remote_nodes
-        ]
-        return await self.hub.lend(file, self.store, self.wire.clock, sources)
+        return await self.hub.lend(file, self.store, self.wire.clock, self.hub_peers(peers, job))
+
+    def hub_peers(self, nodes: Sequence[NodeId], job: JobId) -> list[Peer]:
+        """Return the functions that download a job's hub files from these nodes."""
+
+        async def download(node: NodeId, arrival: BlobDownload) -> None:
+            await self._download_from(arrival, [BlobSource(self.wire, node, job, self._download_limiter)])
+
+        return [partial(download, node) for node in dict.fromkeys(nodes) if node != self.wire.me][: limits.SOURCES_MAX]
 
     async def require_delivery(self, cid: str, sources: Sequence[NodeId], *, job: JobId, max_bytes: int) -> None:
         """Download a second copy of a stored blob and discard it, as proof that a source has more than its CID."""
@@ -275,7 +283,7 @@ class DataService:
 
     async def _download_from(self, arrival: BlobDownload, sources: list[BlobSource]) -> None:
         """Download from the sources in rounds, until the blob is complete or every source has failed for good."""
-        size_and_leaves = None if arrival.unverified else arrival.store.leaves(arrival.cid)
+        size_and_leaves = arrival.store.leaves(arrival.cid)
         if size_and_leaves is not None and size_and_leaves[0] <= arrival.max_bytes:
             await arrival.begin(*size_and_leaves)
         while not arrival.done:
@@ -336,6 +344,7 @@ async def gather_order(
     juror: Download | None = None,
     holders: Sequence[NodeId] = (),
     on_hub: Callable[[], None] = lambda: None,
+    with_hub_files: bool = True,
 ) -> Order:
     """Download an order's blobs and hub files, which may total at most `max_total_bytes` bytes.
 
@@ -364,7 +373,7 @@ async def gather_order(
                 if not juror and data.is_unpaid_output is not None and await data.is_unpaid_output(cid, job):
                     await data.require_delivery(cid, nodes, job=job, max_bytes=max_bytes)
                 blobs[cid] = await data.lend(cid, nodes, job=job, max_bytes=max_bytes, keep_cached=keep_cached)
-        for file in order.hub_files:
+        for file in order.hub_files if with_hub_files else ():
             on_hub()
             blobs[file.cid] = await data.lend_hub_file(file, holders, job=job)
         nursery.cancel_scope.cancel()

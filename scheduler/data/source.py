@@ -12,23 +12,23 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import AsyncIterator, Mapping
 from collections.abc import Set as AbstractSet
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from enum import Enum
+from typing import Protocol
 
 import trio
 
 from ...protocol.causes import ID_SHOWN_CHARS
 from ...protocol.contract.footprint import mbit_text
 from ...protocol.envelope import codec
-from ...protocol.envelope.cid import CHUNK_BYTES, LEAF_BYTES, chunks_in, cid_of_leaves, leaf_of
+from ...protocol.envelope.cid import CHUNK_BYTES, LEAF_BYTES, chunks_in, leaf_of
 from ...protocol.errors import PeerUnreachable, RemoteError, TransientError
 from ...protocol.limits.data import ANSWER_S, RANGE_CHUNKS, SLOW_AFTER_S, SLOW_TICK_S, TRIES_MAX
 from ...protocol.limits.trade import DATA_MIN_BYTES_PER_S
 from ...protocol.limits.verification import UPLOAD_MIN_BYTES_PER_S
 from ...protocol.messages.deal import DataAnswer, DataRange, DataRequest, Given
-from ...protocol.ports.machine import Blobs
 from ...protocol.ports.transport import Stream
 from ...protocol.units import JobId, NodeId, base58
 from ..wire.supervision import plain_nursery
@@ -71,6 +71,11 @@ class NotFetched(TransientError):
         )
         super().__init__(f"a download failed: {summary or 'no peer is known to have it'} (blob {cid})")
 
+    @property
+    def is_temporary(self) -> bool:
+        """Whether some source failed only because of its connection or its load."""
+        return any(cause in (*_RETRYABLE, FetchCause.SLOW) for cause, _ in self.failures.values())
+
 
 _ANSWER_BYTES = 128
 _DECLINED = {Given.REFUSED: FetchCause.REFUSED, Given.ABSENT: FetchCause.ABSENT, Given.BUSY: FetchCause.BUSY}
@@ -86,6 +91,16 @@ class _Failed(Exception):
         super().__init__(detail)
 
 
+class ChunkSink(Protocol):
+    """The methods of `Blobs` through which a download stores its chunks."""
+
+    def leaves(self, cid: str) -> tuple[int, bytes] | None: ...
+    def bring(
+        self, cid: str, size: int, leaves: bytes, *, until_ms: int, chunks: int | None = None
+    ) -> AbstractAsyncContextManager[AbstractSet[int]]: ...
+    def write(self, cid: str, index: int, chunk: bytes) -> bool: ...
+
+
 @dataclass(slots=True, eq=False)
 class BlobDownload:
     """The state of a download, shared by its sources, which each take the next missing chunks.
@@ -93,14 +108,12 @@ class BlobDownload:
     Space in the store stays reserved until `stack` closes.
     """
 
-    store: Blobs
+    store: ChunkSink
     stack: AsyncExitStack
     cid: str
     max_bytes: int
     until_ms: int
     chunk_indices: AbstractSet[int] | None = None  # The chunks to download, or None for all.
-    unverified: bool = False  # True if `cid` is a whole-file hash, against which leaves cannot be verified.
-    stored: str = ""  # The blob's CID in the store, once its leaves are known.
     size: int = 0
     missing: AbstractSet[int] = frozenset()
     todo: deque[int] = field(default_factory=deque)  # Chunks not yet requested from any source.
@@ -114,9 +127,8 @@ class BlobDownload:
         """
         async with self._begin_lock:
             if not self.has_leaves:
-                self.stored = cid_of_leaves(leaves, size) if self.unverified else self.cid
                 chunks = None if self.chunk_indices is None else len(self.chunk_indices)
-                reservation = self.store.bring(self.stored, size, leaves, until_ms=self.until_ms, chunks=chunks)
+                reservation = self.store.bring(self.cid, size, leaves, until_ms=self.until_ms, chunks=chunks)
                 self.missing = await self.stack.enter_async_context(reservation)
                 self.size = size
                 self.has_leaves = True
@@ -209,7 +221,7 @@ class BlobSource:
                     await stream.send(codec.encode(DataRange(first=span[0], count=len(span))))
                 if not in_flight:
                     return
-                if not arrival.store.write(arrival.stored, in_flight[0], await self._receive_frame(stream)):
+                if not arrival.store.write(arrival.cid, in_flight[0], await self._receive_frame(stream)):
                     raise _Failed(FetchCause.WRONG, f"chunk {in_flight[0]} does not match its hash")
                 in_flight.popleft()
                 self._chunks_received += 1
@@ -226,7 +238,7 @@ class BlobSource:
         if len(chunk) != size or leaf_of(chunk) != leaves:
             raise _Failed(FetchCause.WRONG, "its chunk does not match the hash")
         await arrival.begin(size, leaves)
-        arrival.store.write(arrival.stored, 0, chunk)
+        arrival.store.write(arrival.cid, 0, chunk)
 
     @asynccontextmanager
     async def _open_stream(self) -> AsyncIterator[Stream]:

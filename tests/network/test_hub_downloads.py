@@ -230,7 +230,7 @@ def pauses(monkeypatch):
     async def sleep(seconds):
         taken["ours"].append(seconds)
 
-    monkeypatch.setattr("cyxnode.node.hub.trio", SimpleNamespace(sleep=sleep))
+    monkeypatch.setattr("cyxnode.node.hub.trio", SimpleNamespace(sleep=sleep, move_on_after=trio.move_on_after))
     monkeypatch.setattr("cyxnode.node.hub.HUB_RETRY_DELAYS_S", HUB_RETRY_DELAYS_S)
     for module in "huggingface_hub.utils._http", "huggingface_hub.file_download":
         monkeypatch.setattr(f"{module}.time", SimpleNamespace(sleep=taken["reference"].append))
