@@ -26,6 +26,11 @@ async def test_who_serves_a_gated_file(me, changes, served) -> None:
     order = replace(decode_order(ORDER), **changes)
     record = StoredContract(requester=BUYER, worker=WORKER, until_ms=0, order=encode_order(order), blobs=(FILE.cid,))
     party = SimpleNamespace(me=me, journal={PREFIX + JOB: stored.encode(record)})
-    records = ContractStore(SimpleNamespace(party=party), None)
+
+    async def recent(job):
+        return SimpleNamespace(claim=SimpleNamespace(jury=(JUROR,)))
+
+    records = ContractStore(SimpleNamespace(party=party, recent=recent), None)
     assert await records._may_fetch_blob(order.train, JOB, BUYER)
-    assert await records._may_fetch_blob(FILE.cid, JOB, BUYER) == served
+    assert await records._may_fetch_blob(FILE.cid, JOB, JUROR) == served
+    assert not await records._may_fetch_blob(FILE.cid, JOB, BUYER)
