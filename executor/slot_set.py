@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from typing import Protocol, Self
@@ -36,6 +36,9 @@ class SlotRunner(Protocol):
 
     def interrupt(self) -> None:
         """End the slot's work sessions, discarding the step in progress."""
+
+    def set_released(self, is_released: bool) -> None:
+        """Keep warm workers and jurors off the slot's GPU, or allow them again."""
 
     def work(self, order: Order, others: Sequence[Self] = ()) -> AbstractAsyncContextManager[WorkSession]:
         """Open a work session on this slot and on `others`, which must have the same fingerprint and host."""
@@ -98,6 +101,11 @@ class SlotSet:
         if slot in self.runners:
             self.runners[slot].interrupt()
 
+    def set_released(self, slots: Collection[str]) -> None:
+        """Release the GPUs of these slots, and use all others again."""
+        for name, runner in self.runners.items():
+            runner.set_released(name in slots)
+
     @asynccontextmanager
     async def work(self, order: Order) -> AsyncIterator[WorkSession]:
         """Open a session on the slots in the order's placement. Raises DeviceFailed if one has been removed."""
@@ -120,9 +128,10 @@ class SlotSet:
         """
         precision = precision_of(task.pool)
 
-        def suitability(runner: SlotRunner) -> tuple[bool, bool, bool, int]:
+        def suitability(runner: SlotRunner) -> tuple[bool, bool, bool, bool, int]:
             slot = runner.slot
-            return precision in slot.precisions, not slot.failure, slot.kind == "cuda", slot.memory_mb
+            is_gpu = slot.kind == "cuda"
+            return precision in slot.precisions, not slot.failure, is_gpu, not slot.is_released, slot.memory_mb
 
         if not self.runners:
             raise DeviceFailed("this node has no slot at the moment")

@@ -170,6 +170,10 @@ class DeviceFailed(ExecutionFailed):
     the order or about a claim, so nobody is blamed or slashed for it."""
 
 
+class DeviceBusy(DeviceFailed):
+    """The device is paused, or other work has taken its memory. The same task can succeed later."""
+
+
 class SlotLost(DeviceFailed):
     """The machine that hosts a slot is gone. Its earlier work is valid, so the job resumes from a checkpoint."""
 

@@ -15,8 +15,7 @@ class DeviceSlot:
     """One GPU, or a group of CPU cores, at the moment of reading. Memory is in MB of 10^6 bytes.
 
     `ram_mb` and `vram_mb` are what a new job could have now, so they change from one reading to the next. `judging_mb`
-    follows from the size of the machine alone, because a juror pays for a transaction whenever it changes. It is
-    0 while other programs leave the machine practically no RAM.
+    and the capacities follow from the size of the machine alone.
     """
 
     kind: SlotKind
@@ -40,6 +39,11 @@ class DeviceSlot:
     failure: str = ""  # why it takes no jobs; empty while it works
     also_computes: frozenset[bytes] = frozenset()  # fingerprints that it reproduces with another number of threads
     runs_ranks: bool = True  # whether it can compute a job together with other slots
+    capacity_mb: int = 0  # the device memory that a job could have if nothing else ran; 0 if it is unknown
+    ram_capacity_mb: int = 0  # the RAM that a job could have then; 0 if it is unknown
+    spare_judging_mb: int | None = None  # the part of `judging_mb` that other programs leave; None for all of it
+    cpu_judging_mb: int = 0  # the memory of the largest job that the CPU can verify in place of this GPU
+    is_released: bool = False  # the owner has taken this GPU back, so no warm worker or juror uses it
 
     @property
     def memory_mb(self) -> int:
@@ -92,14 +96,15 @@ def main_slot(slots: Sequence[DeviceSlot]) -> DeviceSlot:
     return next((slot for slot in slots if not slot.failure), slots[0] if slots else NO_SLOT)
 
 
-def judging_mb(slots: Sequence[DeviceSlot], precision: str | None = None) -> int:
-    """Return the memory of the largest job that a node can verify in a precision.
-
-    If any GPUs support the precision, only they count. With a result of 0 the node cannot verify, and leaves the pool.
-    """
+def judging_slots(slots: Sequence[DeviceSlot], precision: str | None = None) -> list[DeviceSlot]:
+    """Return the slots that verify jobs of a precision. If any GPUs support it, only they count."""
     usable_slots = [slot for slot in slots if not slot.failure and (precision is None or precision in slot.precisions)]
-    gpus = [slot for slot in usable_slots if slot.kind == "cuda"]
-    return max((slot.judging_mb for slot in gpus or usable_slots), default=0)
+    return [slot for slot in usable_slots if slot.kind == "cuda"] or usable_slots
+
+
+def judging_mb(slots: Sequence[DeviceSlot], precision: str | None = None) -> int:
+    """Return the memory of the largest job that a node can verify in a precision, when nothing else runs on it."""
+    return max((slot.judging_mb for slot in judging_slots(slots, precision)), default=0)
 
 
 def device_text(slot: DeviceSlot) -> str:

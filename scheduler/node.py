@@ -32,6 +32,7 @@ from .contract.records import ContractStore
 from .contract.retention import prune_periodically
 from .contract.stake import StakeKeeper
 from .contract.watcher import NO_JOB
+from .juror.capacity import JudgingCapacity
 from .juror.juror import Juror
 from .juror.registration import JurorRegistrar
 from .peers.known import KnownPeers
@@ -87,9 +88,9 @@ class Node:
         self.compute = compute
         self.settings = settings
         self.conversations = conversations
-        self.juror = Juror(chain, records, compute, settings.rate_micro_per_s)
+        self.juror = Juror(chain, records, compute, JudgingCapacity(compute), settings.rate_micro_per_s)
         stake_keeper = StakeKeeper(party.ledger, settings.stake_grows and faucet is not None, faucet)
-        self.registrar = JurorRegistrar(chain, compute, data.store, settings.judges_least)
+        self.registrar = JurorRegistrar(chain, self.juror.capacity, data.store, settings.judges_least)
         self.offers = OfferSource(settings, data, serves_models=conversations is not None)
         throughput = Throughput(party.journal, party.wire.clock, settings.mflop_per_s, main_slot(compute.slots).kind)
         self.bidder = self.offers.bidder = Bidder(
@@ -232,6 +233,7 @@ class Node:
         self.worker.hand_over("the worker's owner paused it", hand_over)
         if self.conversations is not None and main_slot(slots).name in paused:
             self.conversations.interrupt("the worker's owner paused it")
+        self.juror.capacity.set_paused(hand_over)
         self.registrar.set_paused(bool(hand_over) and all(slot.failure or slot.name in hand_over for slot in slots))
 
     async def leave(self, *, drain: bool = False) -> None:
@@ -250,7 +252,7 @@ class Node:
                 nursery.start_soon(self.conversations.leave)
 
     def duties(self) -> Duties:
-        return Duties(len(self.worker.runs), len(self.juror.verifications))
+        return Duties(len(self.worker.runs), len(self.juror.active_verifications()))
 
     async def wait_for_duties(self, report: Callable[[Duties], None]) -> None:
         """Wait until no contract or verification is open, and call `report` whenever their counts change."""

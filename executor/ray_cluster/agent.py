@@ -153,6 +153,8 @@ class MachineAgent:
             self._sessions[session].stop()
         for slot, _ in new.interrupted.items() - old.interrupted.items():
             self._slots.interrupt(slot)
+        if new.released != old.released:
+            self._slots.set_released(new.released)
         if new.prepared != old.prepared:
             self._slots.prepare()
         KeptCheckpoints(self._scratch, b"").discard(lambda job: job not in new.jobs and not self._open_jobs[job])

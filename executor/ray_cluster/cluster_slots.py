@@ -34,6 +34,9 @@ class RemoteSlot:
     def suspend(self, suspended: bool) -> None:
         self.link.suspend(self._name, suspended)
 
+    def set_released(self, is_released: bool) -> None:
+        self.link.set_released(self._name, is_released)
+
     def interrupt(self) -> None:
         self.link.interrupt(self._name)
 

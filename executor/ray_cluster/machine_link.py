@@ -117,6 +117,10 @@ class MachineLink:
     def stop(self, session: int) -> None:
         self._set_directives(replace(self._directives, stopped=self._directives.stopped | {session}))
 
+    def set_released(self, slot: str, is_released: bool) -> None:
+        if is_released != (slot in self._directives.released):
+            self._set_directives(replace(self._directives, released=self._directives.released ^ {slot}))
+
     def suspend(self, slot: str, suspended: bool) -> None:
         others = self._directives.suspended - {slot}
         self._set_directives(replace(self._directives, suspended=others | {slot} if suspended else others))

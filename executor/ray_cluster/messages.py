@@ -30,6 +30,7 @@ class Directives:
     stopped: frozenset[int]  # sessions
     prepared: int  # counts the hints that work will come soon
     interrupted: dict[str, int]  # by slot: counts the demands to drop the current step
+    released: frozenset[str] = frozenset()  # slots whose GPU the owner has taken back
 
 
 NO_DIRECTIVES = Directives(frozenset(), frozenset(), frozenset(), 0, {})

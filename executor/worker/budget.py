@@ -16,9 +16,6 @@ from pathlib import Path
 from ..device.memory import Memory, host_memory
 from .pipes import WorkerPipe
 
-STARVED_BELOW_BYTES = 250 * 10**6  # A juror's process does not fit if other programs leave less RAM than this.
-RECOVERED_FROM_BYTES = 500 * 10**6  # The gap between the two thresholds keeps a node from flapping.
-
 
 @dataclass(slots=True)
 class HostBudget:
@@ -35,7 +32,6 @@ class HostBudget:
     read_ram: Callable[[], Memory] = host_memory
     sessions: list[WorkerPipe] = field(default_factory=list)
     _jurors: int = 0
-    _starved: bool = False
     _growth: dict[object, tuple[str, Callable[[], int]]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -49,16 +45,15 @@ class HostBudget:
         """Return one slot's share of RAM, including its leases. It shrinks when other programs take memory."""
         return min(self.memory_bytes, free_bytes + self._leased_bytes()) // self.slot_count
 
-    def is_starved(self, free_bytes: int) -> bool:
-        """Return whether other programs leave too little RAM for verification.
+    def spare_bytes(self, free_bytes: int) -> int | None:
+        """Return the RAM that other programs leave us.
 
-        The previous answer is kept while one of our processes uses an unknown amount: a juror, or a session that has
-        not reported its lease.
+        The result is None while one of our processes uses an unknown amount: a juror, or a session that has not
+        reported its lease.
         """
-        if not self._jurors and all(pipe.lease.ram_bytes for pipe in self.sessions if pipe.alive):
-            threshold = RECOVERED_FROM_BYTES if self._starved else STARVED_BELOW_BYTES
-            self._starved = free_bytes + self._leased_bytes() < threshold
-        return self._starved
+        if self._jurors or not all(pipe.lease.ram_bytes for pipe in self.sessions if pipe.alive):
+            return None
+        return free_bytes + self._leased_bytes()
 
     @contextmanager
     def judging(self) -> Iterator[None]:

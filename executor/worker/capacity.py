@@ -21,11 +21,11 @@ from ..limits import SLOT_THREADS_MAX
 from .budget import HostBudget
 from .family import ProcessFamily
 from .pipes import WorkerPipe
+from .spare_memory import STEP_BYTES, SpareMemory
 from .wire import MemoryLease, Ready
 
 READING_VALID_S = 1.0  # cache time of a reading, since announces may arrive faster than the driver answers
 JUDGING_VRAM_SHARE = 0.9  # the driver and CUDA's contexts take the rest
-REGISTERED_STEP_MB = 250  # memory is rounded to this, as the reported total varies slightly between boots
 BF16_MIN_CAPABILITY = 8.0  # older GPUs have no bf16 arithmetic
 
 
@@ -35,7 +35,8 @@ def default_memory_bytes() -> int:
 
 
 def _rounded(count: int) -> int:
-    return count - count % (REGISTERED_STEP_MB * MICRO) or count
+    """Round a total down, since it varies slightly between boots."""
+    return count - count % STEP_BYTES or count
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,18 +84,28 @@ class SlotCapacity:
         )
         self.gpu_id = ""
         self.mflop_per_s = dict[str, int]()
+        gpu = ready.gpu
+        self._judging_bytes = (
+            budget.memory_bytes if gpu is None else _rounded(int(JUDGING_VRAM_SHARE * gpu.total_bytes))
+        )
+        self._spare_ram = SpareMemory(min(budget.memory_bytes, self._judging_bytes))
+        self._spare_vram = SpareMemory(self._judging_bytes)
 
     def slot(self) -> DeviceSlot:
         """Return a snapshot of the slot's current state."""
         gpu = self._ready.gpu
-        memory_bytes = self._budget.memory_bytes
-        judging_bytes = memory_bytes if gpu is None else _rounded(int(JUDGING_VRAM_SHARE * gpu.total_bytes))
+        ram_share_bytes = self._budget.memory_bytes // self._budget.slot_count
+        self._free_memory()
+        spare_ram_mb = self._spare_ram.steady_bytes // MICRO
+        spare_vram_mb = self._spare_vram.steady_bytes // MICRO if spare_ram_mb else 0  # Its process needs RAM too.
         lease = self._total_lease()
         return DeviceSlot(
             kind="cpu" if gpu is None else "cuda",
             devices=(self._ready.device,),
             ram_mb=self.job_ram_bytes() // MICRO,
-            judging_mb=0 if self._budget.is_starved(self._free_memory()[0]) else judging_bytes // MICRO,
+            judging_mb=self._judging_bytes // MICRO,
+            spare_judging_mb=spare_ram_mb if gpu is None else spare_vram_mb,
+            cpu_judging_mb=0 if gpu is None else spare_ram_mb,
             vram_mb=self._vram_bytes() // MICRO,
             fingerprint=self._fingerprint,
             mflop_per_s=dict(self.mflop_per_s),
@@ -108,7 +119,13 @@ class SlotCapacity:
             reserved_ram_mb=lease.ram_bytes // MICRO,
             reserved_vram_mb=lease.vram_bytes // MICRO,
             also_computes=self._also_computes,
+            capacity_mb=(ram_share_bytes if gpu is None else max(self._judging_bytes, gpu.free_bytes)) // MICRO,
+            ram_capacity_mb=ram_share_bytes // MICRO,
         )
+
+    def refresh(self) -> None:
+        """Discard the cached reading, because a process has just ended."""
+        self._reading = None
 
     def job_ram_bytes(self) -> int:
         """Return the RAM available to a new job."""
@@ -172,7 +189,15 @@ class SlotCapacity:
             self._utilization = self._cpu_utilization() if gpu is None else self._read_utilization(gpu.uuid)
             vram = None if gpu is None else self._read_vram(gpu.uuid)
             self._reading = time.monotonic(), self._budget.read_ram().free_bytes, vram
+            self._record_spare_memory(*self._reading)
         return self._reading[1:]
+
+    def _record_spare_memory(self, now_s: float, free_ram: int, free_vram: int | None) -> None:
+        if (spare_ram := self._budget.spare_bytes(free_ram)) is None:
+            return
+        self._spare_ram.record(spare_ram, now_s)
+        if free_vram is not None:
+            self._spare_vram.record(free_vram + self._total_lease().vram_bytes, now_s)
 
     def _cpu_utilization(self) -> float:
         return min(

@@ -16,6 +16,7 @@ import trio
 from ..limits import SESSION_IDLE_S
 from .pipes import WorkerPipe
 
+EXIT_POLL_S = 0.01
 log = structlog.get_logger()
 
 
@@ -25,6 +26,21 @@ class ProcessLimiter:
     def __init__(self, limit: int) -> None:
         self._semaphore = trio.Semaphore(limit)
         self._pipes = list[WorkerPipe]()
+        self._unblocked: trio.Event | None = None
+
+    async def block(self) -> None:
+        """Kill all processes and wait for their end. No other starts until `unblock`."""
+        self._unblocked = self._unblocked or trio.Event()
+        pipes = tuple(self._pipes)
+        for pipe in pipes:
+            pipe.kill()
+        while any(pipe.alive for pipe in pipes):  # noqa: ASYNC110 -- trio has no event for a child's end
+            await trio.sleep(EXIT_POLL_S)
+
+    def unblock(self) -> None:
+        if self._unblocked is not None:
+            self._unblocked.set()
+            self._unblocked = None
 
     @asynccontextmanager
     async def hold(self, worker: AbstractAsyncContextManager[WorkerPipe]) -> AsyncIterator[WorkerPipe]:
@@ -32,6 +48,8 @@ class ProcessLimiter:
         await self._acquire()
         pipe: WorkerPipe | None = None
         try:
+            while self._unblocked is not None:
+                await self._unblocked.wait()
             async with worker as pipe:
                 self._pipes.append(pipe)
                 yield pipe

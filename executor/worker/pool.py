@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager, suppress
 import structlog
 import trio
 
-from ...protocol.errors import CyxError, ExecutionFailed
+from ...protocol.errors import CyxError, DeviceBusy, ExecutionFailed
 from ..device.class_digest import class_digest
 from ..limits import GPU_RETRY_S, WARM_IDLE_MAX_S, WORKER_FORK_TIMEOUT_S
 from .pipes import WorkerPipe
@@ -48,6 +48,9 @@ class Pool:
         self._prepare_lock = trio.Lock()
         self._retired: list[WorkerPipe] = []
         self._sessions = 0
+        self._keeps_warm = True
+        self._preparation = trio.CancelScope()
+        self._startup = trio.CancelScope()
         self.failure = ""
         """The error of the last start, if it failed. Starts are retried while the pool is held."""
         self._adopt(first, ready)
@@ -55,14 +58,33 @@ class Pool:
     def prepare(self) -> None:
         """Prepare a worker in the background, and reset the idle timer."""
         self._last_used_s = trio.current_time()
-        if not self._prepare_lock.locked():
+        if not self._prepare_lock.locked() or self._preparation.cancel_called:
             self._nursery.start_soon(self._prepare)
+
+    def keep_warm(self, keeps_warm: bool) -> None:
+        """Allow or forbid a warm process, even if the pool is held. Without one, each session starts its own."""
+        self._keeps_warm = keeps_warm
+        if not keeps_warm:
+            self._preparation.cancel()
+            if self._warm is not None and not self._forks:  # A fork server never has a GPU open.
+                self._warm.kill()
+                self._nursery.start_soon(self._warm.close)
+                self._warm = None
+        elif self._holders:
+            self.prepare()
+
+    def abort_start(self) -> None:
+        """Kill the process that is starting, if there is one. Its session fails with DeviceBusy."""
+        self._startup.cancel()
 
     async def hold(self) -> None:
         """Keep a warm process until `release`, even when idle. Raises ExecutionFailed if none can be started."""
         self._holders += 1
         try:
-            await self._warm_up()
+            if self._keeps_warm:
+                await self._warm_up()
+            if not self._keeps_warm:  # This may have changed during the start.
+                self.keep_warm(False)
         except BaseException:
             self.release()
             raise
@@ -118,16 +140,23 @@ class Pool:
 
     async def _prepare(self) -> None:
         async with self._prepare_lock:
-            try:
-                warm = await self._warm_up()
-                if self._forks and self._next is None:
-                    self._next = await fork(warm)
-            except CyxError as error:
-                log.warning("worker_not_started", cause=str(error))
-            while self.failure and self._holders:
-                await trio.sleep(GPU_RETRY_S)
-                with suppress(CyxError):
-                    await self._warm_up()
+            with trio.CancelScope() as self._preparation:
+                if self._keeps_warm:
+                    await self._prepare_worker()
+            if not self._keeps_warm:  # A start can finish although it was cancelled.
+                self.keep_warm(False)
+
+    async def _prepare_worker(self) -> None:
+        try:
+            warm = await self._warm_up()
+            if self._forks and self._next is None:
+                self._next = await fork(warm)
+        except CyxError as error:
+            log.warning("worker_not_started", cause=str(error))
+        while self.failure and self._holders:
+            await trio.sleep(GPU_RETRY_S)
+            with suppress(CyxError):
+                await self._warm_up()
 
     async def _warm_up(self) -> WorkerPipe:
         """Return the warm process, starting it if necessary. Concurrent callers share one start."""
@@ -136,17 +165,22 @@ class Pool:
                 return self._warm
             if self._warm is not None:
                 await self._warm.close()
-            try:
-                pipe, ready = await self._start()
-                if class_digest(ready.description) != self._fingerprint:
-                    await pipe.close()
-                    raise ExecutionFailed("the hardware fingerprint of this machine has changed: restart the node")
-            except CyxError as error:
-                self.failure = str(error)
-                raise
-            self.failure = ""
-            self._adopt(pipe, ready)
-            return pipe
+            with trio.CancelScope() as self._startup:
+                return await self._start_warm()
+            raise DeviceBusy("the machine is going to sleep")
+
+    async def _start_warm(self) -> WorkerPipe:
+        try:
+            pipe, ready = await self._start()
+            if class_digest(ready.description) != self._fingerprint:
+                await pipe.close()
+                raise ExecutionFailed("the hardware fingerprint of this machine has changed: restart the node")
+        except CyxError as error:
+            self.failure = str(error)
+            raise
+        self.failure = ""
+        self._adopt(pipe, ready)
+        return pipe
 
     def _adopt(self, pipe: WorkerPipe, ready: Ready) -> None:
         self._warm = pipe

@@ -14,7 +14,7 @@ from pathlib import Path
 import trio
 
 from ...protocol.contract.pools import is_large
-from ...protocol.errors import LocalError
+from ...protocol.errors import DeviceBusy, DeviceFailed, LocalError
 from ...protocol.inference import InferTask
 from ...protocol.limits.data import LOAD_MB_PER_S
 from ...protocol.limits.shared import MICRO
@@ -76,6 +76,7 @@ class ProcessRunner:
         self._judging_limiter = ProcessLimiter(WORKERS_MAX)
         self.capacity = SlotCapacity(ready, budget, name, settings.cores)
         self.capacity.gpu_id = settings.gpu
+        self._is_released = False
         self.disqualified = ""
         """Why the slot must take no jobs although its workers start."""
 
@@ -98,7 +99,8 @@ class ProcessRunner:
         """
         slot = self.capacity.slot()
         failure = self.disqualified or (self._pool.failure if slot.kind == "cuda" else "")
-        return replace(slot, failure=failure, runs_ranks=can_run_ranks(self._settings, self._first.ready))
+        runs_ranks = can_run_ranks(self._settings, self._first.ready)
+        return replace(slot, failure=failure, runs_ranks=runs_ranks, is_released=self._is_released)
 
     @property
     def execution_class(self) -> bytes:
@@ -143,14 +145,37 @@ class ProcessRunner:
         """End the work sessions, discarding the step in progress."""
         self.capacity.interrupt()
 
+    def set_released(self, is_released: bool) -> None:
+        """Keep warm workers and jurors off the slot's GPU, or allow them again. Work sessions can still be opened."""
+        if self._first.ready.gpu is not None and is_released != self._is_released:
+            self._is_released = is_released
+            self._pool.keep_warm(not is_released)
+
+    async def block_gpu(self) -> None:
+        """Kill the work sessions that remain on a released GPU, and make new ones wait for `unblock_gpu`."""
+        if self._is_released:
+            self._pool.abort_start()
+            await self._work_limiter.block()
+
+    def unblock_gpu(self) -> None:
+        self._work_limiter.unblock()
+
     def work(self, order: Order, others: Sequence[ProcessRunner] = ()) -> AbstractAsyncContextManager[ProcessWork]:
         """Open a training or prediction session, in a warm worker if possible. At most WORKERS_MAX run at a time."""
         return self._work(order, (self, *others))
 
     async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
-        """Verify a claim as described in `code_paths.py`. Raises DeviceFailed if our hardware cannot give a verdict."""
+        """Verify a claim as described in `code_paths.py`.
+
+        Raises DeviceFailed if our hardware cannot give a verdict, and DeviceBusy if it only lacks free memory.
+        """
 
         async def verify(path: WorkerSettings) -> Finding:
+            if path.device != "cpu" and self._is_released:
+                raise DeviceBusy("the owner has paused the GPU")
+            # A CPU that runs out of paid time would refuse the claim, so a large job waits for the GPU.
+            if path.device != self._settings.device and is_large(task.pool) and self._is_gpu_taken(task.memory_mb):
+                raise DeviceBusy("the GPU is in use")
             worker = self._pool.worker() if path == self._settings else single_worker(path)
             async with self._judging_limiter.hold(worker) as pipe:
                 load = replace(_pass_files(order, pipe), memory_bytes=self.capacity.judging_ram_bytes())
@@ -158,11 +183,26 @@ class ProcessRunner:
                 return await juror.judge(task, result, show)
 
         needed_mb = task.memory_mb
-        fits_gpu = needed_mb <= self.slot.vram_mb
+        fits_gpu = needed_mb <= self.slot.vram_mb and not self._is_released
         fits_cpu = needed_mb * MICRO <= self.capacity.judging_ram_bytes()
         paths = code_paths(self._settings, fits_gpu=fits_gpu, fits_cpu=fits_cpu, large=is_large(task.pool))
-        with self._budget.judging():
-            return await confirmed_finding(paths, verify)
+        try:
+            with self._budget.judging():
+                return await confirmed_finding(paths, verify)
+        except DeviceFailed as error:
+            self.capacity.refresh()
+            slot = self.slot
+            free_mb = slot.vram_mb if slot.kind == "cuda" else self.capacity.judging_ram_bytes() // MICRO
+            had_room = fits_gpu if slot.kind == "cuda" else fits_cpu
+            if needed_mb <= slot.judging_mb and (self._is_released or not had_room or free_mb < needed_mb):
+                raise DeviceBusy(f"the juror waits for {needed_mb} MB of free memory: {error}") from None
+            raise
+
+    def _is_gpu_taken(self, needed_mb: int) -> bool:
+        """Return whether the owner or other programs leave less than `needed_mb` of the GPU."""
+        self.capacity.refresh()
+        slot = self.slot
+        return self._is_released or slot.vram_mb + slot.reserved_vram_mb < needed_mb
 
     def inference_session(
         self, model: ModelFiles, task: InferTask

@@ -57,6 +57,7 @@ JUROR_KEEPALIVE_S = 3.0  # interval between keepalives from a juror during verif
 JUROR_SILENT_S = 10.0
 assert 3 * JUROR_KEEPALIVE_S < JUROR_SILENT_S, "one lost sign of life would replace a juror"
 JUROR_BACKOFF_S = (15.0, 300.0)  # initial and maximum backoff for a juror that gave no verdict
+POSTPONED_MAX_S = 7 * 24 * 3_600.0  # how long a member's claim waits for a paused juror before it may be repeated
 
 # the buyer
 WORKER_SILENT_S = 180.0  # a buyer that was online gives notice after this much silence; a restart takes less
@@ -80,6 +81,7 @@ CONCURRENT_VERIFICATIONS = 2
 VERIFICATION_YIELD_S = 5.0  # how long a verification waits for states before it lets another one run
 VERIFICATIONS_MAX = 1_024  # open or cached verifications; each has cost its worker a deposit
 VERIFICATIONS_PER_WORKER_MAX = 16  # open verifications per worker, of which one runs at a time
+BUSY_DEVICE_RETRY_S = (5.0, 600.0)  # initial and maximum delay before a verification that lacked memory is retried
 VERIFICATION_TRIES = 4  # attempts per claim whose states did not arrive
 VERIFICATION_MAX_S = 24 * 3_600.0  # upper limit on a verification, regardless of the judging time
 CONCURRENT_SHOWS_MAX = 32  # concurrent requests for states that a node serves

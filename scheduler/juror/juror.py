@@ -13,9 +13,10 @@ from weakref import WeakValueDictionary
 import trio
 
 from ...protocol.bounded_dict import BoundedDict
+from ...protocol.causes import shortened
 from ...protocol.contract.accounts import Contract
 from ...protocol.contract.pricing import min_fee
-from ...protocol.errors import Refusal, RemoteError
+from ...protocol.errors import NotReady, Refusal, RemoteError
 from ...protocol.limits import deal as limits
 from ...protocol.limits.shared import REQUEST_TIMEOUT_S
 from ...protocol.limits.trade import REFERENCE_MICRO_PER_S
@@ -30,6 +31,8 @@ from ..contract.state_transfer import StateLookup, serve_states
 from ..contract.watcher import ContractWatcher, log
 from ..wire.protocols import SHOW_AGAIN, SUMMONS, SUMMONS_AFTER_ACCEPTANCE
 from ..wire.supervision import plain_nursery, supervised
+from .capacity import JudgingCapacity
+from .postponement import Postponement
 from .verification import Verification
 
 CHAIN_LAG_TIMEOUT_S = 5.0
@@ -44,6 +47,7 @@ class Juror:
     chain: ContractWatcher
     records: ContractStore
     compute: Compute
+    capacity: JudgingCapacity
     rate_micro_per_s: int = REFERENCE_MICRO_PER_S  # The price of one second on this node.
     verifications: dict[ClaimId, Verification] = field(default_factory=dict)
     _opinions: BoundedDict[ClaimId, tuple[Opinion, int]] = field(
@@ -64,6 +68,26 @@ class Juror:
         wire.transport.serve_stream(SUMMONS_AFTER_ACCEPTANCE, self._handle_summons)
         serve_states(wire, SHOW_AGAIN, self._state_lookup_for)
 
+    def active_verifications(self) -> list[Verification]:
+        """Return the open verifications, except those that wait for the owner or for other programs."""
+        return [
+            verification
+            for verification in self.verifications.values()
+            if not self.capacity.obstacle(verification.contract.terms)
+        ]
+
+    def needs_device(self) -> bool:
+        """Return whether a verification is computing, or waits for memory that the node's own jobs hold."""
+        return any(
+            verification.postponement.reason or (verification.turns is not None and verification.turns.is_computing)
+            for verification in self.active_verifications()
+        )
+
+    def _why_postponed(self, worker: NodeId) -> str:
+        """Return why a worker's claims wait, or an empty string. One postponed claim holds up its others."""
+        verifications = (entry for entry in self.verifications.values() if entry.contract.worker == worker)
+        return max((verification.postponement.reason for verification in verifications), default="")
+
     async def _handle_summons(self, stream: Stream) -> None:
         """Handle a Summons: send keepalives while the claim is verified, and then the opinion."""
         wire = self.chain.party.wire
@@ -72,11 +96,14 @@ class Juror:
         contract = await self._validate_summons(signed.message, signed.sender)
         if (opinion := self._known_opinion(contract, summons)) is None:
             verification = self._ensure_verification(contract, summons)
-            while not verification.done.is_set():
+            while not (reason := self._why_postponed(contract.worker)) and not verification.done.is_set():
                 await stream.send(wire.seal(Looking(job=contract.job)))
                 with trio.move_on_after(limits.JUROR_KEEPALIVE_S):
                     await verification.done.wait()
             opinion = verification.opinion
+            if opinion is None and reason:  # The worker asks other jurors now, and us again later.
+                reason = shortened(NotReady.WIRE_CODE + reason)
+                opinion = Opinion(job=contract.job, number=summons.number, status="unavailable", reason=reason)
         if opinion is not None:
             await stream.send(wire.seal(opinion))
         await stream.close()
@@ -128,8 +155,9 @@ class Juror:
                 or len(self.verifications) >= limits.VERIFICATIONS_MAX
             ):
                 raise Refusal("this juror has too many open verifications: ask other jurors")
+            postponement = Postponement(self.capacity, contract.terms)
             verification = Verification(
-                self.records, self.compute, self._limiter, contract, summons, self.rate_micro_per_s
+                self.records, self.compute, self._limiter, contract, summons, self.rate_micro_per_s, postponement
             )
             self.verifications[claim_id] = verification
             self.chain.party.nursery.start_soon(supervised, contract.job, self._run, claim_id, verification)

@@ -10,14 +10,12 @@ import trio
 from ...protocol.contract.accounts import JurorRegistry, Registration
 from ...protocol.contract.draw import JURORS_MIN, capable_jurors
 from ...protocol.contract.instructions import CheckIn
-from ...protocol.contract.pools import precision_of
 from ...protocol.limits import deal as limits
-from ...protocol.ports.compute import Compute
 from ...protocol.ports.machine import Store
-from ...protocol.slots import judging_mb
 from ...protocol.units import NodeId
 from ..contract.watcher import NO_JOB, ContractWatcher, log
 from ..wire.supervision import supervised
+from .capacity import JudgingCapacity
 
 
 def is_dispensable(juror: NodeId, registry: JurorRegistry, slot: int, memory_mb: int) -> bool:
@@ -37,7 +35,7 @@ class JurorRegistrar:
     """Creates, renews and withdraws a node's juror registrations. `pools` holds each pool's renewal task."""
 
     chain: ContractWatcher
-    compute: Compute
+    capacity: JudgingCapacity
     store: Store
     min_jurors: int = JURORS_MIN  # the network's setting
     pools: dict[bytes, trio.CancelScope] = field(default_factory=dict)
@@ -85,7 +83,7 @@ class JurorRegistrar:
     def memory_mb(self, pool: bytes) -> int:
         """Return the memory of the largest job that this node can verify in a pool now, or 0 if there is none."""
         has_disk = self.store.room() >= limits.JUROR_DISK_MIN_BYTES
-        return judging_mb(self.compute.slots, precision_of(pool)) if has_disk else 0
+        return self.capacity.memory_mb(pool) if has_disk else 0
 
     async def _read(self, pool: bytes) -> tuple[JurorRegistry, int, Registration | None]:
         """Return the registry, the current slot, and our registration if it is valid beyond that slot."""
@@ -121,7 +119,7 @@ class JurorRegistrar:
                     slots_left += registration.until - lifetime_slots - slot
                 delay_s = slots_left * self.chain.slot_s
                 if memory_mb != (registration.memory_mb if registration is not None else 0) or slots_left <= 0:
-                    if not capacity_mb:
+                    if not capacity_mb and not is_paused:
                         log.warning("leaving a juror pool: the disk is full, or no device has memory to verify")
                     delay_s = retry_s
                     if await self.chain.send(NO_JOB, CheckIn(pool, memory_mb)):

@@ -24,22 +24,33 @@ class ComputingTurns:
 
     def __init__(self, limiter: trio.CapacityLimiter, paid_s: float) -> None:
         self._limiter = limiter
+        self._paid_s = paid_s
         self._remaining_s = paid_s
+        self._has_turn = False
         self._turn = trio.CancelScope()
         self._waited_s = 0.0
         self._downloads: trio.Nursery | None = None
         self._pending: trio.Event | None = None
 
+    @property
+    def is_computing(self) -> bool:
+        return self._has_turn and self._pending is None
+
     async def run(self, compute: Callable[[], Awaitable[T]]) -> T | None:
         """Run `compute` and return its result, or None if the paid time runs out."""
         result: T | None = None
+        self._remaining_s = self._paid_s
         async with plain_nursery() as self._downloads:
             while True:
                 self._pending = None
                 self._waited_s = 0.0
                 async with self._limiter:
                     with trio.move_on_after(max(0.0, self._remaining_s)) as self._turn:
-                        result = await compute()
+                        self._has_turn = True
+                        try:
+                            result = await compute()
+                        finally:
+                            self._has_turn = False
                 if result is not None or self._pending is None:
                     break
                 await self._pending.wait()

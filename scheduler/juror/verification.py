@@ -38,6 +38,7 @@ from ..contract.state_transfer import check_saved_blob
 from ..data.service import ask_order, gather_order
 from ..data.source import buyer_source, slow_source
 from .claim_states import ClaimStates
+from .postponement import Postponement
 from .turns import ComputingTurns
 
 PEER_TIMEOUT_DIVISOR = 4
@@ -60,9 +61,11 @@ class Verification:
     contract: Contract
     summons: Summons
     rate_micro_per_s: int  # The juror's rate, which converts the fee into compute time.
+    postponement: Postponement
     opinion: Opinion | None = None
     done: trio.Event = field(default_factory=trio.Event)
     states: ClaimStates | None = None
+    turns: ComputingTurns | None = None
 
     @property
     def job(self) -> JobId:
@@ -85,7 +88,8 @@ class Verification:
         buyer_source.set((self.contract.requester, BUYER_MIN_BYTES_PER_S))
         signature = b""
         try:
-            with trio.move_on_after(timeout_s):
+            with trio.move_on_after(timeout_s) as self.postponement.timeout:
+                await self.postponement.wait_for_capacity()
                 finding = await self._verify(judging_s)
             if finding.status is ClaimStatus.VALID:
                 signature = self._approve(finding)
@@ -109,7 +113,7 @@ class Verification:
         wire = self.records.chain.party.wire
         terms = contract.terms
         parties = (contract.worker, contract.requester)
-        turns = ComputingTurns(self.limiter, max_judging_s(terms.fee, self.rate_micro_per_s))
+        turns = self.turns = ComputingTurns(self.limiter, max_judging_s(terms.fee, self.rate_micro_per_s))
         claim, instalment = await self._read_instalment()
         if instalment.hub_bytes > HUB_BYTES_PER_MEMORY_BYTE * terms.memory_mb * MICRO:
             raise _Invalid("the order references more bytes on a hub than the contract's memory allows")
@@ -138,7 +142,8 @@ class Verification:
         async def show(leaf: int, parts: Collection[Part], slices: bytes = b"") -> ShownState | None:
             return await turns.download(partial(states.get, leaf, parts, slices))
 
-        if (finding := await turns.run(partial(self.compute.judge, order, task, result, show))) is None:
+        judge = partial(self.compute.judge, order, task, result, show)
+        if (finding := await self.postponement.run(partial(turns.run, judge))) is None:
             return Finding(ClaimStatus.INCONCLUSIVE, "verification would take longer than the fee pays for")
         if finding.status in (ClaimStatus.INVALID, ClaimStatus.INCONCLUSIVE):
             device = finding.device or device_text(main_slot(self.compute.slots))

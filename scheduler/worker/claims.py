@@ -247,6 +247,7 @@ class ClaimSender:
             partial(self._on_jury_change, claim.digest),
             asks_all=self._audit,
             protocol=SUMMONS_AFTER_ACCEPTANCE if self._unpaid.follows_acceptance else SUMMONS,
+            postponed_max_s=limits.POSTPONED_MAX_S if self._policy.members.has_list else 0.0,
         )
         async with plain_nursery() as nursery:
             nursery.start_soon(work_ahead, evidence, instalment, stored_claim)

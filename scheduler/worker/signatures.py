@@ -32,7 +32,8 @@ class SignatureCollector:
     """Collects the approvals for an open claim whose jury has been selected.
 
     `probes` returns the expected probes in jury order. `opinions` holds each juror's latest response.
-    `on_change` is called when a juror responds, fails or comes back.
+    `on_change` is called when a juror responds, fails or comes back. Jurors that postpone their verdict are awaited
+    for `postponed_max_s`, even after the judging time, because a new jury would cost the deposit.
     """
 
     def __init__(
@@ -45,6 +46,7 @@ class SignatureCollector:
         *,
         asks_all: bool = False,
         protocol: str = SUMMONS,
+        postponed_max_s: float = 0.0,
     ) -> None:
         assert contract.claim is not None
         self._chain = chain
@@ -53,6 +55,7 @@ class SignatureCollector:
         self._probes = probes
         self._on_change = on_change
         self._protocol = protocol
+        self._postponed_until_s = trio.current_time() + postponed_max_s
         self._summons = Summons(contract.job, contract.claim.number, stored_claim.file, stored_claim.history or UNSET)
         # Before the first approval, summoning more jurors would not help: they would only share our uplink.
         slow_s = contract.terms.judging_slots * chain.slot_s
@@ -60,7 +63,7 @@ class SignatureCollector:
         self._tracker = QuorumTracker(contract.claim.jury, slow_s, paid_s, asks_all, contract.terms.quorum)
         self._changed = trio.Event()
         self.opinions: dict[NodeId, Signed[Opinion]] = {}
-        self.absent = set[NodeId]()  # The jurors that did not respond to their latest summons.
+        self.absent = set[NodeId]()  # The jurors that did not respond to their latest summons, or postponed it.
         self.undecided = set[NodeId]()  # Those jurors, and the ones that responded without a verdict.
 
     async def collect(
@@ -84,9 +87,10 @@ class SignatureCollector:
                     if signers or tracker.is_refused():
                         break
                 if not tracker.awaited(now_s) or not (can_show() or tracker.is_anybody_verifying()):
-                    if tracker.asks_all or is_last_round:
+                    keeps_waiting = can_show() and self._awaits_postponed_jurors(now_s)
+                    if tracker.asks_all or (is_last_round and not keeps_waiting):
                         break
-                    is_last_round = await is_time_over()
+                    is_last_round = not keeps_waiting and await is_time_over()
                     if is_last_round:
                         tracker.forget_absences()
                 for juror in tracker.summon(trio.current_time()) if can_show() else ():
@@ -95,6 +99,12 @@ class SignatureCollector:
                     await self._changed.wait()
             nursery.cancel_scope.cancel()
         return tuple(Approval(juror, self.opinions[juror].message.signature) for juror in signers)
+
+    def _awaits_postponed_jurors(self, now_s: float) -> bool:
+        """Return whether jurors that have postponed their verdict could still complete the majority."""
+        postponed = sum(signed.message.is_postponed for signed in self.opinions.values())
+        approved = sum(signed.message.status == "valid" for signed in self.opinions.values())
+        return now_s < self._postponed_until_s and approved + postponed >= self._tracker.needed
 
     @property
     def refusers(self) -> tuple[NodeId, ...]:
@@ -132,6 +142,8 @@ class SignatureCollector:
             if opinion.status == "valid":
                 answer = "approved" if await self._has_right_probe(juror, opinion) else "wrong probe"
                 summary += "" if answer == "approved" else ", with a wrong probe"
+            elif opinion.is_postponed:
+                self.absent.add(juror)
             elif opinion.status != "unavailable":
                 answer = "refused"
         self._chain.reached(self._contract.job, f"juror {base58(juror)[:8]}", summary)

@@ -12,6 +12,7 @@ from cyxnode.executor.device.memory import GpuMemory, Memory, host_memory
 from cyxnode.executor.worker import capacity
 from cyxnode.executor.worker.budget import HostBudget
 from cyxnode.executor.worker.capacity import SlotCapacity
+from cyxnode.executor.worker.spare_memory import SpareMemory
 from cyxnode.executor.worker.wire import MemoryLease, Ready
 from cyxnode.protocol.slots import judging_mb
 from fixed_slots import cpu_slot
@@ -53,7 +54,7 @@ def slot_of(free, gpu=None, **described):
     return SlotCapacity(ready, budget, read_vram=lambda uuid: free["vram"])
 
 
-def test_free_memory_moves_and_the_registered_figure_does_not():
+def test_free_memory_moves_and_the_size_of_the_machine_does_not():
     free = {"ram": 60 * GB}
     node = slot_of(free)
     before, free["ram"] = node.slot(), 5 * GB
@@ -80,20 +81,30 @@ def test_bf16_needs_a_gpu_that_has_it(capability, precisions):
     assert node.slot().precisions == precisions
 
 
-def test_a_machine_that_others_leave_no_ram_does_not_judge_and_does_not_flap():
-    free = {"ram": 60 * GB}
-    node = slot_of(free)
+def test_spare_memory_falls_at_once_and_rises_only_after_a_lasting_gain():
+    memory = SpareMemory(11 * GB)
+    readings = [(0, 12, 11), (1, 3.1, 3), (2, 3.4, 3), (99, 3.4, 3), (100, 12, 3), (130, 3.1, 3), (170, 12, 3)]
+    readings += [(200, 8, 3), (230, 12, 8), (231, 12, 8), (291, 12, 11), (292, 0.2, 0)]
+    for now_s, spare_gb, expected_gb in readings:
+        memory.record(int(spare_gb * GB), now_s)
+        assert memory.steady_bytes == expected_gb * GB, now_s
 
-    def judges(*readings_mb):
-        return [free.update(ram=mb * 10**6) or judging_mb([node.slot()]) > 0 for mb in readings_mb]
 
-    assert judges(300, 200, 300, 600, 300) == [True, False, False, True, True]
-    for lease in MemoryLease(), MemoryLease(30 * GB):  # while its own job loads, and while it runs
+@pytest.mark.parametrize(("kind", "gpu"), [("ram", None), ("vram", GpuMemory(24 * GB, 22 * GB, "GPU-1"))])
+def test_only_other_programs_reduce_the_memory_for_verifying(kind, gpu):
+    free = {"ram": 60 * GB, "vram": 23 * GB}
+    node = slot_of(free, gpu)
+    size_mb = node.slot().judging_mb
+    free[kind] = 2 * GB
+    for lease in MemoryLease(), MemoryLease(30 * GB, 21 * GB):  # while its own job loads, and while it runs
         with node.leased_to(SimpleNamespace(alive=True, pid=None, lease=lease)):
-            assert judges(0) == [True]
+            assert node.slot().spare_judging_mb == size_mb
     with node._budget.judging():
-        assert judges(0) == [True]
-    assert judges(0) == [False]
+        assert node.slot().spare_judging_mb == size_mb
+    slot = node.slot()
+    assert (slot.spare_judging_mb, slot.judging_mb, slot.cpu_judging_mb) == (2_000, size_mb, size_mb if gpu else 0)
+    free["ram"] = GB // 5
+    assert node.slot().spare_judging_mb == 0
 
 
 def test_a_failed_slot_does_not_judge():
