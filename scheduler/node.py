@@ -58,7 +58,7 @@ log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class Duties:
-    """The work that a shutdown would interrupt: the node's open contracts and its verifications for other workers."""
+    """The work that a shutdown would interrupt: the node's claims and its verifications for other workers."""
 
     claims: int = 0
     juries: int = 0
@@ -109,7 +109,7 @@ class Node:
             cooldown, faucet is not None, party.wire.members, self._is_outdated, settings.checkpoints_bytes
         )
         self.worker = Worker(
-            chain, records, compute, policy, self.bidder.leave, self.bidder.leases, self._is_live, stake_keeper.free
+            chain, records, compute, policy, self.bidder.observe, self.bidder.leases, self._is_live, stake_keeper.free
         )
         self.queue = self.worker.queue
         self.queue.pause_reason = self.offers.pause_reason
@@ -121,6 +121,7 @@ class Node:
             party.wire, party.randomness, settings.bootstrap, self.offers.capability, read_registry, known_peers
         )
         self.presence.activity = self.offers.activity
+        self._is_leaving = False
         self._selling = dict[bytes, trio.CancelScope]()
         for service in (data, records, self.worker, self.juror):
             service.start()
@@ -223,14 +224,15 @@ class Node:
     def pause(self, paused: Mapping[str, str], hand_over: Collection[str]) -> None:
         """Stop accepting work on some slots, without blocking.
 
-        `paused` maps each slot's name to the reason. Jobs on the slots in `hand_over` claim their finished work and
-        end. If that covers all slots, the node also leaves the juror pools that do not depend on it.
+        `paused` maps each slot's name to the reason. Jobs on the slots in `hand_over` free the device, and the others
+        are frozen. If all slots are freed, the node also leaves the juror pools that do not depend on it.
         """
         self.offers.paused = paused
         slots = self.compute.slots
         self.awards.abandon_trials(paused)
         self.queue.dispatch()
-        self.worker.hand_over("the worker's owner paused it", hand_over)
+        if not self._is_leaving:
+            self.worker.pause({name: paused[name] for name in hand_over}, paused.keys() - hand_over)
         if self.conversations is not None and main_slot(slots).name in paused:
             self.conversations.interrupt("the worker's owner paused it")
         self.juror.capacity.set_paused(hand_over)
@@ -239,23 +241,25 @@ class Node:
     async def leave(self, *, drain: bool = False) -> None:
         """Prepare for shutdown.
 
-        With `drain`, running jobs are handed over, and the caller should stay online for `wait_for_duties`. Otherwise
-        they stay open and resume after a restart, so a shutdown never costs more than a power cut.
+        Jobs are paused and continue after a restart. With `drain`, the caller should stay online for
+        `wait_for_duties`, and a network without a member list gets its running jobs handed over.
         """
         reason = self.offers.away = "this node is shutting down"
+        self._is_leaving = True
+        self.awards.abandon_trials([slot.name for slot in self.compute.slots])
+        if drain and not self.party.wire.members.has_list:
+            self.worker.hand_over(reason)
         async with plain_nursery() as nursery:
             nursery.start_soon(self.registrar.retire)
-            if drain:
-                return await self.rest(reason)
-            nursery.start_soon(self.worker.suspend)
+            nursery.start_soon(partial(self.worker.suspend, reason, may_claim=drain))
             if self.conversations is not None:
                 nursery.start_soon(self.conversations.leave)
 
     def duties(self) -> Duties:
-        return Duties(len(self.worker.runs), len(self.juror.active_verifications()))
+        return Duties(sum(run.needs_node for run in self.worker.runs.values()), len(self.juror.active_verifications()))
 
     async def wait_for_duties(self, report: Callable[[Duties], None]) -> None:
-        """Wait until no contract or verification is open, and call `report` whenever their counts change."""
+        """Wait until no claim or verification needs this node, and call `report` whenever their counts change."""
         reported = Duties()
         while duties := self.duties():
             if duties != reported:

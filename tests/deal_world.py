@@ -28,6 +28,8 @@ from cyxnode.protocol.contract.instructions import Instruction, Start
 from cyxnode.protocol.contract.statements import award_message, job_id
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import ChainUnreachable, CyxError, PeerUnreachable
+from cyxnode.protocol.members.member_list import Home, MemberList
+from cyxnode.protocol.members.roster import Roster
 from cyxnode.protocol.order import decode_order, encode_order, order_hash
 from cyxnode.protocol.ports.compute import Order
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId
@@ -41,6 +43,7 @@ from cyxnode.scheduler.wire.supervision import plain_nursery, supervised
 from cyxnode.simulation.world.clock import SeededRandomness, VirtualClock
 
 PRICE, FEE, STAKE = MicroCyx(30 * CYX), MicroCyx(CYX // 10), 500 * CYX
+SECOND_BUYER_KEY = NodeId(bytes([7]) * 32)
 PAY = PRICE * 9 // 10
 UNITS, HOUR, DISK_BYTES = 30, 3_600, 10**9
 
@@ -263,6 +266,22 @@ class DealWorld:
         """In balance and stake, since the world began."""
         purses = [self.chain.program.purses[self[name].me] for name in names]
         return tuple(purse.balance + purse.stake - 1_000 * CYX - STAKE for purse in purses)
+
+
+def make_private(world: DealWorld) -> None:
+    """Give the worker the rules of a network with a member list and a faucet, also after a restart."""
+    founder = world["juror0"]
+    roster = Roster(founder.node.chain.config.genesis, founder.me, signing_key=founder.key)
+    home = Home(name="buyer", key=bytes(32), keys=(world["buyer"].me, SECOND_BUYER_KEY))
+    roster.publish(MemberList(closed=False, homes=(home,)))
+
+    def configure(node: Node) -> None:
+        if node.party.me == world["worker"].me:
+            node.party.wire.members = node.worker.policy.members = roster
+            node.worker.policy.has_faucet = True
+
+    world.configure = configure
+    configure(world["worker"].node)
 
 
 def deposit_of(price: int) -> int:

@@ -70,7 +70,7 @@ async def serve(
 async def _leave(node: Node, process: NodeProcess, notify: Callable[[str], None]) -> None:
     """Leave the network before the process exits.
 
-    After `cyxnode down`, the node hands its jobs over and finishes its open claims and jury duties. After a plain
+    After `cyxnode down`, the node finishes its open claims and jury duties. After a plain
     signal it makes no claim, because the machine may be about to lose power.
     """
 
@@ -80,8 +80,9 @@ async def _leave(node: Node, process: NodeProcess, notify: Callable[[str], None]
     process.enter("stopping")
     drain_s = process.drain_s()
     action = "leaving the juror registries"
-    if node.duties().claims:
-        action = "claiming the work in hand" if drain_s else "open contracts continue when the node is started again"
+    if node.worker.runs:
+        hands_over = drain_s and not node.party.wire.members.has_list
+        action = "claiming the work in hand" if hands_over else "open contracts continue when the node is started again"
     notify(f"stopping within {LEAVING_S + drain_s:.0f} s: {action}; a second signal exits immediately")
     await node.leave(drain=bool(drain_s))
     with trio.move_on_after(drain_s):

@@ -1,8 +1,8 @@
 """Applies the owner's rules to a running node.
 
 A slot that a rule stops takes no new job. After a brief stop its job is frozen where it is, and continues if the stop
-is over within FREEZE_MAX_S. Otherwise the job is handed over: the step in progress is dropped, the steps before it are
-claimed, and the buyer sells the rest from that checkpoint.
+is over within FREEZE_MAX_S. Otherwise the job is paused: the step in progress is dropped, a checkpoint is saved, and
+the job's process ends. It continues when no rule stops its slot any more.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from ...scheduler.node import Node
 from ...scheduler.wire.supervision import plain_nursery
 from .rules import HoursRule, Rule, StopReason
 
-FREEZE_MAX_S = 30.0  # a longer freeze would make the job late; its buyer does better with another worker
+FREEZE_MAX_S = 30.0  # a frozen job keeps the device's memory
 
 
 class SlotControl(Protocol):
@@ -44,6 +44,7 @@ class RuleEnforcer:
         self._stops: list[list[StopReason]] = [[] for _ in rules]
         self._stopped_at_s = dict[str, float]()  # When each stopped slot was stopped.
         self._frozen = set[str]()
+        self._release_reasons = set[str]()
         self._last_message = ""
 
     @asynccontextmanager
@@ -53,6 +54,8 @@ class RuleEnforcer:
             self._stops[index] = rule.check(trio.current_time())
             if isinstance(rule, HoursRule):
                 self._node.bidder.seconds_left = rule.seconds_left
+                self._node.queue.working_period = rule.working_period
+        self._node.queue.resumes_at_ms = self._resumes_at_ms
         self._apply(quiet=True)
         try:
             async with plain_nursery() as nursery:
@@ -63,6 +66,28 @@ class RuleEnforcer:
         finally:
             self._freeze(set())
 
+    async def release_device(self, reason: str) -> None:
+        """Pause all slots until `reclaim_device`, and return when the processes of all contracts have ended."""
+        self._release_reasons.add(reason)
+        self._apply()
+        await self._node.worker.wait_until_released()
+
+    def reclaim_device(self, reason: str) -> None:
+        """End the pause that `release_device` began with this reason."""
+        self._release_reasons.discard(reason)
+        self._apply()
+
+    def _current_stops(self) -> list[StopReason]:
+        """Return all reasons to stop work, the brief ones last."""
+        stops = [stop for rule_stops in self._stops for stop in rule_stops]
+        stops += map(StopReason, sorted(self._release_reasons))
+        return sorted(stops, key=lambda stop: stop.brief)
+
+    def _resumes_at_ms(self, slot: str) -> int | None:
+        """Return the Unix time at which a slot's pause ends, or None if one of its reasons has no known end."""
+        ends_ms = [stop.until_ms for stop in self._current_stops() if stop.slot in (None, slot)]
+        return max(ends_ms) if ends_ms and all(ends_ms) else None
+
     async def _watch(self, index: int) -> None:
         """Poll one rule. Each rule has its own task, so that a hanging sensor does not delay the others."""
         rule = self._rules[index]
@@ -71,17 +96,17 @@ class RuleEnforcer:
             now_s = trio.current_time()
             stops = await trio.to_thread.run_sync(rule.check, now_s) if rule.blocking else rule.check(now_s)
             self._stops[index] = stops
-            if self._stopped_at_s or self._node.offers.away or any(self._stops):
+            if self._last_message or self._node.offers.away or any(self._stops):
                 self._apply()
 
     def _apply(self, *, quiet: bool = False) -> None:
-        """Freeze, hand over or resume each slot according to the latest results of the rules.
+        """Freeze, pause or resume each slot according to the latest results of the rules.
 
         This is repeated for as long as any slot is stopped, because a contract may start or resume at any moment.
         """
         node = self._node
         now_s = trio.current_time()
-        stops = sorted((stop for rule_stops in self._stops for stop in rule_stops), key=lambda stop: stop.brief)
+        stops = self._current_stops()
         names = [slot.name for slot in node.compute.slots]
         stop_by_slot = {name: stop for stop in reversed(stops) for name in names if stop.slot in (None, name)}
         self._stopped_at_s = {name: self._stopped_at_s.get(name, now_s) for name in stop_by_slot}
@@ -92,17 +117,17 @@ class RuleEnforcer:
             for name, stop in stop_by_slot.items()
             if stop.brief and now_s - self._stopped_at_s[name] < FREEZE_MAX_S and not is_leaving and name not in ending
         }
-        for name in stop_by_slot.keys() - frozen:
-            self._stopped_at_s[name] = now_s - FREEZE_MAX_S  # a job that is being handed over is not frozen again
-            if self._slot_control is not None:
+        released = stop_by_slot.keys() - frozen
+        for name in released:
+            self._stopped_at_s[name] = now_s - FREEZE_MAX_S  # a job that is being paused is not frozen again
+        node.pause({name: stop.why for name, stop in stop_by_slot.items()}, hand_over=released)
+        for name in node.worker.slots_in_use():
+            if self._slot_control is not None and (is_leaving or name in released):
                 self._slot_control.interrupt(name)
         self._freeze(frozen)
-        if not is_leaving:
-            node.offers.away = next((stop.why for stop in stops if stop.slot is None), "")
-        node.pause({name: stop.why for name, stop in stop_by_slot.items()}, hand_over=stop_by_slot.keys() - frozen)
         message = "; ".join(stop.why for stop in stops)
         if message != self._last_message and not quiet:
-            with suppress(OSError):  # a closed terminal must not end a node that is handing its job over
+            with suppress(OSError):  # a closed terminal must not end a node that has open contracts
                 self._notify(f"paused: {message}" if message else "resumed: the node takes work")
         self._last_message = message
 

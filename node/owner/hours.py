@@ -6,6 +6,8 @@ import math
 import re
 import time
 from dataclasses import dataclass
+from functools import lru_cache
+from itertools import count
 
 from ...protocol.errors import LocalError
 
@@ -36,6 +38,12 @@ class Hours:
         first = int(unix_s // 60)
         minutes = range(first, first + 2 * _DAY_MINUTES)
         return next((max(0.0, 60 * minute - unix_s) for minute in minutes if not self.contains(60 * minute)), math.inf)
+
+    @lru_cache(maxsize=1_024)  # noqa: B019 (a node has one instance)
+    def period(self, unix_minute: int) -> tuple[int, float]:
+        """Return the Unix times in seconds of the first working minute from this one on, and of that range's end."""
+        begin_s = next(60 * minute for minute in count(unix_minute) if self.contains(60 * minute))
+        return begin_s, begin_s + self.seconds_left(begin_s)
 
 
 def parse_hours(text: str) -> Hours:

@@ -35,12 +35,13 @@ USED_CHECKS = 3  # The usage must last for this many consecutive checks, so that
 class StopReason:
     """A rule's reason to stop work.
 
-    A `brief` stop may be over within seconds, so jobs are frozen first and handed over only if it lasts.
+    A `brief` stop may be over within seconds, so jobs are frozen first and paused only if it lasts.
     """
 
     why: str
     slot: str | None = None  # None stops all slots.
     brief: bool = False
+    until_ms: int = field(default=0, compare=False)  # The Unix time at which the stop ends, or 0 if that is unknown.
 
 
 class Rule:
@@ -76,7 +77,16 @@ class HoursRule(Rule):
     unix_s: Callable[[], float] = time.time
 
     def check(self, now_s: float) -> list[StopReason]:
-        return [] if self.hours.contains(self.unix_s()) else [StopReason(f"outside its working hours, {self.hours}")]
+        unix_s = self.unix_s()
+        if self.hours.contains(unix_s):
+            return []
+        begin_s, _ = self.hours.period(int(unix_s // 60))
+        return [StopReason(f"outside its working hours, {self.hours}", until_ms=1_000 * begin_s)]
+
+    def working_period(self, at_ms: int) -> tuple[float, float]:
+        """Return the Unix times in ms between which the node works next, from `at_ms` on."""
+        begin_s, end_s = self.hours.period(int(at_ms // 60_000))
+        return 1_000 * begin_s, 1_000 * end_s
 
     def seconds_left(self) -> float:
         return self.hours.seconds_left(self.unix_s())

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 import structlog
 
 from ...protocol.envelope.cid import LEAF_BYTES, chunks_in, is_cid
@@ -31,6 +33,8 @@ class BlobInventory:
         self.pending_bytes = 0
         """Bytes in the storage that belong to no blob yet."""
         self.is_expiry_paused = False
+        self.pins: dict[bytes, Collection[str]] = {}
+        """The blobs that are never evicted, by the job that needs them."""
         self.pinned_files: tuple[HubFile, ...] = ()
         """The hub files that are never evicted. Their full size counts as used, even before they arrive."""
         self._links: dict[str, str] = {}
@@ -102,7 +106,7 @@ class BlobInventory:
     def _evictable(self) -> list[str]:
         """Return the blobs that may be evicted, least recently used first. Unfetched results come last."""
         now_ms = self._clock.unix_ms()
-        pinned_keys = set(map(self.key_of, self.pinned_files))
+        pinned_keys = set(map(self.key_of, self.pinned_files)).union(*self.pins.values())
         expired_cids = [
             cid
             for cid, blob in self.blobs.items()

@@ -69,6 +69,9 @@ class BlobNamespace:
     def keep(self, cid: str, until_ms: int) -> None:
         self._store.keep(self._key(cid), until_ms)
 
+    def pin(self, job: bytes, cids: Collection[str]) -> None:
+        self._store.pin(job, [self._key(cid) for cid in cids])
+
     def spare(self, cid: str, until_ms: int) -> None:
         self._store.spare(self._key(cid), until_ms)
 

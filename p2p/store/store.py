@@ -64,6 +64,12 @@ class BlobStore:
     def keep(self, cid: str, until_ms: int) -> None:
         self._inventory.keep(cid, until_ms)
 
+    def pin(self, job: bytes, cids: Collection[str]) -> None:
+        if cids:
+            self._inventory.pins[job] = cids
+        else:
+            self._inventory.pins.pop(job, None)
+
     def spare(self, cid: str, until_ms: int) -> None:
         self._inventory.spare(cid, until_ms)
 

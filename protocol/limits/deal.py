@@ -48,6 +48,12 @@ CLAIM_RETRY_S = 10.0  # interval between checks whether the jurors and the funds
 RECHECKED_FROM_S = 60.0  # claims with less bid time are not rechecked, since the delay outweighs the risk
 STEPS_RECHECKED = 2  # maximum steps that a worker rechecks before it claims
 LEAVING_S = 60.0  # how long a stopping node waits for the jurors of its open claims
+PAUSE_SAVE_S = 45.0  # a session that has not saved its checkpoint this long after a pause is ended without it
+TURN_IDLE_S = 15.0  # a contract that has not used its slots for this long gives them to the next job
+assert TURN_IDLE_S > CLAIM_RETRY_S, "a job would lose its slots before it computes ahead of missing jurors"
+STOPPED_TURN_WAIT_S = 1.0  # a cancelled job that gets no slot within this time closes without its unclaimed steps
+RELEASE_POLL_S = 0.1  # interval between checks whether the sessions have ended, before a sleep or a shutdown
+EVICTED_S = 24 * 3_600  # how long a worker declines a job that its owner has evicted
 STAKE_STEP = 10 * MICRO  # a node raises its stake in multiples of this amount
 STAKE_RETRY_S = 60.0  # retry interval after a node could not raise its stake
 REFILL_CHECK_S = 600.0  # interval between checks whether the node needs SOL from the faucet

@@ -105,6 +105,9 @@ class Blobs(Protocol):
     def keep(self, cid: str, until_ms: int) -> None:
         """Keep a blob at least until `until_ms`."""
 
+    def pin(self, job: bytes, cids: Collection[str]) -> None:
+        """Protect these blobs from expiry and eviction, in place of the job's earlier ones. Pins are not stored."""
+
     def spare(self, cid: str, until_ms: int) -> None:
         """Cache a blob until `until_ms`. If space runs out, the least recently used such blob is evicted first."""
 

@@ -21,7 +21,7 @@ from ...protocol import stored
 from ...protocol.bounded_dict import BoundedDict
 from ...protocol.contract.accounts import NO_DIGEST, Contract
 from ...protocol.envelope.envelope import Signed
-from ...protocol.errors import DamagedRecord, NotReady, Refusal, RemoteError
+from ...protocol.errors import DamagedRecord, LocalError, NotReady, Refusal, RemoteError
 from ...protocol.hub import GATED, HubFile
 from ...protocol.limits.data import FETCHED_KEPT_S, INDEFINITELY_MS
 from ...protocol.limits.deal import CONTRACTS_KNOWN_MAX, RESULTS_KEPT_S
@@ -46,7 +46,7 @@ from .watcher import ContractWatcher
 PREFIX = b"case/"
 HOLDS_INPUTS = b"inputs/"  # Marks the jobs whose inputs this worker has not released yet.
 IN_USE_S = 5 * 86_400.0
-"""How long a record counts as in use after an access, in running time. No contract waits longer for its next step."""
+"""How long a record counts as in use after an access, in running time."""
 
 
 class StoredClaim(msgspec.Struct, frozen=True, kw_only=True):
@@ -178,6 +178,7 @@ class ContractStore:
     def start(self) -> None:
         """Start serving orders, claims and blobs, including those stored before a restart."""
         self._reserve_weights()
+        self._restore_pins()
         self.prune()
         self.data.by_contract = self._blobs_to_serve
         self.data.is_unpaid_output = self._is_unpaid_output
@@ -195,6 +196,13 @@ class ContractStore:
                     models.append((weights.missing_bytes(files) / sum(file.size for file in files), job, files))
         for _, job, files in sorted(models):
             weights.reserve(job, files)
+
+    def _restore_pins(self) -> None:
+        for key, _ in list(self.chain.party.journal.items(HOLDS_INPUTS)):
+            job = JobId(key.removeprefix(HOLDS_INPUTS))
+            with suppress(DamagedRecord, RemoteError):  # The contract's own task reports a damaged record.
+                if (record := self.get(job)) is not None:
+                    self.data_for(record).blobs.pin(job, record.needed_blobs)
 
     def kept_until_ms(self) -> int:
         """Return the expiry time for data that is stored now, one week ahead."""
@@ -279,6 +287,8 @@ class ContractStore:
         data = self.data_for(record)
         self.chain.party.journal.put(PREFIX + job, stored.encode(replace(record, until_ms=until_ms)))
         self._needed_blobs[job] = record.needed_blobs
+        if self.holds_inputs(job):
+            data.blobs.pin(job, self._needed_blobs[job])
         for cid in self._needed_blobs[job]:
             self.data.revoke(cid, job)  # The auction's other winners no longer need access.
             data.keep(cid, until_ms)
@@ -343,6 +353,17 @@ class ContractStore:
         self._needed_blobs[contract.job] = replace(record, claims=paid_claims).needed_blobs
         self._drop_unneeded(record)
 
+    def holds_inputs(self, job: JobId) -> bool:
+        """Return whether this node works on a contract, so that neither its record nor its blobs may expire."""
+        return bool(self.chain.party.journal.get(HOLDS_INPUTS + job))
+
+    def hold_inputs(self, job: JobId) -> None:
+        """Protect an open contract of this worker from expiry, which releases before 0.5.0 did not do."""
+        record = self.of(job)
+        if not self.holds_inputs(job):
+            with suppress(LocalError):  # a full disk
+                self.open(job, NodeId(record.requester), NodeId(record.worker), order=record.order)
+
     def release_inputs(self, is_over: Callable[[JobId], bool]) -> None:
         """Let the inputs of this worker's finished contracts expire, unless the buyer's other contracts need them.
 
@@ -361,6 +382,7 @@ class ContractStore:
                     if (record.requester, cid) not in needed and cid not in record.blobs_outside_namespace:
                         self.data_for(record).blobs.expire(cid, expiry_ms)
             self.data.weights.release(job)
+            self.data.store.pin(job, ())
             journal.note(HOLDS_INPUTS + job, b"")
 
     # serving --------------------------------------------------------------------------------------------------------

@@ -3,6 +3,8 @@
 A provider keeps a result for a week, and after that until its buyer has fetched it or the disk is needed. A buyer
 releases a contract's account once it has saved the result, so the chain shows which results are still unfetched.
 
+Nothing of a contract expires while it is open at its worker, however long it is queued, paused or switched off.
+
 Neither a start nor a job ever waits for a pass over all records, so a journal may hold any number of them.
 """
 
@@ -120,14 +122,17 @@ async def _has_expired(records: ContractStore, job: JobId, record: StoredContrac
     is_buyer = record.requester == chain.party.me
     if is_buyer and not record.closed:
         return record.until_ms + UNFETCHED_KEPT_MS < now_ms
-    if record.until_ms >= now_ms or records.is_in_use(job):
+    if record.until_ms >= now_ms or records.is_in_use(job) or records.holds_inputs(job):
+        return False
+    if record.worker == chain.party.me and (contract := await chain.recent(job)) and not contract.closed:
+        records.hold_inputs(job)
         return False
     if is_buyer or not record.all_claims:
         return True
     blobs = records.data_for(record).blobs
     if all(blobs.size(cid) is None for cid in record.result_blobs):
         return True
-    contract = await chain.read(job)
+    contract = await chain.recent(job)
     return contract is None or (contract.closed and not contract.paid_units)
 
 

@@ -226,8 +226,13 @@ class Bidder:
 
     def leave(self, job: JobId, units: int = 0) -> None:
         """Release a job's slots, and update the throughput estimate from the `units` that it completed."""
+        self.observe(job, units)
+        self.leases.release(job)
+
+    def observe(self, job: JobId, units: int) -> None:
+        """Update the throughput estimate from the `units` that a job has completed without interruption."""
         group = self.group_of(job)
-        lease = self.leases.release(job)
+        lease = self.active_leases.get(job)
         if lease is not None and lease.announce is not None and len(lease.slots) == 1:
             self.throughput_of(group[0]).observe_job(lease.announce, units, self.now_ms() - lease.began_ms)
 

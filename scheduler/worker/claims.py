@@ -25,6 +25,7 @@ from ..contract.stake import FreeStake
 from ..contract.watcher import FollowedContract, backoff, log
 from ..wire.protocols import SUMMONS, SUMMONS_AFTER_ACCEPTANCE
 from ..wire.supervision import plain_nursery
+from .device_turn import GiveUp
 from .evidence import ClaimEvidence
 from .jurors import IsLive
 from .policy import WorkerPolicy
@@ -40,10 +41,6 @@ OUTDATED_JURORS = (
     "mismatch of releases: jurors that run 0.4.0 cannot verify the steps after an accepted instalment "
     "(fix: ask their owners to update cyxnode)"
 )
-
-
-class GiveUp(Exception):
-    """The worker must close the contract early. The message gives the reason."""
 
 
 class ClaimRefused(GiveUp):
@@ -104,12 +101,16 @@ class ClaimSender:
             return RecheckPlan()
         return plan_rechecks(self.contract.terms, stored_claim.claim.charged, self._chain.config, self._chain.slot_s)
 
+    def _can_show(self, stored_claim: StoredClaim) -> bool:
+        """Return whether a claim's states are in a session that may be used now."""
+        return self._runner.has_states_of(stored_claim.claim) and not self._runner.turn.is_paused
+
     async def recheck(self, instalment: Instalment, stored_claim: StoredClaim, units: Sequence[int]) -> None:
         """Recompute `units` with different kernels, and raise GiveUp if the results disagree.
 
         Jurors would reject such work, which would cost the deposit and give them the result for free.
         """
-        if not units and self._runner.has_states_of(stored_claim.claim):
+        if not units and self._can_show(stored_claim):
             return
         if reason := await self._runner.ask(instalment, stored_claim.claim, lambda session: session.recheck(units)):
             raise GiveUp(f"jurors could not approve the work: {reason}")
@@ -127,12 +128,14 @@ class ClaimSender:
         for delay_s in backoff(limits.CHAIN_BACKOFF_S):
             if self.contract.claims >= number or self.contract.closed:
                 break
+            self._runner.turn.set_serves_jury(False)
             if (stake_instructions := await self._prepare(number, units)) is None:
                 await self._wait_until_ready(number, units, while_waiting)
                 continue
-            if not self._runner.has_states_of(stored_claim.claim):  # The jury will ask for these states.
+            if not self._can_show(stored_claim):  # The jury will ask for these states.
                 await self.recheck(instalment, stored_claim, ())
                 continue
+            self._runner.turn.set_serves_jury(bool(self.contract.terms.min_jury))
             chain.party.counts["claims_sent"] += await chain.send(
                 self.job, *stake_instructions, Claim(self.job, number, units, stored_claim.digest)
             )
@@ -161,6 +164,7 @@ class ClaimSender:
         await trio.sleep(limits.CLAIM_RETRY_S)
         if await self._prepare(number, units) is not None:
             return
+        self._runner.turn.is_handing_over = False  # Hours later, the claim must not disturb the owner.
         await self._runner.close()
         async with plain_nursery() as nursery:
             nursery.start_soon(while_waiting)
@@ -306,7 +310,10 @@ class ClaimSender:
             try:
                 return await self.recheck(instalment, stored_claim, units)
             except (ExecutionFailed, LocalError) as error:
-                if not (remaining_s := await self._judging_left_s()):
+                remaining_s = await self._judging_left_s()
+                if self._runner.turn.pause_reason:  # The owner's programs may have taken the device's memory.
+                    remaining_s = delay_s
+                if not remaining_s:
                     raise
                 self._chain.warn(self.job, f"the open claim cannot be shown: {error}")
                 await trio.sleep(remaining_s if isinstance(error, LocalError) else min(delay_s, remaining_s))
@@ -340,6 +347,8 @@ class ClaimSender:
         Waiting is free but repeating a claim is not, so the wait continues past the verification period until a new
         jury is likely to succeed.
         """
+        if self._runner.turn.is_paused:
+            return False
         if self.suspended or await self._judging_left_s() or not may_claim(self.contract):
             return False
         return not await self._why_no_jury()

@@ -20,7 +20,7 @@ from ...protocol.errors import ChainReset, CyxError, ExecutionFailed, LocalError
 from ...protocol.limits import deal as limits
 from ...protocol.limits.verification import DRAWN_SAVED_AFTER_S
 from ...protocol.order import AnswerOrder, TrainOrder, decode_order
-from ...protocol.ports.compute import BatchDone
+from ...protocol.ports.compute import BatchDone, WorkDone
 from ...protocol.units import JobId, base58, format_cyx
 from ..contract import instalments
 from ..contract.events import ending
@@ -30,7 +30,8 @@ from ..contract.watcher import FollowedContract, backoff, log
 from ..wire.supervision import plain_nursery
 from .backlog import why_backlog_is_full
 from .claim_writer import note_evaluation, write_claim
-from .claims import ClaimRefused, ClaimSender, GiveUp
+from .claims import ClaimRefused, ClaimSender
+from .device_turn import GiveUp
 from .drawn_states import discard_drawn_states
 from .evidence import ClaimEvidence
 from .jurors import IsLive
@@ -47,10 +48,10 @@ from .unpaid import UnpaidWork
 class ContractRun:
     """The worker's side of one contract.
 
-    `on_computed` is called with a unit count once the device is no longer needed, and `lease_again` waits for a device
-    if it is needed after all. An `audit` collects all jurors' opinions on the first claim, reports them to the buyer
-    and is never paid. With `starts_small`, the first claim is sized to the free stake, and earnings are staked until
-    whole instalments can be claimed.
+    `on_computed` is called with a unit count once the last unit is computed, and `before_instalment` may pass the slots
+    to another contract. An `audit` collects all jurors' opinions on the first claim, reports them to the buyer and is
+    never paid. With `starts_small`, the first claim is sized to the free stake, and earnings are staked until whole
+    instalments can be claimed.
     """
 
     def __init__(
@@ -62,7 +63,7 @@ class ContractRun:
         on_computed: Callable[[int], None],
         free_stake: FreeStake,
         policy: WorkerPolicy,
-        lease_again: Callable[[], Awaitable[None]],
+        before_instalment: Callable[[], Awaitable[None]],
         *,
         audit: bool = False,
         starts_small: bool = False,
@@ -72,8 +73,8 @@ class ContractRun:
         self.runner = runner
         self._on_computed = on_computed
         self._policy = policy
-        self._lease_again = lease_again
-        self._needs_lease = False  # The device was released while a refused claim waited for the buyer.
+        self._before_instalment = before_instalment
+        self.turn = runner.turn
         self._audit = audit
         self._starts_small = starts_small
         self._first_units = contract.terms.instalment
@@ -88,6 +89,7 @@ class ContractRun:
         self._stop_reason = "the buyer gave notice" if contract.notice_slot else ""
         self._computing: Instalment | None = None
         self.is_closing = False  # The worker has given up, so an acceptance comes too late.
+        self.turn.stop_waiting(self._stop_reason)
 
     @property
     def contract(self) -> Contract:
@@ -102,12 +104,36 @@ class ContractRun:
     def is_computing(self) -> bool:
         return self._computing is not None
 
+    @property
+    def can_pause(self) -> bool:
+        """Whether the job can continue after a pause. Responses have no checkpoints, and a stopped job is ending."""
+        return not (isinstance(self._order, AnswerOrder) or self._stop_reason)
+
+    @property
+    def needs_node(self) -> bool:
+        """Whether a shutdown should wait for this contract, because it is about to be paid, saved or closed.
+
+        Missing jurors may stay away for hours, so they are waited for only if a deposit of real money is at risk.
+        """
+        if self.runner.has_session or self.is_closing:
+            return True
+        if self.contract.claim is None:
+            return self.turn.is_handing_over and self.unpaid.state == "working"
+        is_money_free = self._policy.has_faucet or self._policy.members.has_list
+        return self.unpaid.state == "working" or not is_money_free
+
+    def hand_over(self, reason: str) -> None:
+        """Stop at once, claim the finished work even if the slots are paused, and close the contract."""
+        self.turn.is_handing_over = True
+        self.stop(reason, immediately=True)
+
     def stop(self, reason: str, *, immediately: bool = False) -> None:
         """Claim the finished work and close the contract.
 
         Unless `immediately` is set, the work first continues until its price covers the jurors' fees.
         """
         self._stop_reason = self._stop_reason or reason
+        self.turn.stop_waiting(self._stop_reason)
         done = self.progress.reached() - self._computing.done if self._computing is not None else 0
         if immediately or done >= break_even_units(self.contract.terms):
             self.runner.stop()
@@ -117,16 +143,20 @@ class ContractRun:
         async with plain_nursery() as nursery:
             nursery.start_soon(self.followed.run)
             nursery.start_soon(self.progress.run)
+            nursery.start_soon(self.turn.release_when_idle)
             nursery.start_soon(self._work_and_close)
             nursery.start_soon(self._close_if_undone)
             await self.followed.until(lambda contract: False)
             nursery.cancel_scope.cancel()
-        self._on_computed(0)
-        await self.runner.close()
+        await self._release_device()
         self._drop_superseded()
         outcome = ending(self.contract)
         self._chain.party.counts[f"jobs_ended/{outcome.ending}"] += 1
         self._chain.emit(self.job, outcome)
+
+    async def _release_device(self) -> None:
+        await self.runner.close()
+        self.turn.release()
 
     async def _close_if_undone(self) -> None:
         """Close a contract that a restore of the chain has rewound, since its earlier states are no longer stored."""
@@ -136,6 +166,8 @@ class ContractRun:
     def _on_change(self, old: Contract, new: Contract) -> None:
         if new.notice_slot and not old.notice_slot:
             self.stop("the buyer gave notice")
+        if new.claims > old.claims or new.paid_units > old.paid_units:  # An unconfirmed claim may land in a pause.
+            self.turn.set_serves_jury(new.claim is not None)
         if new.paid_units > old.paid_units:
             self.unpaid.set_refusal(None)
             self.unpaid.set_state("working")
@@ -195,6 +227,7 @@ class ContractRun:
             await self.claims.recheck(instalment, stored_claim, self._sample_recheck_units(stored_claim))
             await self.claims.send(instalment, stored_claim, self._compute_backlog)
         while self.contract.claim is not None:
+            self.turn.set_serves_jury(True)
             try:
                 failure = await self.claims.have_approved(instalment, self._work_ahead)
             except ClaimRefused as refusal:
@@ -215,9 +248,8 @@ class ContractRun:
             return
         self._chain.reached(self.job, "claim refused", str(refusal))
         self.unpaid.set_state("refused", str(refusal), self.claims.opinions)
-        await self.runner.close()
-        self._on_computed(0)
-        self._needs_lease = True
+        self.turn.set_serves_jury(False)
+        await self._release_device()
         while clock.unix_ms() < refusal.closes_at_ms:
             with trio.move_on_after(limits.CONTRACT_READ_S[1]):  # Timers stand still while the machine is suspended.
                 await self.followed.until(lambda contract: contract.notice_slot)
@@ -292,13 +324,29 @@ class ContractRun:
         return stored_claim
 
     async def _compute(self, instalment: Instalment, previous: StoredClaim | None) -> StoredClaim:
-        if self._needs_lease:
-            await self._lease_again()
-            self._needs_lease = False
-            if self._stop_reason:
-                raise GiveUp(self._stop_reason)
-        terms = self.contract.terms
         meter = WorkMeter(self.runner.slots)
+        if previous is not None:
+            await self._before_instalment()
+        done = await self.turn.use("compute", lambda: self._compute_until_paused(instalment, meter))
+        total = instalment.done + done.units
+        self._chain.reached(self.job, "worked", f"{total} units; {done.ended or 'the instalment is done'}")
+        log.info("computed", job=base58(self.job), units=total)
+        if done.ended or total == self._order.units:
+            self._on_computed(0 if previous is not None or self.turn.was_interrupted else done.units)
+            if not self.turn.has_queue:  # A new job's bid allows for this session's memory. A queued job's does not.
+                self.turn.release()
+        if not done.units:
+            raise GiveUp(self._stop_reason or done.ended)
+        if self._records.of(self.job).fingerprint != self.runner.placement.fingerprint:  # the job has moved
+            self._records.update(self.job, fingerprint=self.runner.placement.fingerprint)
+        report = meter.report(self._order, done, self.progress.final_micro(done, total))
+        terms = self.contract.terms
+        with self.turn.in_use():
+            return await write_claim(self._records, self.runner, terms, instalment, previous, done, report)
+
+    async def _compute_until_paused(self, instalment: Instalment, meter: WorkMeter) -> WorkDone:
+        """Continue an instalment from its checkpoints. Only the time in this call counts as the job's."""
+        terms = self.contract.terms
         earlier_progress = self.progress.latest  # It lies within this instalment if that was interrupted.
 
         async def emit(event: BatchDone) -> None:
@@ -307,9 +355,10 @@ class ContractRun:
                 self.stop(self._stop_reason)
 
         async def stop_at_overrun() -> None:
-            def reached() -> int:  # Loading, and moving to another machine, do not count as an overrun.
+            def reached() -> int:  # Loading, moving to another machine and the owner's rules are no overrun.
                 is_loading = self.runner.is_moving or self.progress.latest is earlier_progress
-                return 0 if is_loading else max(0, self.progress.reached() - instalment.done)
+                is_stopped = self.turn.is_frozen or self.runner.is_pausing
+                return 0 if is_loading or is_stopped else max(0, self.progress.reached() - instalment.done)
 
             unit_s = max(1.0, terms.work_slots * self._chain.slot_s) / terms.units
             unit_s *= serial_slowdown(self.runner.slots())
@@ -332,17 +381,7 @@ class ContractRun:
         finally:
             self._computing = None
             self._metrics_log.flush()
-        total = instalment.done + done.units
-        self._chain.reached(self.job, "worked", f"{total} units; {done.ended or 'the instalment is done'}")
-        log.info("computed", job=base58(self.job), units=total)
-        if done.ended or total == self._order.units:
-            self._on_computed(0 if previous is not None else done.units)
-        if not done.units:
-            raise GiveUp(self._stop_reason or done.ended)
-        if self._records.of(self.job).fingerprint != self.runner.placement.fingerprint:  # the job has moved
-            self._records.update(self.job, fingerprint=self.runner.placement.fingerprint)
-        report = meter.report(self._order, done, self.progress.final_micro(done, total))
-        return await write_claim(self._records, self.runner, terms, instalment, previous, done, report)
+        return done
 
     def _report(self, instalment: Instalment, event: BatchDone) -> None:
         if initial_metrics := event.initial_validation_micro:
@@ -383,13 +422,15 @@ class ContractRun:
 
         async def save_evidence() -> None:
             await evidence.probes()
-            await trio.sleep(DRAWN_SAVED_AFTER_S if is_ending else 0)
+            with trio.move_on_after(DRAWN_SAVED_AFTER_S if is_ending else 0):
+                await self.turn.wait_for_pause()
             await self._save_evidence(evidence)
 
         await self._until_paid(instalment, save_evidence)
+        self.turn.set_serves_jury(False)
         await self.runner.close()
         if is_ending or self._end_reason(stored_claim):
-            self._on_computed(0)
+            self.turn.release()
         elif not (self._claim_after(stored_claim) or self._audit):
             try:
                 await self._compute(
@@ -423,8 +464,7 @@ class ContractRun:
             done = max(backlog)
             newest = backlog[done]
             if self._is_last(done - newest.claim.charged, newest) or self._end_reason(newest):
-                await self.runner.close()
-                return self._on_computed(0)
+                return await self._release_device()
             claims = [stored_claim.claim for stored_claim in backlog.values()]
             data = self._records.data_of(self.job, self.contract.requester)
             share_bytes = self._policy.checkpoints_bytes // max(1, len(self.runner.compute.slots))

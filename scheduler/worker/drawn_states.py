@@ -15,6 +15,7 @@ import trio
 from ...protocol import stored
 from ...protocol.bounded_dict import BoundedDict
 from ...protocol.envelope.cid import CHUNK_BYTES
+from ...protocol.limits.data import INDEFINITELY_MS
 from ...protocol.limits.shared import ID_BYTES
 from ...protocol.ports.machine import Journal, Store
 from ...protocol.tree import HASHED, STATE, Part, PartHashes, ShownState
@@ -67,6 +68,7 @@ class DrawnStates:
                 data = state.parts.get(part, b"")
                 cid = await self.store.put(self._pieces(data), until_ms=until_ms) if len(data) else ""
                 self.journal.note(self._key(leaf, part), stored.encode(StoredPart(cid, state.hashes, state.proof)))
+                self.store.keep(cid, INDEFINITELY_MS)  # `discard_drawn_states` can find it from now on.
 
     async def show(self, leaf: int, part: Part, slices: bytes = b"") -> ShownState | None:
         """Return a stored part or its slices, or None if there is no copy. Raise RemoteError for invalid slices."""

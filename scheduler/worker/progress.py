@@ -46,6 +46,7 @@ class ProgressReporter:
     contract: Contract
     order: ClaimedOrder
     metric_names: tuple[str, ...] = ()  # Set after the first training step.
+    is_buyer_following: bool = False  # Whether the buyer was there for the latest report.
     _latest: Moment = NO_PROGRESS  # The job's overall progress, including earlier contracts.
     _delivered: Moment = NO_PROGRESS  # The latest progress that the buyer received.
     _step_time_us: int = 0
@@ -152,7 +153,9 @@ class ProgressReporter:
         except CyxError as error:
             log.info("could not send a progress report to the buyer", job=base58(self.contract.job), cause=str(error))
             self._is_explained = False
+            self.is_buyer_following = isinstance(error, NotReady)
         else:
+            self.is_buyer_following = True
             if self._explanation is not None and not self._is_explained:
                 self.announce_change()
             self._delivered = latest

@@ -20,6 +20,7 @@ from ...protocol.slots import DeviceSlot, Placement
 from ...protocol.units import JobId, base58
 from ..contract.instalments import ClaimedOrder
 from ..contract.watcher import log
+from .device_turn import DeviceTurn, WorkPaused
 from .session import SessionHandle, open_session
 
 T = TypeVar("T")
@@ -49,7 +50,7 @@ class InstalmentRunner:
     """Runs instalments in compute sessions, and replaces sessions that fail.
 
     `nursery` owns the sessions. `load` gathers an instalment's blobs, and `place` chooses the slots for a session.
-    `handle` is the current session, which is initially the trial's.
+    `handle` is the current session, which is initially the trial's. `turn` must be set before the first use.
     """
 
     compute: Compute
@@ -60,6 +61,9 @@ class InstalmentRunner:
     handle: SessionHandle | None = None
     stopped: bool = False
     is_moving: bool = False  # The job lost its machine, and no other has taken over yet.
+    turn: DeviceTurn = field(init=False)
+    is_pausing: bool = False  # The session is saving its checkpoint for a pause.
+    _is_working: bool = False  # The session has work in progress that is not on disk.
     _completed_units: int = 0  # Completed units of the current instalment.
     _root: bytes = b""  # The Merkle root of the states that the session holds.
     _session_lock: trio.Lock = field(default_factory=trio.Lock)
@@ -68,6 +72,18 @@ class InstalmentRunner:
         """Return the current state of the latest session's slots."""
         return [slot for slot in self.compute.slots if slot.name in self.placement.slots]
 
+    @property
+    def has_session(self) -> bool:
+        """Whether a session is open, or is being opened or closed."""
+        return self.handle is not None or self._session_lock.locked()
+
+    def pause(self) -> bool:
+        """Make a running `work` save a checkpoint and raise WorkPaused. Return whether one is running."""
+        if self._is_working and self.handle is not None and not self.is_pausing:
+            self.is_pausing = True
+            self.handle.session.stop()
+        return self._is_working
+
     def stop(self) -> None:
         """Stop computing permanently after the current unit."""
         self.stopped = True
@@ -75,7 +91,7 @@ class InstalmentRunner:
             self.handle.session.stop()
 
     async def work(self, instalment: Instalment, emit: Callable[[BatchDone], Awaitable[None]]) -> WorkDone:
-        """Compute an instalment, or as much of it as succeeds.
+        """Compute an instalment, or as much of it as succeeds. Call this within `turn.use`.
 
         A crash in the first half is retried. After a later crash, only the units before it are reproduced and returned.
         Raises LocalError if the order is invalid, and ExecutionFailed if no unit was completed.
@@ -84,14 +100,26 @@ class InstalmentRunner:
         async def compute(session: WorkSession) -> WorkDone:
             if self.stopped:
                 session.stop()
+            await trio.lowlevel.checkpoint_if_cancelled()
+            self._is_working = True
             try:
-                return await session.work(on_batch, instalment.units)
+                done = await session.work(on_batch, instalment.units)
+                if not self.is_pausing:  # Even a complete instalment may have lost its validation to the pause.
+                    return done
             except ExecutionFailed as error:
-                if not isinstance(error, SlotLost):
-                    self.discard(instalment)  # a device that fails may have computed wrongly before
-                raise
+                if not self.is_pausing:  # Before the machine sleeps, a session that is slow to pause is killed.
+                    if not isinstance(error, SlotLost):
+                        self.discard(instalment)  # a device that fails may have computed wrongly before
+                    raise
+            finally:
+                self._is_working = False
+                self.is_pausing = False
+            await self._close()
+            raise WorkPaused
 
         async def on_batch(event: BatchDone) -> None:
+            if self.is_pausing and event.validation_micro is not None:
+                return  # A session evaluates when it stops, which the buyer would take for the end of an epoch.
             if self.is_moving:
                 self.is_moving = False
                 log.info("job moved", job=base58(instalment.job), slots=self.placement.slots, step=event.step)
@@ -119,6 +147,9 @@ class InstalmentRunner:
 
         Raises ExecutionFailed, or LocalError if this machine does not reproduce the states.
         """
+        return await self.turn.use("claim", lambda: self._ask(instalment, claim, query))
+
+    async def _ask(self, instalment: Instalment, claim: ClaimFile, query: Callable[[WorkSession], Awaitable[T]]) -> T:
         async with self._session_lock:
             for tries_left in reversed(range(WORK_TRIES)):
                 if not self.has_states_of(claim):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Container
+from collections.abc import Callable, Collection, Container, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -12,7 +12,7 @@ from ...protocol.contract.accounts import Contract
 from ...protocol.contract.instructions import Close
 from ...protocol.envelope.envelope import Signed
 from ...protocol.errors import NotReady, Refusal
-from ...protocol.limits.deal import CLAIM_RETRY_S, LEAVING_S
+from ...protocol.limits.deal import LEAVING_S, RELEASE_POLL_S
 from ...protocol.messages.deal import AcceptRequest, Cancel, Unpaid, UnpaidRequest
 from ...protocol.order import encode_order
 from ...protocol.ports.compute import Compute, Order
@@ -26,9 +26,10 @@ from ..data.service import ask_order, gather_order
 from ..wire.protocols import ACCEPT, CANCEL, METRICS, SHOW, UNPAID
 from ..wire.supervision import plain_nursery, supervised
 from .contract_run import ContractRun
+from .device_turn import DeviceTurn
 from .drawn_states import discard_drawn_states
 from .jurors import IsLive
-from .leases import Lease, Leases
+from .leases import Leases
 from .metrics_log import serve_metrics
 from .policy import WorkerPolicy
 from .queue import JobQueue
@@ -36,12 +37,14 @@ from .runner import Instalment, InstalmentRunner
 from .session import SessionHandle
 from .unpaid import prune_unpaid_records, read_unpaid_record
 
+PAUSED = "the worker's owner paused it"
+
 
 @dataclass(slots=True)
 class Worker:
     """The service that runs a node's open contracts (`runs`).
 
-    `leases` is shared with the bidder, and `computed` notifies the bidder when a job no longer needs its slots.
+    `leases` is shared with the bidder, and `computed` tells it how many units a job has completed.
     `is_audit` returns whether an encoded order is one of the operator's decoys.
     """
 
@@ -57,6 +60,7 @@ class Worker:
     is_audit: Callable[[bytes], bool] = lambda order: False
     runs: dict[JobId, ContractRun] = field(default_factory=dict)
     queue: JobQueue = field(init=False)
+    _paused: Mapping[str, str] = field(default_factory=dict)
     _resuming: set[JobId] = field(default_factory=set)
 
     def __post_init__(self) -> None:
@@ -73,6 +77,7 @@ class Worker:
     async def fulfil(self, contract: Contract, order: Order, session: SessionHandle | None = None) -> None:
         """Carry out a newly started contract, reusing the session of its trial."""
         self.records.open(contract.job, contract.requester, contract.worker, order=order.encoded)
+        self.queue.take_now(contract.job)
         await self._run(contract, session)
 
     async def resume(self, but: Container[JobId] = ()) -> None:
@@ -89,35 +94,74 @@ class Worker:
             lambda name: name[:32] not in open_jobs and self.records.get(JobId(name[:32])) is not None
         )
         discard_drawn_states(party.journal, self.records.data.store, but=open_jobs)
-        self.records.release_inputs(lambda job: job not in open_jobs)
+        self.records.release_inputs(lambda job: job not in open_jobs and job not in but)
         prune_unpaid_records(self.records)
         for contract in contracts:
             if not any(contract.job in jobs for jobs in (self.runs, self._resuming, but)):
                 self._resuming.add(contract.job)
                 party.nursery.start_soon(supervised, contract.job, self._resume, contract.job)
 
-    def hand_over(self, reason: str, slots: Collection[str] | None = None) -> None:
-        """Stop the jobs on these slots (by default all), claim their finished work, and close their contracts."""
+    def pause(self, paused: Mapping[str, str], frozen: Collection[str] = ()) -> None:
+        """Pause the jobs on the slots in `paused`, which maps their names to the reasons, and continue all others.
+
+        Without a member list, a job is handed over instead if its buyer is there to sell the rest. The processes on
+        the slots in `frozen` are suspended, which must not count as slow work.
+        """
         for run in self.runs.values():
-            if slots is None or any(name in slots for name in run.runner.placement.slots):
-                run.stop(reason, immediately=True)
+            turn = run.turn
+            turn.is_frozen = any(name in frozen for name in turn.slots)
+            turn.was_interrupted |= turn.is_frozen
+            is_newly_paused = not turn.pause_reason and any(name in paused for name in turn.slots)
+            can_move = not turn.has_queue and run.progress.is_buyer_following
+            if is_newly_paused and turn.holds_device and (can_move or not run.can_pause):
+                run.hand_over(PAUSED)
+        self._set_paused(paused)
+
+    def _set_paused(self, paused: Mapping[str, str]) -> None:
+        if paused != self._paused:
+            self._paused = paused
+            for run in self.runs.values():
+                run.turn.update()
+
+    def hand_over(self, reason: str) -> None:
+        """Stop all jobs that are not paused, claim their finished work, and close their contracts."""
+        for run in self.runs.values():
+            if not run.turn.is_paused:
+                run.hand_over(reason)
+
+    @property
+    def has_work(self) -> bool:
+        """Whether a contract is computing, waits for a slot that is not paused, or is having a claim verified."""
+        return any(
+            run.needs_node or (not run.turn.is_paused and (run.turn.holds_device or run.turn.waits_to))
+            for run in self.runs.values()
+        )
+
+    def slots_in_use(self) -> set[str]:
+        """Return the slots on which a contract has a session."""
+        return {name for run in self.runs.values() if run.runner.has_session for name in run.turn.slots}
+
+    async def wait_until_released(self, slots: Collection[str] | None = None) -> None:
+        """Return when no contract has a session on these slots, or by default on any."""
+        while any(slots is None or name in slots for name in self.slots_in_use()):  # noqa: ASYNC110
+            await trio.sleep(RELEASE_POLL_S)
 
     async def wait_until_idle(self) -> None:
-        """Return when all contracts are closed."""
-        while open_runs := [run for run in self.runs.values() if not run.contract.closed]:
-            await open_runs[0].followed.until(lambda contract: False)
+        """Return when all contracts are closed, or can wait for the node's next start."""
+        while any(run.needs_node for run in self.runs.values()):  # noqa: ASYNC110
+            await trio.sleep(RELEASE_POLL_S)
 
-    async def suspend(self) -> None:
-        """Stop making claims before a shutdown, and wait up to LEAVING_S for open claims to be verified.
+    async def suspend(self, reason: str, *, may_claim: bool) -> None:
+        """Pause all jobs before a shutdown, and wait up to LEAVING_S for their checkpoints and open claims.
 
-        The contracts stay open and resume from their checkpoints after a restart, as they would after a power cut.
+        The contracts stay open and continue after a restart. With `may_claim`, hand-overs are completed.
         """
-        runs = tuple(self.runs.values())
-        for run in runs:
-            run.claims.suspended = True
+        for run in self.runs.values():
+            run.claims.suspended = not may_claim
+            run.turn.is_handing_over &= may_claim
+        self._set_paused({slot.name: reason for slot in self.compute.slots})
         with trio.move_on_after(LEAVING_S):
-            for run in runs:
-                await run.followed.until(lambda contract: contract.claim is None)
+            await self.wait_until_idle()
 
     def ending_slots(self) -> set[str]:
         """Return the slots whose job was stopped but still needs its session for the claim."""
@@ -134,7 +178,7 @@ class Worker:
                 self.chain.reached(job, "gave up", "this node has no record of the contract")
                 await FollowedContract(self.chain, contract).commit(Close(job), done=lambda contract: False)
             else:
-                self.leases.by_job.setdefault(job, Lease(()))
+                self.records.hold_inputs(job)
                 await self._run(contract, None)
         finally:
             self._resuming.discard(job)
@@ -157,6 +201,10 @@ class Worker:
             async with plain_nursery() as nursery:
                 place = partial(self._place, job)
                 runner = InstalmentRunner(self.compute, nursery, load, place, place(), session)
+                has_queue = self.policy.members.has_list
+                runner.turn = DeviceTurn(job, runner, self.queue, self._why_paused, has_queue=has_queue)
+                if contract.claim is not None:
+                    runner.turn.lease_if_free()
                 audit = self.is_audit(self.records.of(job).order)
                 run = ContractRun(
                     self.records,
@@ -166,7 +214,7 @@ class Worker:
                     partial(self.computed, job),
                     self.free_stake,
                     self.policy,
-                    partial(self._lease_again, job),
+                    partial(self._let_claims_pass, runner),
                     audit=audit,
                     starts_small=self.starts_small,
                 )
@@ -175,21 +223,26 @@ class Worker:
                 nursery.cancel_scope.cancel()
         finally:
             self.runs.pop(job, None)
-            self.computed(job, 0)
+            self.queue.release(job)
         self.records.open(job, contract.requester, contract.worker)  # Keep the result for a week from now.
         self.records.drop_unpaid_outputs(run.contract)
         self.records.release_inputs(lambda other_job: other_job == job)
         await run.progress.report_end()
 
-    async def _lease_again(self, job: JobId) -> None:
-        """Wait until a contract's slots are free and lease them, unless the contract is stopped first."""
-        runner = self.runs[job].runner
-        while not runner.stopped:
-            names = self._place(job).slots
-            if self.leases.is_free(tuple(slot for slot in self.compute.slots if slot.name in names)):
-                self.leases.by_job[job] = Lease(names)
-                return
-            await trio.sleep(CLAIM_RETRY_S)
+    def _why_paused(self, slot: str) -> str:
+        return self._paused.get(slot, "")
+
+    async def _let_claims_pass(self, runner: InstalmentRunner) -> None:
+        """Give a contract's slots to another one that needs them for a claim, which takes minutes and not hours."""
+
+        def is_needed() -> bool:
+            turns = (run.turn for run in self.runs.values() if run.turn.waits_to)
+            claiming_turns = (turn for turn in turns if turn.waits_to == "claim" or turn.is_handing_over)
+            return any(name in runner.turn.slots for turn in claiming_turns for name in turn.slots)
+
+        if is_needed():
+            await runner.close()
+            runner.turn.release()
 
     def _place(self, job: JobId) -> Placement:
         """Choose the slots for a contract's next session, using the fingerprint and slot count in its record.

@@ -82,7 +82,7 @@ async def test_a_paused_worker_is_paid_for_its_steps_and_the_job_goes_on_elsewhe
         owner.stops, paused_s = [StopReason("its owner plays")], trio.current_time()
         await trio.sleep(2)
         (first,) = await laptop.contracts()
-        units = first.claim.units
+        units = first.paid_units or first.claim.units
         assert 300 <= units <= 330 and node.offers.slot_status()[0].paused == "its owner plays"
         await laptop.reaches("started", 2)
         assert trio.current_time() - paused_s < 20 and laptop.worker().compute is not compute

@@ -234,15 +234,14 @@ async def test_an_audit_reports_every_juror_and_is_never_paid(autojump_clock):
         assert statuses == ["valid", *["invalid"] * 4] and (deal.contract.claims, deal.contract.spent) == (1, 0)
 
 
-async def test_a_pause_while_a_claim_is_judged_begins_no_instalment_and_frees_the_slot(autojump_clock):
+async def test_a_hand_over_while_a_claim_is_judged_begins_no_instalment_and_frees_the_slot(autojump_clock):
     async with open_deals(juror=lambda: SimulatedCompute(judge_s=100)) as world:
-        worker, freed = world["worker"], []
-        worker.node.worker.computed = lambda job, units: freed.append(job)
+        worker = world["worker"]
         deal = await world.start(instalments=3)
         await deal.until(lambda now: now.claim)
         worker.node.worker.hand_over("its owner is back")
         await trio.sleep(60)
-        assert freed and not worker.compute.sessions and not deal.contract.paid_units
+        assert not worker.node.bidder.busy and not worker.compute.sessions and not deal.contract.paid_units
         assert (await deal.outcome()).work.units == 10 and len(worker.reached("worked")) == 1
 
 

@@ -11,8 +11,6 @@ from cyxnode.protocol.contract.instructions import Accept, Claim
 from cyxnode.protocol.contract.statements import acceptance_message
 from cyxnode.protocol.errors import Refusal, TransactionUnknown
 from cyxnode.protocol.limits import deal as limits
-from cyxnode.protocol.members.member_list import Home, MemberList
-from cyxnode.protocol.members.roster import Roster
 from cyxnode.protocol.messages.deal import Acceptance, AcceptRequest, Unpaid, UnpaidRequest
 from cyxnode.protocol.ports.compute import ClaimStatus
 from cyxnode.scheduler.contract import instalments
@@ -20,26 +18,9 @@ from cyxnode.scheduler.wire.protocols import ACCEPT, UNPAID
 from cyxnode.scheduler.worker import backlog
 from cyxnode.scheduler.worker.cooldown import BuyerCooldown
 from cyxnode.scheduler.worker.leases import Lease
-from deal_world import PAY, PRICE, deposit_of, is_seated, open_deals
+from deal_world import PAY, PRICE, SECOND_BUYER_KEY, deposit_of, is_seated, make_private, open_deals
 
 DAY_S = 86_400
-SECOND_BUYER_KEY = bytes([7]) * 32
-
-
-def make_private(world):
-    """Give the worker the rules of a network with a member list and a faucet, also after a restart."""
-    founder = world["juror0"]
-    roster = Roster(founder.node.chain.config.genesis, founder.me, signing_key=founder.key)
-    home = Home(name="buyer", key=bytes(32), keys=(world["buyer"].me, SECOND_BUYER_KEY))
-    roster.publish(MemberList(closed=False, homes=(home,)))
-
-    def configure(node):
-        if node.party.me == world["worker"].me:
-            node.party.wire.members = node.worker.policy.members = roster
-            node.worker.policy.has_faucet = True
-
-    world.configure = configure
-    configure(world["worker"].node)
 
 
 def set_verdicts(world, status):
