@@ -28,7 +28,7 @@ marked = $(sort $(shell grep -rl --include='test_*.py' 'mark\.$(1)' tests))
 # Tests start many processes, and without cached bytecode each would compile every module again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup setup-tests demo test test-long test-gpu mock-cuda test-cluster check static formatted linted typed layered program-rebuilt format bench gpu sim-soak program \
+.PHONY: help setup setup-tests demo test test-long test-gpu test-machines mock-cuda test-cluster check static formatted linted typed layered program-rebuilt format bench gpu sim-soak program \
 	mutate-program fuzz clean distclean
 
 help:
@@ -37,6 +37,7 @@ help:
 	@echo 'make test       every test but the long ones (ARGS="-m \"not slow and not long\"" skips those that take over half a second)'
 	@echo 'make test-long  the long tests: networks of real processes, third-party programs, and larger sweeps'
 	@echo 'make test-gpu   the GPU tests, on the CUDA build of PyTorch and a mock driver (make mock-cuda only builds .venv/cuda: 5 GB)'
+	@echo 'make test-machines  real systemd, a Windows buyer under Wine, and miniupnpd; needs root (see docs/testing.md)'
 	@echo 'make test-cluster RPC=URL  deploy to a Solana test cluster and run real nodes on it (KEY=FILE pays instead of the faucet)'
 	@echo 'make check      format, lint, types, import contracts, program rebuild, tests; CI also runs the long ones'
 	@echo 'make format     rewrite the code in the checked format'
@@ -106,6 +107,9 @@ ifeq ($(shell uname -sm),Linux x86_64)
 else
 	@echo 'skipped: the mock GPU needs Linux on x86_64'
 endif
+
+test-machines: $(READY) $(FINETUNE_READY)
+	$(BIN)/python -m pytest $(ARGS) tests/machines tests/network/test_upnp.py
 
 test-cluster: $(READY)
 	@$(BIN)/python scripts/check_cluster.py --rpc "$(RPC)" $(if $(KEY),--key "$(KEY)") $(ARGS)

@@ -6,7 +6,7 @@ and the deny list, and trusts only signed records. A failure here is logged and 
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 import structlog
 import trio
 
+from ..common import links
 from ..p2p.discovery.names import class_key, class_namespace, lan_service
 from ..p2p.discovery.raw_streams import RawStreams, is_loopback
 from ..p2p.limits.discovery import DISCOVERY_TICK_S, FOUND_PEERS_MAX
@@ -36,13 +37,13 @@ log = structlog.get_logger()
 class DiscoveryModes:
     """The discovery roles of a process.
 
-    With `serves`, it answers DHT requests while others can dial it. With `point`, it is a rendezvous point. With `lan`,
-    it announces itself and listens by mDNS.
+    With `serves`, it answers DHT requests while others can dial it. With `point`, it is a rendezvous point. While `lan`
+    returns true, it announces itself and listens by mDNS.
     """
 
     serves: bool = True
     point: bool = False
-    lan: bool = False
+    lan: Callable[[], bool] | None = None
 
 
 @dataclass(slots=True)
@@ -63,11 +64,25 @@ class Discovery:
     async def run(self) -> None:
         """Run the discovery steps as they become due, until cancelled."""
         async with trio.open_nursery() as nursery:
-            if self.lan is not None:
-                nursery.start_soon(self.lan.run)
+            if self.modes.lan is not None:
+                nursery.start_soon(self._run_mdns, self.modes.lan)
             while True:
                 await self._tick()
                 await trio.sleep(DISCOVERY_TICK_S)
+
+    async def _run_mdns(self, is_wanted: Callable[[], bool]) -> None:
+        """Restart mDNS whenever the links change, because it uses only the addresses that it started with."""
+        while True:
+            link_state = links.link_state()
+            async with trio.open_nursery() as nursery:
+                if is_wanted():
+                    from ..p2p.discovery.lan import Lan
+
+                    service = lan_service(self.presence.wire.genesis)
+                    self.lan = self.lan or Lan(service, self.raw.node_id, self.addresses_on_lan, self.heard_on_lan)
+                    nursery.start_soon(self.lan.run)
+                await links.wait_for_link_change(link_state)
+                nursery.cancel_scope.cancel()
 
     async def _tick(self) -> None:
         serving = self.modes.serves and not self.raw.unreachable
@@ -198,10 +213,6 @@ async def open_discovery(
 
         point = RendezvousPoint(raw, genesis)
     discovery = Discovery(raw, presence, execution_class, modes, dht, point, None, DiscoveryPlan(presence.jittered))
-    if modes.lan:
-        from ..p2p.discovery.lan import Lan
-
-        discovery.lan = Lan(lan_service(genesis), raw.node_id, discovery.addresses_on_lan, discovery.heard_on_lan)
     async with plain_nursery() as nursery:
         nursery.start_soon(discovery.run)
         yield discovery

@@ -17,6 +17,7 @@ from ..protocol.causes import shortened
 from ..protocol.errors import LocalError
 from ..protocol.limits.deal import LEAVING_S
 from .files import write_atomically
+from .wsl import is_wsl2
 
 STOP_TIMEOUT_S = round(LEAVING_S) + 30  # time for the jurors of open claims, and to stop a local network
 RESTART_AFTER_S = 15
@@ -29,8 +30,6 @@ PASSED_VARIABLES = re.compile(
 """The environment variables that are copied into a unit, since a service does not inherit the shell's. Variables that
 set options are saved with the other settings instead."""
 
-
-LINGER_ADVICE = "To keep it running after you log out, and to start it at boot, run: loginctl enable-linger"
 READY_POLL_S = 0.25
 
 
@@ -66,7 +65,7 @@ class UserUnit(ABC):
     @property
     def path(self) -> Path:
         """The path of the unit file."""
-        return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / "systemd" / "user" / self.unit
+        return unit_path(self.unit)
 
     def text(self, environment: Mapping[str, str]) -> str:
         """Return the contents of the unit file."""
@@ -106,16 +105,32 @@ class UserUnit(ABC):
             raise
 
     def install(self) -> None:
-        """Write and enable the unit, and start it. The file is private, because a proxy URL may hold a password."""
+        """Write and enable the unit, and start it."""
+        self._write(self.text(os.environ))
+        _systemctl("enable", str(self.path))
+        _systemctl("restart", self.unit)
+
+    def update(self) -> bool:
+        """Bring the installed unit up to date without a restart, and return whether it has changed.
+
+        Its command and environment stay, because they are those of the running process.
+        """
+        old_text = os.fsdecode(self.path.read_bytes())
+        command_lines = re.findall(r"^(?:ExecStart|Environment)=(?:.*\\\n)*.*", old_text, re.MULTILINE)
+        new_text = self.template.format(command="\n".join(command_lines))
+        if new_text != old_text:
+            self._write(new_text)
+        return new_text != old_text
+
+    def _write(self, text: str) -> None:
+        """Write the unit file and have systemd read it. It is private, because a proxy URL may hold a password."""
         try:
             self.path.parent.mkdir(parents=True, exist_ok=True)
-            write_atomically(self.path, os.fsencode(self.text(os.environ)), mode=0o600)
+            write_atomically(self.path, os.fsencode(text), mode=0o600)
         except OSError as error:
             fix = "check its owner and mode"
             raise LocalError(f"cannot write {self.path}: {error.strerror}", field="service", fix=fix) from None
         _systemctl("daemon-reload")
-        _systemctl("enable", str(self.path))
-        _systemctl("restart", self.unit)
 
     def has_exited(self) -> bool:
         """Return whether the process that was started has ended, even if systemd is about to restart it."""
@@ -138,12 +153,33 @@ class UserUnit(ABC):
         return True
 
 
+def node_unit(home: Path, name: str) -> str:
+    """Return the name of the unit that runs the node `name` of a home."""
+    return UserUnit.unit_name(home, name, "node", "cyxnode.service")
+
+
+def network_unit(home: Path) -> str:
+    """Return the name of the unit that runs the network of a home."""
+    return UserUnit.unit_name(home, "network", "network", "cyxnode-network.service")
+
+
+def unit_path(unit: str) -> Path:
+    return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / "systemd" / "user" / unit
+
+
+def is_service() -> bool:
+    """Return whether systemd started this very process. Before version 248, systemd does not say."""
+    return os.environ.get("SYSTEMD_EXEC_PID") == str(os.getpid())
+
+
 def require_systemd(command: str = "cyxnode up") -> None:
     """Raise LocalError unless this user has a running systemd manager."""
     if (problem := _manager_problem()) is not None:
         fix = (
             f"log in directly rather than through su or sudo; without systemd, run `{command}` in tmux or a supervisor"
         )
+        if is_wsl2():
+            fix = "set systemd=true under [boot] in /etc/wsl.conf, then run `wsl --shutdown`; see docs/wsl.md"
         raise LocalError(f"systemd's user manager is not available: {problem}", field="service", fix=fix)
 
 
@@ -152,6 +188,19 @@ def lingers() -> bool:
     import pwd
 
     return (Path("/var/lib/systemd/linger") / pwd.getpwuid(os.getuid()).pw_name).exists()
+
+
+def enable_lingering() -> None:
+    """Let this user's services run without a login. Raises LocalError if that needs an administrator."""
+    command = ["loginctl", "enable-linger", "--no-ask-password"]
+    fix = 'run `sudo loginctl enable-linger "$USER"`'
+    try:
+        process = subprocess.run(command, capture_output=True, text=True, timeout=SYSTEMCTL_TIMEOUT_S, check=False)
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise LocalError(f"loginctl did not run: {error}", field="linger", fix=fix) from None
+    if process.returncode:
+        message = " ".join(process.stderr.split()) or f"loginctl exited with {process.returncode}"
+        raise LocalError(shortened(message, 300), field="linger", fix=fix)
 
 
 def _manager_problem() -> str | None:

@@ -30,6 +30,7 @@ from ..protocol.limits.presence import DISPLAY_NAME_MAX_CHARS
 from ..protocol.limits.trade import POOL_MIN_JURORS, UPLINK_DEFAULT_BYTES_PER_S
 from ..protocol.units import MicroCyx, NodeId, parse_cyx, parse_id
 from .owner.config import OwnerConfig
+from .reachability import parse_public_address
 from .uplink import checked_uplink
 
 if TYPE_CHECKING:
@@ -124,6 +125,14 @@ class ProviderConfig(PeerConfig):
         env=False,
         group=Heading.NETWORK,
     )
+    public_address: tuple[str, int] | None = setting(
+        None,
+        "Address that a container's host or a router maps to the port of --listen. It is advertised to peers, and "
+        "UPnP is not used.",
+        metavar="HOST:PORT",
+        parse=lambda text: parse_public_address(text) if text else None,
+        group=Heading.NETWORK,
+    )
     uplink: float | None = setting(
         None,
         "Upload speed in Mbit/s. The node declines jobs whose checkpoints it could not send to jurors in time. "
@@ -190,7 +199,10 @@ class ProviderConfig(PeerConfig):
         group=Heading.HARDWARE,
     )
     sandbox: SandboxChoice = setting(
-        "auto", "Sandbox for job processes.", type=click.Choice(["auto", "bubblewrap", "none"]), group=Heading.HARDWARE
+        "auto",
+        "Sandbox for job processes. In a container, where bubblewrap cannot run, choose landlock.",
+        type=click.Choice(["auto", "bubblewrap", "landlock", "none"]),
+        group=Heading.HARDWARE,
     )
     disable_gpu_sandbox: tuple[SandboxLayer, ...] = setting(
         (),

@@ -84,7 +84,7 @@ async def open_provider(
     host, port = config.listen
     rpc = config.profile.rpc
     program = program_id(config.profile.program)
-    discovery_modes = DiscoveryModes(lan=wants_lan(host, config.mdns))
+    discovery_modes = DiscoveryModes(lan=lambda: wants_lan(host, config.mdns))
     endpoints = Endpoints(
         rpc,
         program,
@@ -92,7 +92,7 @@ async def open_provider(
         host,
         port,
         deny_list=config.deny_list,
-        lan=discovery_modes.lan,
+        lan=wants_lan(host, config.mdns),
         policy=policy or SendPolicy(),
         hubs=allowed_hubs(config.hub, gated=config.gated_models),
         store_bytes=config.owner.disk_share,
@@ -114,7 +114,9 @@ async def open_provider(
 
     async with (
         open_ports(key_pair, folder, endpoints, faucet=config.faucet) as ports,
-        forward_port(as_measured_transport(ports.transport), host, config.upnp, notify) as forwarding,
+        forward_port(
+            as_measured_transport(ports.transport), config.listen, config.upnp, notify, config.public_address
+        ) as forwarding,
         _open_compute(config, notify) as (compute, registry),
         open_node(ports, compute, await final_settings(ports, compute), registry, is_audit) as node,
         RuleEnforcer(node, compute if isinstance(compute, NodeCompute) else None, rules, notify).running(),

@@ -9,10 +9,16 @@ from typing import TYPE_CHECKING, Protocol
 
 import trio
 
+from ..common import wsl
+from ..common.listen import parse_listen
+from ..p2p.addresses import PeerAddress, network_of
 from ..p2p.limits.reach import REACH_SETTLES_S
 from ..p2p.reach.figures import ReachReport
 from ..p2p.reach.reachability import NatMapping, ReachVerdict, is_public
 from ..p2p.upnp import PortForwarding, forward_ports
+from ..protocol.errors import LocalError
+from ..protocol.limits.shared import ADDRESS_MAX_CHARS
+from ..protocol.units import NodeId
 
 if TYPE_CHECKING:
     from ..p2p.transport import Libp2pTransport
@@ -46,6 +52,8 @@ def reach_scope(report: ReachReport) -> str:
 
 def port_fix(port: int) -> str:
     """Return advice for an unreachable node that listens on `port`, where 0 means any free port."""
+    if wsl.is_behind_nat():
+        return wsl.NAT_FIX
     if port:
         return f"forward TCP port {port} on your router to this machine, and listen on it (--listen 0.0.0.0:{port})"
     return "forward a TCP port on your router to this machine, and listen on it (--listen 0.0.0.0:4002)"
@@ -72,11 +80,37 @@ def _relay_text(count: int) -> str:
     return f"{carry} connections to it: it can earn, but transfers are slower"
 
 
+def parse_public_address(text: str) -> tuple[str, int]:
+    """Validate --public-address, and return its host and port."""
+    host, port = parse_listen(text, "public-address")
+    network = network_of(host)
+    if not (network and port) or len(str(PeerAddress(network, host, port, NodeId(bytes(32))))) > ADDRESS_MAX_CHARS:
+        fix = "give the IP address or DNS name and the port at which others reach this node, like 203.0.113.7:40123"
+        raise LocalError(f"{text[:80]!r} cannot be dialled", field="public-address", fix=fix)
+    return host, port
+
+
 @asynccontextmanager
 async def forward_port(
-    transport: Libp2pTransport, listen_host: str, upnp: bool | None, notify: Callable[[str], None]
+    transport: Libp2pTransport,
+    listen: tuple[str, int],
+    upnp: bool | None,
+    notify: Callable[[str], None],
+    public_address: tuple[str, int] | None = None,
 ) -> AsyncIterator[PortForwarding]:
-    """Ask the router to forward a transport's port, and announce the address. Later changes go to `notify`."""
+    """Ask the router to forward a transport's port, and announce the address. Later changes go to `notify`.
+
+    A `public_address` is already mapped to the port, so it is announced without asking the router.
+    """
+    listen_host, listen_port = listen
+    if public_address is not None:
+        if not listen_port:
+            fix = "give the local port of the mapping too, like --listen 0.0.0.0:4002"
+            raise LocalError("needs a port that does not change at each start", field="public-address", fix=fix)
+        public_host, public_port = public_address
+        transport.announce_forwarding(PortForwarding(public_host, {listen_port: public_port}))
+        yield PortForwarding()
+        return
 
     def on_change(forwarding: PortForwarding) -> None:
         transport.announce_forwarding(forwarding)

@@ -77,6 +77,13 @@ def _parse_direct(direct: str, text: str) -> PeerAddress:
     return PeerAddress(network, host, int(port), node_of_text(peer))
 
 
+def network_of(host: str) -> str | None:
+    """Return the multiaddr protocol for an IP address or a DNS name, or None if `host` cannot be dialled."""
+    is_numeric = host.rpartition(".")[2].isdigit()  # a mistyped IPv4 address must not pass as a name
+    networks = ("ip6", "ip4" if is_numeric else "dns4")
+    return next((network for network in networks if _is_valid_host(network, host)), None)
+
+
 def _is_valid_host(network: str, host: str) -> bool:
     try:
         if network == "ip4":

@@ -29,7 +29,7 @@ from ..protocol.limits.shared import ADDRESSES_MAX, SHUTDOWN_TIMEOUT_S
 from ..protocol.ports.members import PUBLIC, Members
 from ..protocol.ports.transport import GossipValidator, RequestHandler, Stream, StreamHandler
 from ..protocol.units import NodeId, base58
-from .addresses import PeerAddress, parse_address
+from .addresses import PeerAddress, network_of, parse_address
 from .admission.bans import Bans
 from .admission.blocked import BlockedPeers
 from .admission.deny_list import DenyList
@@ -178,7 +178,8 @@ class Libp2pTransport:
     def announce_forwarding(self, forwarding: PortForwarding) -> None:
         """Advertise the router's address ahead of our own while it forwards our port."""
         port = forwarding.ports.get(self.port)
-        self._forwarded = () if port is None else (str(PeerAddress("ip4", forwarding.host, port, self._node_id)),)
+        network = network_of(forwarding.host)
+        self._forwarded = (str(PeerAddress(network, forwarding.host, port, self._node_id)),) if port and network else ()
 
     def addresses(self) -> tuple[str, ...]:
         """Return the addresses at which peers can dial this node, with any relayed ones first."""

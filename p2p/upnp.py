@@ -18,6 +18,7 @@ from typing import Any
 import structlog
 import trio
 
+from ..common import links
 from ..common.hints import pinned_command
 from ..protocol.errors import LocalError, TransientError
 from .limits import reach as limits
@@ -70,7 +71,9 @@ async def forward_ports(
 
     async def maintain() -> None:
         nonlocal forwarding
+        retry_s = limits.UPNP_RETRY_S
         while True:
+            link_state = links.link_state()
             status = await trio.to_thread.run_sync(router.refresh, abandon_on_cancel=True)  # type: ignore[call-arg]
             if status != forwarding:
                 forwarding = status
@@ -78,7 +81,10 @@ async def forward_ports(
                 if is_open:
                     on_change(status)
             first_result.set()
-            await trio.sleep(limits.UPNP_CHECK_S if router.has_answered else limits.UPNP_SEARCH_S)
+            interval_s = limits.UPNP_CHECK_S if router.has_answered else limits.UPNP_SEARCH_S
+            with trio.move_on_after(min(retry_s, interval_s) if status.problem else interval_s) as pause:
+                await links.wait_for_link_change(link_state)
+            retry_s = min(2 * retry_s, interval_s) if pause.cancelled_caught else limits.UPNP_RETRY_S
 
     failure: Exception | None = None
     try:
@@ -143,6 +149,7 @@ class _Router:
         self._tries = tries
         self._gateway: Any = None
         self._renew_at_s: dict[int, float] = {}  # the renewal times of our mappings, by external port
+        self._last_entries: dict[int, tuple[str, int, str]] = {}  # what we last asked for, by external port
         self._lock = threading.Lock()
         self._closed = False
         self.has_answered = False
@@ -152,7 +159,7 @@ class _Router:
         with self._lock:
             if self._closed:
                 return PortForwarding()
-            if self._gateway is not None:
+            if self._gateway is not None and not links.lacks_address(self._gateway.lanaddr):
                 with suppress(Exception):
                     return self._forward()
             try:
@@ -193,7 +200,7 @@ class _Router:
         """Make sure that `port` is forwarded, and return its external port."""
         candidates = range(port, min(port + self._tries, 65_536))
         for external_port in sorted(candidates, key=lambda candidate: candidate not in self._renew_at_s):
-            entry = self._gateway.getspecificportmapping(external_port, "TCP")
+            entry = self._current_entry(external_port)
             if entry is not None and entry[:2] != (self._gateway.lanaddr, port):
                 self._renew_at_s.pop(external_port, None)
                 continue
@@ -203,6 +210,15 @@ class _Router:
             return external_port
         raise TransientError(f"the router forwards port {port} to another machine or program")
 
+    def _current_entry(self, external_port: int) -> Any:
+        """Return the router's mapping of a port, after removing one that we made for our previous address."""
+        entry = self._gateway.getspecificportmapping(external_port, "TCP")
+        if entry and entry[:3] == self._last_entries.get(external_port) and entry[0] != self._gateway.lanaddr:
+            with suppress(Exception):  # a strict router keeps it until its lease ends
+                self._gateway.deleteportmapping(external_port, "TCP")
+                return None
+        return entry
+
     def _add(self, external_port: int, port: int) -> None:
         mapping = external_port, "TCP", self._gateway.lanaddr, port, DESCRIPTION, ""
         try:
@@ -211,6 +227,7 @@ class _Router:
             if "OnlyPermanentLeases" not in str(error):
                 raise
             self._gateway.addportmapping(*mapping, 0)
+        self._last_entries[external_port] = (self._gateway.lanaddr, port, DESCRIPTION)
         self._renew_at_s[external_port] = time.monotonic() + limits.UPNP_LEASE_S / 2
 
     def _remove_all(self) -> None:

@@ -19,6 +19,7 @@ from hypothesis import settings
 import cyxnode.p2p  # noqa: F401 -- lets tests import libp2p without the packages that the installer skips
 from cyxnode.ledger.contracts import layout
 
+collect_ignore = ["machines"]  # `make test-machines` names this folder explicitly
 pytest_plugins = ["clocks", "mock_cuda.fixtures", "skips"]
 os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")  # as in a worker: the threads of a recheck must not spin
 os.environ["CYXNODE_UPNP"] = "0"  # no test may search the real LAN for a router, or open its ports

@@ -94,11 +94,13 @@ class NatWorld:
             check=True,
         )
 
-    def forward(self, name: str, port: int, network: str) -> None:
+    def forward(self, name: str, port: int, network: str, external_port: int = 0) -> None:
         """Have a home's router forward a port, as its owner may tell it to."""
         router = f"{name}r"
         self._in(router, "nft add chain ip nat pre { type nat hook prerouting priority dstnat ; }")
-        self._in(router, f"nft add rule ip nat pre iifname wan tcp dport {port} dnat to {network}.2")
+        self._in(
+            router, f"nft add rule ip nat pre iifname wan tcp dport {external_port or port} dnat to {network}.2:{port}"
+        )
         self._in(router, f"nft insert rule ip filter forward iifname wan tcp dport {port} accept")
 
     def ipv6(self, name: str, address: str | None) -> None:

@@ -12,6 +12,7 @@ from ...client.profile import Profile, load_key, program_id
 from ...client.seeds import SeedSources, seeds
 from ...client.world import SystemClock
 from ...common.listen import parse_listen
+from ...common.wsl import is_wsl2
 from ...executor.limits import WORKER_START_TIMEOUT_S
 from ...ledger.client.http import open_http_rpc
 from ...ledger.client.json_rpc import JsonRpc
@@ -29,6 +30,7 @@ from .discovery import DhtCheck
 from .gpu import check_gpu
 from .network import ChainChecks, PeerChecks
 from .reach import ReachChecks
+from .wsl import check_wsl
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,6 +109,7 @@ class Examination:
             Check("journal", in_thread(lambda: machine.check_journal(self.folder))),
             Check("sandbox", in_thread(machine.check_sandbox)),
             Check("gpu", check_gpu, WORKER_START_TIMEOUT_S),
+            *([Check("wsl", in_thread(lambda: check_wsl(port)))] if is_wsl2() else []),
             Check("port", check_port),
             Check("rpc", chain.rpc),
             Check("genesis", chain.genesis),

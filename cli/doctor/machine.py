@@ -21,6 +21,7 @@ import psutil
 from packaging.requirements import Requirement
 
 from ...client.profile import load_key
+from ...common import wsl
 from ...common.hints import bubblewrap_fix, installer_command, pip_command
 from ...executor.worker import landlock
 from ...executor.worker.sandbox import NO_SANDBOX, choose_sandbox
@@ -181,6 +182,8 @@ def _check_address_scope(host: str, own: list[str]) -> CheckResult:
     if public:
         return success(f"{public[0]} is a public address; a firewall cannot be detected from here")
     if any(not address.is_loopback and not address.is_link_local for address in addresses):
+        if wsl.is_behind_nat():
+            return warning("only this PC and peers on a VPN can connect: the address is WSL2's own", wsl.NAT_FIX)
         fix = "forward the port in your router, or run the node where it has a public address"
         return warning("only peers on your local network can connect: the address is private", fix)
     fix = "listen on all interfaces: --listen 0.0.0.0:4002"

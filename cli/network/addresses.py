@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from ...common import wsl
 from ...p2p.addresses import parse_address
 from ...p2p.peer_id import peer_id_text
 from ...protocol.callers import is_loopback
@@ -122,6 +123,11 @@ def reach_warnings(state: NetworkState, addresses: list[Address]) -> list[str]:
         return [f"{addresses[0].host} is a loopback address: no other machine can join with this invite {fix}"]
     if is_loopback(state.listen):
         return [f"the network listens on {state.listen}: other machines reach it only through a tunnel or proxy"]
+    if "this PC only" in kinds and "VPN" not in kinds:
+        exception = (
+            f", unless Windows forwards the ports of {state.host} to it" if len(kinds) > 1 and state.host else ""
+        )
+        return [f"{wsl.NAT_PROBLEM}{exception} (fix: {wsl.NAT_FIX})"]
     warnings = [
         f"{address.host} is not an address of this machine; it may have changed (fix: unless a router forwards it "
         f"here, run again with --host {AUTO} or another address)"

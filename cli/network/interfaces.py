@@ -6,11 +6,13 @@ import ipaddress
 import socket
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Literal
+from typing import Literal, get_args
 
 import psutil
 
-Kind = Literal["internet", "VPN", "LAN"]
+from ...common import wsl
+
+Kind = Literal["internet", "VPN", "LAN", "this PC only"]
 _CONTAINER_INTERFACES = ("docker", "br-", "veth", "virbr", "cni", "podman")
 _VPN_INTERFACES = ("tailscale", "wg", "zt", "tun", "utun")
 _TAILSCALE = (ipaddress.ip_network("100.64.0.0/10"), ipaddress.ip_network("fd7a:115c:a1e0::/48"))
@@ -30,18 +32,21 @@ class Interface:
 def usable_addresses(interfaces: list[Interface]) -> dict[str, Kind]:
     """Map each usable address to where it is reachable from, with IPv4 first, then by widest reach."""
     candidates: list[tuple[tuple[int, int, bool], str, Kind]] = []
+    local_kind: Kind = "this PC only" if wsl.is_behind_nat() else "LAN"
     for interface in interfaces:
         routed = interface.has_default_route
         if interface.name.startswith(_CONTAINER_INTERFACES) and not routed:
             continue
         for ip in map(ipaddress.ip_address, interface.addresses):
+            if interface.name == "lo" and not ip.is_global:  # such as WSL2's DNS proxy
+                continue
             is_vpn = interface.is_wireguard or interface.name.startswith(_VPN_INTERFACES)
             # With the default route, 100.64.0.0/10 is a carrier's NAT.
             is_vpn = is_vpn or (not routed and any(ip in network for network in _TAILSCALE))
-            private_kind: Kind = "VPN" if is_vpn else "LAN"
+            private_kind: Kind = "VPN" if is_vpn else local_kind
             kind: Kind = "internet" if ip.is_global else private_kind
-            if not (ip.is_loopback or ip.is_link_local or (ip.version == 6 and kind == "LAN")):
-                candidates.append(((ip.version, ("internet", "VPN", "LAN").index(kind), not routed), str(ip), kind))
+            if not (ip.is_loopback or ip.is_link_local or (ip.version == 6 and kind == local_kind)):
+                candidates.append(((ip.version, get_args(Kind).index(kind), not routed), str(ip), kind))
     return {address: kind for _, address, kind in sorted(candidates)}
 
 

@@ -12,9 +12,12 @@ import trio
 
 from ...client.profile import load_key
 from ...common.options import option, options_from, unlisted
+from ...common.systemd import is_service, require_systemd
 from ...protocol.errors import ChainUnreachable, LocalError, TransactionUnknown
 from ...protocol.units import Lamports, MicroCyx, base58, format_cyx, format_sol, parse_id, parse_sol
 from ..chain.session import confirm_or_abort, wait_for_finality, yes_option
+from ..options.late_link import wait_for_address, wait_for_chain
+from ..options.lingering import check_linger, offer_lingering
 from ..options.paying import paying_options, send_policy
 from ..options.serving import run_with_graceful_stop
 from ..options.settings import cyx_option, home_option
@@ -65,16 +68,21 @@ def _start(options: NetworkOptions) -> None:
     from .hosting import prepare, serve
 
     folder = NetworkFolder.of(options.home)
+    check_linger(options.linger, service=options.service)
     if options.service:
         return _start_service(folder, options)
     with folder.locked():
-        state = trio.run(prepare, folder, next_state(options, folder.load()), options)
+        state = next_state(options, folder.load())
+        if is_service():
+            wait_for_address(state.listen)
+            state = wait_for_chain(partial(trio.run, prepare, folder, state, options))
+        else:
+            state = trio.run(prepare, folder, state, options)
         run_with_graceful_stop(partial(serve, folder, state, options), until_stdin_closes=options.until_stdin_closes)
 
 
 def _start_service(folder: NetworkFolder, options: NetworkOptions) -> None:
     """Install the network as a service, after a trial start here, where prompts and errors reach the user."""
-    from ...common.systemd import LINGER_ADVICE, lingers, require_systemd
     from .hosting import open_network, prepare
     from .service import NetworkService
 
@@ -89,8 +97,7 @@ def _start_service(folder: NetworkFolder, options: NetworkOptions) -> None:
         report = trio.run(start_once)
     service.start_network(local_host(report.state.listen), report.state.peer_port)
     report.show(as_json=options.as_json, service=service.unit)
-    if not lingers():
-        click.echo(LINGER_ADVICE, err=options.as_json)
+    offer_lingering(options.linger, yes=options.yes, as_json=options.as_json)
 
 
 @click.command()

@@ -25,6 +25,7 @@ from ...ledger.private.quotas import MemberLimits
 from ...protocol.errors import LocalError
 from ...protocol.limits.shared import MICRO
 from ...protocol.units import parse_cyx
+from ..options.lingering import linger_setting
 from ..options.serving import json_option, until_stdin_closes_option
 from ..options.settings import BOOTSTRAP_PORT, CHAIN_PORT, home_option
 from .addresses import AUTO, default_listen, parse_bind_address, parse_host
@@ -150,6 +151,7 @@ class NetworkOptions:
         "Enable TLS for a private chain that release 0.3.0 created. Newer chains always use it.", is_flag=True
     )
     service: bool = setting(False, "Run the network in the background, as a systemd user service.", env=False)
+    linger: bool | None = linger_setting()
     metrics: tuple[str, int] | None = setting(
         None,
         "Loopback address that serves the bootstrap node's /metrics, /health and /ready.",

@@ -6,7 +6,10 @@ import shlex
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
+import click
+
 from ...client.network.invite import Invite
+from ...common import wsl
 from ...ledger.client.endpoint import origin, secrets_in
 from ...p2p.upnp import PortForwarding
 from ...protocol.callers import is_loopback
@@ -38,6 +41,8 @@ class StartReport:
         """Print the warnings and the report. `service` names the systemd unit, if the network runs as one."""
         for warning in (*reach_warnings(self.state, self.addresses), *self._rpc_warnings(), *self.warnings):
             warn(warning)
+        if wsl.is_wsl2():
+            click.echo(wsl.settings_text(self.state.ports), err=True)
         fields = invite_json(self.invite) | {"upnp": str(self.forwarding)} | ({"service": service} if service else {})
         path = str(self.folder.invite_path(self.state))
         print_ready(
@@ -67,7 +72,7 @@ class StartReport:
         limits = state.limits
         file = shlex.quote(path.name)
         faucet = str(limits) if invite.faucet else "none; fund each member with `cyxnode network grant ADDRESS`"
-        is_reachable = any(address.kind != "lost" for address in self.addresses)
+        is_reachable = any(address.kind not in ("lost", "this PC only") for address in self.addresses)
         status = "is running" if is_reachable else "has started, but members may be unable to reach it"
         control = (
             f"`journalctl --user -u {service} -f` shows its log, and `cyxnode network stop` stops it"

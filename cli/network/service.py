@@ -6,7 +6,7 @@ import socket
 from dataclasses import dataclass
 from pathlib import Path
 
-from ...common.systemd import RESTART_AFTER_S, UserUnit
+from ...common.systemd import RESTART_AFTER_S, UserUnit, network_unit, node_unit, unit_path
 
 READY_TIMEOUT_S = 120.0
 
@@ -24,7 +24,7 @@ class NetworkService(UserUnit):
     @property
     def unit(self) -> str:
         """The unit's name, which is `cyxnode-network.service` for the default home."""
-        return self.unit_name(self.home, "network", "network", "cyxnode-network.service")
+        return network_unit(self.home)
 
     @property
     def arguments(self) -> list[str]:
@@ -36,10 +36,14 @@ class NetworkService(UserUnit):
     @property
     def template(self) -> str:
         """The text of the unit file, with a placeholder for the command."""
+        possible_units = sorted(node_unit(self.home, folder.name) for folder in self.home.glob("*/"))
+        node_units = [unit for unit in possible_units if unit != self.unit and unit_path(unit).exists()]
         return f"""\
 # Written by `cyxnode network create --service`; `cyxnode network stop` removes it.
 [Unit]
 Description=cyxnode network
+# This home's nodes stop first, even those whose units are from a release that did not say so.
+Before={" ".join(node_units)}
 StartLimitIntervalSec=0
 
 [Service]

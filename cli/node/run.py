@@ -22,6 +22,7 @@ from ...protocol.units import base58, format_cyx
 from ..options.paying import send_policy
 from ..options.serving import print_ready, run_with_graceful_stop
 from .config import NodeConfig
+from .wsl import check_when_idle
 
 if TYPE_CHECKING:
     from ...node.provider import AdjustSettings, Provider
@@ -34,7 +35,9 @@ log = structlog.get_logger()
 @options_from(NodeConfig, "options")
 def run(options: NodeConfig) -> None:
     """Run a node: it stakes, bids for jobs, runs them, verifies the work of others, and is paid."""
-    is_fixed = click.get_current_context().get_parameter_source("stake") is not click.core.ParameterSource.DEFAULT
+    ctx = click.get_current_context()
+    check_when_idle(options, is_new=ctx.get_parameter_source("when_idle") is click.core.ParameterSource.COMMANDLINE)
+    is_fixed = ctx.get_parameter_source("stake") is not click.core.ParameterSource.DEFAULT
     run_node(options, options.profile.identity()[1], partial(serve, options, fixed_stake=is_fixed))
 
 

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 import click
 
+from ...executor.worker.sandbox import choose_sandbox
 from ...node.uplink import is_on_loopback
 from ...protocol.errors import LocalError
 from ..doctor.checkup import Level, run_checks
@@ -15,8 +16,8 @@ from ..doctor.fixes import given_options, runnable
 from ..node.config import NodeConfig
 
 NETWORK_CHECKS = {"port", "rpc", "genesis", "clock", "peers", "reach"}
-# `up` creates the key and checks the funds itself, and the DHT check is only informative.
-SKIPPED_CHECKS = {"key", "wallet", "dht"}
+# `up` creates the key and checks the funds itself, and prints the settings of WSL2. The DHT check is only informative.
+SKIPPED_CHECKS = {"key", "wallet", "wsl", "dht"}
 DISK_WRITES_NOTE = (
     "note: a verified 8B fine-tuning writes up to 1.8 TB of checkpoints a day; "
     "--max-disk 100G cuts that to a quarter, for 4 % more computing (see docs/disk.md)"
@@ -35,6 +36,11 @@ async def check_machine(options: NodeConfig, notify: Callable[[str], None], *, n
     skipped = SKIPPED_CHECKS | (set() if network else NETWORK_CHECKS) | ({"gpu"} if options.device == "cpu" else set())
     if options.disable_gpu_sandbox or options.sandbox == "none":  # the check would try the GPU in the whole sandbox
         skipped |= {"gpu"}
+    if options.sandbox == "landlock":  # the check would advise bubblewrap
+        choose_sandbox(options.sandbox)
+        skipped |= {"sandbox"}
+    if options.public_address:  # the checks know only the local port; the running node tests the mapped one
+        skipped |= {"port", "reach"}
     examination = Examination(
         options.profile, options.bootstrap, f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     )

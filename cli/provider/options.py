@@ -8,6 +8,7 @@ from ...common.listen import parse_listen
 from ...common.options import Heading, setting
 from ..node.config import NodeConfig
 from ..options.configured import select_settings
+from ..options.lingering import linger_setting
 from ..options.settings import BOOTSTRAP_PORT
 
 FIRST_PORT = BOOTSTRAP_PORT + 1
@@ -28,6 +29,7 @@ class UpConfig(NodeConfig):
     )
     local: bool = setting(False, "Run a network of your own on this machine, with test tokens, instead of joining one.")
     service: bool = setting(False, "Run the node in the background, as a systemd user service.", env=False)
+    linger: bool | None = linger_setting()
     yes: bool = setting(False, "Stake without asking.", env=False)
     skip_checks: bool = setting(False, "Do not check the machine and its connection before the first start.")
     reset: bool = setting(

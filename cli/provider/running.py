@@ -9,6 +9,7 @@ import click
 
 from ...node.process import NodeProcess, ProcessRecord
 from ...protocol.errors import LocalError
+from ..options.lingering import offer_lingering
 from ..options.serving import print_ready
 from . import staking
 from .options import UpConfig
@@ -33,6 +34,15 @@ def start_service(service: UserService, process: NodeProcess) -> ProcessRecord:
     failure = "the node did not start, so the service was removed; `cyxnode down --unstake` returns any stake"
     service.start(is_ready, READY_TIMEOUT_S, failure)
     return ready_records[0]
+
+
+def update_service(options: UpConfig) -> None:
+    """Apply --service to a service that is already running, whose unit may be from an earlier release."""
+    service = UserService(options.profile.home, options.profile.name)
+    if options.service and service.path.exists():
+        if service.update():
+            click.echo(f"updated {service.path}", err=options.as_json)
+        offer_lingering(options.linger, yes=options.yes, as_json=options.as_json)
 
 
 def wait_until_ready(process: NodeProcess, options: UpConfig) -> ProcessRecord | None:

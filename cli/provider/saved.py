@@ -27,6 +27,7 @@ NOT_SAVED = {
     "until_stdin_closes",
     "yes",
     "service",
+    "linger",
     "reset",
     "skip_checks",
     "keep_stake",

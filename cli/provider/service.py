@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
-from ...common.systemd import RESTART_AFTER_S, STOP_TIMEOUT_S, UserUnit
+from ...common.systemd import RESTART_AFTER_S, STOP_TIMEOUT_S, UserUnit, network_unit, node_unit
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,7 +18,7 @@ class UserService(UserUnit):
     @property
     def unit(self) -> str:
         """The unit's name, which is `cyxnode.service` for the default node."""
-        return self.unit_name(self.home, self.name, "node", "cyxnode.service")
+        return node_unit(self.home, self.name)
 
     @property
     def arguments(self) -> list[str]:
@@ -35,6 +35,8 @@ class UserService(UserUnit):
 # Written by `cyxnode up --service`; `cyxnode down` removes it.
 [Unit]
 Description=cyxnode provider
+# If this home runs the network, the node stops first, because it needs the chain to leave.
+After={network_unit(self.home)}
 # Never give up: a node that stays away loses the deposits of its open claims.
 StartLimitIntervalSec=0
 

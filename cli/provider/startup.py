@@ -15,7 +15,9 @@ from click.core import ParameterSource
 from ...client.config import UP
 from ...client.profile import program_id
 from ...client.seeds import SeedSources, current_sources, seeds
-from ...common.systemd import LINGER_ADVICE, lingers
+from ...common import wsl
+from ...common.links import lacks_address
+from ...common.systemd import is_service
 from ...node.process import NodeProcess
 from ...node.provider import check_simulated, cpu_settings_of
 from ...node.uplink import is_on_loopback
@@ -26,6 +28,8 @@ from ...protocol.units import MicroCyx, format_cyx
 from ..chain.session import open_wallet
 from ..node.run import run_node, serve
 from ..options.configured import config_for, file_values
+from ..options.late_link import wait_for_address, wait_for_chain
+from ..options.lingering import offer_lingering
 from ..options.serving import print_ready
 from . import local, staking
 from .options import FIRST_PORT, PORTS_TRIED, UpConfig
@@ -62,12 +66,16 @@ class Startup:
     def run(self) -> None:
         """Set the node up, then run it here or hand it to systemd."""
         check_simulated(self.options)
+        self._require_link()
         if self.options.local:
             self._check_local()
         else:
             self._follow_network()
             self._choose_listen(self._peers())
             self._forget_local_stake()
+        if wsl.is_wsl2():
+            port = self.options.listen[1]
+            self.notify(wsl.settings_text([port] if port else []))
         if not (self.options.skip_checks or self.saved.path.exists()):
             self._check_machine()
         self.options.profile.identity()
@@ -84,6 +92,23 @@ class Startup:
         if source is ParameterSource.DEFAULT_MAP:
             return name in self._from_files and self._from_files[name].layer.table != ("proposed",)
         return source is not ParameterSource.DEFAULT
+
+    def _require_link(self) -> None:
+        """In a service, wait for the address of --listen and for the chain. A user gets an error at once instead."""
+
+        def ask_chain() -> None:
+            self._follow_network()
+            self._peers()  # a home without a network has nothing to wait for
+            trio.run(self._plan_stake)
+
+        host = self.options.listen[0]
+        if self.options.keep_stake or is_service():
+            wait_for_address(host)
+            if not self.options.local:
+                wait_for_chain(ask_chain)
+        elif lacks_address(host):
+            fix = "listen on 0.0.0.0; the address of a router or a container's host belongs in --public-address"
+            raise LocalError(f"{host} is not an address of this machine", field="listen", fix=fix)
 
     def _check_local(self) -> None:
         local.check_no_other_network(self.options.profile.home)
@@ -269,8 +294,7 @@ class Startup:
         self.notify(f"installed and started {service.path}")
         lines = [*summary(record, "runs as a service"), f"logs: journalctl --user -u {service.unit} -f"]
         print_ready(options.as_json, "\n  ".join(lines), **record.facts, service=service.unit)
-        if not lingers():
-            self.notify(LINGER_ADVICE)
+        offer_lingering(options.linger, yes=options.yes, as_json=options.as_json)
 
     async def _stake(self) -> None:
         from ...scheduler.contract.funding import fill_purse

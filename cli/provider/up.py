@@ -16,9 +16,11 @@ from ...client.profile import identity_folder
 from ...common.options import options_from, unlisted
 from ...common.systemd import require_systemd
 from ...node.process import NodeIsRunning, NodeProcess
+from ..node.wsl import check_when_idle
 from ..options.configured import DISPLAY_NAME, JOIN_RESULT, select_settings
+from ..options.lingering import check_linger
 from .options import UpConfig
-from .running import report_already_running, report_invite_effect, wait_until_ready
+from .running import report_already_running, report_invite_effect, update_service, wait_until_ready
 from .saved import SavedChoices, options_given
 from .startup import Startup
 
@@ -61,10 +63,13 @@ def up(ctx: click.Context, invite_file: Path | None, options: UpConfig) -> None:
     saved = SavedChoices(folder / SAVED_FILE, {}, {}) if options.reset else SavedChoices.load(folder)
     sources = {ParameterSource.COMMANDLINE, *([ParameterSource.ENVIRONMENT] if options.service else [])}
     explicit_options = options_given(ctx, sources, folder)
+    changed = [key for key, value in explicit_options.items() if saved.chosen.get(key) != value]
+    check_linger(options.linger, service=options.service)
+    check_when_idle(options, is_new="when_idle" in changed)
     if (record := wait_until_ready(NodeProcess(folder), options)) is not None:
-        changed = [key for key, value in explicit_options.items() if saved.chosen.get(key) != value]
         report_already_running(options, record, changed)
         report_invite_effect(ctx.meta.get(JOIN_RESULT))
+        update_service(options)
         return
     if "local" not in explicit_options and joined_invite(profile.home) is not None and saved.chosen.pop("local", False):
         options = replace(options, local=False)  # the home has joined a network since

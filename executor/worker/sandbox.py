@@ -35,10 +35,11 @@ from ..limits import (
     WORKER_THREADS_MAX,
     WORKER_TIME_MAX_S,
 )
+from . import landlock
 
 NO_SANDBOX = "an exploit in PyTorch or llama.cpp could read all your files, including this node's key"
 Sandbox = Literal["bubblewrap", "none"]
-SandboxChoice = Literal["auto", "bubblewrap", "none"]
+SandboxChoice = Literal["auto", "bubblewrap", "landlock", "none"]
 
 _PACKAGE = Path(__file__).resolve().parents[1]
 _MOUNT_POINT = "/app"
@@ -55,8 +56,14 @@ _disabled_limits: set[int] = set()  # process-wide, like the limits themselves
 
 
 def choose_sandbox(choice: SandboxChoice) -> Sandbox:
-    """Choose bubblewrap if a test run succeeds. Raises LocalError if it is required but does not work."""
-    if choice == "none":
+    """Choose bubblewrap if a test run succeeds. Raises LocalError if the required sandbox does not work.
+
+    The result says only what wraps a worker. A worker applies Landlock itself, wherever the kernel has it.
+    """
+    if choice == "landlock" and not landlock.version():
+        fix = f"use Linux 5.13 or newer with Landlock enabled; with --sandbox none, {NO_SANDBOX}"
+        raise LocalError("this kernel or container has no Landlock", field="sandbox", fix=fix)
+    if choice in ("landlock", "none"):
         return "none"
     problem = _probe()
     if problem is None:

@@ -139,10 +139,12 @@ def reachable_addresses(listening: Iterable[str]) -> list[str]:
             explicit_addresses.append(address)
             continue
         family = socket.AF_INET if network == "ip4" else socket.AF_INET6
-        for entry in (
-            entry for interface in psutil.net_if_addrs().values() for entry in interface if entry.family == family
-        ):
+        interfaces = psutil.net_if_addrs()
+        entries = [(name, entry) for name in interfaces for entry in interfaces[name] if entry.family == family]
+        for name, entry in entries:
             host = ipaddress.ip_address(entry.address)
+            if name == "lo" and not (host.is_loopback or host.is_global):  # such as WSL2's DNS proxy
+                continue
             if not host.is_link_local and entry.address != "::1":
                 # A machine has many temporary IPv6 addresses in its /64.
                 subnet = host if host.version == 4 else host.packed[:8]

@@ -155,7 +155,7 @@ async def test_who_is_suggested_and_offers_nothing_is_forgotten() -> None:
 
 
 async def test_every_figure_of_discovery_is_told() -> None:
-    async with peer(1, b"", point=True, lan=False) as lamp, peer(2, HERE, lamp.address):
+    async with peer(1, b"", point=True) as lamp, peer(2, HERE, lamp.address):
         await until(lambda: lamp.discovery.point is not None and len(lamp.discovery.point) == 1)
         await until(lambda: lamp.discovery.dht.gate.served["add_provider"] == 1)
         told = discovery_samples(lamp.discovery)

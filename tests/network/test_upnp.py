@@ -5,37 +5,16 @@ It needs `miniupnpd` on PATH, from Debian's miniupnpd-nftables.
 
 from __future__ import annotations
 
-import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
-from installed_programs import installed_program
 from nat_world import NatWorld, peers, why_not
+from upnp_router import is_forwarded, miniupnpd
 
 pytestmark = [pytest.mark.long, pytest.mark.soak]
 PUBLIC, HOME = 3, 4
-CHAINS = """
-add table inet upnp
-add chain inet upnp opened
-add chain inet upnp inward { type nat hook prerouting priority dstnat ; }
-add chain inet upnp outward
-insert rule ip filter forward ct status dnat accept
-"""
-CONFIG = """
-ext_ifname=wan
-listening_ip=lan
-enable_natpmp=no
-secure_mode=yes
-uuid=00000000-0000-0000-0000-000000000001
-upnp_table_name=upnp
-upnp_nat_table_name=upnp
-upnp_forward_chain=opened
-upnp_nat_chain=inward
-upnp_nat_postrouting_chain=outward
-"""
 
 
 @pytest.fixture(autouse=True, params=["default", "upnpclient"])
@@ -54,28 +33,6 @@ def world() -> Iterator[NatWorld]:
         yield world
     finally:
         world.close()
-
-
-@contextmanager
-def miniupnpd(world: NatWorld, folder: Path) -> Iterator[None]:
-    """On the home's router, without any mapping; entered once it listens."""
-    program, config = installed_program("miniupnpd"), folder / "conf"
-    config.write_text(CONFIG)
-    subprocess.run(
-        world.command("homer", "nft", "-f", "-"), input=f"{CHAINS}flush table inet upnp", text=True, check=True
-    )
-    command = world.command("homer", program, "-d", "-f", str(config), "-P", str(folder / "pid"))
-    with subprocess.Popen(command, stderr=subprocess.PIPE) as daemon:
-        try:
-            assert any(b"HTTP listening" in line for line in daemon.stderr)
-            yield
-        finally:
-            daemon.kill()
-            (folder / "pid").unlink(missing_ok=True)
-
-
-def is_forwarded(world: NatWorld) -> bool:
-    return b"dport 4001" in subprocess.check_output(world.command("homer", "nft", "list", "table", "inet", "upnp"))
 
 
 async def test_a_port_is_opened_announced_restored_after_a_reboot_and_closed(world: NatWorld, tmp_path: Path) -> None:

@@ -58,7 +58,7 @@ def test_the_provider_image_joins_with_the_mounted_invite_and_keeps_its_home_in_
     parses(words)
     (home,) = re.findall(r"CYXNODE_HOME=(\S+)", image)
     assert f"VOLUME {home}" in image and f":{home} " in image and f":{words[1]}:ro" in image
-    assert re.search(f"apt-get install .* {words[words.index('--sandbox') + 1]} ", image)
+    assert words[words.index("--sandbox") + 1] == "landlock" and "unconfined" not in image
     assert int(re.findall(r"--stop-timeout (\d+)", image)[0]) > STOP_TIMEOUT_S
 
 

@@ -7,7 +7,9 @@ import threading
 from types import SimpleNamespace
 
 import pytest
+import trio
 
+from cyxnode.common import links
 from cyxnode.p2p import upnp
 from cyxnode.p2p.limits import reach as limits
 from cyxnode.p2p.upnp import PortForwarding, forward_ports
@@ -50,6 +52,7 @@ def gateway(monkeypatch):
     monkeypatch.setitem(sys.modules, "miniupnpc", SimpleNamespace(UPnP=lambda *arguments: fake))
     for name, value in {"START": HANG_S, "STOP": HANG_S, "CHECK": 0.01}.items():
         monkeypatch.setattr(limits, f"UPNP_{name}_S", value)
+    monkeypatch.setattr(links, "lacks_address", lambda host: host != fake.lanaddr)
     return fake
 
 
@@ -66,6 +69,32 @@ async def test_leases_are_renewed_follow_the_routers_address_and_end_with_the_co
         gateway.outside = "11.0.0.11"
         await until(lambda: changes)
     assert changes == [PortForwarding("11.0.0.11", found.ports)] and not gateway.mappings
+
+
+async def test_searches_become_rare_and_start_again_when_a_link_comes_up(gateway, monkeypatch, autojump_clock):
+    searches_s = []
+    addresses = set()
+
+    def find_gateway(interface):
+        searches_s.append(autojump_clock.current_time())
+        return gateway if len(searches_s) > 8 else None
+
+    monkeypatch.setattr(limits, "UPNP_CHECK_S", 30)
+    monkeypatch.setattr(upnp, "_find_gateway", find_gateway)
+    monkeypatch.setattr(links, "link_state", lambda: frozenset(addresses))
+    async with forwarded(4001):
+        await trio.sleep(400)
+        addresses.add(ME)
+        await trio.sleep(10)
+        assert searches_s == [0, 5, 15, 35, 75, 155, 315, 401, 406]
+        assert 4001 in gateway.mappings
+
+
+async def test_a_mapping_follows_a_new_lan_address(gateway, autojump_clock):
+    async with forwarded(4001, same_ports=True):
+        gateway.lanaddr = "192.168.1.9"
+        await trio.sleep(5 * limits.UPNP_CHECK_S)
+        assert gateway.mappings[4001][0] == "192.168.1.9"
 
 
 async def test_the_mappings_of_others_are_left_alone(gateway):

@@ -6,7 +6,9 @@ import subprocess
 import pytest
 
 from command_line import refused
+from cyxnode.cli.network.service import NetworkService
 from cyxnode.cli.provider.service import STOP_TIMEOUT_S, UserService
+from cyxnode.common import systemd
 from cyxnode.protocol.limits.deal import LEAVING_S
 
 
@@ -36,6 +38,22 @@ def test_without_systemd_nothing_is_set_up(command, home, monkeypatch):
     monkeypatch.setenv("PATH", str(home))
     refused(command("up", "--local", "--service"), "service", "systemctl is not installed")
     assert list(home.iterdir()) == []
+
+
+def test_either_command_orders_the_node_unit_of_an_earlier_release(service, tmp_path, monkeypatch):
+    verbs = []
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.setattr(systemd, "_systemctl", verbs.append)
+    network = NetworkService(service.home)
+    current_text = service.text({"TZ": "Asia/Tokyo"})
+    (service.home / service.name).mkdir(parents=True)
+    service.path.parent.mkdir(parents=True)
+    service.path.write_text(current_text.replace(f"After={network.unit}\n", ""))
+    assert f"\nBefore={service.unit}\n" in network.text({})
+    assert service.update()
+    assert service.path.read_text() == current_text
+    assert not service.update()
+    assert verbs == ["daemon-reload"]
 
 
 def test_working_hours_keep_the_time_zone_of_the_shell(service):

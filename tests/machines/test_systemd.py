@@ -1,0 +1,90 @@
+"""The services of a founder who also sells compute, under real systemd. The tests share one PC, and run in order."""
+
+from contextlib import closing
+
+import pytest
+
+from machines.debian_root import on_host
+from machines.hosts import UP, Host, write_job
+from machines.systemd_container import SystemdContainer
+
+UNITS = on_host("/home/friend/.config/systemd/user")
+LINGER_FILE = on_host("/var/lib/systemd/linger/friend")
+JOURNAL = "journalctl --quiet --output=cat _UID=$(id -u friend)"
+NO_PROCESS_IS_LEFT = "! pgrep -u friend python > /dev/null"
+
+
+@pytest.fixture(scope="module")
+def pc(world, tmp_path_factory):
+    with closing(SystemdContainer(world, tmp_path_factory.mktemp("ssh"))) as container:
+        container.boot()
+        with container.logged_in():
+            assert "add --linger" in container.as_friend("cyxnode network create --name friends --service")
+            container.as_friend(f"cyxnode {UP} --service")
+        yield container
+        container.as_root(JOURNAL)
+
+
+@pytest.fixture(scope="module")
+def buyer(world, pc, tmp_path_factory):
+    laptop = Host(world, "laptop", tmp_path_factory.mktemp("hosts"))
+    laptop.cyxnode(f"network join {on_host('/home/friend/.cyxnode/network/friends.invite')}")
+    return laptop
+
+
+def wait_for_node_start(pc, number: int) -> None:
+    pc.wait_for(f"[ $({JOURNAL} | grep -c 'dashboard http') -ge {number} ]")
+
+
+def unit_property(pc, name: str) -> str:
+    return pc.as_friend(f"systemctl --user show --value --property={name} cyxnode").strip()
+
+
+def assert_node_stopped_first(pc) -> None:
+    journal = pc.as_root(f"{JOURNAL} | grep '^Stop.* cyxnode'")
+    assert journal.rindex("Stopped cyxnode.service") < journal.rindex("Stopping cyxnode-network.service")
+
+
+def test_without_lingering_a_logout_stops_the_node_and_then_the_network(pc):
+    pc.wait_for(NO_PROCESS_IS_LEFT)
+    assert_node_stopped_first(pc)
+
+
+def test_the_command_updates_an_old_unit_and_offers_lingering_without_a_restart(pc):
+    pc.as_root("sed -i /^After=/d /home/friend/.config/systemd/user/cyxnode.service")
+    with pc.logged_in():
+        wait_for_node_start(pc, 2)
+        process_id = unit_property(pc, "MainPID")
+        assert "cyxnode-network" not in unit_property(pc, "After")
+        assert "[Y/n]" in pc.as_friend("cyxnode up --service", answer="y\n")
+        assert LINGER_FILE.exists()
+        assert "cyxnode-network" in unit_property(pc, "After")
+        pc.as_friend("loginctl disable-linger && cyxnode up --service --linger")
+        assert LINGER_FILE.exists()
+        assert unit_property(pc, "MainPID") == process_id
+
+
+def test_a_job_survives_a_reboot_after_which_nobody_logs_in(pc, buyer):
+    write_job(buyer.folder, epochs=30)
+    with buyer.running("submit train job.py --output result", until=" started ") as job:
+        pc.reboot()
+        assert job.process.poll() is None
+        wait_for_node_start(pc, 3)
+        job.wait_for("safetensors")
+        assert job.process.wait() == 0
+    assert list((buyer.folder / "result").glob("*.safetensors"))
+    assert_node_stopped_first(pc)
+    assert "open contracts continue" in pc.as_root(f"{JOURNAL} | grep 'stopping within'")
+    assert unit_property(pc, "NRestarts") == "0"
+
+
+def test_a_killed_node_is_restarted(pc):
+    pc.as_friend("systemctl --user kill --signal=KILL --kill-whom=main cyxnode")
+    wait_for_node_start(pc, 4)
+    assert unit_property(pc, "NRestarts") == "1"
+
+
+def test_stopping_leaves_no_unit_and_no_process(pc):
+    pc.as_friend("cyxnode down && cyxnode network stop")
+    assert not list(UNITS.rglob("*.service"))
+    pc.as_root(NO_PROCESS_IS_LEFT)

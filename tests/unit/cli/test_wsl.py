@@ -1,0 +1,68 @@
+"""The commands under WSL2, whose kernel name, interfaces and `wslinfo` are imitated."""
+
+import pytest
+
+from command_line import refused
+from cyxnode.cli.doctor.wsl import check_wsl
+from cyxnode.cli.network.addresses import advertised_addresses, reach_warnings
+from cyxnode.cli.network.interfaces import Interface, usable_addresses
+from cyxnode.cli.network.options import NetworkOptions, next_state
+from cyxnode.cli.provider.startup import Startup
+from cyxnode.common import wsl
+
+INTERFACES = [Interface("lo", ("127.0.0.1", "10.255.255.254")), Interface("eth0", ("172.28.54.51",), True)]
+
+
+@pytest.fixture(autouse=True)
+def wslinfo(tmp_path, monkeypatch):
+    monkeypatch.setattr(wsl, "KERNEL_RELEASE", tmp_path / "osrelease")
+    wsl.KERNEL_RELEASE.write_text("6.6.87.2-microsoft-standard-WSL2\n")
+    program = tmp_path / "wslinfo"
+    program.write_text("#!/bin/sh\necho nat\n")
+    program.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    wsl.networking_mode.cache_clear()
+    yield program
+    wsl.networking_mode.cache_clear()
+
+
+def founder_warning(home, interfaces):
+    state = next_state(NetworkOptions(home=home, as_json=False, until_stdin_closes=False), None)
+    (warning,) = reach_warnings(state, advertised_addresses(state, usable_addresses(interfaces), None))
+    return warning
+
+
+def test_the_nat_address_is_not_offered_as_lan(home):
+    assert usable_addresses(INTERFACES) == {"172.28.54.51": "this PC only"}
+    assert "networkingMode=mirrored" in founder_warning(home, INTERFACES)
+    assert "networkingMode=mirrored" in check_wsl(4002)[-1].fix
+    with_vpn = [*INTERFACES, Interface("tailscale0", ("100.70.0.9",))]
+    assert founder_warning(home, with_vpn).startswith("only machines on the same VPN can join")
+
+
+def test_mirrored_mode_has_a_lan_address_behind_a_firewall(wslinfo):
+    wslinfo.write_text("#!/bin/sh\necho mirrored\n")
+    assert usable_addresses(INTERFACES) == {"172.28.54.51": "LAN"}
+    assert check_wsl(4002)[-1].fix.endswith("-LocalPorts 4002")
+
+
+def test_wsl_1_is_not_wsl2():
+    wsl.KERNEL_RELEASE.write_text("4.4.0-19041-Microsoft\n")
+    assert not wsl.is_wsl2()
+
+
+@pytest.mark.parametrize("name", ["up", "run"])
+def test_when_idle_is_refused(command, name):
+    refused(command(name, "--when-idle", "5"), "when-idle", "cannot see Windows programs")
+
+
+@pytest.mark.parametrize("arguments", [(), ("--when-idle", "5")])
+def test_a_saved_when_idle_does_not_stop_the_node(command, home, monkeypatch, arguments):
+    (home / "node").mkdir()
+    monkeypatch.setattr(Startup, "run", lambda startup: startup.saved.save())
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(wsl, "KERNEL_RELEASE", home / "missing")
+        command("up", "--when-idle", "5")
+    result = command("up", *arguments)
+    assert result.code == 0
+    assert result.err.startswith("warning: when-idle: WSL2 cannot see")
