@@ -3,6 +3,7 @@
 host.lock           held by the process that runs the libp2p host (`p2p/sharing`), or by a node
 program-N.lock      held by the process in slot N
 program-N.reserved  the escrow funds that this process needs
+sale.lock           held by the process whose job is being auctioned on a members' network
 job-N.lock          held by the process that follows job N
 job-N.cancel        asks that process to cancel the job
 """
@@ -33,6 +34,7 @@ class ProgramFiles:
         self.folder = identity / RUN_FOLDER
         self.slot = 0
         self._followed: dict[int, FileLock] = {}
+        self._sale_lock = FileLock(self.folder / "sale.lock")
 
     @contextmanager
     def joined(self) -> Iterator[ProgramFiles]:
@@ -111,6 +113,12 @@ class ProgramFiles:
 
     def cancel_requested(self, number: int) -> bool:
         return self._cancel_request(number).exists()
+
+    def begin_sale(self) -> bool:
+        return self._sale_lock.acquire()
+
+    def end_sale(self) -> None:
+        self._sale_lock.release()
 
     def reserve(self, needed: FundsReservation) -> FundsReservation:
         """Record the funds that this process needs, and return the total over all running processes.

@@ -311,7 +311,7 @@ async def open_node(
         node.update_pools()
         await nursery.start(node.presence.run)
         nursery.start_soon(node.resume_contracts)
-        nursery.start_soon(supervised, NO_JOB, Bookkeeper(ports.ledger, ports.journal, ports.clock).run)
+        nursery.start_soon(supervised, NO_JOB, Bookkeeper(ports.ledger, ports.journal, ports.clock, ports.members).run)
         nursery.start_soon(node.publish_changes)
         nursery.start_soon(node.follow_restores, ports.faucet)
         nursery.start_soon(prune_periodically, records)

@@ -54,6 +54,7 @@ EXAMPLES = {
     "rounds": 1,
     "report_to": ["none"],
     "replace_after": 45,
+    "wait": "2h",
     "node": NODES,
     "model": "me/other",
     "data": "other.jsonl",

@@ -30,6 +30,7 @@ from ...common.options import DeclaredOption, FormerOption, key_of
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ..linux_only import LinuxOnlyCommand
+from .wait import WaitOption
 
 _SELECTED = "cyxnode.selected"
 DISPLAY_NAME = "cyxnode.display_name"  # in the context's `meta`: the name under which an invite enrols the home
@@ -133,6 +134,8 @@ def file_values(config: HomeConfig, command: click.Command, path: Sequence[str])
             if not layer.table and (option is None or not shared):
                 continue
             if key in subcommand_keys and (option is None or isinstance(value, dict)):
+                continue
+            if isinstance(option, WaitOption) and isinstance(value, bool):
                 continue
             if option is None:
                 # `down` reads the node's tables, but has only a few of their options.

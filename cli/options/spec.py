@@ -22,6 +22,7 @@ from ...frontend.spec.schema import default_text
 from ...frontend.spec.setting import Setting
 from ...frontend.spec.value_types import number_or_text
 from ...protocol.errors import LocalError
+from .wait import WaitOption
 
 _SWITCH_ALIASES = ("bf16", "load_best_model_at_end")
 _unset_option = option(
@@ -116,6 +117,8 @@ def setting_option(name: str, setting: Setting, *, with_default: bool = True) ->
         flags = [f"{_flag(name)}/{_flag(name[3:] if name.startswith('no_') else f'no_{name}')}"]
     else:
         attributes |= {"type": _click_type(setting), "multiple": setting.type.repeats}
+    if name == "wait":
+        attributes["cls"] = WaitOption
     if setting.flag_alias:
         flags.append(_flag(setting.flag_alias))
         attributes["cls"] = _SettingOption

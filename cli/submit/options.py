@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial, wraps
@@ -40,6 +41,7 @@ PROGRAM_TERMS = (
     "min_jurors",
     "no_jury",
     "node",
+    "wait",
 )
 
 
@@ -81,7 +83,7 @@ def pin_option(command: Command) -> Command:
 def detach_option(command: Command) -> Command:
     """Add --detach to a command."""
     text = (
-        "Return once a worker's contract is on the chain. The job keeps running; download the result later with "
+        "Return once a worker has the job, or with --wait once it runs. Download the result later with "
         "`cyxnode job result`."
     )
     return option("--detach", is_flag=True, help=text, group=Heading.JOB)(command)
@@ -146,6 +148,11 @@ class SubmitOptions(AccountOptions):
     replace_after: int | None = field(default=None, kw_only=True)
     detach: bool = field(default=False, kw_only=True)
     pin: bool = field(default=False, kw_only=True)
+
+    @property
+    def waits_for_provider(self) -> bool:
+        """Whether a person runs this command. A program, which reads --json without a terminal, gets an error soon."""
+        return not self.as_json or sys.stderr.isatty()
 
     def check_network(self) -> None:
         """Raise for a wrong key, an unwritable folder or a missing network, before the job is prepared."""

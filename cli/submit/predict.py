@@ -119,4 +119,4 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
 
     if file is not None:
         check_free_space(file.parent, request.size.state_bytes)
-    return submit_job(options, request, file=file)
+    return submit_job(options, request.with_terms(waits_for_provider=options.waits_for_provider), file=file)

@@ -84,13 +84,6 @@ def training_options(command: Command) -> Command:
         seed_options(IN_HOME),
         detach_option,
         option(
-            "--wait",
-            is_flag=True,
-            expose_value=False,
-            help="Follow the job until it ends (the default; kept for scripts).",
-            group=Heading.UNLISTED,
-        ),
-        option(
             "--estimate",
             is_flag=True,
             help="Print the live price range and the expected time, and stop.",
@@ -178,6 +171,7 @@ def submit_training(
     from .showing import show
     from .team import check_team, estimate_team, train_team
 
+    terms = replace(terms, waits_for_provider=options.waits_for_provider)
     show_only = options.show or options.picture is not None
     training = Training(prepared, replace(terms, nodes=None, rounds=None) if show_only else terms, adapter)
     request = training.request

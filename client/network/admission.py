@@ -14,6 +14,7 @@ from ...protocol.errors import CyxError, LocalError
 from ...protocol.members.greeting import Greeting, Voucher, vouch
 from ...protocol.members.member_list import SignedList
 from ...protocol.members.roster import Roster
+from ...protocol.ports.members import PUBLIC, Members
 from ...protocol.units import NodeId, base58, parse_id
 from ..world import SystemClock
 from .address_record import signer_of
@@ -49,6 +50,17 @@ def gate_of(
     return _HomeAdmission(home, invite, node, temporary, only_warns).gate
 
 
+def stored_members(home: Path, program: bytes) -> Members:
+    """Return the members as `home` has last seen them, for a command that does not connect."""
+    invite = joined_invite(home)
+    return PUBLIC if invite is None or invite.program != base58(program) else _stored_roster(home, invite)
+
+
+def _stored_roster(home: Path, invite: Invite) -> Roster:
+    genesis = parse_id(invite.genesis, field="genesis")
+    return Roster(genesis, signer_of(invite), stored_list(home, invite), starts_closed=bool(invite.token))
+
+
 async def follow_stored_list(home: Path, roster: Roster) -> None:
     """Adopt the lists that other processes store, until cancelled. The guest of a shared host gets no greetings."""
     while True:
@@ -68,8 +80,7 @@ class _HomeAdmission:
         self._home_key = home_key(home)
         self._was_admitted = False
         self._last_failure = ""
-        genesis = parse_id(invite.genesis, field="genesis")
-        self._roster = Roster(genesis, signer_of(invite), stored_list(home, invite), starts_closed=bool(invite.token))
+        self._roster = _stored_roster(home, invite)
         self._roster.listeners.append(self._store)
         self.gate = MemberGate(self._roster, SystemClock(), self._voucher(), self._founder_addresses, self._on_answer)
 

@@ -20,6 +20,7 @@ from ...scheduler.buyer.bookkeeper import Bookkeeper
 from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.log.job_log import JobLog, read_job_logs
 from ..limits import ACCOUNTS_READ_TIMEOUT_S
+from ..network.admission import stored_members
 from ..profile import load_key, program_id
 from ..world import SystemClock
 
@@ -38,7 +39,9 @@ async def update_jobs(folder: Path, rpc: str, program: str | None, jobs: Sequenc
                 if (await ledger.config()).genesis not in {job_log.jobs[-1].genesis for job_log in jobs}:
                     return "the RPC endpoint belongs to another network"
                 with closing(open_buyer_journal(folder / "journal")) as journal:
-                    bookkeeper = Bookkeeper(ledger, journal, SystemClock())
+                    bookkeeper = Bookkeeper(
+                        ledger, journal, SystemClock(), stored_members(folder.parent, ledger.program)
+                    )
                     await bookkeeper.settle_abandoned()
                     for job_log in jobs:
                         await bookkeeper.update(job_log.number)
@@ -55,7 +58,7 @@ async def update_accounts(folder: Path, ledger: Ledger) -> tuple[list[Contract],
     LocalError while a node has the journal open as a LevelDB.
     """
     with closing(open_buyer_journal(folder / "journal")) as journal:
-        bookkeeper = Bookkeeper(ledger, journal, SystemClock())
+        bookkeeper = Bookkeeper(ledger, journal, SystemClock(), stored_members(folder.parent, ledger.program))
         genesis = (await ledger.config()).genesis
         open_contracts = await bookkeeper.settle_abandoned()
         await bookkeeper.update_pending()

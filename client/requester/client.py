@@ -20,7 +20,7 @@ from ...common.phases import begin_phase
 from ...frontend.request import capture_request, prepare_request
 from ...protocol.evidence.verification import NOT_VERIFIED
 from ...scheduler.buyer.purchase.unpaid import AcceptedWork
-from ...scheduler.buyer.request import JobRequest, JobUpdate, Stage
+from ...scheduler.buyer.request import JobRequest, JobUpdate
 from ...scheduler.contract.watcher import NO_JOB
 from ...scheduler.wire.supervision import supervised
 from ..account import find_account
@@ -57,12 +57,10 @@ def _request_for(order: Orderable, identity: Path, **terms: object) -> JobReques
 
 
 async def _submit_and_wait_for_worker(session: JobSession, request: JobRequest) -> str:
-    """Submit a job, and return its id once a worker has started it or it has ended."""
+    """Submit a job, and return its id once it no longer needs this process."""
     name = await session.submit(request)
     try:
-        cursor, events = await session.events(name, 0)
-        while events and not any(isinstance(event, Stage) and event.name == "started" for event in events):
-            cursor, events = await session.events(name, cursor)
+        await session.wait_until_handed_over(name)
     except trio.Cancelled:  # the caller never gets the id, so it could not cancel the job later
         session.nursery.start_soon(supervised, NO_JOB, session.cancel, name)
         raise
@@ -148,7 +146,7 @@ class Client(BaseClient):
         node: str | Sequence[str] | None = None,
         no_jury: bool | None = None,
         min_jurors: int | None = None,
-        wait: bool = True,
+        wait: bool | str | timedelta = True,
     ) -> str:
         """Submit a `Job`, a `PredictJob` or the path of a job file, and return the job's id.
 
@@ -158,8 +156,10 @@ class Client(BaseClient):
         sold unverified with a warning, unless `min_jurors` is given. Raises LocalError if it cannot be announced.
 
         The call returns once a worker's contract is on the chain, or the job has ended without one. The process may
-        then exit: the job runs to its end, and `result` downloads it later. With `wait=False` the call returns as soon
-        as the job is announced, and the process must keep running until a worker has the data.
+        then exit: the job runs in its turn, and `result` downloads it later. With `wait=False` the call returns as soon
+        as the job is announced, and the process must keep running until a worker has the data. With a duration such
+        as `wait="2h"`, it also waits for a provider to come online, and returns once the job runs. A job that does not
+        run by then is cancelled free of charge, and LocalError is raised.
         """
         self._check_before_capture(order)
         request = _request_for(
@@ -171,6 +171,7 @@ class Client(BaseClient):
             node=node,
             no_jury=no_jury,
             min_jurors=min_jurors,
+            wait=None if wait in (True, False) else wait,
         )
         job = self._call_session(_submit_and_wait_for_worker if wait else JobSession.submit, request)
         if not (request.terms.no_jury or isinstance(order, JobRequest)):
@@ -279,7 +280,7 @@ class AsyncClient(BaseClient):
         node: str | Sequence[str] | None = None,
         no_jury: bool | None = None,
         min_jurors: int | None = None,
-        wait: bool = True,
+        wait: bool | str | timedelta = True,
     ) -> str:
         """Submit a job and return its id, like `Client.submit`. Capturing the model blocks the event loop."""
         await call_async(self._join)  # a missing network is reported before the capture
@@ -292,6 +293,7 @@ class AsyncClient(BaseClient):
             node=node,
             no_jury=no_jury,
             min_jurors=min_jurors,
+            wait=None if wait in (True, False) else wait,
         )
         job = await self._call_session(_submit_and_wait_for_worker if wait else JobSession.submit, request)
         if not (request.terms.no_jury or isinstance(order, JobRequest)):

@@ -69,6 +69,7 @@ class _Workers(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_def
     node: tuple[str, ...] | None = None
     no_jury: bool | None = None
     replace_after: int | None = None
+    wait: str | None = None
 
 
 class _PackedHeader(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -92,7 +93,8 @@ def write_packed(request: JobRequest, path: Path) -> None:
         encode_order(request.order), tuple(map(len, blobs)), terms, *intervals, adapter_bytes=len(adapter)
     )
     nodes = request.terms.sellers.as_given
-    workers = _Workers(nodes or None, request.terms.no_jury or None, request.terms.replace_after_s or None)
+    wait = f"{request.terms.wait_s}s" if request.terms.wait_s else None
+    workers = _Workers(nodes or None, request.terms.no_jury or None, request.terms.replace_after_s or None, wait)
     if workers != _Workers():
         fields = msgspec.structs.replace(fields, workers=workers)
     field_names = {name for part in (fields, terms, request.order) for name in msgspec.to_builtins(part)}

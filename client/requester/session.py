@@ -18,11 +18,12 @@ from ...protocol.order import ProgramOrder, TrainOrder
 from ...protocol.units import Precision, base58, format_cyx, format_sol
 from ...scheduler.buyer.capacity import NoNodeFits
 from ...scheduler.buyer.job_run import JobRun
+from ...scheduler.buyer.log.delays import NO_PROVIDER
 from ...scheduler.buyer.log.job_log import JobLog, numbers_kept, numbers_named, read_job_log
 from ...scheduler.buyer.log.phases import JobPhase
 from ...scheduler.buyer.purchase.unpaid import AcceptedWork
 from ...scheduler.buyer.quote import Quote
-from ...scheduler.buyer.request import JobRequest, JobResult, JobUpdate, Measured
+from ...scheduler.buyer.request import JobRequest, JobResult, JobUpdate, Measured, Stage
 from ...scheduler.buyer.service import BuyerService
 from ...scheduler.buyer.terms import JobTerms
 from ...scheduler.wire.supervision import plain_nursery
@@ -101,7 +102,10 @@ class JobSession:
                     await service.presence.changed.wait()
                 if quiet.cancelled_caught and (service.offers(request) or service.shortfall(request)):
                     break
-        return estimate_of(service, await service.with_jury(Quote.of(request)))
+        quote = await service.with_jury(Quote.of(request))
+        if not service.offers(quote.request) and (absence := await service.offline_fit(quote.request)) is not None:
+            return Estimate(reason=absence.message)
+        return estimate_of(service, quote)
 
     async def gpu_precision(self, terms: JobTerms) -> Precision:
         """Return the default precision of a GPU-sized job on this network."""
@@ -110,7 +114,9 @@ class JobSession:
     async def shortfall(self, request: JobRequest) -> NoNodeFits | None:
         """Return why none of the nodes that `estimate` has found can hold the job, if that is so."""
         request = await self.service.resolved(request)
-        return self.service.shortfall((await self.service.with_jury(Quote.of(request))).request)
+        request = (await self.service.with_jury(Quote.of(request))).request
+        refusal = self.service.shortfall(request)
+        return None if refusal is None or await self.service.offline_fit(request) else refusal
 
     async def submit(self, job: JobRequest | Quote, results: Path | None = None, *, detach: bool = False) -> str:
         """Submit a job, and return its id just before it is announced.
@@ -132,6 +138,23 @@ class JobSession:
         except trio.Cancelled:
             followed_job.scope.cancel()  # the caller never gets the id, so it could not cancel the job later
             raise
+
+    async def wait_for_provider(self, request: JobRequest) -> JobRequest:
+        """Wait as `BuyerService.wait_for_provider` does, and tell the observer why."""
+
+        def report(detail: str) -> None:
+            assert self.observe is not None
+            self.observe(Stage(NO_PROVIDER, self.service.party.wire.clock.unix_ms(), detail))
+
+        return await self.service.wait_for_provider(request, None if self.observe is None else report)
+
+    async def wait_until_handed_over(self, name: str) -> None:
+        """Wait until a job that this process has submitted can go on without it. Raises LocalError if it timed out."""
+        job = self._find_or_resume(name)
+        if job is not None and job.run is not None:
+            await job.run.handed_over.wait()
+            if job.run.timeout is not None:
+                raise job.run.timeout
 
     def _with_record(self, request: JobRequest) -> JobRequest:
         """Give a training job a run record, unless it has one."""

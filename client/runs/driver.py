@@ -17,6 +17,7 @@ from ...frontend.spec import FinetuneSpec, JobSpec
 from ...protocol.errors import ExecutionFailed, LocalError
 from ...protocol.messages.trade import Reason
 from ...scheduler.buyer.log.waits import NO_JURORS, REFUSED, Wait
+from ...scheduler.buyer.patience import TIMED_OUT
 from ...scheduler.buyer.pausing import JobStopped
 from ...scheduler.buyer.recorder import EarlyStopping
 from ...scheduler.buyer.request import JobRequest, JobUpdate, Stage
@@ -149,12 +150,21 @@ class Driver:
         async def forward(update: JobUpdate) -> None:
             nonlocal event_count
             event_count += 1
+            if isinstance(update, Stage) and update.name == TIMED_OUT and len(jobs) > 1:
+                await self.cancel()  # The first job's `wait` holds for the whole run.
             if (event := update if round_events is None else round_events.translate(update)) is not None:
                 await self._emit(event)
 
         try:
             for request in requests:
-                jobs.append(await self._host.submit(replace(request, previous_job=self._previous_job)))
+                try:
+                    jobs.append(await self._host.submit(replace(request, previous_job=self._previous_job)))
+                except RunCancelled:  # It was waiting for a provider. The earlier jobs may still give a result.
+                    if not self._previous_job:
+                        raise
+                    if not jobs:
+                        return []
+                    break
                 if round_events is not None:
                     self._previous_job = jobs[-1]
                 await self._emit(Submitted(jobs[-1], request))
@@ -198,7 +208,9 @@ class Driver:
             return await self._host.result(job, pin=pin)
 
     async def _note_wait(self, job: str, update: JobUpdate) -> None:
-        """Report that a job whose progress is not shown needs its buyer."""
+        """Report that a job whose progress is not shown is delayed, or needs its buyer."""
+        if isinstance(update, Stage) and update.delay is not None and update.delay.state != "downloading":
+            await self._emit(Note(f"job {job} of this round is {update.delay.state}: {update.detail}"))
         if isinstance(update, Stage) and update.name in (NO_JURORS, REFUSED):
             await self._emit(Note(Wait(update.name, update.detail).text(job)))
 

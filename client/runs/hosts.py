@@ -48,7 +48,7 @@ class Host(Protocol):
         """Call a blocking function whose result is not needed if the run is cancelled."""
 
     def stop_preparing(self) -> None:
-        """Make a running `capture` or `prepare` raise RunCancelled."""
+        """Make a running `capture`, `prepare` or wait for a provider raise RunCancelled."""
 
     async def compute(self, function: Callable[[], T]) -> T:
         """Call a blocking function, and wait for it even if the run is cancelled."""
@@ -102,6 +102,10 @@ class SessionHost:
         return await self.session.estimate(request)
 
     async def submit(self, request: JobRequest) -> str:
+        with trio.CancelScope() as self._preparation:
+            request = await self.session.wait_for_provider(request)
+        if self._preparation.cancelled_caught:
+            raise RunCancelled
         return await (self.place or self.session.submit)(request)
 
     async def watch(self, job: str, after: int, on_update: OnUpdate) -> None:

@@ -103,7 +103,7 @@ def check_prediction(data: Any, budget: str | float | None, options: PredictOpti
         check_data(data)
         check_pin(options.get("pin", False))
         check_reachable(options.get("client") or Client())
-    for name in ("precision", "max_cost", "instalment", "min_jurors", "no_jury", "node", "pin"):
+    for name in ("precision", "max_cost", "instalment", "min_jurors", "no_jury", "node", "wait", "pin"):
         if budget is None and options.get(name) is not None:
             raise LocalError("applies only to predictions on the network", field=name, fix="give a budget too")
 

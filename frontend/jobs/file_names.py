@@ -10,6 +10,7 @@ import ast
 import os
 import re
 from collections.abc import Collection, Mapping
+from datetime import timedelta
 from os import PathLike
 from pathlib import Path
 from types import ModuleType
@@ -70,6 +71,11 @@ def settings_in(variables: Mapping[str, Any], path: Path, terms: Collection[str]
         elif key == "node":  # Programs about graphs use this name too.
             if _names_providers(value, is_read=name in read_names):
                 settings[name] = value
+        elif key == "wait":  # Loops that stop early count with this name.
+            if isinstance(value, str | timedelta) and name not in read_names:
+                settings[name] = value
+            elif name in assigned_names - read_names:
+                warn(f'{path}: nothing reads {name}: set wait to a duration such as "10m", or rename it to _{name}')
         elif key == "gpus":  # Many scripts use this name for their local GPU count.
             if type(value) is int and name not in read_names:
                 settings[name] = value
@@ -80,7 +86,7 @@ def settings_in(variables: Mapping[str, Any], path: Path, terms: Collection[str]
         elif is_known and (name not in read_names or _is_also_setting(name, key, variables)):
             settings[name] = value
     for name, value in variables.items():
-        if name not in setting_names and name not in settings and name not in ("NODES", "ROUNDS", "GPUS"):
+        if name not in setting_names and name not in settings and name not in ("NODES", "ROUNDS", "GPUS", "WAIT"):
             _check_trainer(value, f"{path}: {name}", is_read=name in read_names)
             _check_unused(name, value, f"{path}: {name}", _CORE_SETTINGS if name in read_names else setting_names)
             if name in assigned_names - read_names:
@@ -144,7 +150,7 @@ def _check_trainer(value: Any, field: str, *, is_read: bool) -> None:
 def _check_unused(name: str, value: Any, field: str, setting_names: Collection[str]) -> None:
     if not isinstance(value, _SCALAR) or not name.islower() or name in SYNONYMS:
         return
-    if fix := _INEFFECTIVE_NAMES.get(name) or nearest(name, setting_names):
+    if fix := _INEFFECTIVE_NAMES.get(name) or nearest(name, set(setting_names) - {"wait"}):
         raise LocalError("has no effect in a job file", field=field, fix=f"{fix}; or _{name} for your own use")
 
 

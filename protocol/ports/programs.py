@@ -27,6 +27,10 @@ class Programs(Protocol):
         """Ask the program that follows a job to cancel it."""
 
     def cancel_requested(self, number: int) -> bool: ...
+    def begin_sale(self) -> bool:
+        """Become the only program that auctions a job. Returns False if another program already does."""
+
+    def end_sale(self) -> None: ...
     def reserve(self, needed: FundsReservation) -> FundsReservation:
         """Replace this program's reservation. Returns the sum over all programs."""
 
@@ -48,6 +52,12 @@ class SingleProgram:
 
     def cancel_requested(self, number: int) -> bool:
         return False
+
+    def begin_sale(self) -> bool:
+        return True
+
+    def end_sale(self) -> None:
+        return None
 
     def reserve(self, needed: FundsReservation) -> FundsReservation:
         return needed

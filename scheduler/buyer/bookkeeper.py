@@ -6,6 +6,7 @@ it concurrently: records are reread after each chain request, and a known outcom
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass, field
 from typing import Any
 from weakref import WeakValueDictionary
@@ -25,6 +26,7 @@ from ...protocol.messages.deal import Progress
 from ...protocol.messages.trade import Announce
 from ...protocol.ports.ledger import Ledger
 from ...protocol.ports.machine import Clock, Journal
+from ...protocol.ports.members import PUBLIC, Members
 from ...protocol.units import JobId, NodeId, base58
 from ..contract.events import JobEvent, Paid, Sent
 from ..contract.retention import UNFETCHED_KEPT_MS
@@ -58,6 +60,7 @@ class Bookkeeper:
     ledger: Ledger
     journal: Journal
     clock: Clock
+    members: Members = PUBLIC
     first_pass_done: trio.Event = field(default_factory=trio.Event)  # Set after the first pass of `run`.
     _job_locks: WeakValueDictionary[int, trio.Lock] = field(default_factory=WeakValueDictionary)  # by job number
     _scheduled_reads: dict[int, float] = field(default_factory=dict)  # When to read each job next, by job number.
@@ -187,7 +190,7 @@ class Bookkeeper:
         ]:
             contract = listed_contract
             closable_slot = closable_from(listed_contract, waits)
-            is_due = not contract.closed and slot >= (closable_slot or abandoned_from(contract, waits))
+            is_due = not contract.closed and slot >= self._due_slot(contract, waits)
             is_due = is_due and not await self._waits_for_jurors(contract, slot)
             if is_due and await self._send(Close(contract.job) if closable_slot else Notice(contract.job)):
                 contract = await self.ledger.contract(contract.job) or contract
@@ -197,6 +200,11 @@ class Bookkeeper:
             elif self._can_release(contract, slot):
                 await self.release(contract)
         return still_open
+
+    def _due_slot(self, contract: Contract, waits: Waits) -> float:
+        """Return when an open contract gets notice or is closed. A job may wait at a member for any time."""
+        may_wait = self.members.has_list and contract.terms.instalment
+        return closable_from(contract, waits) or (math.inf if may_wait else abandoned_from(contract, waits))
 
     async def _waits_for_jurors(self, contract: Contract, slot: int) -> bool:
         """Return whether missing jurors excuse a worker's delay. A notice would discard the work that awaits them."""
@@ -268,10 +276,7 @@ class Bookkeeper:
         if not still_open:
             return limits.ACCOUNTS_POLL_S
         waits = (await self.ledger.config()).waits
-        slots = (
-            min(closable_from(contract, waits) or abandoned_from(contract, waits) for contract in still_open)
-            - await self.ledger.slot()
-        )
+        slots = min(self._due_slot(contract, waits) for contract in still_open) - await self.ledger.slot()
         return min(limits.ACCOUNTS_POLL_S, max(limits.ACCOUNTS_RETRY_S, slots * self.ledger.slot_ms / 1_000 + 1))
 
     async def _read(self, record: ContractRecord) -> None:

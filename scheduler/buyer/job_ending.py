@@ -45,6 +45,8 @@ class JobEnding:
 
     async def release(self, contract: Contract) -> None:
         """Try to reclaim a closed contract's rent. If this fails, a later command with the same wallet does it."""
+        if not contract.closed:
+            return
         with trio.move_on_after(CLOSING_TIMEOUT_S), suppress(TransientError):
             await self.funds.bookkeeper.release(contract)
 

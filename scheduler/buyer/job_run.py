@@ -8,7 +8,8 @@ process can resume the job at any point.
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from itertools import count
 
@@ -21,24 +22,29 @@ from ...protocol.messages.deal import Progress
 from ...protocol.order import TrainOrder, decode_order, encode_order
 from ...protocol.ports.machine import Store
 from ...protocol.units import JobId, NodeId, format_cyx
+from ..contract.decline_text import decline_text
 from ..contract.events import JobEvent
 from ..contract.retention import UNFETCHED_KEPT_MS
 from ..wire.supervision import plain_nursery, supervised
 from .auction.auction import Sold, Unsold
+from .auction.declines import QUEUEING_REASONS, with_fix
 from .auction.sale import Sales
-from .auction.sellers import Sellers
 from .funds import Funds
 from .job_ending import JobEnding
 from .job_sale import JobSeller
 from .jury import JuryChoice
+from .leaving import after_leaving, late_decline
+from .log.delays import NO_PROVIDER
 from .log.job_log import JobLog
 from .log.phases import JobPhase
 from .log.waits import STOPPED, WAIT_OVER, Wait
 from .metrics_reader import MetricsReader
 from .named_nodes import absence_text
+from .patience import TIMED_OUT, is_patient, timeout_error, wait_until_overdue
 from .pausing import JobPaused as JobPaused
 from .pausing import ask_buyer, pause, wait_for_jurors_s
 from .plan import JobPlan, forget_plan, read_plan, write_plan
+from .providers import Providers
 from .purchase.awake import AwakeClock
 from .purchase.checkpoints import ResultLost, ResultUnavailable, Save
 from .purchase.purchase import Delivered, JobRules, Purchase, Unfinished
@@ -46,7 +52,8 @@ from .purchase.purchases import Purchases
 from .purchase.saved_states import KeepCheckpoint
 from .quote import Quote
 from .recorder import EarlyStopping, JobRecorder
-from .request import JobRequest, JobResult
+from .request import JobRequest, JobResult, Stage
+from .sale_turns import SaleTurns
 
 
 @dataclass(slots=True)
@@ -66,7 +73,13 @@ class JobRun:
     """Returns a quote with the minimum jury that suits the jurors who are online."""
     repriced: Callable[[Quote, Unsold], Quote | None]
     """Returns a quote with a higher default budget after a failed auction, or None if that is not justified."""
+    providers: Providers
+    turns: SaleTurns
+    wait_for_provider: Callable[[JobRequest, Callable[[str], None]], Awaitable[JobRequest]]
     keep_checkpoint: KeepCheckpoint | None = None  # see `JobRules`
+    handed_over: trio.Event = field(default_factory=trio.Event)  # Set once the job no longer needs this process.
+    timeout: LocalError | None = None  # Set if the job was cancelled because of its `wait`.
+    _was_evicted: bool = False
     _plan: JobPlan | None = None  # None if no further contract can be bought.
     _seller: JobSeller = field(init=False)
     _wait_scope: trio.CancelScope = field(default_factory=trio.CancelScope)  # Covers the wait before the next auction.
@@ -76,24 +89,28 @@ class JobRun:
     _metrics_reader: MetricsReader | None = None
 
     def __post_init__(self) -> None:
-        self._seller = JobSeller(self.sales, self.purchases, self.funds, self.recorder)
+        self._seller = JobSeller(self.sales, self.purchases, self.funds, self.recorder, self.providers)
 
     async def run(self, quote: Quote, results: str = "", *, detach: bool = False) -> JobResult:
-        """Run the job to its end, or with `detach` only until a worker has started.
+        """Run the job to its end, or with `detach` only until it is handed over to a worker.
 
         LocalError and chain errors can be raised before the announce. After it, only errors from which `resume` can
         continue are raised.
         """
+        async with self._start_limit(quote.request):
+            turn = self.turns.turn(self.sales.party.programs, self._wait_scope)
+            async with turn if self._seller.can_queue(quote) else nullcontext():
+                first_outcome = await self._place_and_offer(quote, results)
+            return await self._run_to_end(first_outcome, detach=detach)
+
+    async def _place_and_offer(self, quote: Quote, results: str) -> Purchase | Unsold:
         await self.place(quote, results)
         if quote.absent_nodes:
             self.recorder.warn(f"of the named nodes, {absence_text(quote.absent_nodes)}")
         forget_plan(self.recorder.journal, max(0, self.recorder.job_log.number - limits.JOB_LOGS_MAX))
         self._save_plan(JobPlan(quote))
         self._early_stopping = _early_stopping_for(quote.request)
-        first_outcome = await self._offer(quote, is_prepared=True)
-        if detach and isinstance(first_outcome, Purchase):
-            return await self.funds.accounted(self.recorder, self.recorder.result())
-        return await self._run_to_end(first_outcome)
+        return await self._offer(quote, is_prepared=True)
 
     async def resume(self, job_log: JobLog) -> JobResult:
         """Resume a detached or interrupted job, and run it to its end."""
@@ -107,18 +124,27 @@ class JobRun:
             self._early_stopping = _early_stopping_for(plan.request)
         if (wait := job_log.wait) is not None and job_log.bound is not None and wait.stage != STOPPED:
             job_log.details.pop(wait.stage, None)  # This process shows the wait too, if it still lasts.
+        purchase = await self._find_purchase()
+        async with self._start_limit(plan.request) if plan is not None else nullcontext():
+            return await self._run_to_end(purchase)
+
+    async def _find_purchase(self) -> Purchase | None:
+        """Follow the contract that an earlier process has left, if there is one."""
+        recorder = self.recorder
+        job_log = recorder.job_log
+        plan = self._plan
         if job_log.job is None or (plan is not None and plan.after == job_log.job):
-            return await self._run_to_end(None)
+            return None
         order = encode_order(plan.request.order) if plan is not None else b""
         contract = await self.purchases.find(job_log.job, job_log.evidence.get("award", b""), order)
         if contract is None:
             self.funds.bookkeeper.unsold(job_log.job)
-            return await self._run_to_end(None)
+            return None
         if not job_log.ended and (job_log.bound is None or job_log.phase in (JobPhase.QUEUED, JobPhase.AWARDED)):
             if plan is not None:
                 recorder.begin_contract(plan.request.order.before)
             self._seller.bind(contract)
-        return await self._run_to_end(self._follow(contract))
+        return self._follow(contract)
 
     async def cancel(self) -> None:
         """Cancel the job. Work that is already done is still claimed and paid."""
@@ -160,26 +186,86 @@ class JobRun:
             self._stopped_early = True
             self.sales.party.nursery.start_soon(supervised, job, self._stop_early)
 
+    # until the job runs ---------------------------------------------------------------------------------------------
+
+    @asynccontextmanager
+    async def _start_limit(self, request: JobRequest) -> AsyncIterator[None]:
+        """Enforce the job's `wait` while the context is open."""
+        if not request.terms.start_by_ms:
+            yield
+            return
+        async with plain_nursery() as nursery:
+            nursery.start_soon(self._cancel_if_overdue, request)
+            try:
+                yield
+            finally:
+                nursery.cancel_scope.cancel()
+
+    async def _cancel_if_overdue(self, request: JobRequest) -> None:
+        cause = await wait_until_overdue(self.recorder, self.purchases, request.terms.start_by_ms)
+        if cause and not self._seller.cancelled:
+            self.timeout = timeout_error(request.terms, cause)
+            self.recorder.observe(Stage(TIMED_OUT, self.recorder.clock.unix_ms(), cause))
+            await self.cancel()
+
+    async def _hand_over(self, purchase: Purchase) -> None:
+        """Set `handed_over` once the job's state at its worker is known. A job with `wait` must also be running."""
+        if self.handed_over.is_set():
+            return
+        if self._seller.promised_delay is not None:
+            has_limit = self._plan is not None and bool(self._plan.request.terms.start_by_ms)
+            if not await purchase.wait_until_placed(running=has_limit):
+                return
+        if not self._seller.cancelled:
+            self.handed_over.set()
+
+    @property
+    def _is_patient(self) -> bool:
+        plan = self._plan
+        return plan is not None and not plan.cause and is_patient(plan.request.terms, self.sales.party.wire.members)
+
+    async def _waits_after(self, unsold: Unsold) -> bool:
+        """If an auction has failed only because the providers are busy or gone, wait for one and return True."""
+        if self._plan is None or self._seller.cancelled or not self._is_patient:
+            return False
+        request = self._plan.request.with_terms(start_by_ms=0, wait_s=limits.WAIT_MAX_S)
+        is_busy = not QUEUEING_REASONS.isdisjoint(unsold.reasons.values())
+        with trio.CancelScope() as self._wait_scope:
+            if not is_busy and await self.providers.any_responds(request, unsold.reasons):
+                return False
+            self.recorder.stage(NO_PROVIDER, f"{unsold.cause}, so the job waits")
+            await trio.sleep(limits.PROVIDER_POLL_S)
+            try:
+                await self.wait_for_provider(request, lambda obstacle: None)  # `_start_limit` ends this wait.
+            except LocalError as error:
+                raise _CannotResume(str(error)) from None
+        return is_busy or bool(self.providers.online(request))
+
     # from contract to contract --------------------------------------------------------------------------------------
 
-    async def _run_to_end(self, current: Purchase | Unsold | None) -> JobResult:
+    async def _run_to_end(self, current: Purchase | Unsold | None, *, detach: bool = False) -> JobResult:
         """Run the job to its end, starting from a contract, a failed auction, or (with None) the next auction."""
         try:
             while True:
                 if current is None:
                     current = await self._buy_rest()
                 if isinstance(current, Unsold):
-                    if not self._reprice(current):
+                    if not (current.is_overtaken or self._reprice(current) or await self._waits_after(current)):
                         return await self._end_unsold(current)
                     current = None
                     continue
+                await self._hand_over(current)
+                if detach and self.handed_over.is_set():
+                    return await self.funds.accounted(self.recorder, self.recorder.result())
                 outcome = await self._await_outcome(current)
                 if isinstance(outcome, Delivered):
                     return await self._ending.conclude(current, outcome.work)
                 if reason := await self._plan_failover(current.contract, outcome):
                     return await self._ending.end_early(
-                        self._plan, "cancelled" if self._seller.cancelled else "failed", reason
+                        self._plan, "cancelled" if self._seller.cancelled else "failed", str(self.timeout or reason)
                     )
+                if reason := await self._final_decline(current.contract, outcome):
+                    return await self._ending.end_early(self._plan, "unsold", reason)
                 current = None
         except ContractUndone as error:
             if isinstance(current, Purchase) and current.work is not None:
@@ -208,7 +294,8 @@ class JobRun:
             nursery.start_soon(reader.follow)
             await purchase.concluded.wait()
             nursery.cancel_scope.cancel()
-        await reader.catch_up()
+        if not purchase.awaits_first_turn:
+            await reader.catch_up()
         return await purchase.result_or_rest()
 
     async def _plan_failover(self, contract: Contract, outcome: Unfinished) -> str:
@@ -233,26 +320,43 @@ class JobRun:
             if state is None:
                 raise _CannotResume("its last checkpoint is no longer in this machine's store (fix: submit it again)")
             quote = quote.remaining_after(work.units, work.state, state, work.claim.reference_entries)
-        elif not self._seller.cancelled:  # Otherwise a cheap worker that never delivers would win our other jobs too.
+        elif (decline := late_decline(contract, outcome)) is not None:
+            self.recorder.emit(decline)
+            sellers = plan.request.terms.sellers
+            if not self._has_paid_work:
+                quote = quote.with_terms(sellers=replace(sellers, but=sellers.but | {contract.worker}))
+        elif not self._seller.cancelled and (outcome.has_failed_claim or not outcome.was_waiting):
+            # Otherwise a cheap worker that never delivers would win our other jobs too.
             self.sales.ignored.ignore(contract.worker, self.recorder.clock.monotonic_ms())
+        self._was_evicted = outcome.ending == "evicted"
         inconclusive = (*plan.inconclusive, outcome.cause) if outcome.is_unverifiable else plan.inconclusive
         self._save_plan(replace(plan, quote=quote, after=contract.job, inconclusive=inconclusive, cause=outcome.cause))
         await self._ending.release(contract)
         if self._seller.cancelled:
             return outcome.cause
-        if not plan.needs_consent:
+        if not plan.needs_consent and late_decline(contract, outcome) is None:
             self.recorder.stage("going on", f"{quote.request.order.before} units are done and paid")
         return ""
+
+    @property
+    def _has_paid_work(self) -> bool:
+        return self._plan is not None and bool(self._ending.receipts.before(self._plan.request.order.before))
+
+    async def _final_decline(self, contract: Contract, outcome: Unfinished) -> str:
+        """Return why a job ends that its only possible worker has closed in its queue, or else an empty string."""
+        plan = self._plan
+        decline = late_decline(contract, outcome)
+        if decline is None or plan is None or plan.failed_contracts or self._has_paid_work:
+            return ""
+        if await self.has_other_worker(plan.request, contract.worker):
+            return ""
+        fix = decline_text(decline.code, decline.hint).buyer if decline.code else "submit it again later"
+        return with_fix(f"its worker closed the job free of charge: {outcome.cause}", fix)
 
     def _reprice(self, unsold: Unsold) -> bool:
         """Raise the default budget and return whether to retry. This happens at most once, and before any payment."""
         plan = self._plan
-        if (
-            plan is None
-            or self._seller.cancelled
-            or self._is_repriced
-            or self._ending.receipts.before(plan.request.order.before)
-        ):
+        if plan is None or self._seller.cancelled or self._is_repriced or self._has_paid_work:
             return False
         if (quote := self.repriced(plan.quote, unsold)) is None:
             return False
@@ -285,7 +389,7 @@ class JobRun:
 
     async def _offer(self, quote: Quote, *, is_prepared: bool = False) -> Purchase | Unsold:
         """Auction a quote, and repeat that for a while if the job is partly paid or only lacks jurors."""
-        timeout_s = limits.RESALE_TIMEOUT_S if self._ending.receipts.before(quote.request.order.before) else 0.0
+        timeout_s = limits.RESALE_TIMEOUT_S if self._has_paid_work and not self._was_evicted else 0.0
         outcome: Purchase | Unsold = Unsold("cancelled")
         delay_s = 0.0
         for attempt in count(1):
@@ -316,7 +420,8 @@ class JobRun:
         for cid in rest.request.order.blobs:
             if cid not in blobs:
                 if (blob := await store.view(cid)) is None:
-                    raise _CannotResume("its data is no longer in this machine's store (fix: submit it again)")
+                    cause = f"{self._plan.cause}; " if self._plan is not None and self._plan.cause else ""
+                    raise _CannotResume(f"{cause}its data is no longer in this machine's store (fix: submit it again)")
                 blobs[cid] = blob
         rest = replace(rest, request=replace(rest.request, blobs=blobs))
         try:
@@ -337,7 +442,8 @@ class JobRun:
             nursery.start_soon(awake.run)
             while True:
                 began_s = trio.current_time()
-                outcome = await self._seller.sell(quote)
+                may_queue = self._seller.can_queue(quote)
+                outcome = await self._seller.sell(quote, may_queue=may_queue, is_patient=self._is_patient)
                 contract = outcome.contract if isinstance(outcome, Sold) else None
                 was_suspended = awake.awake_s < trio.current_time() - began_s
                 if contract is None and was_suspended:
@@ -364,12 +470,26 @@ class JobRun:
         async def has_jurors() -> bool:
             return self._plan is None or await self.has_jurors(self._plan.request, contract.worker)
 
+        async def has_free_worker(current: Contract, wait_ms: float) -> bool:
+            if self._plan is None or not await has_other_worker():
+                return False
+            return await self.providers.reserve_successor(job_log.number, self._plan.quote, current, wait_ms)
+
+        job_log = self.recorder.job_log
+        self.providers.successors.pop(job_log.number, None)
         members = self.sales.party.wire.members
         if self._plan is not None and (home := members.home_of(contract.worker)) is not None:
             self._save_plan(replace(self._plan, worker_home=tuple(sorted(members.keys_of(home)))))
         replace_after_s = self._plan.request.terms.replace_after_s if self._plan is not None else 0
         rules = JobRules(
-            has_other_worker, replace_after_s, has_jurors, self.keep_checkpoint, self.recorder.job_log.wait
+            has_other_worker,
+            replace_after_s,
+            has_jurors,
+            self.keep_checkpoint,
+            job_log.wait,
+            has_free_worker,
+            self._seller.promised_delay or job_log.delay,
+            self.recorder.set_delay,
         )
         purchase = self.purchases.follow(contract, self.save, rules)
         if self._seller.cancelled:  # The worker started before the cancellation took effect.
@@ -410,31 +530,20 @@ class JobRun:
             raise ask_buyer(self.recorder, wait)
         if plan is not None and plan.failed_contracts and not self._seller.cancelled:
             raise ask_buyer(self.recorder, Wait(STOPPED, reason))
-        if plan is not None and not self._seller.cancelled and self._ending.receipts.before(plan.request.order.before):
+        if plan is not None and not self._seller.cancelled and self._has_paid_work:
             done_units = plan.request.order.before
             raise pause(
                 self.recorder, f"{done_units} of {done_units + plan.request.units} units are done and paid: {reason}"
             )
         if self.recorder.job_log.phase is JobPhase.DRAFT and not self._seller.cancelled:
             self.recorder.stage("announced", "to nobody")
-        return await self._ending.end_early(self._plan, "cancelled" if self._seller.cancelled else "unsold", reason)
+        return await self._ending.end_early(
+            self._plan, "cancelled" if self._seller.cancelled else "unsold", str(self.timeout or reason)
+        )
 
 
 class _CannotResume(Exception):
     """The rest of a job can never be bought. The message gives the reason."""
-
-
-def after_leaving(sellers: Sellers, contract: Contract, outcome: Unfinished) -> Sellers:
-    """Return a job's seller preferences after a worker has left it unfinished, without a failed claim.
-
-    That worker ranks last, since it may only have been paused. It is excluded if it has delivered nothing for
-    the second time.
-    """
-    worker = frozenset({contract.worker})
-    has_delivered = outcome.work is not None and bool(outcome.work.state)
-    if contract.worker in sellers.last and not has_delivered:
-        return replace(sellers, but=sellers.but | worker, proven_first=True)
-    return replace(sellers, last=sellers.last | worker, proven_first=sellers.proven_first or not has_delivered)
 
 
 def _early_stopping_for(request: JobRequest) -> EarlyStopping:

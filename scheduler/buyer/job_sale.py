@@ -11,12 +11,14 @@ from ...protocol.contract.statements import job_id
 from ...protocol.limits import job as limits
 from ...protocol.limits.deal import LATENESS_FACTOR
 from ...protocol.limits.trade import CHAIN_REREAD_S
-from ...protocol.order import encode_order
+from ...protocol.order import ProgramOrder, encode_order
 from ..contract.events import Bound, Kept, Named, Sent
 from ..wire.supervision import plain_nursery
 from .auction.auction import Sold, Unsold
 from .auction.sale import Sale, Sales
 from .funds import Funds
+from .log.delays import Delay
+from .providers import Providers
 from .purchase.purchases import Purchases
 from .quote import Quote
 from .recorder import JobRecorder
@@ -31,7 +33,9 @@ class JobSeller:
     purchases: Purchases
     funds: Funds
     recorder: JobRecorder
+    providers: Providers
     cancelled: bool = False
+    promised_delay: Delay | None = None  # What the latest winner has bid, if it queues its jobs.
     _sale: Sale | None = None
 
     @property
@@ -59,10 +63,15 @@ class JobSeller:
         if await self.funds.cover(self.recorder.job_log.number, quote):
             self.recorder.stage("deposited", "the escrow balance now covers the price and fees")
 
-    async def sell(self, quote: Quote) -> Sold | Unsold:
+    def can_queue(self, quote: Quote) -> bool:
+        return self.sales.party.wire.members.has_list and isinstance(quote.request.order, ProgramOrder)
+
+    async def sell(self, quote: Quote, *, may_queue: bool = False, is_patient: bool = False) -> Sold | Unsold:
         """Run one auction under a new contract number, and return its outcome."""
         party = self.sales.party
         data = self.purchases.records.data
+        backlogs_ms = await self.purchases.chain.ask(self.providers.backlogs_ms) if may_queue else {}
+        self.promised_delay = None
         number = await self.sales.next_number()
         encoded = encode_order(quote.request.order)
         job = job_id(party.me, number)
@@ -76,7 +85,9 @@ class JobSeller:
         elif quote.jury is not None and quote.jury.ready_slot:
             await self._wait_for_expiry(quote.jury.ready_slot)
         upload = UploadMeter(self.recorder, quote.request.data_bytes - quote.request.hub_bytes)
-        self._sale = Sale(self.sales, announce, encoded, self.recorder.emit, sellers, upload.add)
+        self._sale = Sale(
+            self.sales, announce, encoded, self.recorder.emit, sellers, upload.add, may_queue, is_patient, backlogs_ms
+        )
         until_ms = self.recorder.clock.unix_ms() + round(1_000 * limits.ORDER_KEPT_S)
         for cid in quote.request.blobs:
             data.grant(cid, self._sale.admitted, job=job, until_ms=until_ms)
@@ -93,6 +104,14 @@ class JobSeller:
             if self.recorder.job_log.evidence.get("award") != outcome.award:  # The winner of an earlier award started.
                 self.recorder.emit(Kept("award", outcome.award))
             self.bind(outcome.contract)
+            if (bid := outcome.queue_bid) is not None:
+                self.promised_delay = Delay(
+                    state="queued",
+                    heard_at_ms=self.recorder.clock.unix_ms(),
+                    position=bid.position,
+                    starts_at_ms=bid.starts_at_ms,
+                    reason=bid.reason,
+                )
             if outcome.transaction:
                 self.recorder.emit(Sent("start", outcome.transaction))
         return outcome

@@ -38,6 +38,7 @@ class JuryChoice:
     absent: int = 0  # Further jurors that did not answer, and can be selected until their registrations expire.
     ready_slot: int = 0  # If not 0, a claim of work that starts before this slot could draw too many of those.
     is_decided: bool = False  # Whether an earlier award has fixed the choice, whoever is online now.
+    occupied: int = 0  # Live members that could verify the job, but have left the registry for a pause or a game.
 
     @staticmethod
     def decided(min_jury: int) -> JuryChoice:
@@ -61,6 +62,9 @@ class JuryChoice:
             return "the job was ordered without a jury"
         if self.is_decided:
             return "the job continues without a jury"
+        if self.occupied and not self.min_jury:
+            providers = "1 provider is" if self.occupied == 1 else f"{self.occupied} providers are"
+            return f"no juror is available now, because {providers} paused or short of free memory"
         if self.online in (0, self.registered):
             online = f"only {self.online}" if self.online else "no"
             return f"{online} capable juror{'s are' if self.online > 1 else ' is'} online besides the worker"
@@ -208,6 +212,7 @@ class JuryFinder:
         if self.network_min:  # On a cluster, a registration outlasts its node by up to an hour.
             registered |= eligible_at_claim
         choice = choose_jury(min_jury, registered, online, workers, absent=len(eligible_at_claim - registered))
+        choice = replace(choice, occupied=self._count_occupied(request, capable))
         if choice.missing or choice.awaits_expiry:
             self._silent_until_s |= dict.fromkeys(silent, trio.current_time() + JURORS_ASKED_S)
         if choice.awaits_expiry and not choice.missing:
@@ -215,6 +220,14 @@ class JuryFinder:
             wait_slots = min(absent_until + 2 - claim_slot, int(1_000 * ABSENT_JURORS_WAIT_S) // ledger.slot_ms)
             return replace(choice, ready_slot=slot + wait_slots)
         return choice
+
+    def _count_occupied(self, request: JobRequest, jurors: Set[NodeId]) -> int:
+        """Count the live members that have the hardware for a job, and are missing from a jury that they could form."""
+        if not (self.party.wire.members.has_list and isinstance(request.order, ProgramOrder)):
+            return 0
+        alive = self.presence.alive().items()
+        nodes = {node for node, offer in alive if all(need.is_met(offer) for need in request.requirements)}
+        return len(nodes - jurors) if len(nodes) > 1 else 0
 
     async def _wait_for_answer(self, node: NodeId, timeout_s: float) -> None:
         exchange = self.presence.exchange

@@ -21,6 +21,7 @@ from ...protocol.ports.machine import Clock, Journal
 from ...protocol.ports.programs import Programs, SingleProgram
 from ..contract.events import JobEvent, Placed, Reached, Troubled, Worked, clipped, stage_of
 from ..contract.training_metrics import TrainingMetrics
+from .log.delays import RUNNING, Delay, write_delay
 from .log.job_log import JobLog, begin_job_log, read_job_log
 from .purchase.saved_states import SavedStates
 from .quote import Quote
@@ -96,6 +97,7 @@ class JobRecorder:
     _unwritten: Worked | None = None  # the newest progress, if it came too soon after the one before
     _collected_metrics: TrainingMetrics | None = None
     _evaluated: dict[int, str] = field(default_factory=dict)  # The evaluation lines already shown, by step.
+    _shown_delay: Delay | None = None
 
     def __post_init__(self) -> None:
         self.job_log = JobLog(self.journal, 0)
@@ -143,6 +145,8 @@ class JobRecorder:
         now_ms = self.clock.unix_ms()
         must_persist = self.job_log.needs(event)
         stage, detail = stage_of(event)
+        if stage == "waiting for worker":  # The delay is news again when the worker returns.
+            self._shown_delay = None
         # Successive claims may have the same jury.
         if stage not in ("", "seated", "fetched") and not must_persist and self.job_log.details.get(stage) == detail:
             return  # nothing new
@@ -159,6 +163,31 @@ class JobRecorder:
 
     def stage(self, name: str, detail: str = "") -> None:
         self.emit(Reached(name, clipped(detail)))
+
+    def set_delay(self, delay: Delay | None) -> None:
+        """Store the worker's latest delay, and notify the user of a change. The log gets only changes of state."""
+        job_log = self.job_log
+        previous = job_log.delay
+        if job_log.job is None or job_log.ended or (delay is None and previous is None):
+            return
+        now_ms = self.clock.unix_ms()
+        event = (
+            Reached(RUNNING, "the worker computes the job")
+            if delay is None
+            else Reached(delay.stage, clipped(delay.detail))
+        )
+        is_new_state = previous is None or previous.stage != event.stage
+        job_log.delay = delay
+        try:
+            write_delay(self.journal, job_log.job, delay)
+            if is_new_state:
+                job_log.write(now_ms, event)
+                job_log.add(now_ms, event)
+        except LocalError as error:
+            log.warning("could not write a job event to the journal", job=job_log.name, cause=str(error))
+        if is_new_state or delay is None or self._shown_delay is None or delay.differs_from(self._shown_delay):
+            self._shown_delay = delay
+            self.observe(Stage(event.stage, now_ms, event.detail, delay=delay))
 
     def warn(self, detail: str) -> None:
         self.emit(Troubled(clipped(detail)))

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from statistics import median_low
 
+import structlog
 import trio
 from msgspec import structs
 
@@ -57,13 +58,18 @@ from .jury import JuryChoice, JuryFinder
 from .log.job_log import JobLog, number_of, read_job_log
 from .named_nodes import absence_error, find_named_nodes
 from .node_names import resolve_names
+from .patience import is_patient, wait_while, with_deadline
+from .providers import NOBODY_ONLINE, Providers
 from .purchase.checkpoints import PaidWork, Save, fetch_paid_work
 from .purchase.purchases import Purchases
 from .quote import Quote
 from .recorder import JobRecorder
 from .request import JobRequest, JobResult, JobUpdate
+from .sale_turns import SaleTurns
 from .spending import check_max_cost, within_limits
 from .terms import JobTerms
+
+log = structlog.get_logger()
 
 
 async def _discard_result(result: bytes | memoryview) -> None:
@@ -95,6 +101,11 @@ class BuyerService:
     funds: Funds
     juries: JuryFinder
     runs: list[JobRun] = field(default_factory=list)
+    providers: Providers = field(init=False)
+    _turns: SaleTurns = field(default_factory=SaleTurns)
+
+    def __post_init__(self) -> None:
+        self.providers = Providers(self.party, self.presence)
 
     async def submit(self, request: JobRequest, results: str = "", save: Save = _discard_result) -> JobResult:
         """Price a job and run it to its end.
@@ -196,12 +207,17 @@ class BuyerService:
             self._has_jurors,
             self.with_jury,
             self.repriced,
+            self.providers,
+            self._turns,
+            self.wait_for_provider,
         )
         self.runs.append(run)
         try:
             yield run
         finally:
             self.runs.remove(run)
+            run.handed_over.set()
+            self.providers.successors.pop(recorder.job_log.number, None)
             self.funds.release(recorder.job_log.number)
             if not any(other.recorder.job_log.number == recorder.job_log.number for other in self.runs):
                 self.party.programs.unfollow(recorder.job_log.number)
@@ -334,7 +350,7 @@ class BuyerService:
             structs.replace(offer, judge_only=True)
             if not terms.sellers.admit(node) or terms.region not in ("", offer.region)
             else offer
-            for node, offer in self.presence.alive(FLOAT32).items()
+            for node, offer in (self.presence.alive(FLOAT32) or self.providers.last_offers()).items()
         ]
         return gpu_precision(nodes, max(self.juries.network_min, terms.min_jurors))
 
@@ -345,11 +361,12 @@ class BuyerService:
         are online for `min_jurors`, or if `max_cost` is too low for every live node.
         """
         job = self._like_previous_job(Quote.of(job))
-        request = await self.resolved(job.request)
+        request = await self.wait_for_provider(await self.resolved(job.request))
         job = replace(job, request=request)
         if (absence := await self.find_named(request)) is not None:
             raise absence
         base_quote = await self._survey_and_quote(self._without_optional_jury(Quote.of(job)))
+        self.providers.remember()
         quote = await self.with_jury(base_quote)
         if quote.jury is not None and (refusal := quote.jury.refusal()) is not None:
             raise refusal
@@ -359,6 +376,46 @@ class BuyerService:
         self.check_max_cost(quote.request)
         absent_nodes = request.terms.sellers.only.difference(self.presence.alive())
         return within_limits(replace(quote, absent_nodes=absent_nodes))
+
+    async def wait_for_provider(self, request: JobRequest, report: Callable[[str], None] | None = None) -> JobRequest:
+        """Wait until a suitable provider is online, if the job's terms say so, and return the job with its deadline.
+
+        `report` is told why the job waits. Raises LocalError at the deadline, and if the job fits no member.
+        """
+        wire = self.party.wire
+        if not is_patient(request.terms, wire.members):
+            return request
+        request = replace(request, terms=with_deadline(request.terms, wire.clock))
+        quote = self._like_previous_job(Quote.of(request))
+        quote = replace(quote, request=await self.resolved(quote.request))
+        if isinstance(request.order, ProgramOrder):
+            await wait_while(partial(self._obstacle, quote), quote.request.terms, wire.clock, report or log.warning)
+        return request.with_terms(sellers=quote.request.terms.sellers)
+
+    async def _obstacle(self, quote: Quote, has_waited: bool) -> str:
+        """Return who must come online before a job can be sold, or an empty string."""
+        request = self._without_optional_jury(quote).request
+        if has_waited or not self.providers.online(request) or not self.presence.exchange.is_fresh(FLOAT32):
+            await self.presence.exchange.survey(FLOAT32)
+            await find_named_nodes(self.presence, request.terms.sellers.only)
+        if not has_waited and not self.providers.online(request):  # This process may just have joined.
+            await trio.sleep(PRICE_POLL_S)
+            await self.presence.exchange.survey(FLOAT32)
+        if absence := await self.providers.absence(request):
+            return absence
+        if self.juries.least(request) and (has_waited or request.terms.wait_s) and self.providers.online(request):
+            jury = (await self.with_jury(quote)).jury
+            return jury.cause if jury is not None and jury.refusal() else ""
+        return ""
+
+    async def offline_fit(self, request: JobRequest) -> LocalError | None:
+        """Return the error for a job that fits no live node, but may fit a member that is switched off."""
+        if not (self.party.wire.members.has_list and self.presence.alive()):
+            return None
+        absence = await self.providers.absence(request)
+        if absence in ("", NOBODY_ONLINE):
+            return None
+        return LocalError(absence, field="wait", fix="ask its owner to start it, and give a wait such as 12h")
 
     def _like_previous_job(self, quote: Quote) -> Quote:
         """Give a job of a multi-node run the jury and the named nodes of the job before it."""
@@ -373,6 +430,8 @@ class BuyerService:
                 "the journal no longer has this run's previous job", field="job", fix="start the run again"
             )
         sellers = replace(quote.request.terms.sellers, only=frozenset(map(NodeId, previous_job.placed.nodes)), names=())
+        if quote.request.terms.wait_s:  # It limits the start of the run. A later job cannot be left out.
+            quote = quote.with_terms(wait_s=0, start_by_ms=0, waits_for_provider=True)
         return quote.with_terms(sellers=sellers).with_jury(JuryChoice.decided(previous_job.min_jury))
 
     async def resolve(self, sellers: Sellers) -> Sellers:
@@ -411,14 +470,16 @@ class BuyerService:
             if quote.price_limit and (too_large is None or await self._has_unseen_nodes(request)):
                 return replace(quote, going_price=quote.price_limit if is_large(request.pool) else MicroCyx(0))
             if too_large is not None and attempt:  # Fail only on a later attempt, since a node may just have started.
-                raise too_large
+                raise await self.offline_fit(request) or too_large
             await trio.sleep(PRICE_POLL_S)
         if mismatch := exchange.release_mismatch():
             cause, fix = mismatch
             raise LocalError(cause, field="release", fix=fix)
         if not self.presence.alive():
-            fix = "start one with `cyxnode up`, or give a budget to announce the job anyway"
+            fix = "start one with `cyxnode up`, give a wait such as 1h, or give a budget to announce the job anyway"
             raise LocalError("no provider is online, so the price cannot be estimated", field="budget", fix=fix)
+        if (absence := await self.offline_fit(request)) is not None:
+            raise absence
         if request.terms.sellers.only:
             fix = "compare the job's device, region and memory with `cyxnode market nodes`, or name another node"
             raise LocalError("no named node that is online meets the job's requirements", field="node", fix=fix)
@@ -449,7 +510,7 @@ async def open_requester(
 ) -> AsyncIterator[BuyerService]:
     """Join the network as a buyer while the context is open. `min_jury` is the network's minimum jury."""
     runs = list[JobRun]()
-    bookkeeper = Bookkeeper(ports.ledger, ports.journal, ports.clock)
+    bookkeeper = Bookkeeper(ports.ledger, ports.journal, ports.clock, ports.members)
 
     def dispatch(job: JobId, event: JobEvent | Progress) -> None:
         contained(bookkeeper.on_event, job, event)

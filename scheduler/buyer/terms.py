@@ -12,7 +12,7 @@ from typing import Any, Literal, TypedDict
 
 from ...protocol.contract.draw import JURORS_MAX, JURORS_MIN
 from ...protocol.errors import LocalError
-from ...protocol.limits.job import NODE_NAME_MAX_CHARS
+from ...protocol.limits.job import NODE_NAME_MAX_CHARS, WAIT_MAX_S
 from ...protocol.limits.trade import INSTALMENT_S
 from ...protocol.units import MicroCyx, NodeId, parse_cyx, parse_id, parse_max_cost
 from .auction.sellers import ANYBODY, Sellers
@@ -21,8 +21,8 @@ NODES_MAX = 64
 EPOCHS_MAX = 10_000
 REPLACE_AFTER_MIN_S = 30  # a worker reports every 10 s, and is dialled after 15
 REPORTERS = ("tensorboard", "wandb")
-_DURATION = re.compile(r"([0-9]{1,9}(?:\.[0-9]{1,9})?) ?(s|m|min|h)")
-_UNIT_S = {"s": 1, "m": 60, "min": 60, "h": 3_600}
+_DURATION = re.compile(r"([0-9]{1,9}(?:\.[0-9]{1,9})?) ?(s|m|min|h|d)")
+_UNIT_S = {"s": 1, "m": 60, "min": 60, "h": 3_600, "d": 86_400}
 
 
 def amount_text(value: Any) -> str:
@@ -47,16 +47,16 @@ def _parse_switch(name: str, value: Any) -> bool:
     return value
 
 
-def _parse_instalment(name: str, value: Any) -> int:
+def _parse_duration(max_s: int, examples: str, name: str, value: Any) -> int:
     """Parse a duration into seconds. A bare number is refused, since it could mean seconds, minutes or steps."""
-    fix = f"give a duration with its unit, from 1s to {INSTALMENT_S // 60}m, such as 90s or 10m"
+    fix = f"give a duration with its unit, from 1s to {examples}"
     if isinstance(value, timedelta):
         seconds = value.total_seconds()
     elif isinstance(value, str) and (match := _DURATION.fullmatch(value.strip())):
         seconds = float(match[1]) * _UNIT_S[match[2]]
     else:
         raise LocalError(f"{value!r:.60} is not a duration", field=name, fix=fix)
-    if not 1 <= seconds <= INSTALMENT_S:
+    if not 1 <= seconds <= max_s:
         raise LocalError(f"{value} is too {'short' if seconds < 1 else 'long'}", field=name, fix=fix)
     return round(seconds)
 
@@ -146,7 +146,7 @@ class JobTerms:
     instalment_s: int = _term(
         INSTALMENT_S,
         "instalment",
-        _parse_instalment,
+        partial(_parse_duration, INSTALMENT_S, f"{INSTALMENT_S // 60}m, such as 90s or 10m"),
         "Work between two payments and checkpoints, such as 90s or 10m (default: 30m, the longest). Each instalment "
         "costs the jurors' fees.",
         metavar="DURATION",
@@ -217,6 +217,16 @@ class JobTerms:
         int,
         metavar="SECONDS",
     )
+    wait_s: int = _term(
+        0,
+        "wait",
+        partial(_parse_duration, WAIT_MAX_S, f"{WAIT_MAX_S // 86_400}d, such as 10m or 12h"),
+        "Cancel the job free of charge if it is not running after this time, such as 10m or 12h. It covers the wait "
+        "for a provider, the queue and downloads.",
+        metavar="DURATION",
+    )
+    start_by_ms: int = 0  # The Unix time at which `wait_s` ends. It is set when the job is submitted.
+    waits_for_provider: bool = False  # Whether a job without `wait_s` waits for a member that is switched off.
     min_jury: int = JURORS_MIN
     """The minimum jury of the job's contracts (see `jury.py`). With 0, claims are paid without verification."""
     sellers: Sellers = _term(  # noqa: RUF009 - a field
@@ -273,4 +283,5 @@ class TermKeywords(TypedDict, total=False):
     region: str
     no_jury: bool
     replace_after: int
+    wait: str | timedelta
     required_device: Literal["cpu", "cuda"]

@@ -145,6 +145,7 @@ def _click_properties(parameter):
     found = {"required": parameter.required, "values": 0 if info.get("is_flag") else parameter.nargs, "type": kind}
     optional = {
         "choices": sorted(map(str, info["type"].get("choices", []))),
+        "also a flag": getattr(parameter, "is_also_flag", False),
         "repeats": parameter.multiple,
         "environment": [variables] if isinstance(variables, str) else sorted(variables or []),
         "setting": isinstance(parameter, click.Option) and parameter.name,
@@ -217,6 +218,8 @@ def breaking_changes(released, today):
     for name, properties in today.items():
         if name not in released and properties.get("required") and name.rpartition(" > ")[0] in released:
             found.append(f"{name} is new and required")
+        if properties.get("also a flag") and released.get(name, {}).get("values") == 0:
+            continue
         for key, old in released.get(name, {}).items():
             if not COMPATIBLE.get(key, lambda old, new: old == new)(old, properties.get(key)):
                 found.append(f"{name}: {key} was {old!r} and is {properties.get(key)!r}")

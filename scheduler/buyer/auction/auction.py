@@ -10,6 +10,8 @@ The caller feeds in bids, time and chain state, and carries out the effects that
 - The next bid is awarded if a winner declines, does not request the order within SILENT_WINNER_S, or does not start
   within its trial time, counted from our last upload to it. All awards share one contract number, so only the first
   start succeeds. A winner that was busy may bid again.
+- A member's bid for a place in its queue may start at any time. Its winner starts the contract as soon as it has our
+  data, and is passed over only if the upload stalls.
 - The number of concurrent awards grows with the number of winners that timed out, up to OPEN_AWARDS_MAX.
 - The auction ends with a contract, or when no award can lead to one, so a job is never bought twice. Awards that are
   still valid are cancelled on the chain. If that fails, the auction waits until they expire.
@@ -19,23 +21,30 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
-from ....protocol.contract.accounts import Contract, JurorRegistry, Purse, Terms
+from ....protocol.contract.accounts import NUMBERS_KEPT, Contract, JurorRegistry, Purse, Terms
 from ....protocol.envelope.envelope import Signed
 from ....protocol.evidence.ranking import asked, slow_upload_ms, terms_of, trial_ms
 from ....protocol.limits import trade as limits
+from ....protocol.limits.data import LOAD_MB_PER_S
+from ....protocol.limits.job import BUSY_AUCTION_S, QUEUE_AWARD_S, QUEUE_BIDS_WINDOW_S, UPLOAD_STALLED_S
+from ....protocol.limits.shared import SLOT_MS
+from ....protocol.messages.queue import QueueBid
 from ....protocol.messages.trade import Bid, NoBid, Reason
 from ....protocol.units import JobId, NodeId, format_cyx
 from ...contract.decline_text import PASSED_OVER, decline_text
 from ...contract.events import Declined, Reached, clipped
 from .bids import READ_TIMEOUT_MS, RECHECK_INTERVAL_MS, BidBook, BidEntry
-from .declines import bid_timeout_s, why_unsold, with_fix
+from .declines import QUEUEING_REASONS, bid_timeout_s, why_unsold, with_fix
 
 ANNOUNCE_MS = int(1_000 * limits.ANNOUNCE_INTERVAL_S)
 UNSOLD_MS = int(1_000 * limits.UNSOLD_AFTER_S)
 WINDOW_MS = int(1_000 * limits.BIDS_WINDOW_S)
 SILENT_MS = int(1_000 * limits.SILENT_WINNER_S)
+QUEUE_WINDOW_MS = int(1_000 * QUEUE_BIDS_WINDOW_S[0])
+WAITING_WINDOW_MS = int(1_000 * QUEUE_BIDS_WINDOW_S[1])
+CHUNKS_PER_MB = 4
 NUMBER_SPENT_READS = 3
 """After this many consecutive reads show our number used but no contract, our unconfirmed `cancel_awards` has landed.
 """
@@ -78,6 +87,7 @@ class Sold:
     contract: Contract
     award: bytes  # The signed Award, which `ranking.audit` can verify on its own.
     transaction: str = ""  # The start transaction, as reported by the worker.
+    queue_bid: QueueBid | None = None  # Set if the contract has started in the worker's queue.
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +97,7 @@ class Unsold:
     cause: str
     reasons: Mapping[NodeId, Reason] = field(default_factory=dict, compare=False)  # Each declining node's reason.
     fix: str = ""
+    is_overtaken: bool = False  # So many later jobs have started that the chain no longer takes its number.
 
     @property
     def why(self) -> str:
@@ -110,6 +121,8 @@ class Auction:
     opened_ms: int
     ignored: frozenset[NodeId] = frozenset()
     invited: frozenset[NodeId] = frozenset()
+    is_patient: bool = False  # Whether to wait longer for nodes that are busy and cannot queue the job.
+    queue_bids: dict[bytes, QueueBid] = field(default_factory=dict)  # The latest direct bid of each node.
     ignored_bids: dict[NodeId, Signed[Bid]] = field(default_factory=dict)  # The bids of ignored nodes.
     announced: int = 0
     announced_ms: float = -math.inf
@@ -125,6 +138,8 @@ class Auction:
     cancelled: bool = False
     voiding: bool = False  # The awards are being cancelled, and no more are made.
     outcome: Contract | Unsold | None = None
+    _first_bid_ms: int = 0
+    _is_overtaken: bool = False
     _declined_at: dict[NodeId, int] = field(default_factory=dict)  # The announce count when each winner declined.
     _effects: list[Effect] = field(default_factory=list)
 
@@ -156,6 +171,12 @@ class Auction:
 
     # inputs ---------------------------------------------------------------------------------------------------------
 
+    def on_queue_bid(self, bid: Signed[Bid], queue_bid: QueueBid, now_ms: int) -> None:
+        """Record a bid for a place in a member's queue."""
+        if bid.sender in self.queue_bids or len(self.queue_bids) < limits.BIDS_HEARD_MAX:
+            self.queue_bids[bid.sender] = queue_bid
+            self.on_bid(bid, now_ms)
+
     def on_bid(self, bid: Signed[Bid], now_ms: int) -> None:
         if bid.sender in self.ignored and self.bidders.sellers.admit(bid.sender):
             self._record_reason(bid.sender, "ignored after a timeout on an earlier award")
@@ -164,10 +185,12 @@ class Auction:
         if self._was_busy(bid.sender):
             self.bidders.remove(bid.sender)
         is_first = self.gather_until_ms is None and not self.has_candidates
-        if self.bidders.add(bid):
+        queue_bid = self.queue_bids.get(bid.sender)
+        if self.bidders.add(bid, queue_bid):
             self.declines.pop(bid.sender, None)
             if is_first:
-                self.gather_until_ms = now_ms + WINDOW_MS
+                self._first_bid_ms = now_ms
+                self.gather_until_ms = now_ms + (WINDOW_MS if queue_bid is None else QUEUE_WINDOW_MS)
 
     def _was_busy(self, node: NodeId) -> bool:
         """Return whether a winner declined because it was busy and we have announced again since, so it may rebid."""
@@ -201,17 +224,33 @@ class Auction:
         entry = self.bidders.bids.get(node)
         # A winner that already timed out still gets its chance.
         if entry is not None and entry.due_ms and not entry.has_order and (entry.timed_out or not entry.is_passed_over):
-            entry.due_ms = now_ms + trial_ms(self.bidders.announce, entry.bid.message)
+            entry.due_ms = now_ms + self._start_within_ms(entry)
             entry.latest_ms = entry.due_ms + slow_upload_ms(self.bidders.announce)
+            if entry.queue_bid is not None:
+                entry.latest_ms = now_ms + self._longest_upload_ms
             entry.has_order = True
             entry.is_passed_over = False
             entry.timed_out = False
+
+    def _start_within_ms(self, entry: BidEntry) -> int:
+        """Return the time from a winner's last download until it must have started the contract."""
+        announce = self.bidders.announce
+        if entry.queue_bid is None:
+            return trial_ms(announce, entry.bid.message)
+        return int(1_000 * (UPLOAD_STALLED_S + (announce.data_mb - announce.hub_mb) / LOAD_MB_PER_S))
+
+    @property
+    def _longest_upload_ms(self) -> int:
+        """The time that an upload takes if each chunk almost stalls. A winner could fetch one chunk for ever."""
+        announce = self.bidders.announce
+        chunks = CHUNKS_PER_MB * (1 + announce.data_mb - announce.hub_mb)
+        return int(1_000 * min(QUEUE_AWARD_S, chunks * UPLOAD_STALLED_S))
 
     def record_upload(self, node: NodeId, now_ms: int) -> None:
         """Record that a winner downloaded a chunk. Our upload time extends both its deadline and the auction's."""
         entry = self.bidders.bids.get(node)
         if entry is not None and entry.has_order and not entry.is_passed_over:
-            due_ms = min(entry.latest_ms, now_ms + trial_ms(self.bidders.announce, entry.bid.message))
+            due_ms = min(entry.latest_ms, now_ms + self._start_within_ms(entry))
             self.opened_ms = min(now_ms, self.opened_ms + due_ms - entry.due_ms)
             entry.due_ms = due_ms
 
@@ -219,10 +258,15 @@ class Auction:
         """Record a bidder's escrow account. `purse` is None if it has none or the chain is unreachable."""
         self.bidders.read(node, purse, now_ms)
 
-    def on_chain_state(self, slot: int, contract: Contract | None, newest_number: int) -> None:
-        """Record the chain's state. `newest_number` is the latest contract number used by our escrow account."""
+    def on_chain_state(
+        self, slot: int, contract: Contract | None, newest_number: int, *, is_used: bool = False
+    ) -> None:
+        """Record the chain's state: our escrow account's latest contract number, and whether it has used this one."""
         self.slot = max(self.slot, slot)
-        is_number_used = self.voiding and newest_number == self.bidders.announce.number
+        self._is_overtaken = newest_number >= self.bidders.announce.number + NUMBERS_KEPT
+        is_number_used = self.voiding and (
+            is_used or self._is_overtaken or newest_number == self.bidders.announce.number
+        )
         self.spent_reads = self.spent_reads + 1 if is_number_used else 0
         self.outcome = self.outcome or contract
         if self.outcome is None and self.spent_reads >= NUMBER_SPENT_READS:
@@ -265,15 +309,18 @@ class Auction:
         if self.has_candidates:
             return
         if not self.cancelled and not self.voiding and now_ms < self._give_up_at_ms():
-            if now_ms >= self.announced_ms + ANNOUNCE_MS:
-                self._effects.append(PublishAnnounce(self.announced))
-                self.announced += 1
-                self.announced_ms = now_ms
+            self._announce_if_due(now_ms)
         elif not self.awarded or self.slot > self.last_slot + limits.VOID_SLOTS:
             self.voided()
         elif not self.voiding:
             self.voiding = True
             self._effects.append(VoidAwards())
+
+    def _announce_if_due(self, now_ms: int) -> None:
+        if now_ms >= self.announced_ms + ANNOUNCE_MS:
+            self._effects.append(PublishAnnounce(self.announced))
+            self.announced += 1
+            self.announced_ms = now_ms
 
     def _give_up_at_ms(self) -> int:
         """Return the time at which to stop announcing.
@@ -281,6 +328,8 @@ class Auction:
         The full timeout applies if a bid may become viable later, because its node is only ignored for now or its stake
         is in use.
         """
+        if self.is_patient and any(decline.reason in QUEUEING_REASONS for decline in self.declines.values()):
+            return self.opened_ms + int(1_000 * BUSY_AUCTION_S)
         bids = self.bidders.bids
         excluded = self.bidders.sellers.but | self.bidders.sellers.failed
         if self.ignored_bids or any(
@@ -296,6 +345,9 @@ class Auction:
             all_responded = self.invited and all(
                 node in self.bidders.bids or node in self.reasons for node in self.invited
             )
+            if self.bidders.best_must_wait and not all_responded:  # A free node may have missed the announce.
+                self.gather_until_ms = self._first_bid_ms + WAITING_WINDOW_MS
+                self._announce_if_due(now_ms)
             if now_ms < self.gather_until_ms and not all_responded:
                 return
             self.gather_until_ms = None
@@ -306,7 +358,7 @@ class Auction:
                 break
             winner = self.bidders.ranking[rank]
             award = self._award(rank)
-            winner.due_ms = now_ms + SILENT_MS
+            winner.due_ms = now_ms + (SILENT_MS if winner.queue_bid is None else WAITING_WINDOW_MS)
             self.awarded.append(winner)
             self.last_slot = max(self.last_slot, award.terms.last_slot)
             self._effects.append(award)
@@ -318,8 +370,13 @@ class Auction:
         bid = ranking[rank].bid
         window = tuple(entry.bid for entry in ranking[first : first + limits.BIDS_COUNTED_MAX])
         terms = terms_of(self.bidders.announce, bid.message, self.slot)
+        if ranking[rank].queue_bid is not None:
+            slot_ms = self.bidders.announce.slot_ms or SLOT_MS
+            terms = replace(terms, last_slot=self.slot + self._longest_upload_ms // slot_ms)
         sellers = self.bidders.sellers
         selection = "chosen by the buyer" if sellers.only or sellers.has_preference else "the best remaining"
+        if self.bidders.best_must_wait and not (sellers.has_preference or self.bidders.announce.worth_micro_per_s):
+            selection = "the first to finish"
         rank_text = f"number {rank + 1}, and {selection}," if rank else "the best"
         price_text = f"{format_cyx(terms.price)} CYX for {bid.message.work_ms / 1_000:.0f} s of work"
         cause = (
@@ -356,7 +413,7 @@ class Auction:
         reasons = {**self.reasons, **rejected}
         declined = {node: Reason(decline.reason) for node, decline in self.declines.items()}
         cause, fix = why_unsold(cause, reasons, self.declines, cancelled=self.cancelled)
-        self.outcome = Unsold(cause, declined, fix)
+        self.outcome = Unsold(cause, declined, fix, self._is_overtaken and bool(self.awarded))
 
 
 def initial_invitees(job: JobId, registry: JurorRegistry, slot: int) -> frozenset[NodeId]:

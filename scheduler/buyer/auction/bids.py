@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from bisect import insort
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace
@@ -18,6 +19,7 @@ from ....protocol.envelope.envelope import Signed
 from ....protocol.evidence.bid_limits import within_limits
 from ....protocol.evidence.ranking import cost, counts, rank, terms_of
 from ....protocol.limits import trade as limits
+from ....protocol.messages.queue import QueueBid
 from ....protocol.messages.trade import Announce, Bid
 from ....protocol.units import JobId, NodeId
 from .sellers import ANYBODY, Sellers
@@ -38,6 +40,7 @@ class BidEntry:
     latest_ms: int = 0  # The limit to which a slow upload may extend `due_ms`.
     is_passed_over: bool = False  # The winner declined or timed out.
     timed_out: bool = False  # The winner missed `due_ms`.
+    queue_bid: QueueBid | None = None  # Set if the node would put the job into its queue.
 
 
 @dataclass(slots=True)
@@ -51,11 +54,13 @@ class BidBook:
     bids: dict[NodeId, BidEntry] = field(default_factory=dict)
     ranking: list[BidEntry] = field(default_factory=list)  # the best first
     reading: set[NodeId] = field(default_factory=set)  # Bidders whose escrow account is being read.
+    backlogs_ms: Mapping[NodeId, int] = field(default_factory=dict)  # see `queues.own_backlogs_ms`
 
-    def add(self, bid: Signed[Bid]) -> bool:
+    def add(self, bid: Signed[Bid], queue_bid: QueueBid | None = None) -> bool:
         """Add a node's first valid bid, and return whether it was added. A full book evicts a bid that cannot win."""
         message = bid.message
-        in_time = message.starts_in_ms <= 1_000 * limits.STARTS_IN_MAX_S and within_limits(self.announce, message)
+        starts_in_time = queue_bid is not None or message.starts_in_ms <= 1_000 * limits.STARTS_IN_MAX_S
+        in_time = starts_in_time and within_limits(self.announce, message)
         if message.job != self.job or not counts(self.announce, message) or not in_time or bid.sender in self.bids:
             return False
         if len(self.bids) >= limits.BIDS_HEARD_MAX:
@@ -63,7 +68,7 @@ class BidBook:
             if (evicted := next(evictable, None)) is None:
                 return False
             self.remove(evicted)
-        self.bids[bid.sender] = bidder = BidEntry(bid)
+        self.bids[bid.sender] = bidder = BidEntry(bid, queue_bid=queue_bid)
         insort(self.ranking, bidder, key=lambda entry: rank(self.job, self.announce, entry.bid))
         return True
 
@@ -77,12 +82,32 @@ class BidBook:
     def _may_win(self, entry: BidEntry) -> bool:
         return not entry.due_ms and self.sellers.admit(entry.bid.sender)
 
+    @property
+    def best_must_wait(self) -> bool:
+        """Whether the best remaining bid of the ranking is for a place behind other jobs, or at a paused node."""
+        entry = next((entry for entry in self.ranking if self._may_win(entry) and not entry.rejection), None)
+        if entry is None or entry.queue_bid is None:
+            return False
+        is_late = entry.bid.message.starts_in_ms > 1_000 * limits.STARTS_IN_MAX_S
+        return is_late or bool(entry.queue_bid.position or self.backlogs_ms.get(entry.bid.sender))
+
+    def _ends_in_ms(self, entry: BidEntry) -> int:
+        bid = entry.bid.message
+        return max(bid.starts_in_ms, self.backlogs_ms.get(entry.bid.sender, 0)) + bid.work_ms
+
     def _in_award_order(self) -> list[BidEntry]:
-        """Return the bids in award order, with the buyer's preferences applied."""
+        """Return the bids in award order, with the buyer's preferences applied.
+
+        If the best bid has to wait, the earliest end wins instead, or a whole sweep would queue at the cheapest node.
+        A buyer's own value of time is part of the ranking already.
+        """
+        entries = self.ranking
+        if self.best_must_wait and not self.announce.worth_micro_per_s:
+            entries = sorted(entries, key=self._ends_in_ms)
         if not self.sellers.has_preference:
-            return self.ranking
+            return entries
         return sorted(
-            self.ranking, key=lambda entry: self.sellers.turn(entry.bid.sender, is_proven=entry.bid.message.done > 0)
+            entries, key=lambda entry: self.sellers.turn(entry.bid.sender, is_proven=entry.bid.message.done > 0)
         )
 
     @property

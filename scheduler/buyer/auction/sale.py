@@ -7,7 +7,7 @@ During the auction, the order is served only to a node that presents an award. O
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -24,17 +24,20 @@ from ....protocol.contract.statements import award_message, job_id
 from ....protocol.envelope.envelope import Signed, open_as
 from ....protocol.envelope.gossip import trade_topic
 from ....protocol.errors import CyxError, LocalError, Refusal, RemoteError
+from ....protocol.limits.deal import CHAIN_BACKOFF_S
 from ....protocol.limits.shared import GOSSIP_MESSAGE_MAX_BYTES, SLOT_MS
-from ....protocol.limits.trade import CHAIN_REREAD_S, OPEN_AWARDS_MAX
+from ....protocol.limits.trade import BID_MAX_BYTES, CHAIN_REREAD_S, OPEN_AWARDS_MAX
 from ....protocol.messages.deal import OrderAnswer, OrderRequest, Started
+from ....protocol.messages.queue import QueueBid
 from ....protocol.messages.trade import Announce, Award, Bid, NoBid, Reason
 from ....protocol.units import JobId, NodeId, base58
 from ...contract.decline_text import counted, decline_text
 from ...contract.events import Declined, JobEvent, Kept, Reached, Troubled, clipped
 from ...contract.ignore_list import IgnoreList
 from ...contract.market import MarketTopics
+from ...contract.watcher import backoff
 from ...wire.party import Party
-from ...wire.protocols import ORDER, STARTED
+from ...wire.protocols import ORDER, QUEUE_BID, STARTED
 from ...wire.supervision import plain_nursery, supervised
 from .auction import Auction, PublishAnnounce, PublishAward, ReadPurse, Sold, Unsold, VoidAwards, initial_invitees
 from .bids import BidBook
@@ -62,6 +65,7 @@ class Sales:
     def start(self) -> None:
         self.party.wire.serve(ORDER, OrderRequest, self._serve_order)
         self.party.wire.serve(STARTED, Started, self._on_started)
+        self.party.wire.serve(QUEUE_BID, QueueBid, self._on_queue_bid)
 
     def is_unanswered(self) -> bool:
         """Return whether any job has been announced several times without a bid or a decline."""
@@ -98,6 +102,18 @@ class Sales:
         log.info("order sent to worker", job=base58(job), peer=base58(node))
         return OrderAnswer(order=sale.order)
 
+    async def _on_queue_bid(self, signed: Signed[QueueBid]) -> None:
+        """Take a member's direct response. After a refusal, the node responds as it would without a queue."""
+        wire = self.party.wire
+        sale = self.sales.get(JobId(signed.message.job))
+        if sale is None or not sale.may_queue:
+            raise Refusal("this job is not offered for a queue", peer=signed.sender)
+        raw = signed.message.response
+        response = wire.opener(raw, wire.genesis)
+        if response.sender != signed.sender or (isinstance(response.message, Bid) and len(raw) > BID_MAX_BYTES):
+            raise Refusal("the response is too large, or not the sender's own", peer=signed.sender)
+        sale.on_response(response, signed.message)
+
     async def _on_started(self, signed: Signed[Started]) -> None:
         """Handle a worker's report that it has started, by reading the chain immediately."""
         sale = self.sales.get(JobId(signed.message.job))
@@ -117,6 +133,9 @@ class Sale:
     on_event: Callable[[JobEvent], None]
     sellers: Sellers = ANYBODY
     on_upload: Callable[[NodeId, int], None] = lambda node, size: None  # Called with the size of each sent chunk.
+    may_queue: bool = False
+    is_patient: bool = False  # see `Auction`
+    backlogs_ms: Mapping[NodeId, int] = field(default_factory=dict)  # see `BidBook`
     admitted: set[NodeId] = field(default_factory=set)  # Winners that may fetch the order and its data.
     started: dict[NodeId, str] = field(default_factory=dict)  # The start transaction that each winner reported.
     start_reported: trio.Event = field(default_factory=trio.Event)
@@ -155,11 +174,13 @@ class Sale:
         if (slot_ms := self.party.ledger.slot_ms) < SLOT_MS:
             self.announce = replace(self.announce, slot_ms=slot_ms)
         invited_nodes = frozenset(filter(self.sellers.is_wanted, initial_invitees(self.job, registry, slot)))
-        bid_book = BidBook(self.job, self.announce, config, self.sellers)
-        auction = self._auction = Auction(bid_book, slot, self._now_ms(), invited=invited_nodes - {self.party.me})
+        bid_book = BidBook(self.job, self.announce, config, self.sellers, backlogs_ms=self.backlogs_ms)
+        auction = self._auction = Auction(
+            bid_book, slot, self._now_ms(), invited=invited_nodes - {self.party.me}, is_patient=self.is_patient
+        )
         self.sales.sales[self.job] = self
         try:
-            async with self.sales.market.subscribe(pool, self._on_message), plain_nursery() as nursery:
+            async with self.sales.market.subscribe(pool, self.on_response), plain_nursery() as nursery:
                 nursery.start_soon(self._watch_chain)
                 outcome = await self._drive(auction, nursery)
                 if isinstance(outcome, Contract) and self.announce.kind != "converse":
@@ -177,7 +198,7 @@ class Sale:
         if (award := self._awards.get((outcome.worker, outcome.terms))) is None:
             raise LocalError("another job already used this number", field="number", fix="use the next number")
         ignore_list.record_success(outcome.worker)
-        return Sold(outcome, award, self.started.get(outcome.worker, ""))
+        return Sold(outcome, award, self.started.get(outcome.worker, ""), auction.queue_bids.get(outcome.worker))
 
     async def _wait_for_start_report(self, worker: NodeId) -> None:
         """Wait briefly for the worker to report its start transaction, which the receipt includes."""
@@ -206,10 +227,15 @@ class Sale:
     def _now_ms(self) -> int:
         return self.party.wire.clock.monotonic_ms()
 
-    def _on_message(self, signed: Signed[msgspec.Struct]) -> None:
+    def on_response(self, signed: Signed[msgspec.Struct], queue_bid: QueueBid | None = None) -> None:
+        """Pass a bid or a decline to the auction. It came by gossip, or else inside `queue_bid`."""
         message = signed.message
         if isinstance(message, Bid) and message.job == self.job:
-            self._auction.on_bid(Signed(signed.sender, message, signed.raw), self._now_ms())
+            bid = Signed(signed.sender, message, signed.raw)
+            if queue_bid is None:
+                self._auction.on_bid(bid, self._now_ms())
+            else:
+                self._auction.on_queue_bid(bid, queue_bid, self._now_ms())
         elif isinstance(message, NoBid) and message.job == self.job:
             self._auction.on_decline(signed.sender, message)
         else:
@@ -230,7 +256,8 @@ class Sale:
             except CyxError as error:
                 self.on_event(Troubled(clipped(f"the chain is unreachable: {error}")))
             else:
-                self._auction.on_chain_state(slot, contract, newest)
+                is_used = purse is not None and bool(purse.has_used(self.announce.number))
+                self._auction.on_chain_state(slot, contract, newest, is_used=is_used)
                 self._changed.set()
             with trio.move_on_after(max(CHAIN_REREAD_S, ledger.poll_s)):
                 await self.poll_requested.wait()
@@ -290,10 +317,14 @@ class Sale:
 
     async def _void_awards(self) -> None:
         """Cancel the awards on the chain. If a winner has started, this fails and `_watch_chain` finds the contract."""
-        if self.sales.send is not None and await self.sales.send(self.job, CancelAwards(self.announce.number)):
-            self._auction.voided()
-            self._changed.set()
-        self.poll_requested.set()
+        for delay_s in backoff(CHAIN_BACKOFF_S):
+            if self.sales.send is not None and await self.sales.send(self.job, CancelAwards(self.announce.number)):
+                self._auction.voided()
+                self._changed.set()
+            self.poll_requested.set()
+            if not self._auction.queue_bids:  # Other awards expire soon.
+                return
+            await trio.sleep(delay_s)
 
     async def _read_purse(self, node: NodeId) -> None:
         purse: Purse | None = None

@@ -13,6 +13,7 @@ import msgspec
 from ....common.text import duration_text, size_text
 from ....protocol import stored
 from ....protocol.errors import DamagedRecord
+from ....protocol.limits.job import START_SHIFT_MS
 from ....protocol.ports.machine import Journal
 
 PREFIX = b"job-delay/"
@@ -49,6 +50,12 @@ class Delay:
         if self.starts_at_ms is not None and self.starts_at_ms > self.heard_at_ms:
             facts.append(f"starts in about {duration_text((self.starts_at_ms - self.heard_at_ms) / 1_000)}")
         return ", ".join(facts)
+
+    def differs_from(self, other: Delay) -> bool:
+        """Return whether a user who has seen `other` should see this report too."""
+        names = ("state", "position", "done_bytes", "reason")
+        shift_ms = abs((self.starts_at_ms or 0) - (other.starts_at_ms or 0))
+        return shift_ms >= START_SHIFT_MS or any(getattr(self, name) != getattr(other, name) for name in names)
 
 
 def write_delay(journal: Journal, job: bytes, delay: Delay | None) -> None:

@@ -35,6 +35,11 @@ class WorkerMonitor:
     worker: NodeId
     awake: AwakeClock
     _last_message_s: float = -math.inf
+    _excused_s: float = -math.inf
+
+    def excuse(self) -> None:
+        """Start the worker's time for its instalment again."""
+        self._excused_s = trio.current_time()
 
     def record_message(self) -> None:
         """Record a message from the worker, which reports every few seconds."""
@@ -84,7 +89,7 @@ class WorkerMonitor:
                 watched_s = min(self.awake.awake_s, now_s - began_s)
                 if min(watched_s, now_s - self._last_message_s) > silent_s:
                     on_timeout(f"the worker timed out: no message for {silent_s:.0f} s", False)
-                elif min(watched_s, now_s - last_progress_s) > late_s:
+                elif min(watched_s, now_s - last_progress_s, now_s - self._excused_s) > late_s:
                     on_timeout(f"the worker is late: no instalment was approved for {late_s:.0f} s", True)
 
     async def redial(self) -> bool:

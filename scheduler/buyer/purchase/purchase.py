@@ -2,6 +2,7 @@
 
 The buyer downloads each paid instalment. It gives notice if the user cancels, if the worker is silent and another could
 take over, or if the worker is late although jurors are available. It then closes the contract as soon as it may.
+Among members, it gives notice by itself only if another worker can start now and no computed instalment waits.
 
 The worker's payment never depends on the buyer. Each step follows from the chain and the stored record, so the buyer
 can resume after any absence.
@@ -9,6 +10,7 @@ can resume after any absence.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -22,18 +24,21 @@ from ....protocol.contract.money import closable_from
 from ....protocol.errors import ContractUndone, CyxError, LocalError, RemoteError, TransientError
 from ....protocol.evidence.ranking import units_text
 from ....protocol.limits import deal as limits
-from ....protocol.limits.job import CLOSING_TIMEOUT_S, RESALE_INTERVAL_S, UNPAID_POLL_S
+from ....protocol.limits.job import CLOSING_TIMEOUT_S, MOVE_GAIN_MS, QUEUE_POLL_S, RESALE_INTERVAL_S, UNPAID_POLL_S
 from ....protocol.messages.deal import Opinion, Update
+from ....protocol.messages.queue import QueueEnding
 from ....protocol.order import decode_order
 from ....protocol.units import JobId, NodeId, base58
 from ...contract.events import Reached, ending
 from ...contract.records import ContractStore
 from ...contract.watcher import FollowedContract, backoff
 from ...wire.supervision import plain_nursery
+from ..log.delays import Delay
 from ..log.waits import REFUSED, WAIT_OVER, Wait
 from .awake import AwakeClock
 from .checkpoints import PaidWork, ResultLost, ResultUnavailable, Save, fetch_paid_work, holders
 from .monitor import WorkerMonitor
+from .queue_watch import QueueWatch
 from .saved_states import KeepCheckpoint, prefetch_saved
 from .unpaid import ask_unpaid, reported_wait, signed_opinions
 
@@ -43,7 +48,7 @@ UNVERIFIABLE = (
 )
 
 
-async def _always() -> bool:
+async def _always(*_: object) -> bool:
     return True
 
 
@@ -58,6 +63,10 @@ class JobRules:
     """Returns whether enough jurors are online. If so, a worker that is online has no excuse for being late."""
     keep_checkpoint: KeepCheckpoint | None = None  # gets each saved step once its instalment is paid
     wait: Wait | None = None  # what an earlier process has logged
+    has_free_worker: Callable[[Contract, float], Awaitable[bool]] = _always
+    """Returns whether another member can start now, and would finish before a worker that waits this many ms."""
+    delay: Delay | None = None  # the last one that is known
+    on_delay: Callable[[Delay | None], None] = lambda delay: None
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +84,8 @@ class Unfinished:
     cause: str
     has_failed_claim: bool = False  # the contract's last claim was not paid
     is_unverifiable: bool = False  # at least half of the jury found that claim inconclusive
+    ending: QueueEnding | None = None  # why a member says that it has closed the contract
+    was_waiting: bool = False  # the job was queued, downloading or paused, which is no fault of the worker
 
 
 Outcome = Delivered | Unfinished
@@ -96,6 +107,9 @@ class Purchase:
         self.monitor = WorkerMonitor(
             self._chain, contract.job, contract.worker, AwakeClock(self._chain.party.wire.clock)
         )
+        self.queue = QueueWatch(self.monitor, rules.on_delay, rules.delay)
+        self._members = self._chain.party.wire.members
+        self._has_unpaid_work = rules.wait is not None
         self.work: PaidWork | None = None  # The latest paid work that was downloaded.
         self.outcome: Outcome | None = None
         self.failure: CyxError | None = None
@@ -153,6 +167,37 @@ class Purchase:
         async with plain_nursery() as nursery:
             nursery.start_soon(self.monitor.ask_to_stop)
             await self.followed.commit(Notice(self.job), done=lambda contract: contract.notice_slot)
+        if self._records.of(self.job).cancelled and self.awaits_first_turn and not self.contract.closed:
+            await self._leave_queue()
+
+    @property
+    def awaits_first_turn(self) -> bool:
+        """Whether the job is in its worker's queue, and has not been computed yet as far as we know."""
+        return self.queue.awaits_first_turn and not self.contract.claims
+
+    async def wait_until_placed(self, *, running: bool) -> bool:
+        """Wait until the state of a new contract is known, or until it is `running`. Returns False if it has ended."""
+        queue = self.queue
+        if not await queue.refresh():
+            queue.on_delay(queue.delay)  # The bid is all that we know.
+        while running and self.awaits_first_turn and not self.concluded.is_set():
+            with trio.move_on_after(QUEUE_POLL_S[0]):
+                await self.concluded.wait()
+        return queue.closed_entry is None and not self.concluded.is_set()
+
+    async def _leave_queue(self) -> None:
+        """End a cancelled job at once if its worker is switched off. The bookkeeper closes the contract later."""
+        is_online = await self.queue.refresh()
+        self.followed.hint()
+        if is_online or (await self.followed.refresh()).closed or self.contract.claims or self.concluded.is_set():
+            return
+        minutes = round(self._chain.config.waits.notice * self._chain.slot_s / 60)
+        refund = (
+            f"its worker is offline, so the price is refunded when it returns, or by any command after {minutes} min"
+        )
+        self._records.update(self.job, closed=True)
+        self.outcome = Unfinished(None, f"cancelled in the queue; {refund}", was_waiting=True)
+        self.concluded.set()
 
     async def run(self) -> None:
         """Supervise the contract until it is closed and any result has been saved."""
@@ -195,6 +240,7 @@ class Purchase:
             detail = f"{summary}: {units_text(self._kind, new.paid_units, new.terms)}"
             chain.emit(job, Reached("carried", detail, unverified=not new.signers))
             self._worker_reason = ""
+            self._has_unpaid_work = False
             self.opinions = {}
             if self._wait is not None:
                 self._set_wait(None)
@@ -214,6 +260,7 @@ class Purchase:
             self._wait_changed = trio.Event()
             with suppress(RemoteError, TransientError):  # The monitor reports a silent worker.
                 unpaid = await ask_unpaid(self._chain, self.contract)
+                self._has_unpaid_work = bool(unpaid.instalments)
                 if unpaid.opinions:
                     await self.followed.refresh()
                     self.opinions = signed_opinions(unpaid.opinions, genesis, self.job, self._jury)
@@ -242,6 +289,8 @@ class Purchase:
             nursery.start_soon(self.monitor.watch, lambda: self.contract, self._rules.replace_after_s, self._on_timeout)
             nursery.start_soon(self._give_notice_when_due)
             nursery.start_soon(self._close_when_allowed)
+            if self._members.has_list and self._kind != "infer":
+                nursery.start_soon(self.queue.run)
             if self.contract.terms.min_jury:
                 nursery.start_soon(self._report_waits)
             await self.followed.until(lambda contract: False)
@@ -270,14 +319,39 @@ class Purchase:
             self._timeout_cause = ""
             await trio.sleep(limits.ALIVE_INTERVAL_S)
             if timeout_cause := self._timeout_cause:
-                if self.contract.paid_units == self.contract.terms.units or await self._may_replace():
+                if self.contract.paid_units == self.contract.terms.units or await self._should_replace():
                     cause = timeout_cause
                 else:
                     explanation = "no other worker could take the job, so it waits for this one"
+                    if self._members.has_list and self._computed_work_waits:
+                        explanation = "it has computed work that is not paid yet, so the job waits for it"
                     if self._wait is None or self._is_silent:
                         self._chain.reached(self.job, "waiting for worker", f"{timeout_cause}; {explanation}")
                     await trio.sleep(RESALE_INTERVAL_S)
+            elif self.awaits_first_turn and self.queue.expected_wait_ms > MOVE_GAIN_MS:
+                if await self._should_move():
+                    cause = "another worker is free, and would finish sooner"
+                else:
+                    await trio.sleep(RESALE_INTERVAL_S)
         await self.give_notice(cause)
+
+    @property
+    def _computed_work_waits(self) -> bool:
+        return (self._has_unpaid_work or self.contract.claim is not None) and not self._refusal
+
+    async def _should_replace(self) -> bool:
+        """Return whether a silent or late worker gets notice."""
+        if not await self._may_replace():
+            return False
+        if not (self._members.has_list and self._members.admits(self.contract.worker)):
+            return True
+        return not self._computed_work_waits and await self._rules.has_free_worker(self.contract, math.inf)
+
+    async def _should_move(self) -> bool:
+        """Return whether a queued job should leave for a free worker. Its turn may come while we look for one."""
+        if not await self._rules.has_free_worker(self.contract, self.queue.expected_wait_ms):
+            return False
+        return await self.queue.refresh() and self.awaits_first_turn
 
     async def _close_when_allowed(self) -> None:
         while True:
@@ -355,11 +429,23 @@ class Purchase:
             if self.contract.unpaid_claim and not (self._worker_reason or self._refusal or self.contract.notice_slot):
                 with suppress(RemoteError, TransientError):  # The claim may have been refused while we were offline.
                     self._worker_reason = (await ask_unpaid(self._chain, self.contract)).reason
+            elif self._members.has_list and not (self.contract.unpaid_claim or self.contract.notice_slot):
+                await self._ask_why_closed()
             outcome = self._unfinished(work)
             self._chain.reached(self.job, "left", outcome.cause)
         self._records.update(self.job, closed=True)
         self.outcome = outcome
         self.concluded.set()
+
+    async def _ask_why_closed(self) -> None:
+        """Ask the worker why it has closed the contract, which may have been weeks ago."""
+        if self.queue.closed_entry is None and not await self.queue.refresh():
+            if await self.monitor.redial():
+                await self.queue.refresh()
+            elif not self._worker_reason and self.work is None:
+                self._worker_reason = "the worker closed the contract, and cannot be asked why because it is offline"
+        if self.queue.closed_entry is not None:
+            self._worker_reason = self.queue.closed_entry.reason or self._worker_reason
 
     def _unfinished(self, work: PaidWork | None) -> Unfinished:
         cause = (
@@ -382,4 +468,6 @@ class Purchase:
                 has_failed,
                 is_unverifiable=True,
             )
-        return Unfinished(work, cause, has_failed)
+        entry = self.queue.closed_entry
+        queue_ending = None if entry is None or has_failed or self.contract.notice_slot else entry.ending
+        return Unfinished(work, cause, has_failed, ending=queue_ending, was_waiting=self.queue.delay is not None)

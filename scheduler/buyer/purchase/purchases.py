@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 import trio
 
 from ....protocol.contract.accounts import Contract
+from ....protocol.contract.instructions import CancelAwards
 from ....protocol.envelope.envelope import Signed
 from ....protocol.errors import NotReady, Refusal
 from ....protocol.evidence.receipt import NEWEST
@@ -90,6 +91,9 @@ class Purchases:
                 return await chain.ask(ledger.former_contract, job, job=job)
             if slot > terms.last_slot + VOID_SLOTS:
                 return None
+            # An award for a place in a queue can stay valid for hours.
+            if chain.party.wire.members.has_list and await chain.send(job, CancelAwards(terms.number)):
+                return None
             await trio.sleep(CONTRACT_READ_S[0])
 
     async def cancel(self, job: JobId) -> None:
@@ -117,6 +121,8 @@ class Purchases:
     async def _on_progress(self, signed: Signed[Progress]) -> None:
         purchase = self._purchase_for(signed, signed.message.job)
         purchase.monitor.record_message()
+        if self.chain.party.wire.members.has_list:
+            purchase.queue.on_progress(signed.message.moments[-1].step)
         self.chain.emit(purchase.job, signed.message)
 
     async def _on_update(self, signed: Signed[Update]) -> None:

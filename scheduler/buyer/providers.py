@@ -1,0 +1,152 @@
+"""Tells a job that fits no member from one that only has to wait until a provider is online or free."""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from msgspec import structs
+
+from ...protocol import stored
+from ...protocol.contract.accounts import Contract
+from ...protocol.contract.statements import FLOAT32
+from ...protocol.errors import DamagedRecord, LocalError
+from ...protocol.limits.job import MOVE_DOWNLOAD_BYTES_PER_S, MOVE_GAIN_MS, QUEUE_ASKED_S
+from ...protocol.messages.presence import Capability
+from ...protocol.order import ProgramOrder
+from ...protocol.units import NodeId, base58
+from ..peers.service import PresenceService
+from ..wire.party import Party
+from .capacity import shortfall
+from .named_nodes import IDS_SHOWN_MAX
+from .queues import can_start_now, own_backlogs_ms, remaining_slots
+from .quote import Quote
+from .request import JobRequest
+
+PREFIX = b"provider/"  # The journal keeps each member's latest offer, for the time when it is switched off.
+NOBODY_ONLINE = "no provider is online"
+
+
+@dataclass(slots=True)
+class Providers:
+    """What a buyer knows about the providers, including those that are switched off."""
+
+    party: Party
+    presence: PresenceService
+    successors: dict[int, NodeId] = field(default_factory=dict)
+    """The free node to which each job is about to move, by job number. One free slot must not attract a whole sweep."""
+
+    def online(self, request: JobRequest) -> dict[NodeId, Capability]:
+        """Return the live nodes that may take a job and can hold it."""
+        alive = self.presence.alive().items()
+        return {node: offer for node, offer in alive if _may_take(request, node, offer)}
+
+    async def any_responds(self, request: JobRequest, declined_nodes: Container[NodeId]) -> bool:
+        """Return whether a suitable node answers. One that has just lost power still looks alive."""
+        for node in sorted(self.online(request)):
+            if node in declined_nodes or await self.presence.exchange.ask(node, within_s=QUEUE_ASKED_S):
+                return True
+        return False
+
+    def remember(self) -> None:
+        """Store the offers of the members that are online."""
+        for node, offer in self.presence.alive(FLOAT32).items():
+            if self.party.wire.members.home_of(node) is not None:
+                self.party.journal.note(PREFIX + node, stored.encode(structs.replace(offer, addresses=(), models=())))
+
+    def last_offers(self) -> dict[NodeId, Capability]:
+        """Return the latest known offer of each member."""
+        offers = {}
+        for key, value in self.party.journal.items(PREFIX):
+            node = NodeId(key.removeprefix(PREFIX))
+            if self.party.wire.members.home_of(node) is not None:
+                with suppress(DamagedRecord):  # The juror registry still describes that node.
+                    offers[node] = stored.decode(value, Capability, "a provider's offer")
+        return offers
+
+    async def absence(self, request: JobRequest) -> str:
+        """Return for whom a job has to wait, or an empty string if the live nodes decide whether it can run.
+
+        Raises LocalError if nobody is online, and the job is too large for all known members.
+        """
+        members = self.party.wire.members
+        if not isinstance(request.order, ProgramOrder) or self.online(request):
+            return ""
+        if self.presence.exchange.release_mismatch():
+            return ""
+        sellers = request.terms.sellers
+        alive = self.presence.alive()
+        is_anybody_online = any(sellers.admit(node) and not offer.judge_only for node, offer in alive.items())
+        if not members.has_list:
+            return "" if is_anybody_online else NOBODY_ONLINE
+        offers = {node: offer for node, offer in self.last_offers().items() if self._is_away(request, node)}
+        nodes = {node for node, offer in offers.items() if _may_take(request, node, offer)}
+        for node, memory_mb in (await self._registered_mb(request, request.pool)).items():
+            is_news = node not in offers or offers[node].memory_mb < request.size.memory_mb
+            if is_news and memory_mb >= request.size.memory_mb:
+                nodes.add(node)
+        if nodes:
+            names = ", ".join(sorted({members.home_of(node) or base58(node)[:8] for node in nodes})[:IDS_SHOWN_MAX])
+            return f"no provider {'that can take the job ' * bool(alive)}is online (offline: {names})"
+        if is_anybody_online or sellers.only:
+            return ""
+        workers = [offer for offer in offers.values() if not offer.judge_only]
+        memory_sizes = [
+            *(await self._registered_mb(request, FLOAT32)).values(),
+            *(offer.memory_mb for offer in workers),
+        ]
+        if memory_sizes:
+            raise _fits_no_member(request, workers, max(memory_sizes))
+        return NOBODY_ONLINE
+
+    def _is_away(self, request: JobRequest, node: NodeId) -> bool:
+        is_allowed = self.party.wire.members.admits(node) and request.terms.sellers.admit(node)
+        return is_allowed and node not in self.presence.alive()
+
+    async def _registered_mb(self, request: JobRequest, pool: bytes) -> dict[NodeId, int]:
+        """Return the memory that each offline node last registered. The registry keeps expired entries."""
+        registry = await self.party.ledger.roll(pool)
+        return {entry.key: entry.memory_mb for entry in registry.places if self._is_away(request, entry.key)}
+
+    async def backlogs_ms(self) -> dict[NodeId, int]:
+        """Return how long this buyer's open contracts keep each live node busy."""
+        ledger = self.party.ledger
+        contracts = [contract for contract in await ledger.contracts(ledger.signer) if contract.worker != ledger.signer]
+        return own_backlogs_ms(contracts, self.presence.alive(), ledger.slot_ms)
+
+    async def reserve_successor(self, number: int, quote: Quote, contract: Contract, wait_ms: float) -> bool:
+        """Return whether another node could start a contract's work now, within its budget, and finish it sooner.
+
+        `wait_ms` is the expected time until the current worker continues.
+        """
+        request = quote.request.with_terms(sellers=quote.request.terms.sellers.among(self.party.wire.members))
+        price_limit = quote.limits.budget if contract.paid_units else quote.price_limit
+        ends_in_ms = wait_ms + remaining_slots(contract) * self.party.ledger.slot_ms
+        moving_ms = MOVE_GAIN_MS + 1_000 * request.data_bytes // MOVE_DOWNLOAD_BYTES_PER_S
+        slots = request.order.ranks if isinstance(request.order, ProgramOrder) else 1
+        self.successors.pop(number, None)
+        for node, offer in sorted(self.online(request).items()):
+            work_ms = request.times_ms(offer)[0] if isinstance(request.order, ProgramOrder) else 0
+            if node == contract.worker or request.price_at(offer) > price_limit or moving_ms + work_ms >= ends_in_ms:
+                continue
+            if await can_start_now(self.presence, node, slots) and node not in self.successors.values():
+                self.successors[number] = node
+                return True
+        return False
+
+
+def _may_take(request: JobRequest, node: NodeId, offer: Capability) -> bool:
+    return request.terms.sellers.admit(node) and not offer.judge_only and request.fits(offer)
+
+
+def _fits_no_member(request: JobRequest, offers: list[Capability], largest_mb: int) -> LocalError:
+    headline = f"{NOBODY_ONLINE}, and the job fits none of those that were"
+    if request.size.memory_mb > largest_mb:
+        message = f"{headline}: it needs {request.size.memory_mb:,} MB of memory, and the largest had {largest_mb:,} MB"
+        memory = next(need for need in request.requirements if need.field == "memory_mb")
+        return LocalError(message, field=memory.field, fix=memory.fix(largest_mb))
+    if (refusal := shortfall(request.requirements, offers)) is not None:
+        return LocalError(f"{headline}: {refusal.message}", field=refusal.field, fix=refusal.fix)
+    message = f"{headline}: none had its device, region, precision or speed"
+    return LocalError(message, field="job", fix="change those settings, or start a provider that has them")

@@ -1,0 +1,45 @@
+"""Lets the jobs of one identity be auctioned one after another, also across processes.
+
+Each bid then counts the earlier jobs, so a sweep spreads over the providers, and is queued in its order. Deposits do
+not race either.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from typing import Any
+
+import trio
+
+from ...protocol.limits.job import SALE_TURN_POLL_S, SALE_TURN_S, SALE_TURN_WAIT_S
+from ...protocol.ports.programs import Programs
+from ..wire.supervision import plain_nursery
+
+
+@dataclass(slots=True)
+class SaleTurns:
+    """A lock that expires after SALE_TURN_S, so that a long upload or an unwanted job does not block the others."""
+
+    _lock: trio.StrictFIFOLock = field(default_factory=trio.StrictFIFOLock)
+
+    @asynccontextmanager
+    async def turn(self, programs: Programs, wait_scope: trio.CancelScope) -> AsyncIterator[None]:
+        """Enter the context when the earlier jobs have had their turns, or when `wait_scope` is cancelled."""
+        async with plain_nursery() as nursery:
+            with wait_scope:
+                await nursery.start(self._hold, programs)
+            yield
+            nursery.cancel_scope.cancel()
+
+    async def _hold(self, programs: Programs, task_status: Any) -> None:
+        async with self._lock:
+            try:
+                with trio.move_on_after(SALE_TURN_WAIT_S):  # The process that has the turn may be suspended.
+                    while not programs.begin_sale():  # noqa: ASYNC110 -- a lock file has no event
+                        await trio.sleep(SALE_TURN_POLL_S)
+                task_status.started()
+                await trio.sleep(SALE_TURN_S)
+            finally:
+                programs.end_sale()
