@@ -27,12 +27,13 @@ class Estimate:
     cost_low_micro_cyx: int = 0  # costs include jurors' fees
     cost_high_micro_cyx: int = 0
     budget_micro_cyx: int = 0  # the job's budget, or the default budget
-    starts_in_s: int | None = None  # time until the first suitable node is free
+    starts_in_s: int | None = None  # time until the job's turn at the first suitable node; durations exclude it
     duration_low_s: int | None = None  # from order to result, with transfers and verification; None for prompts
     duration_high_s: int | None = None
     jobs: int = 1  # number of jobs in a multi-node run; the other fields are totals
     reason: str = ""
     not_verified: str = ""  # why the job would be sold without a jury; empty if it gets one
+    is_paused: bool = False  # all suitable nodes are paused, so the start is unknown
 
     def __str__(self) -> str:
         if self.reason:
@@ -44,7 +45,10 @@ class Estimate:
         if self.duration_low_s is not None and self.duration_high_s is not None:
             times = dict.fromkeys(map(duration_text, (self.duration_low_s, self.duration_high_s)))
             text += f"; about {' to '.join(times)} in all"
-        text += f"; all are busy for about {-(-self.starts_in_s // 60)} minutes" if self.starts_in_s else ""
+        if self.is_paused:
+            text += "; starts when a paused provider resumes"
+        elif self.starts_in_s:
+            text += f"; starts in about {duration_text(self.starts_in_s)}"
         return text + (f"; not verified: {self.not_verified}" if self.not_verified else "")
 
 

@@ -105,7 +105,11 @@ class JobSession:
         quote = await service.with_jury(Quote.of(request))
         if not service.offers(quote.request) and (absence := await service.offline_fit(quote.request)) is not None:
             return Estimate(reason=absence.message)
-        return estimate_of(service, quote)
+        estimate = estimate_of(service, quote)
+        if is_program and service.party.wire.members.has_list and service.providers.online(quote.request):
+            starts_in_s = await service.providers.starts_in_s(quote.request)
+            return replace(estimate, starts_in_s=starts_in_s, is_paused=starts_in_s is None)
+        return estimate
 
     async def gpu_precision(self, terms: JobTerms) -> Precision:
         """Return the default precision of a GPU-sized job on this network."""

@@ -6,6 +6,7 @@ from collections.abc import Container
 from contextlib import suppress
 from dataclasses import dataclass, field
 
+import trio
 from msgspec import structs
 
 from ...protocol import stored
@@ -20,7 +21,7 @@ from ..peers.service import PresenceService
 from ..wire.party import Party
 from .capacity import shortfall
 from .named_nodes import IDS_SHOWN_MAX
-from .queues import can_start_now, own_backlogs_ms, remaining_slots
+from .queues import ask_queue, can_start_now, expected_wait_ms, own_backlogs_ms, remaining_slots
 from .quote import Quote
 from .request import JobRequest
 
@@ -51,6 +52,8 @@ class Providers:
 
     def remember(self) -> None:
         """Store the offers of the members that are online."""
+        if not self.party.wire.members.has_list:
+            return
         for node, offer in self.presence.alive(FLOAT32).items():
             if self.party.wire.members.home_of(node) is not None:
                 self.party.journal.note(PREFIX + node, stored.encode(structs.replace(offer, addresses=(), models=())))
@@ -108,6 +111,24 @@ class Providers:
         """Return the memory that each offline node last registered. The registry keeps expired entries."""
         registry = await self.party.ledger.roll(pool)
         return {entry.key: entry.memory_mb for entry in registry.places if self._is_away(request, entry.key)}
+
+    async def starts_in_s(self, request: JobRequest) -> int | None:
+        """Ask the suitable members when a job could start first. Returns None if all are paused indefinitely."""
+        wire = self.party.wire
+        waits_ms = list[int | None]()
+
+        async def ask(node: NodeId, offer: Capability) -> None:
+            if (queue := await ask_queue(wire, node)) is None:
+                waits_ms.append(max(0, offer.free_at_ms - wire.clock.unix_ms()))
+            else:
+                waits_ms.append(expected_wait_ms(queue, wire.members.home_of(wire.me) or "", offer.free_at_ms))
+            if 0 in waits_ms:
+                nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            for node, offer in self.online(request).items():
+                nursery.start_soon(ask, node, offer)
+        return min((wait_ms // 1_000 for wait_ms in waits_ms if wait_ms is not None), default=None)
 
     async def backlogs_ms(self) -> dict[NodeId, int]:
         """Return how long this buyer's open contracts keep each live node busy."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 
 from ...protocol.contract.accounts import Contract
@@ -63,3 +63,20 @@ def own_backlogs_ms(
         slots = slot_count(offers[node])
         backlogs[node] = slot_ms * sum(map(remaining_slots, open_contracts[slots:])) // slots
     return backlogs
+
+
+def expected_wait_ms(queue: QueueList, home: str, free_at_ms: int) -> int | None:
+    """Estimate the wait of a home's next job at a node, or return None if the node's pause has no known end.
+
+    Homes take turns, so the job passes those of a home that has many more. `free_at_ms` is the end of the whole queue.
+    """
+    waiting = [entry for entry in queue.entries if entry.position]
+    turns = 1 + sum(entry.home == home for entry in waiting)
+    counts = Counter(entry.home for entry in queue.entries if entry.state == "running" and entry.home != home)
+    for entry in waiting:
+        counts[entry.home] += 1
+        if entry.starts_at_ms is None and queue.paused:
+            return None
+        if counts[entry.home] > turns and entry.starts_at_ms is not None:
+            return max(0, entry.starts_at_ms - queue.sent_at_ms)
+    return None if queue.paused and free_at_ms <= queue.sent_at_ms else max(0, free_at_ms - queue.sent_at_ms)

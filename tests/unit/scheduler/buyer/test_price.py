@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -10,6 +11,7 @@ from msgspec.structs import replace
 
 from cyxnode.protocol.contract.statements import FLOAT32
 from cyxnode.protocol.messages.presence import Capability
+from cyxnode.protocol.ports.members import PUBLIC
 from cyxnode.protocol.units import MicroCyx, NodeId
 from cyxnode.scheduler.buyer.jury import JuryFinder
 from cyxnode.scheduler.buyer.service import BuyerService
@@ -20,6 +22,8 @@ CPU = Capability(
     sequence=1, sent_at_ms=1, execution_class=FLOAT32, device="cpu", memory_mb=64_000, sandbox="", rate_micro_per_s=1,
     mflop_per_s=5_000, region="", version="", addresses=(), disk_mb=1_000, uplink_kb_per_s=2_500,
 )  # fmt: skip
+
+PARTY = SimpleNamespace(wire=SimpleNamespace(members=PUBLIC))
 
 
 class Nodes:
@@ -41,7 +45,7 @@ class Nodes:
     ids=["the highest", "not what one node alone would like", "of one node"],
 )
 def test_the_highest_live_price_holds_within_reason(rates: tuple[int, ...], offered: int) -> None:
-    service = BuyerService(None, Nodes(*rates), None, None, print, None, JuryFinder(None, None))  # type: ignore[arg-type]
+    service = BuyerService(PARTY, Nodes(*rates), None, None, print, None, JuryFinder(None, None))  # type: ignore[arg-type]
     priced = trio.run(service.priced, wish(20))  # one second of work
     assert priced.price_limit == MicroCyx(offered)
 
@@ -53,7 +57,7 @@ def test_cpus_that_would_take_days_do_not_set_the_default_of_a_gpu_job(gpus: int
     gpu = replace(cpu, device="cuda", rate_micro_per_s=400_000, bf16_mflop_per_s=2_325_000)
     nodes = Nodes()
     nodes.alive = lambda *_: dict(enumerate([gpu] * gpus + [cpu] * 3))  # type: ignore[assignment]
-    service = BuyerService(None, nodes, None, None, print, None, JuryFinder(None, None))  # type: ignore[arg-type]
+    service = BuyerService(PARTY, nodes, None, None, print, None, JuryFinder(None, None))  # type: ignore[arg-type]
     priced = trio.run(service.priced, workload_request(GPU_WORKLOADS["resnet50"], 41_860))
     assert 760 * 10**6 < priced.cost_limit < 1_100 * 10**6
 
@@ -67,5 +71,5 @@ class Hidden(Nodes):
 
 
 def test_who_has_found_nobody_asks_again_at_once() -> None:
-    service = BuyerService(None, Hidden(), None, None, print, None, JuryFinder(None, None))  # type: ignore[arg-type]
+    service = BuyerService(PARTY, Hidden(), None, None, print, None, JuryFinder(None, None))  # type: ignore[arg-type]
     assert trio.run(service.priced, wish(20)).price_limit == MicroCyx(25_000)
