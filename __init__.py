@@ -39,6 +39,7 @@ _HOMES = {
 _RETURNED = {
     "AcceptedWork": "scheduler.buyer.purchase.unpaid",
     "Balance": "client.requester.session",
+    "Delay": "scheduler.buyer.log.delays",
     "ContractMoney": "scheduler.buyer.log.account",
     "Curve": "client.record.entries",
     "DataSource": "client.record.entries",

@@ -37,6 +37,7 @@ from .protocol.evidence.verification import PaidUnits as PaidUnits
 from .protocol.evidence.verification import Verification as Verification
 from .scheduler.buyer.log.account import ContractMoney as ContractMoney
 from .scheduler.buyer.log.account import Money as Money
+from .scheduler.buyer.log.delays import Delay as Delay
 from .scheduler.buyer.purchase.unpaid import AcceptedWork as AcceptedWork
 from .scheduler.buyer.request import Measured as Measured
 from .scheduler.buyer.request import Stage as Stage
@@ -55,6 +56,7 @@ __all__ = [
     "CyxError",
     "DataSource",
     "DataWarning",
+    "Delay",
     "Estimate",
     "ExecutionFailed",
     "ExportedModel",

@@ -59,7 +59,7 @@ def settings_in(variables: Mapping[str, Any], path: Path, terms: Collection[str]
     variables = {
         name: value for name, value in variables.items() if name[0] != "_" and not isinstance(value, ModuleType)
     }
-    settings = {}
+    settings: dict[str, Any] = {}
     for name, value in variables.items():
         key = name.lower() if name.isupper() else name
         is_known = key in setting_names or key in SYNONYMS or key in UNSUPPORTED

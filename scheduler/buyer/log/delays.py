@@ -33,6 +33,7 @@ class Delay:
     starts_at_ms: int | None = None
     done_bytes: int = 0
     total_bytes: int = 0
+    bytes_per_s: int = 0
     reason: str = ""  # Why the node is paused, in the worker's words.
 
     @property
