@@ -55,6 +55,18 @@ class DeviceSlot:
         """The free memory plus what this node's own sessions have reserved."""
         return self.memory_mb + (self.reserved_vram_mb if self.kind == "cuda" else self.reserved_ram_mb)
 
+    @property
+    def idle_ram_mb(self) -> int:
+        """The RAM that a job would get while neither a job nor a game runs."""
+        return max(self.ram_mb + self.reserved_ram_mb, self.ram_capacity_mb or self.judging_mb)
+
+    @property
+    def idle_memory_mb(self) -> int:
+        """The device memory that a job would get while neither a job nor a game runs."""
+        if self.kind == "cuda":
+            return max(self.unshared_memory_mb, self.capacity_mb or self.judging_mb)
+        return self.idle_ram_mb
+
     def reproduces(self, fingerprint: bytes) -> bool:
         """Return whether this slot can compute the same bits as a slot with this fingerprint."""
         return fingerprint in (b"", self.fingerprint) or fingerprint in self.also_computes

@@ -17,6 +17,7 @@ from ..protocol.contract.statements import model_pool
 from ..protocol.errors import CyxError
 from ..protocol.limits.compute import OFFERS_POLL_S
 from ..protocol.limits.deal import LEAVING_S, RESTORE_CHECK_S, STAKE_RETRY_S
+from ..protocol.messages.queue import QueueRequest
 from ..protocol.order import ConversationOrder, decode_order
 from ..protocol.ports.compute import Compute, Models, Order
 from ..protocol.ports.ledger import Faucet
@@ -37,6 +38,7 @@ from .juror.juror import Juror
 from .juror.registration import JurorRegistrar
 from .peers.known import KnownPeers
 from .peers.service import PresenceService
+from .wire.protocols import QUEUE
 from .wire.supervision import plain_nursery, supervised
 from .wire.wire import Wire
 from .worker.awards import AwardHandler
@@ -45,6 +47,9 @@ from .worker.conversation import ConversationWorker, open_worker, stored_convers
 from .worker.cooldown import BuyerCooldown
 from .worker.offers import NodeSettings, OfferSource
 from .worker.policy import WorkerPolicy
+from .worker.queue_bids import QueueBidder
+from .worker.queue_listing import QueueListing
+from .worker.queued_contracts import QueuedContracts
 from .worker.session import SessionHandle
 from .worker.throughput import Throughput
 from .worker.worker import Worker
@@ -113,15 +118,25 @@ class Node:
         )
         self.queue = self.worker.queue
         self.queue.pause_reason = self.offers.pause_reason
+        self.queue.is_juror_waiting = self.juror.needs_device
         self.bidder.starts_small = self.worker.starts_small = settings.stake_grows
-        self.awards = AwardHandler(self.bidder, MarketTopics(party), data, self._run_contract)
+        self.queued = QueuedContracts(self.queue, self.bidder, self._run_contract)
+        self.listing = QueueListing(party.wire, self.queue, self.queued, self.worker.runs)
+        queue_bidder = QueueBidder(self.bidder, self.offers, self.queue, self.queued, self.listing)
+        self.queue.suitable_slots = queue_bidder.suitable_slots
+        self.bidder.respond_with_queue = queue_bidder.respond
+        self.offers.queue_ends_at_ms = self.listing.ends_at_ms
+        party.wire.serve(QUEUE, QueueRequest, self.listing.serve)
+        open_jobs = ChainMap[JobId, Any](self.queued.jobs, self.worker.runs)
+        self.awards = AwardHandler(
+            self.bidder, MarketTopics(party), data, self._run_contract, queue_bidder.admit, open_jobs
+        )
         known_peers = KnownPeers(party.journal, party.wire.clock, party.wire.genesis)
         read_registry = partial(registered_nodes, party.ledger)
         self.presence = PresenceService(
             party.wire, party.randomness, settings.bootstrap, self.offers.capability, read_registry, known_peers
         )
-        self.presence.activity = self.offers.activity
-        self._is_leaving = False
+        self.presence.activity = lambda: (self.offers.activity(), len(self.queued.jobs))
         self._selling = dict[bytes, trio.CancelScope]()
         for service in (data, records, self.worker, self.juror):
             service.start()
@@ -182,7 +197,8 @@ class Node:
     async def _resume_now(self) -> None:
         served = dict.fromkeys(stored_conversations(self.party.journal))
         # Pass a live view: before a slow endpoint responds, we may start a new contract that its response lists.
-        await self.worker.resume(but=ChainMap[JobId, Any](self.bidder.active_leases, served))
+        await self.worker.resume(but=ChainMap[JobId, Any](self.bidder.active_leases, self.queued.jobs, served))
+        await supervised(NO_JOB, self.queued.resume)
 
     async def follow_restores(self, faucet: Faucet | None) -> None:
         """After each restore of the chain, stake again and pick up the contracts that are open in the backup."""
@@ -230,8 +246,9 @@ class Node:
         self.offers.paused = paused
         slots = self.compute.slots
         self.awards.abandon_trials(paused)
+        self.queued.interrupt_trials(paused)
         self.queue.dispatch()
-        if not self._is_leaving:
+        if not self.offers.is_leaving:
             self.worker.pause({name: paused[name] for name in hand_over}, paused.keys() - hand_over)
         if self.conversations is not None and main_slot(slots).name in paused:
             self.conversations.interrupt("the worker's owner paused it")
@@ -245,10 +262,11 @@ class Node:
         `wait_for_duties`, and a network without a member list gets its running jobs handed over.
         """
         reason = self.offers.away = "this node is shutting down"
-        self._is_leaving = True
         self.awards.abandon_trials([slot.name for slot in self.compute.slots])
         if drain and not self.party.wire.members.has_list:
             self.worker.hand_over(reason)
+        self.offers.is_leaving = True
+        self.queued.interrupt_trials([slot.name for slot in self.compute.slots])
         async with plain_nursery() as nursery:
             nursery.start_soon(self.registrar.retire)
             nursery.start_soon(partial(self.worker.suspend, reason, may_claim=drain))

@@ -63,6 +63,9 @@ class BlobNamespace:
     def write(self, cid: str, index: int, chunk: bytes) -> bool:
         return self._store.write(self._key(cid), index, chunk)
 
+    async def sync(self, cid: str) -> None:
+        await self._store.sync(self._key(cid))
+
     def drop(self, cid: str) -> None:
         self._store.drop(self._key(cid))
 

@@ -79,6 +79,9 @@ class BlobStore:
     def expire(self, cid: str, at_ms: int) -> None:
         self._inventory.expire(cid, at_ms)
 
+    async def sync(self, cid: str) -> None:
+        await self._storage.sync(cid)
+
     def drop(self, cid: str) -> None:
         self._inventory.drop(cid)
 

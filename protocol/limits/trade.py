@@ -1,6 +1,6 @@
 """Limits and reference values for auctions, prices and jurors' fees."""
 
-from .shared import GOSSIP_MESSAGE_MAX_BYTES
+from .shared import GOSSIP_MESSAGE_MAX_BYTES, MAX_ITEMS
 
 UNITS_MAX = 2**32 - 1
 SLOTS_MAX = 6_480_000  # maximum judging time: 30 days
@@ -100,10 +100,18 @@ JOBS_HEARD_MAX = 1_024  # answered jobs that a node remembers per pool
 # a provider's queue, on a members' network
 QUEUED_JOBS_PER_HOME_MAX = 100
 QUEUED_MB_PER_HOME_MAX = 50_000  # uploaded data of a home's waiting jobs; a blob that they share counts once
-QUEUED_JOBS_MAX = 500
-QUEUE_LISTED_MAX = 1_024
+QUEUED_JOBS_MAX = 400
+QUEUE_LISTED_MAX = 500
+assert 2 * QUEUE_LISTED_MAX + 2 <= MAX_ITEMS, "a full list would have more containers than a message may"
 QUEUE_BID_S = 4.0  # time allowed for delivering a bid directly to its buyer
 UNKNOWN_START_MS = 86_400_000  # the wait that a bid states for the end of a pause, if that is unknown
 TURN_RECHECK_S = 2.0  # interval at which a waiting job checks a slot that is free but cannot be used yet
 TURN_BUSY_RECHECK_S = 300.0  # that interval while all slots are taken or paused, since a slot may be added
 JURORS_FIRST_S = 600.0  # how long a free slot waits for this node's verifications before the next job takes it
+QUEUED_UPLOAD_MIN_BYTES_PER_S = 5_000  # a slower upload counts as stalled
+ARRIVING_S = 10.0  # how long a slot waits for a job that is just arriving, before a later job may pass it
+QUEUE_READ_S = 30.0  # interval of the one chain request that looks for notices on all queued contracts
+QUEUE_RESTORE_S = 5.0  # time after a restart in which interrupted jobs can take their slots back
+QUEUED_TRIAL_DELAYS_S = (10.0, 50.0)  # waits before repeating a trial that failed because of this machine
+HARDWARE_GONE_S = 86_400.0  # running time without suitable slots after which a queued job is closed
+START_RESEND_S = 120.0  # interval at which an unconfirmed start is sent again while its award is valid

@@ -99,6 +99,9 @@ class Blobs(Protocol):
     def write(self, cid: str, index: int, chunk: bytes) -> bool:
         """Write one chunk of a blob that is being downloaded. Returns False if its hash does not match."""
 
+    async def sync(self, cid: str) -> None:
+        """Make a downloaded blob and its expiry time survive a power cut."""
+
     def drop(self, cid: str) -> None:
         """Delete a blob now, regardless of its expiry time."""
 

@@ -6,14 +6,15 @@ while the slots are offered to other buyers.
 
 An award must contain our bid, which requires an escrow balance that covers the job. A buyer whose award fails is
 ignored for a while: immediately if it lied, and otherwise after the second failure.
+
+The award of a job that may be queued goes to `queued_contracts.py` instead.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Container
-from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 
 import msgspec
@@ -22,11 +23,9 @@ import trio
 
 from ...protocol.bounded_dict import BoundedDict
 from ...protocol.contract.accounts import Contract
-from ...protocol.contract.instructions import Start
 from ...protocol.envelope.envelope import Signed, open_as
 from ...protocol.envelope.gossip import trade_topic
 from ...protocol.errors import (
-    ChainRejected,
     DeviceFailed,
     ExecutionFailed,
     LocalError,
@@ -37,7 +36,6 @@ from ...protocol.errors import (
 from ...protocol.evidence.ranking import (
     MB,
     AwardAudit,
-    attempt_ms,
     audit,
     fetch_ms,
     min_upload_bytes_per_s,
@@ -47,32 +45,27 @@ from ...protocol.hub import access_proof
 from ...protocol.limits.data import HUB_BYTES_PER_MEMORY_BYTE
 from ...protocol.limits.trade import (
     BID_MAX_BYTES,
-    CHAIN_REREAD_S,
     JOBS_HEARD_MAX,
+    QUEUED_UPLOAD_MIN_BYTES_PER_S,
     SLOW_UPLOADS_MAX,
-    UNSOLD_AFTER_S,
-    VOID_SLOTS,
 )
-from ...protocol.messages.deal import Started
 from ...protocol.messages.trade import Announce, Award, Bid, NoBid, Reason
-from ...protocol.order import ConversationOrder, decode_order
+from ...protocol.order import AnyOrder, ConversationOrder, decode_order
 from ...protocol.ports.compute import Order
 from ...protocol.ports.hub import HubFailed
-from ...protocol.slots import Placement
 from ...protocol.units import JobId, base58
 from ..contract.instalments import pool_of_order
 from ..contract.market import MarketTopics
 from ..data.hub import stored_access_key
 from ..data.service import DataService, ask_order, gather_order
 from ..data.source import FetchCause, NotFetched, buyer_source
-from ..wire.protocols import STARTED
 from ..wire.supervision import plain_nursery, supervised
 from ..wire.wire import Wire
 from .bidding import Bidder
-from .quoting import Unfit, objection, overstated, too_slow
-from .self_checks import perturbed_runs
-from .session import SessionHandle, open_session
-from .throughput import serial_slowdown
+from .contract_start import start_contract
+from .quoting import Unfit
+from .session import SessionHandle
+from .trial import run_trial
 
 LOCAL_REASONS = (Reason.BUSY, Reason.MEMORY, Reason.STAKE, Reason.DRAINING, Reason.DISK)
 """The reasons for declining an award that are not the buyer's fault."""
@@ -92,6 +85,8 @@ class AwardHandler:
     market: MarketTopics
     data: DataService
     engage: Callable[[Contract, Order, SessionHandle], Awaitable[None]]
+    enqueue: Callable[[AwardAudit], Awaitable[None]] | None = None
+    open_jobs: Container[JobId] = ()  # Their awards may be repeated after a restart.
     _handled_awards: BoundedDict[tuple[JobId, int | None], None] = field(
         default_factory=lambda: BoundedDict(2 * JOBS_HEARD_MAX)
     )
@@ -135,6 +130,8 @@ class AwardHandler:
         bid = open_as(own_bid, genesis, Bid, max_bytes=BID_MAX_BYTES)
         attempt = job, bid.message.starts_in_ms
         is_tried = attempt in self._handled_awards or (job, None) in self._handled_awards
+        if job in self.open_jobs:
+            return
         if bid.sender != party.me or bid.message.job != job or is_tried or job in self.bidder.active_leases:
             return
         audited = audit(signed.raw, genesis, party.ledger.program)
@@ -148,7 +145,10 @@ class AwardHandler:
         buyer = award.requester
         ignore_list = self.bidder.ignored[award.announce.kind]
         began_ms = bidder.now_ms()
+        enqueue = self.enqueue if bidder.has_offered_queue(award.job) else None
         try:
+            if enqueue is not None:
+                return await enqueue(award)
             if not bidder.take_award(award):
                 raise Unfit(Reason.BUSY, "this node accepted another job first")
             with trio.CancelScope() as self._trials[award.job]:
@@ -157,7 +157,7 @@ class AwardHandler:
         except Unfit as error:
             if error.blamed:
                 ignore_list.ignore(buyer, bidder.now_ms())
-            elif error.reason not in LOCAL_REASONS:
+            elif enqueue is None and error.reason not in LOCAL_REASONS:
                 ignore_list.record_failure(buyer, bidder.now_ms(), began_ms)
             log.info("award declined", job=base58(award.job), peer=base58(buyer), cause=str(error), blamed=error.blamed)
             self._trials.pop(award.job, None)
@@ -237,83 +237,32 @@ class AwardHandler:
 
     async def _run_trial_and_contract(self, award: AwardAudit, order: Order, nursery: trio.Nursery) -> None:
         """Run the trial and, if it passes, start the contract and carry it out."""
-        group = self.bidder.group_of(award.job)
-        order = replace(order, placement=Placement(self.bidder.active_leases[award.job].slots))
-        # After `attempt_ms` the buyer also awards the next bid, if there is one. Our award stays valid for longer.
-        timeout_s = max(attempt_ms(award.announce, award.bid) / 1_000, UNSOLD_AFTER_S)
-        with trio.CancelScope(deadline=trio.current_time() + timeout_s) as trial_scope:
-            handle = await open_session(nursery, self.bidder.compute, order)
-            attempt = await handle.session.attempt(perturbed_runs(award.terms, self.bidder.config))
-            trial_scope.deadline = math.inf
-            if award.announce.pool not in self.bidder.pools:
-                raise Unfit(Reason.DRAINING, "this node no longer serves the model")
-            if problem := objection(award.announce, attempt):
-                # Without the tokenizer, a buyer cannot know whether its prompt fits the model.
-                is_honest_mistake = award.announce.kind == "infer" and bool(attempt.objection)
-                raise Unfit(Reason.ORDER, problem, blamed=not is_honest_mistake)
-            if problem := overstated(award.announce, award.terms, attempt):
-                raise Unfit(Reason.FEE, problem)
-            if len(group) == 1:
-                self.bidder.throughput_of(group[0]).observe_job(award.announce, 1, attempt.unit_ms, attempt.work_mflop)
-            if problem := too_slow(award.announce, award.bid, attempt, serial_slowdown(group)):
-                raise Unfit(Reason.SLOW, problem)
-            if pause_reason := self.bidder.offer(award.announce.pool, group).away:
-                raise Unfit(Reason.DRAINING, pause_reason)
-            await trio.lowlevel.checkpoint_if_cancelled()
-            del self._trials[award.job]
-            contract = await self._start_contract(award)
-            if award.announce.kind != "converse":  # A conversation's buyer may still leave without paying.
-                self.bidder.ignored[award.announce.kind].record_success(award.requester)
-            self.bidder.begin(award.job, award.announce, award.bid.work_ms)
-            return await supervised(award.job, self.engage, contract, order, handle)
-        raise Unfit(
-            Reason.SLOW, f"the first steps take more than {timeout_s:.0f} s on this node: the machine may be busy"
-        )
-
-    async def _start_contract(self, award: AwardAudit) -> Contract:
-        """Start the contract on the chain and return it.
-
-        The RPC response may be late or lost, so success is determined by reading the contract.
-        """
-        party = self.bidder.party
-        job = award.job
-        transaction = ""
-        try:
-            transaction = await party.ledger.submit(Start(award.requester, award.terms, award.award.signature))
-        except ChainRejected as error:
-            raise Unfit(Reason.CHAIN, f"the chain rejected the start transaction: {error}") from None
-        except TransientError as error:
-            log.warning("start unconfirmed", job=base58(job), cause=str(error))
-        # Notify the buyer, so that it reads the chain now instead of at its next poll.
-        notification = party.wire.seal(Started(job=job, transaction=transaction))
-        party.nursery.start_soon(supervised, job, party.wire.deliver, award.requester, STARTED, notification)
-        is_void = False
-        while True:
-            with suppress(TransientError):
-                contract = await party.ledger.contract(job)
-                if contract is not None and contract.worker == party.me:
-                    log.info("started", job=base58(job), peer=base58(award.requester), tx=transaction)
-                    return contract
-                if contract is not None:
-                    raise Unfit(Reason.CHAIN, "another worker has started the job")
-                if is_void:  # The award had expired even before this read.
-                    raise Unfit(Reason.CHAIN, "the start transaction was never confirmed")
-                is_void = await party.ledger.slot() > award.terms.last_slot + VOID_SLOTS
-            await trio.sleep(CHAIN_REREAD_S / 4)
+        handle = await run_trial(self.bidder, award, order, nursery)
+        if pause_reason := self.bidder.offer(award.announce.pool, self.bidder.group_of(award.job)).away:
+            raise Unfit(Reason.DRAINING, pause_reason)
+        await trio.lowlevel.checkpoint_if_cancelled()
+        del self._trials[award.job]
+        contract = await start_contract(self.bidder.party, award)
+        if award.announce.kind != "converse":  # A conversation's buyer may still leave without paying.
+            self.bidder.ignored[award.announce.kind].record_success(award.requester)
+        self.bidder.begin(award.job, award.announce, award.bid.work_ms)
+        await supervised(award.job, self.engage, contract, order, handle)
 
 
-async def fetch(wire: Wire, data: DataService, award: AwardAudit) -> Order:
+async def fetch(wire: Wire, data: DataService, award: AwardAudit, *, is_queued: bool = False) -> Order:
     """Download and validate an awarded order with its blobs, within the time limit and the announced size.
 
+    A job that `is_queued` holds no slot, so it has no time limit, and its hub files are left for later.
     Raises Unfit with the reason for declining the award.
     """
     job = award.job
     announce = award.announce
     sources = (award.requester,)
     timeout_s = (fetch_ms(announce, award.bid) + slow_upload_ms(announce)) / 1_000
-    context_token = buyer_source.set((award.requester, min_upload_bytes_per_s(announce, award.bid)))
+    min_bytes_per_s = QUEUED_UPLOAD_MIN_BYTES_PER_S if is_queued else min_upload_bytes_per_s(announce, award.bid)
+    context_token = buyer_source.set((award.requester, min_bytes_per_s))
     on_hub = trio.Event()
-    with trio.move_on_after(timeout_s):
+    with trio.move_on_after(math.inf if is_queued else timeout_s):
         try:
             encoded = await ask_order(wire, job, announce.spec_hash, sources, award.raw)
             order = decode_order(encoded)
@@ -341,9 +290,10 @@ async def fetch(wire: Wire, data: DataService, award: AwardAudit) -> Order:
                 sources,
                 max_total_bytes=announce.data_mb * MB,
                 on_hub=on_hub.set,
+                with_hub_files=not is_queued,
             )
-            if announce.access and announce.access != access_proof(await stored_access_key(order, data.store), job):
-                raise RemoteError("the buyer has not proved that it has access to the gated weights")
+            if not is_queued:
+                await check_access(data, award, order)
             return loaded_order
         except HubFailed as error:
             raise Unfit(Reason.GATED if announce.access else Reason.MODEL, str(error)) from None
@@ -359,6 +309,13 @@ async def fetch(wire: Wire, data: DataService, award: AwardAudit) -> Order:
     raise Unfit(
         Reason.SLOW, f"{NO_DATA}: your upload of {announce.data_mb - announce.hub_mb} MB took over {timeout_s:.0f} s"
     )
+
+
+async def check_access(data: DataService, award: AwardAudit, order: AnyOrder) -> None:
+    """Raise Unfit unless the buyer has proved its access to the order's gated weights, which must be stored."""
+    proof = award.announce.access
+    if proof and proof != access_proof(await stored_access_key(order, data.store), award.job):
+        raise Unfit(Reason.ORDER, "the buyer has not proved that it has access to the gated weights", blamed=True)
 
 
 def _describe_download_error(error: Exception) -> str:

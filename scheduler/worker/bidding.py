@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
 
@@ -55,13 +55,18 @@ log = structlog.get_logger()
 
 
 @dataclass(slots=True)
-class _AnnounceState:
+class AnnounceState:
     """Our responses so far to the announces of one job."""
 
     first_ms: int
     refused: bool = False
     next_repetition: int = 0  # The first repetition of the announce that gets another bid.
     busy_awards: int = 0  # Awards declined because another job had taken the slot.
+    has_gossiped_bid: bool = False
+    has_sent_queue_bid: bool = False
+    accepts_queue: bool = False  # Whether the buyer has confirmed a QueueBid.
+    next_queue_repetition: int = 0  # When to try again with a buyer that has not.
+    queue_decline: Reason | None = None  # The latest reason that it has received in a QueueBid.
 
 
 def _response_rank(response: Bid | NoBid) -> int:
@@ -96,9 +101,11 @@ class Bidder:
     """
     cooldown_s: Callable[[NodeId], int] = lambda buyer: 0  # see `Situation`
     seconds_left: Callable[[], float] = lambda: math.inf  # Returns the time until the node's working hours end.
+    respond_with_queue: Callable[[JobId, Signed[Announce], AnnounceState, int], Awaitable[bool]] | None = None
+    """Answers an announce directly, and returns False if the job cannot be queued: see `queue_bids.py`."""
     leases: Leases = field(default_factory=Leases)
     bid_log: BidLog = field(default_factory=BidLog)
-    announces: BoundedDict[JobId, _AnnounceState] = field(default_factory=lambda: BoundedDict(limits.JOBS_HEARD_MAX))
+    announces: BoundedDict[JobId, AnnounceState] = field(default_factory=lambda: BoundedDict(limits.JOBS_HEARD_MAX))
     _answering: set[JobId] = field(default_factory=set)
     _registries: dict[bytes, tuple[float, int, JurorRegistry]] = field(default_factory=dict)
     _purses: BoundedDict[NodeId, tuple[float, Purse]] = field(default_factory=lambda: BoundedDict(PURSES_KEPT_MAX))
@@ -130,7 +137,7 @@ class Bidder:
         base_pools = self.compute.pools
         if PROGRAM_POOLS.keys().isdisjoint(base_pools):
             return base_pools
-        qualified = {pool for slot in self.compute.slots if not slot.failure for pool in self._pools_of(slot)}
+        qualified = {pool for slot in self.compute.slots if not slot.failure for pool in self.pools_of(slot)}
         return tuple(dict.fromkeys((*base_pools, *(pool for pool in PROGRAM_POOLS if pool in qualified))))
 
     def throughput_of(self, slot: DeviceSlot) -> Throughput:
@@ -150,7 +157,7 @@ class Bidder:
                     throughput.measured(measured, precision)
         return throughput
 
-    def _pools_of(self, slot: DeviceSlot) -> tuple[bytes, ...]:
+    def pools_of(self, slot: DeviceSlot) -> tuple[bytes, ...]:
         throughput = self.throughput_of(slot)
         return pools_for(
             {precision: throughput.baseline(precision) for precision in PRECISIONS if precision in slot.precisions}
@@ -167,7 +174,7 @@ class Bidder:
         precision = precision_of(pool)
         if precision is None:
             return [(main_slot(slots),)]
-        capable_slots = [slot for slot in slots if not slot.failure and pool in self._pools_of(slot)]
+        capable_slots = [slot for slot in slots if not slot.failure and pool in self.pools_of(slot)]
         groups = self.leases.groups(capable_slots, count)
         model_slot = main_slot(slots) if len(self.compute.pools) > 1 else None
 
@@ -248,7 +255,7 @@ class Bidder:
 
     def decline_award(self, job: JobId, reason: Reason, hint: str) -> NoBid:
         """Return the NoBid that declines an award. If the node was busy, it bids again as soon as a slot is free."""
-        state = self.announces.setdefault(job, _AnnounceState(self.now_ms()))
+        state = self.announces.setdefault(job, AnnounceState(self.now_ms()))
         if state.refused or state.busy_awards:  # gossip would drop an answer that equals an earlier one
             hint = shortened(f"{hint} (at award {state.busy_awards + 1})", limits.HINT_MAX_CHARS)
         if reason == Reason.BUSY:
@@ -263,7 +270,7 @@ class Bidder:
         """Respond to an announce in the background, unless we have just bid or too many responses are in progress."""
         job = job_id(announce.sender, announce.message.number)
         party = self.party
-        state = self.announces.setdefault(job, _AnnounceState(self.now_ms()))
+        state = self.announces.setdefault(job, AnnounceState(self.now_ms()))
         # Cap the repetition by the elapsed time, or a buyer could start high and make the whole pool respond.
         elapsed_s = (self.now_ms() - state.first_ms) / 1_000
         repetition = min(announce.message.repetition, round(elapsed_s / limits.ANNOUNCE_INTERVAL_S))
@@ -272,19 +279,21 @@ class Bidder:
             self._answering.add(job)
             party.nursery.start_soon(supervised, job, self._answer, job, announce, state, repetition)
 
-    async def _answer(self, job: JobId, announce: Signed[Announce], state: _AnnounceState, repetition: int) -> None:
+    async def _answer(self, job: JobId, announce: Signed[Announce], state: AnnounceState, repetition: int) -> None:
         try:
             await self._publish_response(job, announce, state, repetition)
         finally:
             self._answering.discard(job)
 
     async def _publish_response(
-        self, job: JobId, signed: Signed[Announce], state: _AnnounceState, repetition: int
+        self, job: JobId, signed: Signed[Announce], state: AnnounceState, repetition: int
     ) -> None:
         party = self.party
         announce = signed.message
         _, registry = await self._read_registry(announce.pool, REGISTRY_FRESH_S)
         if not asked(job, party.me, repetition, len(registry.places)):
+            return
+        if self.respond_with_queue is not None and await self.respond_with_queue(job, signed, state, repetition):
             return
         response = await self.quote(job, announce, signed.sender)
         if response is None:
@@ -292,16 +301,26 @@ class Bidder:
                 "no answer", job=base58(job), peer=base58(signed.sender), cause="it has no escrow account on the chain"
             )
             return
-        if isinstance(response, Bid) or not state.next_repetition:
-            self.bid_log.answered(job, signed.sender, response, party.wire.clock.unix_ms())
         if isinstance(response, Bid):
-            state.next_repetition = 2 * (repetition + 1)
             # Gossip drops a message that it has seen, so a renewed bid differs by a millisecond.
             response = msgspec.structs.replace(response, starts_in_ms=response.starts_in_ms + state.busy_awards)
+            state.has_gossiped_bid = True
             self.compute.prepare()
-            log.info("bid", job=base58(job), peer=base58(signed.sender), price=response.price, work_ms=response.work_ms)
+        is_wanted = isinstance(response, Bid) or asked(job, party.me, limits.REASONS_REPETITION, len(registry.places))
+        if self.record_response(job, signed.sender, response, state, repetition) and is_wanted:
+            await party.wire.publish(trade_topic(announce.pool), response)
+
+    def record_response(
+        self, job: JobId, buyer: NodeId, response: Bid | NoBid, state: AnnounceState, repetition: int
+    ) -> bool:
+        """Log a response, and return whether it tells the buyer something new."""
+        if isinstance(response, Bid) or not state.next_repetition:
+            self.bid_log.answered(job, buyer, response, self.party.wire.clock.unix_ms())
+        if isinstance(response, Bid):
+            state.next_repetition = 2 * (repetition + 1)
+            log.info("bid", job=base58(job), peer=base58(buyer), price=response.price, work_ms=response.work_ms)
         elif state.refused or state.next_repetition:  # After a bid, a NoBid would be read as declining an award.
-            return
+            return False
         else:
             state.refused = True
             cause = response.hint
@@ -311,10 +330,16 @@ class Bidder:
                 if response.reason in OPERATOR_REASONS or response.hint.startswith(STAKE_LIMIT_HINT)
                 else log.info
             )
-            write_log("no bid", job=base58(job), peer=base58(signed.sender), cause=cause, fix=fix)
-            if not asked(job, party.me, limits.REASONS_REPETITION, len(registry.places)):
-                return
-        await party.wire.publish(trade_topic(announce.pool), response)
+            write_log("no bid", job=base58(job), peer=base58(buyer), cause=cause, fix=fix)
+        return True
+
+    def has_offered_queue(self, job: JobId) -> bool:
+        """Return whether an award for this job answers a bid for a place in the queue.
+
+        Such a bid may have arrived although its confirmation has not.
+        """
+        state = self.announces.get(job)
+        return state is not None and (state.accepts_queue or (state.has_sent_queue_bid and not state.has_gossiped_bid))
 
     # quoting --------------------------------------------------------------------------------------------------------
 
@@ -333,10 +358,26 @@ class Bidder:
         )
         # Read the offers before any await: after an award, the job's own data is about to use disk space.
         offers = [(group, self.offer(announce.pool, group)) for group in groups]
-        reserved_stake = sum(lease.stake for lease in self.leases.before(job))
+        return next(iter(await self._quotes(job, announce, buyer, offers, is_queued=False)), None)
+
+    async def quotes_at_turn(
+        self, job: JobId, announce: Announce, buyer: NodeId, offer_at_turn: Callable[[bytes, Group], Offer]
+    ) -> list[Bid | NoBid]:
+        """Return the response of each group of slots as if no other job were there, bids first."""
+        groups = self._groups(announce.pool, slots_needed(announce))
+        offers = [(group, offer_at_turn(announce.pool, group)) for group in groups]
+        return await self._quotes(job, announce, buyer, offers, is_queued=True)
+
+    async def _quotes(
+        self, job: JobId, announce: Announce, buyer: NodeId, offers: list[tuple[Group, Offer]], *, is_queued: bool
+    ) -> list[Bid | NoBid]:
+        def stake_of_earlier_jobs() -> int:
+            return 0 if is_queued else sum(lease.stake for lease in self.leases.before(job))
+
+        reserved_stake = stake_of_earlier_jobs()
         purse = await self._purse(buyer)
         if purse is None:
-            return None
+            return []
         own_purse = await self._purse(self.party.me)
         ignored_s = self.ignored[announce.kind].remaining_s(buyer, self.now_ms())
         for max_age_s in (
@@ -346,8 +387,8 @@ class Bidder:
             jurors = partial(self._count_jurors, *await self._read_registry(announce.pool, max_age_s), buyer, announce)
             free_in_s = max(0, self.free_at_ms - self.party.wire.clock.unix_ms()) // 1_000
             situation = Situation(purse, own_purse, self.config, jurors, self.judges_least, False, ignored_s, free_in_s)
-            situation = replace(situation, cooldown_s=self.cooldown_s(buyer))
-            reserved_stake = max(reserved_stake, sum(lease.stake for lease in self.leases.before(job)))
+            situation = replace(situation, cooldown_s=self.cooldown_s(buyer), is_queued=is_queued)
+            reserved_stake = max(reserved_stake, stake_of_earlier_jobs())
             responses = [
                 self._quote_on(job, announce, group, offer, situation, reserved_stake) for group, offer in offers
             ]
@@ -362,14 +403,14 @@ class Bidder:
                     self._quote_on(job, announce, *candidate, replace(situation, own=own_purse), reserved_stake)
                     for candidate in offers
                 ]
-        is_idle = not reserved_stake and situation.own is not None and not situation.own.at_risk
+        is_idle = not reserved_stake and situation.own is not None and (is_queued or not situation.own.at_risk)
         if self.starts_small and is_idle and not any(isinstance(response, Bid) for response in responses):
             responses = [
                 self._quote_on(job, announce, *candidate, replace(situation, starts_small=True), 0)
                 for candidate in offers
             ]
         responses.sort(key=_response_rank)
-        return responses[0] if responses else self._no_slots(job, announce)
+        return responses or [self._no_slots(job, announce)]
 
     async def _stake_for_bid(
         self,
@@ -407,6 +448,8 @@ class Bidder:
         self, job: JobId, announce: Announce, group: Group, offer: Offer, situation: Situation, reserved_stake: int
     ) -> Bid | NoBid:
         """Quote a job for one group of slots, using the disk space and stake that earlier jobs have not reserved."""
+        if situation.is_queued:
+            return quote(job, announce, offer, situation)
         earlier_leases = self.leases.before(job)
         is_free = job in self.active_leases or self.leases.is_free(
             group, self._max_concurrency(announce.kind, announce.pool, group)

@@ -173,7 +173,8 @@ class DeviceTurn:
     async def _wait_for_turn(self) -> None:
         if self.is_paused and self.holds_device:
             await self._runner.close()
-            self.release()
+            if self.is_paused:  # Otherwise a queued job would take the slots first.
+                self.release()
         await self._queue.wait_for_turn(self._job)
 
     def _take_device(self, purpose: Purpose) -> bool:
@@ -191,7 +192,7 @@ class DeviceTurn:
         """Lease the contract's slots even if they are paused, so that no other job starts beside its session."""
         if self.has_queue and self._job not in self._leases.by_job:
             names = self._runner.place().slots
-            if self._leases.is_free(tuple(slot for slot in self._runner.compute.slots if slot.name in names)):
+            if not any(self._leases.on(slot) for slot in self._runner.compute.slots if slot.name in names):
                 self._queue.take_now(self._job)
 
     @contextmanager

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, replace
 
 from ... import __version__
 from ...protocol.contract.pools import precision_of
@@ -50,6 +50,8 @@ class OfferSource:
     bidder: Bidder = field(init=False)
     away: str = ""  # The reason why the node accepts no work, or empty if it does.
     paused: Mapping[str, str] = field(default_factory=dict)  # The reason for each paused slot, by slot name.
+    is_leaving: bool = False  # The node is shutting down, so it does not even queue a job.
+    queue_ends_at_ms: Callable[[], int] = lambda: 0
 
     @property
     def uplink_bytes_per_s(self) -> int:
@@ -80,6 +82,21 @@ class OfferSource:
             has_hub_token=any(hub.has_token for hub in hubs),
         )
 
+    def offer_at_turn(self, pool: bytes, group: Group) -> Offer:
+        """Return what a group of slots will offer once no other job, game or pause holds it."""
+        return replace(
+            self.offer(pool, group),
+            memory_mb=min(slot.idle_memory_mb for slot in group),
+            host_memory_mb=group[0].idle_ram_mb,
+            disk_mb=min(self.disk_at_turn_mb, self._disk_share_mb(group)),
+            away=self.away if self.is_leaving else "",
+        )
+
+    @property
+    def disk_at_turn_mb(self) -> int:
+        """The free disk space, plus that of the base models that other jobs hold."""
+        return min(COUNT_MAX, self._disk_mb + self.data.weights.reserved_bytes // MICRO)
+
     def capability(self, sequence: int, now_ms: int) -> Capability:
         """Return the capability record that this node publishes."""
         bidder = self.bidder
@@ -93,14 +110,14 @@ class OfferSource:
             execution_class=compute.pools[0],
             version=__version__,
             device=slot.kind,
-            free_at_ms=bidder.free_at_ms,
+            free_at_ms=max(bidder.free_at_ms, self.queue_ends_at_ms()),
             sandbox=compute.description.get("sandbox", "none")[:64],
             memory_mb=judging_mb(compute.slots),
             region=self.settings.region,
             rate_micro_per_s=self.settings.rate_micro_per_s,
             mflop_per_s=throughput.mflop_per_s,
             bf16_mflop_per_s=throughput.current("bf16") if "bf16" in slot.precisions else 0,
-            disk_mb=self._disk_mb,
+            disk_mb=self.disk_at_turn_mb,
             uplink_kb_per_s=self.uplink_bytes_per_s // 1_000,
             addresses=bidder.party.wire.transport.addresses(),
             models=compute.offers()[:MODELS_OFFERED_MAX],
@@ -159,13 +176,16 @@ class OfferSource:
     def _disk_mb(self) -> int:
         return min(COUNT_MAX, self.data.store.room() // MICRO)
 
+    def _disk_share_mb(self, group: Group) -> int:
+        if not self.settings.checkpoints_bytes:
+            return COUNT_MAX
+        return self.settings.checkpoints_bytes * len(group) // max(1, len(self.bidder.compute.slots)) // MICRO
+
     def _disk_for(self, group: Group) -> int:
         """Return the disk space in MB that a group of slots may use.
 
         Reservations on other slots are added to the group's share, because the bidder subtracts them again.
         """
-        if not self.settings.checkpoints_bytes:
-            return self._disk_mb
-        share_mb = self.settings.checkpoints_bytes * len(group) // max(1, len(self.bidder.compute.slots)) // MICRO
+        share_mb = self._disk_share_mb(group)
         other_leases = (lease for lease in self.bidder.active_leases.values() if group[0].name not in lease.slots)
         return min(self._disk_mb, share_mb + sum(lease.disk_mb for lease in other_leases))

@@ -21,6 +21,9 @@ from .leases import Group, Lease, Leases, slots_needed
 from .queue_store import QueueStore
 from .turn_order import Ticket, TurnOrder, WorkingPeriod, always_working
 
+SlotFilter = Callable[[Announce, int, Sequence[DeviceSlot]], Sequence[DeviceSlot]]
+"""Returns the slots that could run a job in about the time of its bid once they are free, the best first."""
+
 
 @dataclass(slots=True)
 class JobQueue:
@@ -33,15 +36,14 @@ class JobQueue:
     leases: Leases
     slots: Callable[[], Sequence[DeviceSlot]]
     pause_reason: Callable[[Group], str] = lambda group: ""
-    suitable_slots: Callable[[Announce, Sequence[DeviceSlot]], Sequence[DeviceSlot]] = lambda announce, slots: slots
-    """Returns the slots that could run a job when they are free, the best first."""
+    suitable_slots: SlotFilter = lambda announce, work_ms, slots: slots
     resumes_at_ms: Callable[[str], int | None] = lambda slot: None  # When a slot's pause ends, if that is known.
     working_period: WorkingPeriod = always_working
     is_juror_waiting: Callable[[], bool] = lambda: False  # Whether a verification needs the device.
     is_almost_ready: Callable[[JobId], bool] = lambda job: False  # Whether a job is about to wait for its turn.
+    close_unbegun: Callable[[JobId, QueueEnding, str], bool] = lambda job, ending, reason: False
     is_restoring: bool = False  # After a restart, new jobs wait until the interrupted ones are back.
     tickets: dict[JobId, Ticket] = field(default_factory=dict)
-    short_of_memory: set[JobId] = field(default_factory=set)  # The jobs whose memory other programs are using.
     store: QueueStore = field(init=False)
     _waiters: dict[JobId, trio.Event] = field(default_factory=dict)
     _jurors_first_until_s: float = math.inf
@@ -61,10 +63,15 @@ class JobQueue:
         """Return the name under which a buyer takes turns. A key that the member list lacks is a home of its own."""
         return self.records.chain.party.wire.members.home_of(buyer) or base58(buyer)
 
-    def new_ticket(self, job: JobId, buyer: NodeId, announce: Announce | None) -> Ticket:
+    def has_unbegun(self, job: JobId, buyer: NodeId) -> bool:
+        """Return whether a job of this buyer has not passed its trial yet."""
+        ticket = self.tickets.get(job)
+        return ticket is not None and ticket.announce is not None and ticket.buyer == buyer
+
+    def new_ticket(self, job: JobId, buyer: NodeId, announce: Announce | None, work_ms: int = 0) -> Ticket:
         """Return a ticket behind all present ones, without adding it."""
         arrival = 1 + max((ticket.arrival for ticket in self.tickets.values()), default=0)
-        return Ticket(job, buyer, self.home_of(buyer), arrival, announce, had_turn=announce is None)
+        return Ticket(job, buyer, self.home_of(buyer), arrival, announce, work_ms, had_turn=announce is None)
 
     async def wait_for_turn(self, job: JobId) -> None:
         """Return when a job holds its slots. A job without a ticket has begun earlier, and goes before all others."""
@@ -102,7 +109,7 @@ class JobQueue:
         """Return the slots that a job could use, and how many of them it needs."""
         working_slots = [slot for slot in slots if not slot.failure]
         if ticket.announce is not None:
-            return self.suitable_slots(ticket.announce, working_slots), slots_needed(ticket.announce)
+            return self.suitable_slots(ticket.announce, ticket.work_ms, working_slots), slots_needed(ticket.announce)
         record = self.records.of(ticket.job)
         usable_slots = [slot for slot in working_slots if slot.reproduces(record.fingerprint)] or working_slots
         return usable_slots, record.slot_count if self.leases.groups(usable_slots, record.slot_count) else 1
@@ -110,7 +117,6 @@ class JobQueue:
     def dispatch(self) -> None:
         """Give the free slots to the jobs whose turn it is. Call this whenever a slot may have become available."""
         self.leases.reserved.clear()
-        self.short_of_memory.clear()
         if not self.tickets:
             self._jurors_first_until_s = math.inf
             return
@@ -140,10 +146,8 @@ class JobQueue:
         candidates, count = self.candidates(ticket, slots)
         candidates = [slot for slot in candidates if slot.name in open_slots]
         needed_mb = ticket.announce.memory_mb if ticket.announce else 0
-        fitting_slots = [slot for slot in candidates if self.leases.on(slot) or needed_mb <= slot.unshared_memory_mb]
+        fitting_slots = [slot for slot in candidates if needed_mb <= slot.memory_mb or self._is_in_use(slot)]
         groups = self.leases.groups(fitting_slots, count)
-        if not groups and len(fitting_slots) < len(candidates):
-            self.short_of_memory.add(ticket.job)
 
         def rank(group: Group) -> tuple[int, bool, int]:
             taken_count = sum(bool(self.leases.on(slot)) for slot in group)
@@ -151,15 +155,25 @@ class JobQueue:
 
         return min(groups, key=rank, default=None)
 
+    def lacks_memory(self, ticket: Ticket, slots: Sequence[DeviceSlot]) -> bool:
+        """Return whether a job could use none of these slots only because other programs hold their memory."""
+        needed_mb = ticket.announce.memory_mb if ticket.announce else 0
+        return bool(slots) and not any(
+            needed_mb <= slot.memory_mb or self._is_in_use(slot) or self.pause_reason((slot,)) for slot in slots
+        )
+
+    def _is_in_use(self, slot: DeviceSlot) -> bool:
+        """Return whether this node's own work holds some of a slot's memory."""
+        return bool(self.leases.on(slot)) or slot.memory_mb < slot.unshared_memory_mb or self.is_juror_waiting()
+
     def _can_start(self, ticket: Ticket, group: Group) -> bool:
         if ticket.job not in self._waiters or not self.leases.is_free(group):
             return False
-        if ticket.announce is None:
-            return True
+        announce = ticket.announce
         # The previous job keeps its memory until the states of its claim are saved.
-        if self.is_restoring or any(ticket.announce.memory_mb > slot.memory_mb for slot in group):
+        if announce and (self.is_restoring or any(announce.memory_mb > slot.memory_mb for slot in group)):
             return False
-        if self.is_juror_waiting():
+        if group[0].kind == "cuda" and self.is_juror_waiting():  # On a CPU, jurors have memory of their own.
             self._jurors_first_until_s = min(self._jurors_first_until_s, trio.current_time() + limits.JURORS_FIRST_S)
             return trio.current_time() >= self._jurors_first_until_s
         return True

@@ -73,6 +73,7 @@ class Situation:
     free_in_s: int = 0  # The expected remaining time of the current job, if it is a long one.
     starts_small: bool = False  # the first claims may be shorter, until their pay covers a whole instalment's deposit
     cooldown_s: int = 0  # How much longer this buyer's verified jobs are declined: see `cooldown.py`.
+    is_queued: bool = False  # The job would wait for its turn, when the deposits of earlier claims are back.
 
 
 class Unfit(CyxError):
@@ -140,6 +141,9 @@ def _decline_reason(announce: Announce, offer: Offer, situation: Situation, bid:
     )
     uplink = f"this node's uplink of {footprint.mbit_text(offer.uplink_bytes_per_s)}"
     stake = 0 if situation.own is None else situation.own.free_stake
+    if situation.is_queued and situation.own is not None:
+        stake += situation.own.at_risk
+    available = "are free when the node is idle" if situation.is_queued else "are free"
     for_minutes = f", for about {-(-situation.free_in_s // 60)} minutes" if situation.free_in_s else ""
     checks = (
         (bool(offer.away), Reason.DRAINING, offer.away),
@@ -170,12 +174,12 @@ def _decline_reason(announce: Announce, offer: Offer, situation: Situation, bid:
         (
             announce.memory_mb > offer.memory_mb,
             Reason.MEMORY,
-            f"{announce.memory_mb} MB of {memory} are needed, {offer.memory_mb} MB are free",
+            f"{announce.memory_mb} MB of {memory} are needed, {offer.memory_mb} MB {available}",
         ),
         (
             offer.device == "cuda" and announce.kind == "train" and announce.state_mb > offer.host_memory_mb,
             Reason.MEMORY,
-            f"{announce.state_mb} MB of RAM are needed for checkpoints, {offer.host_memory_mb} MB are free",
+            f"{announce.state_mb} MB of RAM are needed for checkpoints, {offer.host_memory_mb} MB {available}",
         ),
         (disk_mb > offer.disk_mb, Reason.DISK, f"{disk_mb} MB of disk are needed, {offer.disk_mb} MB are free"),
         (

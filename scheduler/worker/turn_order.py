@@ -28,6 +28,7 @@ class Ticket:
     home: str
     arrival: int  # A counter that grows with each ticket.
     announce: Announce | None = None  # None for a job that has begun to compute.
+    work_ms: int = 0  # The time for which the bid expects the job to hold its slots.
     had_turn: bool = False  # Such a job goes first, and does not use up another turn of its home.
 
 

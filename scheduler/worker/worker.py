@@ -269,6 +269,9 @@ class Worker:
         return partial(run.claims.evidence.show_to, requester)
 
     async def _handle_cancel(self, signed: Signed[Cancel]) -> None:
+        if self.queue.has_unbegun(JobId(signed.message.job), signed.sender):
+            self.queue.close_unbegun(JobId(signed.message.job), "cancelled", "the buyer cancelled")
+            return
         run = self.runs.get(JobId(signed.message.job))
         if run is None or run.contract.requester != signed.sender:
             raise Refusal("this node is not the worker of this buyer's contract", peer=signed.sender)
@@ -279,6 +282,8 @@ class Worker:
     async def _handle_unpaid(self, signed: Signed[UnpaidRequest]) -> Unpaid:
         """List a contract's unpaid instalments. A refusal that ended the contract can still be read afterwards."""
         job = JobId(signed.message.job)
+        if self.queue.has_unbegun(job, signed.sender):
+            return Unpaid(job, "working")
         if (run := await self._run_of_buyer(job, signed.sender)) is not None:
             return run.unpaid.report()
         if (refusal := read_unpaid_record(self.chain.party.journal, job).refusal) is None:

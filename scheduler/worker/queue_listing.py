@@ -1,0 +1,212 @@
+"""Describes a node's open jobs with their expected start and end, for its bids, its owner and other members."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from ...protocol.causes import shortened
+from ...protocol.envelope.envelope import Signed
+from ...protocol.errors import Refusal
+from ...protocol.evidence.ranking import MB
+from ...protocol.limits import trade as limits
+from ...protocol.limits.shared import MICRO
+from ...protocol.messages.queue import QueueEntry, QueueList, QueueRequest, QueueState
+from ...protocol.slots import DeviceSlot
+from ...protocol.units import JobId, JobKind, NodeId
+from ..wire.wire import Wire
+from .contract_run import ContractRun
+from .queue import JobQueue
+from .queued_contracts import QueuedContracts, QueuedJob
+from .turn_order import Demand, ExpectedTime, ExpectedTurn, Ticket, after_work, forecast
+
+SHORTEST_REST_MS = 1_000  # A job that holds a slot is expected to keep it at least this long.
+
+
+@dataclass(slots=True)
+class QueueListing:
+    """Derives each job's state from the queue, the downloads and the contracts that have begun (`runs`)."""
+
+    wire: Wire
+    queue: JobQueue
+    queued: QueuedContracts
+    runs: Mapping[JobId, ContractRun]
+    _hub_bytes_per_s: int = limits.UPLINK_DEFAULT_BYTES_PER_S  # The latest speed that was seen.
+
+    async def serve(self, signed: Signed[QueueRequest]) -> QueueList:
+        """Answer a member's request for the queue, or a buyer's for one of its own jobs."""
+        members = self.wire.members
+        if signed.message.job is None:
+            if not (members.has_list and members.admits(signed.sender)):
+                raise Refusal("only the members of a private network can list a queue", peer=signed.sender)
+            return self.report()
+        return self._list(self._entries_of(JobId(signed.message.job), signed.sender))
+
+    def _entries_of(self, job: JobId, buyer: NodeId) -> tuple[QueueEntry, ...]:
+        if (run := self.runs.get(job)) is not None and not run.contract.closed:
+            return (self._run_entry(run, self.expected_turns()),) if run.contract.requester == buyer else ()
+        if (ending := self.queue.store.ending(job)) is not None and ending.buyer == buyer:
+            return (
+                replace(self._entry(job, buyer, ending.kind, "closed"), reason=ending.reason, ending=ending.ending),
+            )
+        if (queued_job := self.queued.jobs.get(job)) is not None and queued_job.award.requester == buyer:
+            return (self._queued_entry(queued_job, self.expected_turns()),)
+        return ()
+
+    def report(self) -> QueueList:
+        """Return the whole queue."""
+        return self._list(self.entries()[: limits.QUEUE_LISTED_MAX])
+
+    def _list(self, entries: tuple[QueueEntry, ...]) -> QueueList:
+        reason = self.pause_reason()
+        resumptions = [self._resumption(slot) for slot in self.queue.slots() if reason and not slot.failure]
+        return QueueList(self.wire.clock.unix_ms(), entries, reason, min(resumptions).known_ms if resumptions else None)
+
+    def pause_reason(self, slots: Sequence[DeviceSlot] = ()) -> str:
+        """Return why none of these slots (by default, of all) takes a job, or an empty string if one does."""
+        slots = sorted(slots or self.queue.slots(), key=lambda slot: bool(slot.failure))
+        reasons = [slot.failure or self.queue.pause_reason((slot,)) for slot in slots]
+        return shortened(reasons[0]) if reasons and all(reasons) else ""
+
+    def entries(self) -> tuple[QueueEntry, ...]:
+        """Return the open jobs: those that hold a slot first, and those that wait for one last."""
+        turns = self.expected_turns()
+        entries = [self._run_entry(run, turns) for run in self.runs.values() if not run.contract.closed]
+        entries += [self._queued_entry(entry, turns) for entry in self.queued.jobs.values() if not entry.ending]
+        return tuple(sorted(entries, key=lambda entry: (not entry.slots, entry.position)))
+
+    def _entry(self, job: JobId, buyer: NodeId, kind: JobKind, state: QueueState) -> QueueEntry:
+        return QueueEntry(job, buyer, self.wire.members.home_of(buyer) or "", kind, state)
+
+    def _run_entry(self, run: ContractRun, turns: Mapping[JobId, ExpectedTurn]) -> QueueEntry:
+        state: QueueState = "verifying"
+        reason = ""
+        if run.job in self.queue.leases.by_job:
+            state = "running"
+        elif run.unpaid.state in ("no jurors", "no funds", "refused"):
+            state = run.unpaid.state
+            reason = shortened(run.unpaid.reason)
+        elif (ticket := self.queue.tickets.get(run.job)) is not None:
+            reason = self.pause_reason(self._slots_of(ticket))
+            state = "paused" if reason else "queued"
+        order = run.progress.order
+        progress_ppm = min(MICRO, MICRO * (order.before + _units_done(run)) // (order.before + order.units))
+        entry = self._entry(run.job, run.contract.requester, order.kind, state)
+        return self._with_times(replace(entry, reason=reason, progress_ppm=progress_ppm), turns)
+
+    def _queued_entry(self, queued_job: QueuedJob, turns: Mapping[JobId, ExpectedTurn]) -> QueueEntry:
+        award = queued_job.award
+        entry = self._entry(award.job, award.requester, award.announce.kind, "queued")
+        if award.job in self.queue.leases.by_job:
+            entry = replace(entry, state="running")
+        elif queued_job.state == "uploading":
+            entry = replace(entry, state="uploading")
+        elif (download := self.queue.records.data.weights.progress(award.job)) is not None:
+            entry = replace(
+                entry,
+                state="downloading",
+                downloaded_bytes=download.done_bytes,
+                download_bytes=download.total_bytes,
+                bytes_per_s=download.bytes_per_s,
+                waits_for=download.waits_for,
+                reason=shortened(download.cause),
+            )
+        elif self.queue.lacks_memory(queued_job.ticket, self._slots_of(queued_job.ticket)):
+            reason = f"other programs leave less than the {award.announce.memory_mb} MB of memory that it needs"
+            entry = replace(entry, waits_for="memory", reason=reason)
+        else:
+            entry = replace(entry, reason=self.pause_reason(self._slots_of(queued_job.ticket)))
+        return self._with_times(entry, turns)
+
+    def _slots_of(self, ticket: Ticket) -> Sequence[DeviceSlot]:
+        return self.queue.candidates(ticket, self.queue.slots())[0]
+
+    def _with_times(self, entry: QueueEntry, turns: Mapping[JobId, ExpectedTurn]) -> QueueEntry:
+        job = JobId(entry.job)
+        if (lease := self.queue.leases.by_job.get(job)) is not None:
+            end = after_work(self._now(), self._remaining_ms(job), self.queue.working_period)
+            return replace(entry, slots=lease.slots, starts_at_ms=lease.granted_at_ms or None, ends_at_ms=end.at_ms)
+        if (turn := turns.get(job)) is None:
+            return entry
+        return replace(entry, position=turn.position, starts_at_ms=turn.start.known_ms, ends_at_ms=turn.end.known_ms)
+
+    # expected times -------------------------------------------------------------------------------------------------
+
+    def ends_at_ms(self) -> int:
+        """Return when the last waiting job with a known start should end, or 0 if there is none."""
+        return max((turn.end.known_ms or 0 for turn in self.expected_turns().values()), default=0)
+
+    def expected_turns(self, *new_tickets: Ticket) -> dict[JobId, ExpectedTurn]:
+        """Return the forecast for all waiting jobs, as if `new_tickets` were among them."""
+        queue = self.queue
+        tickets = [
+            ticket for ticket in (*queue.tickets.values(), *new_tickets) if ticket.job not in queue.leases.by_job
+        ]
+        if not tickets:
+            return {}
+        slots = queue.slots()
+        now = self._now()
+        demands = {}
+        for ticket in tickets:
+            candidates, count = queue.candidates(ticket, slots)
+            work_ms = ticket.work_ms or self._remaining_ms(ticket.job)
+            delay_ms = None if queue.lacks_memory(ticket, candidates) else self._download_ms(ticket)
+            ready = self._unknown() if delay_ms is None else ExpectedTime(now.at_ms + delay_ms)
+            demands[ticket] = Demand([slot.name for slot in candidates], count, work_ms, ready)
+        free_times = {slot.name: self._free_time(slot) for slot in slots}
+        return forecast(demands, queue.store.last_turns, free_times, queue.working_period)
+
+    def _download_ms(self, ticket: Ticket) -> int | None:
+        """Return how long a job's weights still take to arrive, or None if that is unknown."""
+        if ticket.announce is None:
+            return 0
+        job = ticket.job
+        hub_mb = ticket.announce.hub_mb
+        if job not in self.queued.jobs or self.queued.jobs[job].state == "uploading":
+            if not hub_mb:
+                return 0
+            # An announce does not name its model, so one of the same size is taken to be the same.
+            if (earlier_job := self.queued.jobs_by_hub_mb.get(hub_mb)) is None:
+                return 1_000 * hub_mb * MB // self._hub_bytes_per_s
+            job = earlier_job
+        if (download := self.queue.records.data.weights.progress(job)) is None:
+            return 0
+        if download.waits_for:
+            return None
+        self._hub_bytes_per_s = download.bytes_per_s or self._hub_bytes_per_s
+        return 1_000 * (download.total_bytes - download.done_bytes) // self._hub_bytes_per_s
+
+    def _free_time(self, slot: DeviceSlot) -> ExpectedTime:
+        remaining_ms = max(map(self._remaining_ms, self.queue.leases.on(slot)), default=0)
+        return after_work(self._resumption(slot), remaining_ms, self.queue.working_period)
+
+    def _resumption(self, slot: DeviceSlot) -> ExpectedTime:
+        """Return when the owner allows work on a slot."""
+        if not self.queue.pause_reason((slot,)):
+            return self._now()
+        at_ms = self.queue.resumes_at_ms(slot.name)
+        return self._unknown() if at_ms is None else max(self._now(), ExpectedTime(at_ms))
+
+    def _remaining_ms(self, job: JobId) -> int:
+        """Return how long a job still needs its slots, by its measured speed or else by its bid."""
+        if (run := self.runs.get(job)) is None:
+            ticket = self.queue.tickets.get(job)
+            return limits.LONG_WORK_MS if ticket is None else max(SHORTEST_REST_MS, ticket.work_ms)
+        units = run.progress.order.units
+        bid_ms = 1_000 * run.contract.terms.work_slots * self.queue.records.chain.slot_s
+        unit_ms = run.progress.step_time_us / 1_000 or bid_ms / units
+        return max(SHORTEST_REST_MS, round(unit_ms * (units - _units_done(run))))
+
+    def _now(self) -> ExpectedTime:
+        return ExpectedTime(self.wire.clock.unix_ms())
+
+    def _unknown(self) -> ExpectedTime:
+        return ExpectedTime(self.wire.clock.unix_ms() + limits.UNKNOWN_START_MS, is_known=False)
+
+
+def _units_done(run: ContractRun) -> int:
+    """Return a contract's computed units. After a restart, only the paid ones are known until it computes again."""
+    paid_units = run.contract.paid_units * run.progress.order.units // run.contract.terms.units
+    return max(run.progress.reached(), paid_units)

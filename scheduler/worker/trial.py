@@ -1,0 +1,56 @@
+"""Tries the first unit of an awarded order, and checks it against the announcement and the bid."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import replace
+
+import msgspec
+import trio
+
+from ...protocol.evidence.ranking import (
+    AwardAudit,
+    attempt_ms,
+)
+from ...protocol.limits.trade import (
+    GPU_STARTS_IN_MS,
+    RANKS_START_MS,
+    UNSOLD_AFTER_S,
+)
+from ...protocol.messages.trade import Reason
+from ...protocol.ports.compute import Order
+from ...protocol.slots import Placement
+from .bidding import Bidder
+from .quoting import Unfit, objection, overstated, too_slow
+from .self_checks import perturbed_runs
+from .session import SessionHandle, open_session
+from .throughput import serial_slowdown
+
+SETUP_MAX_MS = GPU_STARTS_IN_MS + RANKS_START_MS
+
+
+async def run_trial(bidder: Bidder, award: AwardAudit, order: Order, nursery: trio.Nursery) -> SessionHandle:
+    """Run the trial on the job's slots and return its session. Raise Unfit, or the error of the session."""
+    group = bidder.group_of(award.job)
+    order = replace(order, placement=Placement(bidder.active_leases[award.job].slots))
+    # After `attempt_ms` the buyer also awards the next bid, if there is one. Our award stays valid for longer.
+    bid_without_wait = msgspec.structs.replace(award.bid, starts_in_ms=min(award.bid.starts_in_ms, SETUP_MAX_MS))
+    timeout_s = max(attempt_ms(award.announce, bid_without_wait) / 1_000, UNSOLD_AFTER_S)
+    with trio.CancelScope(deadline=trio.current_time() + timeout_s) as trial_scope:
+        handle = await open_session(nursery, bidder.compute, order)
+        attempt = await handle.session.attempt(perturbed_runs(award.terms, bidder.config))
+        trial_scope.deadline = math.inf
+        if award.announce.pool not in bidder.pools:
+            raise Unfit(Reason.DRAINING, "this node no longer serves the model")
+        if problem := objection(award.announce, attempt):
+            # Without the tokenizer, a buyer cannot know whether its prompt fits the model.
+            is_honest_mistake = award.announce.kind == "infer" and bool(attempt.objection)
+            raise Unfit(Reason.ORDER, problem, blamed=not is_honest_mistake)
+        if problem := overstated(award.announce, award.terms, attempt):
+            raise Unfit(Reason.FEE, problem)
+        if len(group) == 1:
+            bidder.throughput_of(group[0]).observe_job(award.announce, 1, attempt.unit_ms, attempt.work_mflop)
+        if problem := too_slow(award.announce, award.bid, attempt, serial_slowdown(group)):
+            raise Unfit(Reason.SLOW, problem)
+        return handle
+    raise Unfit(Reason.SLOW, f"the first steps take more than {timeout_s:.0f} s on this node: the machine may be busy")
