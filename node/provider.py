@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 from dataclasses import dataclass, replace
 
 import structlog
@@ -21,6 +21,7 @@ from ..executor.device.sensors import Sensors
 from ..executor.inprocess.simulated import SimulatedCompute
 from ..executor.local_slots import SlotPlan, open_local_slots
 from ..executor.models.registry import ModelRegistry
+from ..executor.slot_set import SlotSet
 from ..executor.worker.capacity import default_memory_bytes
 from ..executor.worker.sandbox_layers import LAYER_RISKS
 from ..ledger.client.policy import SendPolicy
@@ -33,6 +34,8 @@ from ..scheduler.node import Node, NodeSettings, Ports, open_node
 from ..scheduler.wire.supervision import plain_nursery
 from .config import ProviderConfig
 from .decoys import DecoyCompute, is_marked
+from .desktop import Desktop, Devices
+from .expected_gpu import DeviceRecord, GpuMissing, gpu_required, has_gpu
 from .hub import allowed_hubs
 from .lan import wants_lan
 from .legacy.wallet import affordable_stake
@@ -60,6 +63,7 @@ class Provider:
     models: ModelRegistry | None
     url: str
     forwarding: PortForwarding  # The state of the port forwarding at startup.
+    sleep_warning: str = ""  # Set if the system does not let the node block sleep.
 
 
 @asynccontextmanager
@@ -76,7 +80,8 @@ async def open_provider(
     Nothing is printed; messages for the owner go to `notify`. On a network with a faucet, the node adds to its stake
     when it needs more, unless `fixed_stake` is set.
 
-    Await `provider.node.leave` before the context ends, so that others stop counting it as a juror.
+    Await `provider.node.leave` before the context ends, so that others stop counting it as a juror. Raises
+    GpuMissing if the node's GPU cannot be used yet.
     """
     check_simulated(config)
     key_pair, folder = config.profile.identity()
@@ -108,6 +113,8 @@ async def open_provider(
         # An unreadable sensor must fail before anything is staked.
         rules.extend(rules_for(config.owner, folder, compute.slots, Sensors()))
         node_settings = await adjust(settings, compute) if adjust else settings
+        if config.simulated is None and config.ray is None:
+            DeviceRecord(folder).save(compute.slots)
         if ports.journal.get(FIRST_RELEASE_KEY):
             return replace(node_settings, stake=await affordable_stake(ports.ledger, node_settings.stake))
         return node_settings
@@ -117,9 +124,9 @@ async def open_provider(
         forward_port(
             as_measured_transport(ports.transport), config.listen, config.upnp, notify, config.public_address
         ) as forwarding,
-        _open_compute(config, notify) as (compute, registry),
-        open_node(ports, compute, await final_settings(ports, compute), registry, is_audit) as node,
-        RuleEnforcer(node, compute if isinstance(compute, NodeCompute) else None, rules, notify).running(),
+        _open_compute(config, notify) as (compute, devices),
+        open_node(ports, compute, await final_settings(ports, compute), devices.models, is_audit) as node,
+        RuleEnforcer(node, compute if isinstance(compute, NodeCompute) else None, rules, notify).running() as enforcer,
         open_discovery(
             as_measured_transport(ports.transport), node.presence, discovery_modes, compute.pools[0]
         ) as discovery,
@@ -134,7 +141,8 @@ async def open_provider(
         cpu = next((slot for slot in compute.slots if slot.kind == "cpu"), None)
         if config.simulated is None and config.ray is None and not config.judge_only and cpu is not None:
             nursery.start_soon(measure_cpu, node.bidder, cpu, cpu_settings_of(config), lambda: bool(node.offers.paused))
-        yield Provider(node, ports, registry, url, forwarding)
+        sleep_warning = await Desktop(node, enforcer, devices).start(nursery, allow_sleep=config.owner.allow_sleep)
+        yield Provider(node, ports, devices.models, url, forwarding, sleep_warning)
         nursery.cancel_scope.cancel()
 
 
@@ -166,7 +174,7 @@ def cpu_settings_of(config: ProviderConfig) -> CpuSettings:
 @asynccontextmanager
 async def _open_compute(
     config: ProviderConfig, notify: Callable[[str], None]
-) -> AsyncIterator[tuple[Compute, ModelRegistry | None]]:
+) -> AsyncIterator[tuple[Compute, Devices]]:
     """Open the sandboxed compute slots and the model registry, or a simulated adapter with --simulated.
 
     The registry has this identity's models and those that the home's nodes share.
@@ -174,7 +182,7 @@ async def _open_compute(
 
     if config.simulated is not None:
         log.warning("SIMULATED: this node does no real training")
-        yield SimulatedCompute(unit_s=config.simulated), None
+        yield SimulatedCompute(unit_s=config.simulated), Devices(SlotSet())
         return
 
     def make_compute(models: ModelRegistry | None) -> Compute:
@@ -198,14 +206,21 @@ async def _open_compute(
         log.warning(
             "GPU jobs run in a weakened sandbox (--disable-gpu-sandbox)", without=layer, risk=LAYER_RISKS[layer]
         )
+    expects_gpu = config.ray is None and config.device != "cpu" and DeviceRecord(folder).kind == "cuda"
+    if expects_gpu and plan.cpu_slots is None:
+        plan = replace(plan, device="cuda")
     slots_context = open_local_slots(plan) if config.ray is None else open_configured_slots(config, plan, notify)
-    async with slots_context as (slots, runners):
-        await qualify_gpus(runners, cpu_settings_of(config), folder, notify)
+    async with AsyncExitStack() as stack:
+        with gpu_required() if expects_gpu else nullcontext():
+            slots, runners = await stack.enter_async_context(slots_context)
+            await qualify_gpus(runners, cpu_settings_of(config), folder, notify)
+        if expects_gpu and not has_gpu(slots.slots):
+            raise GpuMissing(slots.description.get("gpu_problem") or slots.slots[0].failure or "none is visible")
         runner = next(runner for runner in runners if not runner.slot.failure)
         if config.no_models:
-            yield make_compute(None), None
+            yield make_compute(None), Devices(slots, runners)
             return
         folders = registry_folders(config.profile.home, config.profile.name)
         budget = owner.memory_share(memory_budget(config.models_memory))
         async with open_models(runner, folders, budget, config.sandbox) as registry:
-            yield make_compute(registry), registry
+            yield make_compute(registry), Devices(slots, runners, registry)

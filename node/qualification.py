@@ -22,11 +22,11 @@ from ..protocol.errors import DeviceFailed, ExecutionFailed, LocalError, Transie
 from ..protocol.precision import parse_precision
 from ..protocol.slots import DeviceSlot, device_text, judging_mb
 from ..scheduler.worker.bidding import Bidder
+from .expected_gpu import CHECKED_FOLDER
 
 MEASURED_AFTER_S = 60.0
 """The delay before the CPU is measured, since the machine is busy while a node or a network starts."""
 TIMEOUTS_S = {"throughput": 120.0, "compare": 600.0}
-CHECKED_FOLDER = "gpu-checked"  # an empty file for each precision, hardware and version that has passed
 WITHOUT_KERNELS = "NF4 takes several kernels and checkpoints are hashed on the CPU, which is slower"
 T = TypeVar("T")
 log = structlog.get_logger()

@@ -23,6 +23,8 @@ collect_ignore = ["machines"]  # `make test-machines` names this folder explicit
 pytest_plugins = ["clocks", "mock_cuda.fixtures", "skips"]
 os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")  # as in a worker: the threads of a recheck must not spin
 os.environ["CYXNODE_UPNP"] = "0"  # no test may search the real LAN for a router, or open its ports
+# No node of a test may keep the real machine awake, or be paused when it sleeps.
+os.environ["DBUS_SYSTEM_BUS_ADDRESS"] = os.environ["DBUS_SESSION_BUS_ADDRESS"] = "unix:path=/nonexistent"
 
 settings.register_profile("local", deadline=None)
 settings.register_profile("ci", deadline=None, derandomize=True, print_blob=True)

@@ -31,12 +31,13 @@ from ...protocol.members.enrolment import MANAGE_PROTOCOL
 from ...protocol.members.greeting import ENROL_PROTOCOL
 from ...protocol.members.member_list import SignedList
 from ...protocol.ports.machine import Journal
-from ...protocol.units import base58
+from ...protocol.units import NodeId, base58
 from ...scheduler.peers.service import PresenceService
 from ..node.bootstrap import open_bootstrap_node
 from ..node.config import BootstrapConfig
 from ..options.paying import send_policy
 from .addresses import ALL_INTERFACES, with_host_noted
+from .awake import keep_awake
 from .deploying import deploy_on_cluster, deployment_plan
 from .interfaces import read_interfaces, usable_addresses
 from .options import NetworkOptions
@@ -123,6 +124,10 @@ async def open_network(
             presence.wire.transport.serve(MANAGE_PROTOCOL, registry.answer_change)
             await publisher.run(presence, journal)
 
+        def is_local(provider: NodeId) -> bool:
+            return provider in registry.roster.keys_of(registry.roster.home_of(own_home) or "")
+
+        own_home = home_key(folder.path.parent).node_id
         registry.roster.listeners.append(follow_list)
         gate = MemberGate(registry.roster, SystemClock())
         async with _forward_ports(state, publisher) as forwarding:
@@ -130,8 +135,12 @@ async def open_network(
             invite = publisher.publish()
             changes = _invite_warnings(previous_invite, publisher, must_rejoin=bool(options.new_invite))
             join_warnings = _join_own_network(folder, registry)
-            async with open_bootstrap_node(node, key, node_folder, (), serve_members, gate=gate) as (_, metrics_url):
+            async with (
+                open_bootstrap_node(node, key, node_folder, (), serve_members, gate=gate) as (_, metrics_url),
+                keep_awake(state, key, program, is_local) as sleep_warning,
+            ):
                 warnings = changes + join_warnings + ([] if registry.members.closed else [OPEN_WARNING])
+                warnings += [sleep_warning] if sleep_warning else []
                 has_joined = not join_warnings
                 yield StartReport(
                     folder, state, invite, publisher.addresses, warnings, has_joined, metrics_url, forwarding

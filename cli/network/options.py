@@ -150,6 +150,11 @@ class NetworkOptions:
     tls: bool | None = _remembered(
         "Enable TLS for a private chain that release 0.3.0 created. Newer chains always use it.", is_flag=True
     )
+    allow_sleep: bool | None = _remembered(
+        "Let this machine sleep even while other members' jobs need its chain.",
+        "off",
+        flag="--allow-sleep/--no-allow-sleep",
+    )
     service: bool = setting(False, "Run the network in the background, as a systemd user service.", env=False)
     linger: bool | None = linger_setting()
     metrics: tuple[str, int] | None = setting(
@@ -172,7 +177,7 @@ def next_state(options: NetworkOptions, last: NetworkState | None) -> NetworkSta
         raise LocalError(text, field="rpc", fix="give another --home for a network on a cluster")
     state = last or _first_state(options)
     changes = _explicit_options(
-        options, "name", "host", "listen", "rpc_port", "peer_port", "upnp", "invite_rpc", "min_jurors"
+        options, "name", "host", "listen", "rpc_port", "peer_port", "upnp", "invite_rpc", "min_jurors", "allow_sleep"
     )
     if options.host is not None and state.listen == default_listen(state.host):
         changes.setdefault("listen", default_listen(options.host))
@@ -222,7 +227,7 @@ def _explicit_options(options: NetworkOptions, *names: str) -> dict[str, Any]:
 
 
 def _refuse_unused(options: NetworkOptions, *, on_cluster: bool) -> None:
-    private_only = ("rpc_port", *_LIMIT_OPTIONS, "tls")
+    private_only = ("rpc_port", *_LIMIT_OPTIONS, "tls", "allow_sleep")
     for name in _explicit_options(options, *(private_only if on_cluster else ("payer",))):
         text = f"applies only to a network on {'a private chain' if on_cluster else 'a cluster (--rpc)'}"
         raise LocalError(text, field=name.replace("_", "-"), fix="leave it out")

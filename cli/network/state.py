@@ -47,6 +47,7 @@ class NetworkState(msgspec.Struct, frozen=True, kw_only=True):
     invite_rpc: str = ""
     genesis: str = ""
     upnp: bool | None = None  # None leaves the choice to CYXNODE_UPNP.
+    allow_sleep: bool = False
     tls: bool = False
     certificate: str = ""  # Identifies the TLS certificate that was used at the last start.
     plain_http: bool = True  # whether invites from before `tls` are still valid

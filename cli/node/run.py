@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
@@ -13,6 +14,7 @@ import structlog
 import trio
 
 from ...common.options import options_from
+from ...node.expected_gpu import start_with_gpu
 from ...node.process import NodeProcess
 from ...node.reachability import reachability_line
 from ...p2p.limits.transport import STOP_TIMEOUT_S
@@ -64,10 +66,18 @@ async def serve(
     from ...node.provider import open_provider
 
     notify = partial(_notify, options.as_json)
-    async with open_provider(options, notify, adjust, send_policy(), fixed_stake=fixed_stake) as provider:
+    process = NodeProcess(options.profile.identity()[1])
+    async with AsyncExitStack() as stack:
+
+        async def start() -> Provider:
+            context = open_provider(options, notify, adjust, send_policy(), fixed_stake=fixed_stake)
+            return await stack.enter_async_context(context)
+
+        if (provider := await start_with_gpu(start, process, stop)) is None:
+            return
         report_ready(options, provider, await _why_no_sales(provider.node))
         await stop.wait()
-        await _leave(provider.node, NodeProcess(options.profile.identity()[1]), notify)
+        await _leave(provider.node, process, notify)
 
 
 async def _leave(node: Node, process: NodeProcess, notify: Callable[[str], None]) -> None:
@@ -134,6 +144,7 @@ def report_ready(options: NodeConfig, provider: Provider, cannot_sell: str = "")
             if description["sandbox"] == "none"
             else ()
         ),
+        *([f"warning: {provider.sleep_warning}"] if provider.sleep_warning else []),
         f"assumes an upload speed of {mbit_text(node.offers.uplink_bytes_per_s)} (--uplink)",
         *addresses,
         *filter(None, [str(provider.forwarding)]),
@@ -157,6 +168,7 @@ def report_ready(options: NodeConfig, provider: Provider, cannot_sell: str = "")
         models=registry_json(registry) if registry else [],
         rate_micro_per_s=rate,
         cannot_sell=cannot_sell,
+        sleep_warning=provider.sleep_warning,
     )
     NodeProcess(options.profile.home / options.profile.name).enter("ready", fields)
     print_ready(options.as_json, "\n  ".join(lines), **fields)

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from ...node.expected_gpu import WAY_OUT
 from ...node.process import NodeProcess, ProcessRecord
 from ...protocol.errors import LocalError
 from ..options.lingering import offer_lingering
@@ -27,12 +28,13 @@ def start_service(service: UserService, process: NodeProcess) -> ProcessRecord:
     ready_records: list[ProcessRecord] = []
 
     def is_ready() -> bool:
-        if (record := process.find()) is not None and record.phase == "ready":
+        if (record := process.find()) is not None and (record.phase == "ready" or "gpu_missing" in record.facts):
             ready_records.append(record)
         return bool(ready_records)
 
     failure = "the node did not start, so the service was removed; `cyxnode down --unstake` returns any stake"
     service.start(is_ready, READY_TIMEOUT_S, failure)
+    _check_gpu(ready_records[0])
     return ready_records[0]
 
 
@@ -45,11 +47,18 @@ def update_service(options: UpConfig) -> None:
         offer_lingering(options.linger, yes=options.yes, as_json=options.as_json)
 
 
+def _check_gpu(record: ProcessRecord) -> None:
+    """Raise LocalError if the node waits for its GPU, which may take for ever."""
+    if message := record.facts.get("gpu_missing"):
+        raise LocalError(f"the node (process {record.pid}) is {message}", field="device", fix=WAY_OUT)
+
+
 def wait_until_ready(process: NodeProcess, options: UpConfig) -> ProcessRecord | None:
     """Wait while the node is starting or stopping, then return its record, or None if it is not running."""
     deadline = time.monotonic() + READY_TIMEOUT_S
     announced = False
     while (record := process.find()) is not None and record.phase != "ready":
+        _check_gpu(record)
         if time.monotonic() > deadline:
             fix = "wait for it, or stop it with `cyxnode down`"
             raise LocalError(f"the node (process {record.pid}) is still {record.phase}", field="name", fix=fix)
@@ -91,6 +100,7 @@ def summary(record: ProcessRecord, state: str) -> list[str]:
     return [
         f"node {status['node']} {state} (process {record.pid})",
         *([f"at its start: {status['cannot_sell']}"] if status.get("cannot_sell") else []),
+        *([f"warning: {status['sleep_warning']}"] if status.get("sleep_warning") else []),
         f"price {staking.cyx(status['rate_micro_per_s'])} per slot and second",
         *([f"dashboard {status['dashboard']}"] if status.get("dashboard") else []),
         "`cyxnode status` shows what it does, and `cyxnode down` stops it",

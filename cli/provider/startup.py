@@ -18,11 +18,13 @@ from ...client.seeds import SeedSources, current_sources, seeds
 from ...common import wsl
 from ...common.links import lacks_address
 from ...common.systemd import is_service
+from ...node.expected_gpu import DeviceRecord
 from ...node.process import NodeProcess
 from ...node.provider import check_simulated, cpu_settings_of
 from ...node.uplink import is_on_loopback
 from ...protocol.contract.draw import JURORS_MIN
 from ...protocol.errors import CyxError, DeviceFailed, LocalError, TransientError
+from ...protocol.limits.trade import REFERENCE_MICRO_PER_S
 from ...protocol.slots import main_slot
 from ...protocol.units import MicroCyx, format_cyx
 from ..chain.session import open_wallet
@@ -250,9 +252,13 @@ class Startup:
         """Measure the main slot and propose a price, unless one is already set. Bids also use that measurement."""
         from ...node.qualification import measure_throughput
 
-        if self._is_chosen("rate") or "rate" in self.saved.proposed or self.options.simulated is not None:
+        if self._is_chosen("rate") or self.options.simulated is not None:
             return settings
         slot = main_slot(compute.slots)
+        if self.options.ray is None and DeviceRecord(self._folder).kind not in ("", slot.kind):
+            self.saved.proposed.pop("rate", None)  # That price was for the other kind of device.
+        if "rate" in self.saved.proposed:
+            return settings
         market = list["Capability"]()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._observe_market, peers, market)
@@ -260,7 +266,7 @@ class Startup:
                 mflop_per_s = await measure_throughput(slot, cpu_settings_of(self.options))
             except (DeviceFailed, TransientError) as error:
                 self.notify(f"warning: the throughput could not be measured ({error}), so the default price applies")
-                return settings
+                return replace(settings, rate_micro_per_s=REFERENCE_MICRO_PER_S)
         proposal = propose_price(slot.kind, mflop_per_s, market)
         basis = f"the median of {proposal.compared} live nodes" if proposal.compared else "the reference price"
         self.notify(f"measured {mflop_per_s / 1_000:,.1f} GFLOP/s on slot {slot.name}")

@@ -15,7 +15,9 @@ from ...client.network.membership import joined_invite
 from ...client.profile import identity_folder
 from ...common.options import options_from, unlisted
 from ...common.systemd import require_systemd
+from ...node.expected_gpu import DeviceRecord
 from ...node.process import NodeIsRunning, NodeProcess
+from ...protocol.errors import LocalError
 from ..node.wsl import check_when_idle
 from ..options.configured import DISPLAY_NAME, JOIN_RESULT, select_settings
 from ..options.lingering import check_linger
@@ -78,6 +80,10 @@ def up(ctx: click.Context, invite_file: Path | None, options: UpConfig) -> None:
         require_systemd()
     if any(saved.chosen.get(key) != explicit_options[key] for key in HARDWARE_KEYS & explicit_options.keys()):
         saved.proposed.pop("rate", None)
+    leaves_gpu = options.device == "cpu" != saved.chosen.get("device") and DeviceRecord(folder).kind == "cuda"
+    if leaves_gpu and "rate" in saved.chosen and "rate" not in explicit_options:
+        message = f"the saved price of {saved.chosen['rate']} CYX was chosen for the GPU"
+        raise LocalError(message, field="rate", fix="add --rate with a price for the CPU, such as 0.02")
     saved.chosen |= explicit_options
     try:
         Startup(ctx, options, saved).run()

@@ -226,6 +226,10 @@ class OllamaInference:
         except LocalError as error:
             raise ExecutionFailed(error.message) from None
 
+    async def unload(self, name: str) -> None:
+        """Have the server unload a model as soon as no request uses it."""
+        await self._client.post("/api/generate", {"model": name, "keep_alive": 0, "prompt": "", "stream": False}, dict)
+
     async def _list(self, path: str) -> list[api.ListedModel]:
         response = await self._client.get(path)
         if not response.is_success:

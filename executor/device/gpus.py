@@ -131,17 +131,32 @@ def gpu_utilization(uuid: str) -> float | None:
     return None
 
 
-def used_by_others(own_pids: Collection[int], since_us: int) -> float:
-    """Return the peak GPU utilization of any process outside `own_pids` since `since_us`, in Unix microseconds."""
+def used_by_others(own_pids: Collection[int], since_us: int, required: Collection[str] = ()) -> float | None:
+    """Return the peak GPU utilization of any process outside `own_pids` since `since_us`, in Unix microseconds.
+
+    `required` holds the UUIDs of the GPUs that we compute on. The result is None if one of them does not report its
+    processes. If another GPU does not, all of its load counts.
+    """
     peak_percent = 0
+    unread = set(required)
     with _open_nvml() as (nvml, handles):
         for handle in handles:
-            try:
-                samples = nvml.nvmlDeviceGetProcessUtilization(handle, since_us)
-            except nvml.NVMLError:  # also raised if there are no samples
-                continue
-            peak_percent = max([peak_percent, *(sample.smUtil for sample in samples if sample.pid not in own_pids)])
-    return peak_percent / 100
+            with suppress(nvml.NVMLError):
+                uuid = _text(nvml.nvmlDeviceGetUUID(handle))
+                if (samples := _process_samples(nvml, handle, since_us)) is not None:
+                    unread.discard(uuid)
+                    percents = [sample.smUtil for sample in samples if sample.pid not in own_pids]
+                else:
+                    percents = [nvml.nvmlDeviceGetUtilizationRates(handle).gpu]
+                peak_percent = max([peak_percent, *percents])
+    return None if unread else peak_percent / 100
+
+
+def _process_samples(nvml: Any, handle: Any, since_us: int) -> list[Any] | None:
+    try:
+        return list(nvml.nvmlDeviceGetProcessUtilization(handle, since_us))
+    except nvml.NVMLError as error:
+        return [] if error.value == nvml.NVML_ERROR_NOT_FOUND else None  # "Not found" means that nothing has run.
 
 
 def _text(value: object) -> str:

@@ -21,13 +21,13 @@ class Usage(NamedTuple):
     """Other programs' load: the number of busy CPU `cores`, and the GPU utilization `card` from 0 to 1."""
 
     cores: float
-    card: float
+    card: float | None  # None if it cannot be read
 
 
 class ForeignUsage:
     """Samples other programs' load. `card` reads their GPU utilization, like `used_by_others`."""
 
-    def __init__(self, card: Callable[[Collection[int], int], float] = used_by_others) -> None:
+    def __init__(self, card: Callable[[Collection[int], int], float | None] = used_by_others) -> None:
         self._process = psutil.Process()
         self._read_gpu_usage = card
         self._sampled_at_s = time.monotonic()

@@ -20,7 +20,7 @@ from ...protocol.inference import ModelKind
 from ..limits import MODEL_IDLE_MAX_S, MODEL_MEMORY_WAIT_TIMEOUT_S
 from .memory import LoadedModel, check_fits_budget, choose_evictions, idle, mebibytes
 from .served import ServedModel
-from .sources import ModelHandle, ModelSource
+from .sources import Evictable, ModelHandle, ModelSource
 
 log = structlog.get_logger()
 
@@ -31,6 +31,7 @@ class LoadedModels:
     def __init__(self, sources: Mapping[ModelKind, ModelSource], budget: int) -> None:
         self._sources = sources
         self._budget = budget
+        self.is_paused = False  # While the node is paused, a server keeps none of its models in VRAM.
         self._loaded: list[ServedModel] = []
         self._load_lock = trio.Lock()
         self._changed = trio.Event()
@@ -52,7 +53,7 @@ class LoadedModels:
         finally:
             entry.users -= 1
             entry.used_s = trio.current_time()
-            if entry.stale:
+            if entry.stale or self._must_evict(entry):
                 await self._free(entry)
             self._notify()
 
@@ -107,6 +108,11 @@ class LoadedModels:
             async with entry.loading:
                 if entry.users or entry.loaded is None:
                     return
+                if self.is_paused and isinstance(entry.loaded, Evictable):
+                    try:
+                        await entry.loaded.evict()
+                    except CyxError as error:
+                        log.warning("the model server did not unload a model", cause=str(error))
                 await entry.loaded.free()
                 entry.loaded = None
                 entry.size = 0
@@ -114,6 +120,9 @@ class LoadedModels:
                 self._loaded.remove(entry)
         log.info("model_unloaded", model=entry.registered.record.manifest.name)
         self._notify()
+
+    def _must_evict(self, entry: ServedModel) -> bool:
+        return self.is_paused and isinstance(entry.loaded, Evictable)
 
     def _notify(self) -> None:
         self._changed.set()
@@ -123,7 +132,7 @@ class LoadedModels:
         """Unload the models that are stale or have been unused for MODEL_IDLE_MAX_S."""
         idle_indices = set(idle(self._usage(), trio.current_time(), MODEL_IDLE_MAX_S))
         for index, entry in enumerate(tuple(self._loaded)):
-            if index in idle_indices or entry.stale:
+            if index in idle_indices or entry.stale or self._must_evict(entry):
                 await self._free(entry)
 
     async def close(self) -> None:

@@ -132,6 +132,8 @@ class ModelRegistry:
         """Preload the newly offered models one at a time, skipping any that would evict another."""
         async with self._preload_lock:
             for model, entry in tuple(self._served.items()):
+                if self._loaded_models.is_paused:
+                    return
                 if model in self._seen or entry.reason or entry.availability is None:
                     continue
                 self._seen.add(model)
@@ -254,6 +256,13 @@ class ModelRegistry:
             await trio.sleep(MODEL_POLL_INTERVAL_S)
             await self.refresh()
             await self.unload_idle()
+
+    def set_paused(self, is_paused: bool) -> None:
+        """Take our models out of their server's VRAM during a pause, and preload models again after it."""
+        if is_paused and not self._loaded_models.is_paused:
+            self._seen.clear()
+            self._nursery.start_soon(self.unload_idle)
+        self._loaded_models.is_paused = is_paused
 
     async def unload_idle(self) -> None:
         """Unload the models that are idle, have changed or are no longer registered."""

@@ -184,6 +184,11 @@ class WorkerPipe:
         """Kill the process. Pending and later calls raise ExecutionFailed."""
         self._process.kill()
 
+    async def wait_for_exit(self) -> None:
+        """Wait until a process that the node started has exited. Unlike the other methods, any task may call this."""
+        if isinstance(self._process, StartedProcess):
+            await self._process.ended()
+
     async def end(self) -> None:
         """Kill the process, and wait until its memory is free."""
         self.kill()

@@ -16,7 +16,6 @@ import trio
 from ..limits import SESSION_IDLE_S
 from .pipes import WorkerPipe
 
-EXIT_POLL_S = 0.01
 log = structlog.get_logger()
 
 
@@ -31,11 +30,13 @@ class ProcessLimiter:
     async def block(self) -> None:
         """Kill all processes and wait for their end. No other starts until `unblock`."""
         self._unblocked = self._unblocked or trio.Event()
-        pipes = tuple(self._pipes)
-        for pipe in pipes:
+        for pipe in self._pipes:
             pipe.kill()
-        while any(pipe.alive for pipe in pipes):  # noqa: ASYNC110 -- trio has no event for a child's end
-            await trio.sleep(EXIT_POLL_S)
+        await self.wait_for_exits()
+
+    async def wait_for_exits(self) -> None:
+        for pipe in tuple(self._pipes):
+            await pipe.wait_for_exit()
 
     def unblock(self) -> None:
         if self._unblocked is not None:

@@ -49,6 +49,7 @@ class Pool:
         self._retired: list[WorkerPipe] = []
         self._sessions = 0
         self._keeps_warm = True
+        self._killed: WorkerPipe | None = None
         self._preparation = trio.CancelScope()
         self._startup = trio.CancelScope()
         self.failure = ""
@@ -67,11 +68,18 @@ class Pool:
         if not keeps_warm:
             self._preparation.cancel()
             if self._warm is not None and not self._forks:  # A fork server never has a GPU open.
+                self._killed = self._warm
                 self._warm.kill()
                 self._nursery.start_soon(self._warm.close)
                 self._warm = None
         elif self._holders:
             self.prepare()
+
+    async def wait_for_exits(self) -> None:
+        """Wait until a cancelled start and the warm process that `keep_warm` killed are gone."""
+        async with self._start_lock:
+            if self._killed is not None:
+                await self._killed.wait_for_exit()
 
     def abort_start(self) -> None:
         """Kill the process that is starting, if there is one. Its session fails with DeviceBusy."""

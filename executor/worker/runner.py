@@ -156,6 +156,8 @@ class ProcessRunner:
         if self._is_released:
             self._pool.abort_start()
             await self._work_limiter.block()
+            await self._judging_limiter.wait_for_exits()
+            await self._pool.wait_for_exits()
 
     def unblock_gpu(self) -> None:
         self._work_limiter.unblock()

@@ -66,6 +66,9 @@ class OwnerConfig:
         parse=partial(_in_range, field="max-power", low=1, high=100_000, unit="watts"),
     )
     allow_battery: bool = setting(False, "Also work while the machine runs on battery.")
+    allow_sleep: bool = setting(
+        False, "Let the machine sleep even while the node has work.", flag="--allow-sleep/--no-allow-sleep"
+    )
     when_idle: float | None = setting(
         None,
         "Work only after nobody else has used this machine for this long.",

@@ -48,7 +48,7 @@ class RuleEnforcer:
         self._last_message = ""
 
     @asynccontextmanager
-    async def running(self) -> AsyncIterator[None]:
+    async def running(self) -> AsyncIterator[RuleEnforcer]:
         """Enforce the rules while the context is open. All of them are applied once before it is entered."""
         for index, rule in enumerate(self._rules):
             self._stops[index] = rule.check(trio.current_time())
@@ -61,7 +61,7 @@ class RuleEnforcer:
             async with plain_nursery() as nursery:
                 for index in range(len(self._rules)):
                     nursery.start_soon(self._watch, index)
-                yield
+                yield self
                 nursery.cancel_scope.cancel()
         finally:
             self._freeze(set())

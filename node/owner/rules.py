@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 from statistics import fmean
 
+from ...executor.device.gpus import used_by_others
 from ...executor.device.sensors import Sensors
 from ...executor.device.usage import ForeignUsage, Usage, family_memory_bytes
 from ...protocol.errors import LocalError
@@ -175,13 +176,15 @@ class IdleRule(Rule):
 
     def check(self, now_s: float) -> list[StopReason]:
         cores, gpu = self.read_usage()
-        if math.isnan(self._used_s) or cores >= CORES_USED or gpu >= GPU_USED:
+        if math.isnan(self._used_s) or cores >= CORES_USED or gpu is None or gpu >= GPU_USED:
             self._used_checks += 1
             self._used_s = now_s
             self._in_use |= self._used_checks >= USED_CHECKS
         else:
             self._used_checks = 0
             self._in_use &= now_s - self._used_s < self.idle_s
+        if gpu is None and self._in_use:
+            return [StopReason("the GPU load of other programs cannot be read (--when-idle)")]
         return [StopReason(f"waiting until nobody has used this machine for {self.idle_s / 60:g} min")] * self._in_use
 
 
@@ -208,8 +211,17 @@ def rules_for(config: OwnerConfig, folder: Path, slots: Sequence[DeviceSlot], se
     if config.max_memory is not None:
         rules.append(MemoryRule(config.max_memory))
     if config.when_idle is not None:
-        rules.append(IdleRule(60 * config.when_idle, ForeignUsage().look))
+        rules.append(IdleRule(60 * config.when_idle, _usage_reader(local)))
     return rules
+
+
+def _usage_reader(slots: Sequence[DeviceSlot]) -> Callable[[], Usage]:
+    """Return a reader of other programs' load. Raises LocalError if a game on one of our GPUs would go unnoticed."""
+    usage = ForeignUsage(partial(used_by_others, required=[slot.gpu_id for slot in slots if slot.kind == "cuda"]))
+    if usage.look().card is None:
+        fix = "leave out --when-idle (`up --reset` forgets it), and use --hours or `cyxnode pause`"
+        raise LocalError("NVML does not report which programs use the GPU", field="when-idle", fix=fix)
+    return usage.look
 
 
 def _sensor_readers(

@@ -70,11 +70,7 @@ class Juror:
 
     def active_verifications(self) -> list[Verification]:
         """Return the open verifications, except those that wait for the owner or for other programs."""
-        return [
-            verification
-            for verification in self.verifications.values()
-            if not self.capacity.obstacle(verification.contract.terms)
-        ]
+        return [verification for verification in self.verifications.values() if not verification.postponement.obstacle]
 
     def needs_device(self) -> bool:
         """Return whether a verification is computing, or waits for memory that the node's own jobs hold."""

@@ -27,25 +27,38 @@ class Postponement:
     terms: Terms
     timeout: trio.CancelScope = field(default_factory=trio.CancelScope)
     reason: str = ""
+    _cpu_fallback: bool = True
+
+    @property
+    def obstacle(self) -> str:
+        """Why the owner or other programs prevent the verification, or an empty string."""
+        return self.capacity.obstacle(self.terms, cpu_fallback=self._cpu_fallback)
 
     async def wait_for_capacity(self) -> None:
         """Wait until the owner and other programs leave enough memory."""
-        while obstacle := self.capacity.obstacle(self.terms):
+        while obstacle := self.obstacle:
             with self._postponed(obstacle), trio.move_on_after(CAPABILITY_CHECK_S):
                 await self.capacity.changed.wait()
 
-    async def run(self, compute: Callable[[], Awaitable[T]]) -> T:
-        """Return the result of `compute`, which starts over after a pause or a lack of memory."""
+    async def run(self, compute: Callable[[], Awaitable[T | None]]) -> T | None:
+        """Return the result of `compute`, which starts over after a pause or a lack of memory.
+
+        `compute` returns None if its paid time runs out. If the CPU stood in for the GPU, the GPU gets another try.
+        """
         delay_s, max_delay_s = BUSY_DEVICE_RETRY_S
         while True:
             await self.wait_for_capacity()
+            is_fallback = bool(self.capacity.obstacle(self.terms, cpu_fallback=False))
             try:
                 async with plain_nursery() as nursery:
                     nursery.start_soon(self._cancel_at_pause, nursery.cancel_scope, self.capacity.paused_gpus)
                     result = await compute()
                     nursery.cancel_scope.cancel()
-                    return result
+                    if result is not None or not is_fallback:
+                        return result
+                    self._cpu_fallback = False
             except DeviceBusy as error:
+                self._cpu_fallback &= not is_fallback
                 with self._postponed(str(error)), trio.move_on_after(max_delay_s):
                     await trio.sleep(delay_s)
                     while not self.capacity.has_free_memory(self.terms):  # noqa: ASYNC110 -- no event reports this

@@ -69,6 +69,12 @@ class OllamaLoaded(ServerLoaded):
         async with open_ollama(record.server) as backend:
             return await backend.in_memory(record.server_model, num_ctx_of(record.manifest)) is False
 
+    async def evict(self) -> None:
+        """Have the server unload the model, which frees its VRAM."""
+        record = self._registered.record
+        async with open_ollama(record.server, silence_max_s=MODEL_POLL_TIMEOUT_S) as backend:
+            await backend.unload(record.server_model)
+
     async def reload(self) -> None:
         """Have the server load the model, and wait until it has."""
         record = self._registered.record

@@ -44,14 +44,17 @@ class Nvml:
 
     NVML_TEMPERATURE_GPU = 0
 
+    NVML_ERROR_NOT_FOUND = 6
+
     class NVMLError(Exception):
-        pass
+        value = 3  # not supported
 
     def __init__(self, cards: int) -> None:
         self.cards, self.opened = cards, 0
         self.nvmlDeviceGetCount = lambda: cards
         self.nvmlDeviceGetHandleByIndex = lambda index: index
         self.nvmlSystemGetDriverVersion = lambda: b"550.1"
+        self.nvmlDeviceGetUUID = lambda card: f"GPU-{card}"
         self.nvmlDeviceGetName = lambda card: f"card {card}"
         self.nvmlDeviceGetMemoryInfo = lambda card: SimpleNamespace(total=100, used=40)
         self.nvmlDeviceGetUtilizationRates = lambda card: SimpleNamespace(gpu=75)
@@ -83,10 +86,19 @@ def test_cards_tell_what_they_can(monkeypatch: pytest.MonkeyPatch) -> None:
     assert first == gpus.GpuReading("card 0", 100, 40, 0.75, 60, 90.0)
     assert (second.celsius, second.watts, second.memory_bytes) == (None, None, 100)
     assert gpus.driver_version() == "550.1"
-    assert gpus.used_by_others({1}, 5) == 0.3 and gpus.used_by_others({1, 2}, 5) == 0.0
     assert not driver.opened
 
 
 def test_without_a_driver_there_are_no_cards(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "pynvml", Nvml(0))
     assert (gpus.read_gpus(), gpus.driver_version(), gpus.used_by_others((), 5)) == ((), "unknown", 0.0)
+
+
+def test_an_unsupported_query_never_counts_as_idle(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "pynvml", Nvml(2))
+    assert gpus.used_by_others({1, 2}, 5, ["GPU-0"]) == 0.75, "the whole load of the GPU that is not ours"
+    assert gpus.used_by_others({1, 2}, 5, ["GPU-1"]) is None
+    monkeypatch.setattr(Nvml.NVMLError, "value", Nvml.NVML_ERROR_NOT_FOUND)
+    assert [gpus.used_by_others(pids, 5, ["GPU-1"]) for pids in ({1}, {1, 2})] == [0.3, 0.0]
+    monkeypatch.setitem(sys.modules, "pynvml", Nvml(0))
+    assert gpus.used_by_others((), 5, ["GPU-0"]) is None

@@ -1,0 +1,1 @@
+"""Keeps a desktop awake while it has work, and frees its GPUs before it sleeps."""
