@@ -62,7 +62,8 @@ class Desktop:
         if not can_work:
             return False
         weights = node.data.weights
-        return bool(node.bidder.active_leases or node.worker.runs or any(map(weights.progress, weights.reservations)))
+        is_downloading = any(map(weights.progress, weights.reservations))
+        return is_downloading or bool(node.bidder.active_leases or node.worker.runs or node.queued.jobs)
 
     async def prepare_for_sleep(self) -> None:
         """Pause all jobs. One that cannot save its checkpoint in time is killed, and later resumes from its last."""

@@ -103,7 +103,8 @@ async def open_bus(name: Literal["SYSTEM", "SESSION"]) -> AsyncIterator[Bus]:
     if sys.platform != "linux":
         raise BusError("this system has no logind")
     # jeepney leaks its socket if it is cancelled while it connects.
-    with _translated_errors(), trio.fail_after(CONNECT_TIMEOUT_S, shield=True):
+    with _translated_errors(), trio.fail_after(CONNECT_TIMEOUT_S) as scope:
+        scope.shield = True
         connection = await open_dbus_connection(name, enable_fds=True)
     async with connection:
         try:

@@ -100,6 +100,15 @@ async def test_a_text_is_cut_for_an_embedding_only_on_request(ollama: str, tmp_p
             await answer(registry, " word" * 600, dimensions=384)
 
 
+async def test_a_pause_unloads_the_model(ollama: str, tmp_path: Path) -> None:
+    async with registry_with(tmp_path, ollama, "native") as registry:
+        await answer(registry, FRANCE)
+        assert "smol" in run_ollama(tmp_path, ollama, "ps")
+        registry.set_paused(True)
+        await registry.unload_idle()
+        until(lambda: "smol" not in run_ollama(tmp_path, ollama, "ps"), "the model is unloaded")
+
+
 def test_ollamas_command_uses_a_gateway_whose_nodes_use_ollama(ollama: str, tmp_path: Path) -> None:
     options = ("--from", f"{ollama}/v1", "--no-key", "--json", "--until-stdin-closes", "--listen", "127.0.0.1:0")
     with started(tmp_path, "gateway", "--local", *options, log=tmp_path / "gateway.log") as process:

@@ -176,7 +176,7 @@ def test_when_idle_waits_at_the_start_and_does_not_mind_a_moment():
     usage = [Usage(0.02, 0.0)]
     rule = rules.IdleRule(60.0, lambda: usage[0])
     assert rule.check(0) and rule.check(59) and not rule.check(60)
-    for start, used in ((100, Usage(0.0, 0.9)), (1_000, Usage(0.5, 0.0))):
+    for start, used in ((100, Usage(0.0, 0.9)), (1_000, Usage(0.5, 0.0)), (2_000, Usage(0.0, None))):
         usage[0] = used
         assert [bool(rule.check(start + index)) for index in range(3)] == [False, False, True]
         usage[0] = Usage(0.0, 0.0)

@@ -31,7 +31,7 @@ class GamingPc(SimulatedCompute):
     async def judge(self, *arguments):
         self.processes += 1
         try:
-            await trio.sleep(60)
+            await trio.sleep(60 if self.spare_mb else 10 * HOUR)
             if not self.slots[0].vram_mb:
                 raise DeviceBusy("out of memory")
             return await super().judge(*arguments)
@@ -58,7 +58,7 @@ def run_own_job(juror, is_taken):
 
 async def start_judging(world):
     world["worker"].node.worker.policy.members = MemberList()
-    deal = await world.start(min_jury=1, follow=False, judging_slots=1_500)
+    deal = await world.start(min_jury=1, follow=False, judging_slots=2_000)
     await trio.sleep(UNITS + 30)
     assert world["juror0"].compute.processes == 1
     return deal
@@ -73,7 +73,7 @@ async def test_a_claim_waits_beyond_its_judging_time_for_a_taken_gpu(autojump_cl
         take_gpu(juror, True)
         await trio.sleep(0.1)
         assert juror.compute.processes == (take_gpu is not pause)
-        await trio.sleep(HOUR)
+        await trio.sleep(HOUR / 2)
         assert deal.contract.paid_units == 0
         assert juror.node.juror.needs_device() == (take_gpu is run_own_job)
         take_gpu(juror, False)
@@ -100,6 +100,17 @@ async def test_no_claim_is_made_while_the_only_juror_has_no_gpu(autojump_clock, 
         assert not world.sent(Claim)
         take_gpu(world["juror0"], False)
         assert (await deal.closed()).paid_units == UNITS
+
+
+async def test_a_cpu_that_is_too_slow_leaves_the_verdict_to_the_gpu(autojump_clock):
+    async with open_deals(1, GamingPc) as world:
+        world["juror0"].compute.cpu_mb = 8_000
+        play(world["juror0"], True)
+        deal = await start_judging(world)
+        await trio.sleep(HOUR / 2)
+        play(world["juror0"], False)
+        assert (await deal.closed()).paid_units == UNITS
+        assert len(world.sent(Claim)) == 1
 
 
 def test_the_cpu_replaces_a_taken_gpu_only_in_the_standard_pools():
