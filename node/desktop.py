@@ -67,6 +67,7 @@ class Desktop:
 
     async def prepare_for_sleep(self) -> None:
         """Pause all jobs. One that cannot save its checkpoint in time is killed, and later resumes from its last."""
+        self.node.worker.is_sleeping = True
         with trio.move_on_after(CHECKPOINT_TIMEOUT_S):
             await self.enforcer.release_device(SLEEP_REASON)
         self._apply_pauses()
@@ -81,6 +82,7 @@ class Desktop:
         for runner in self.devices.runners:
             runner.unblock_gpu()
         self.enforcer.reclaim_device(SLEEP_REASON)
+        self.node.worker.is_sleeping = False
 
     async def _follow_pauses(self) -> None:
         while True:

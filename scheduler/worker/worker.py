@@ -58,6 +58,7 @@ class Worker:
     free_stake: FreeStake = fixed_stake
     starts_small: bool = False  # see `ContractRun`
     is_audit: Callable[[bytes], bool] = lambda order: False
+    is_sleeping: bool = False  # The machine is about to sleep, so it could not serve the jurors of a hand-over.
     runs: dict[JobId, ContractRun] = field(default_factory=dict)
     queue: JobQueue = field(init=False)
     _paused: Mapping[str, str] = field(default_factory=dict)
@@ -112,7 +113,7 @@ class Worker:
             turn.is_frozen = any(name in frozen for name in turn.slots)
             turn.was_interrupted |= turn.is_frozen
             is_newly_paused = not turn.pause_reason and any(name in paused for name in turn.slots)
-            can_move = not turn.has_queue and run.progress.is_buyer_following
+            can_move = not turn.has_queue and run.progress.is_buyer_following and not self.is_sleeping
             if is_newly_paused and turn.holds_device and (can_move or not run.can_pause):
                 run.hand_over(PAUSED)
         self._set_paused(paused)
