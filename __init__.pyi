@@ -5,9 +5,13 @@ from .client.record.entries import DataSource as DataSource
 from .client.record.entries import RunEvent as RunEvent
 from .client.record.entries import RunSettings as RunSettings
 from .client.record.reader import RecordedRun as RecordedRun
+from .client.requester.activity import JobActivity as JobActivity
 from .client.requester.client import AsyncClient as AsyncClient
 from .client.requester.client import Client as Client
 from .client.requester.estimate import Estimate as Estimate
+from .client.requester.queue import NetworkQueue as NetworkQueue
+from .client.requester.queue import ProviderQueue as ProviderQueue
+from .client.requester.queue import QueuedJob as QueuedJob
 from .client.requester.result import Result as Result
 from .client.requester.session import Balance as Balance
 from .client.requester.summary import JobSummary as JobSummary
@@ -62,14 +66,18 @@ __all__ = [
     "ExportedModel",
     "FailedClaim",
     "Job",
+    "JobActivity",
     "JobSummary",
     "LocalError",
     "LocalNetwork",
     "Measured",
     "Money",
+    "NetworkQueue",
     "PaidUnits",
     "PredictJob",
     "Predictions",
+    "ProviderQueue",
+    "QueuedJob",
     "Recipe",
     "RecordedRun",
     "RemoteError",

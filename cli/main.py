@@ -40,6 +40,7 @@ COMMAND_GROUPS = {
         "finetune": ("submit.finetune:finetune", "Fine-tune a language model on conversations, with LoRA."),
         "submit": ("submit.train:submit", "Submit a training, prediction or inference job."),
         "job": ("job.job:job", "List, watch and cancel jobs, and download their results."),
+        "queue": ("job.queue:queue", "Show whose job runs where, who is next, and when."),
         "export": ("models.export:export", "Merge an adapter into its model, for transformers or GGUF."),
         "data": ("data.data:data", "Store, inspect and export named datasets."),
         "chat": ("chat.chat:chat", "Chat with a model on the network."),

@@ -10,3 +10,13 @@ BUFFERED_EVENTS_MAX = 10_000  # events buffered per job for later readers
 FOLLOWED_MAX = 64  # finished jobs whose events stay in memory
 ACCOUNTS_READ_TIMEOUT_S = 15.0  # how long a command that shows costs waits for the chain
 COPIED_RECORDS_MAX_BYTES = 256 * 1024**2  # the largest dataset in memory that is copied for reruns
+ID_SHOWN = 10  # length of an abbreviated job id, which is still enough to look the job up
+# Surveys of a network and its queues
+QUEUE_TIMEOUT_S = 4.0  # for a provider to list its queue
+QUEUE_CACHE_TTL_S = 2.0  # how long a session reuses the providers' answers
+SURVEY_TIMEOUT_S = 3.0  # for one peer
+MEMBERS_DIALLED_MAX = 32  # per survey; the other members are known from their replies
+MEMBERS_MAX = 256  # members that are stored and shown
+MEMBER_ADDRESSES_KEPT = 4
+MEMBER_KEPT_MS = 30 * 86_400_000  # how long a silent member is listed as missing
+UNSTAKED_KEPT_MS = 3_600_000  # replaces MEMBER_KEPT_MS for a key that was never seen with stake

@@ -41,6 +41,7 @@ def bought_row(summary: JobSummary, identity: str) -> JobRow:
         kind=summary.kind,
         status="detached" if summary.left else _status(summary.status, verified=is_verified),
         active=summary.completed_at_ms is None and not summary.left,
+        activity=None if summary.activity.state in ("ended", "unknown") else summary.activity,
         verification=summary.verification,
         reason=summary.waiting
         or summary.reason

@@ -98,6 +98,7 @@ class HomeReader:
         stopped = {identity.address for identity in status.identities if identity.is_node and identity.running is None}
         members = tuple(replace(row, state="missing") if row.node in stopped else row for row in network.members)
         network = replace(network, members=members)
+        status = replace(status, jobs=watcher.with_activities(status.jobs))
         headlines = outages(status.identities, network.problems)
         return replace(status, network=network, outages=headlines, live=watcher.is_fresh and not headlines)
 

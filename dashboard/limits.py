@@ -16,16 +16,10 @@ CHAIN_TIMEOUT_S = 5.0  # for `cyxnode status` and `wallet balance`, which resume
 CHAIN_SILENT_S = 10.0  # a running node reports a chain read that takes longer than this
 # Watching the network
 SURVEY_INTERVAL_S = 4.0  # while the dashboard is open
-SURVEY_TIMEOUT_S = 3.0  # for one peer
 SURVEY_FRESH_S = 20.0  # how long a survey is shown as live
 WATCH_LINGER_S = 30.0  # how long surveys continue after the last request
 JURORS_FRESH_S = 30.0
 OPEN_JOBS_READ_MAX = 8  # open jobs whose contracts are read per survey
-MEMBERS_DIALLED_MAX = 32  # per survey; the other members are known from their replies
-MEMBERS_MAX = 256  # members that are stored and shown
-MEMBER_ADDRESSES_KEPT = 4
-MEMBER_KEPT_MS = 30 * 86_400_000  # how long a silent member is listed as missing
-UNSTAKED_KEPT_MS = 3_600_000  # replaces MEMBER_KEPT_MS for a key that was never seen with stake
 ROSTER_INTERVAL_S = 60.0  # how often a running node saves the members that it hears from
 # Display
 SAMPLE_S = 10.0  # interval between samples of a slot's utilisation

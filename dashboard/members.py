@@ -7,9 +7,12 @@ from collections.abc import Collection, Mapping, Sequence
 
 from msgspec.structs import replace
 
+from ..client.network.roster import KnownMember
+from ..client.requester.activity import DELAYED_STATES, JobActivity
+from ..client.requester.job_state import contract_activity, with_next_command
+from ..client.requester.queue import ProviderQueue
 from ..protocol.contract.accounts import Contract
 from ..protocol.units import base58
-from .roster import KnownMember
 from .status import JobRow, MemberRow, MemberState, WaitingJob
 
 ID_CHARS = 8
@@ -69,6 +72,20 @@ def _short_ids(ids: Sequence[str]) -> dict[str, str]:
     return prefixes
 
 
+def with_activity(job: JobRow, contract: Contract | None, queues: Sequence[ProviderQueue], now_ms: int) -> JobRow:
+    """Add what the chain and the queues say about a detached job, or about one that the home's node works on."""
+    activities = (entry.activity for queue in queues for entry in queue.jobs if entry.job_id == job.job_id)
+    if job.role == "worked" and job.active:
+        return replace(job, activity=next(activities, None))
+    if job.status != "detached" or job.kind == "converse":
+        return job
+    activity = None if contract is None else contract_activity(contract, job.kind, job.started_at_ms, now_ms)
+    activity = activity or next(activities, job.activity)
+    if activity is None and any(queue.node == job.peer and queue.state == "offline" for queue in queues):
+        activity = JobActivity("worker offline")
+    return job if activity is None else replace(job, activity=with_next_command(activity, job.job_id))
+
+
 def waiting_job(job: JobRow, contract: Contract | None, members: Mapping[str, MemberRow]) -> WaitingJob:
     """Describe what an open job is waiting for.
 
@@ -79,6 +96,8 @@ def waiting_job(job: JobRow, contract: Contract | None, members: Mapping[str, Me
     if contract is not None and contract.closed:
         waits_for = "its result to be downloaded" if job.role == "bought" else waits_for
         nodes = []
+    elif job.activity is not None and job.activity.state in DELAYED_STATES:
+        waits_for = f"its worker: {job.activity}"
     elif contract is not None and contract.claim is not None and contract.claim.jury:
         waits_for = "a majority of its jurors to approve an instalment"
         nodes = [*map(base58, contract.claim.jury)]

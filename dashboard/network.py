@@ -7,7 +7,7 @@ needs no node. Chain, bootstrap node and members are asked independently, since 
 from __future__ import annotations
 
 import math
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -16,22 +16,26 @@ import structlog
 import trio
 
 from ..client.config import load_config
-from ..client.network.admission import NotAMember, gate_of
+from ..client.network.admission import NotAMember
 from ..client.network.membership import joined_invite
+from ..client.network.observer import open_observer
+from ..client.network.roster import KnownMember, load_roster, remember
+from ..client.network.survey import PeerSurvey, heard_members, read_contracts, read_jurors, survey_peers
 from ..client.profile import DEFAULT_RPC, program_id
+from ..client.requester.queue import ProviderQueue, ask_providers
 from ..client.seeds import SeedSources, seeds
-from ..client.world import SystemClock, SystemRandomness
+from ..client.world import SystemClock
 from ..ledger.client.http import open_http_rpc
 from ..ledger.client.ledger import LedgerClient
 from ..protocol.contract.accounts import Contract
 from ..protocol.envelope.identity import KeyPair
 from ..protocol.errors import CyxError, LocalError
 from ..protocol.limits.shared import DEAD_AFTER_MS
+from ..protocol.messages.queue import QueueList
 from ..protocol.ports.ledger import Ledger
 from ..protocol.ports.machine import Clock
 from ..protocol.units import JobId, NodeId, base58, parse_id
 from ..scheduler.peers.service import PresenceService
-from ..scheduler.wire.wire import Wire
 from .earnings import run_in_thread
 from .limits import (
     CHAIN_TIMEOUT_S,
@@ -42,11 +46,9 @@ from .limits import (
     SURVEY_INTERVAL_S,
     WATCH_LINGER_S,
 )
-from .members import member_rows, waiting_job
+from .members import member_rows, waiting_job, with_activity
 from .releases import incompatibility, release_warnings, with_releases
-from .roster import KnownMember, load_roster, remember
 from .status import Diagnosis, JobRow, MemberRow, NetworkStatus
-from .survey import PeerSurvey, heard_members, read_contracts, read_jurors, survey_peers
 
 RESTART = "If it is a private network, its founder starts it with `cyxnode network run`."
 NO_NETWORK = Diagnosis(
@@ -72,6 +74,8 @@ class NetworkWatcher:
     ledger: Ledger | None = None
     last_rpc: str = field(default="", repr=False)  # an identity's last endpoint, for a home without settings
     own_addresses: tuple[str, ...] = ()  # addresses of the home's running nodes, if it has no bootstrap node
+    own_queue: Callable[[], QueueList] | None = None  # the queue of this process's node, which cannot dial itself
+    _queues: tuple[ProviderQueue, ...] = ()
     _jobs: Sequence[JobRow] = ()
     _name: str = ""
     _members: tuple[MemberRow, ...] = ()
@@ -98,8 +102,15 @@ class NetworkWatcher:
             problems=self._problems,
             warnings=self._warnings,
             members=self._members,
-            jobs=tuple(waiting_job(job, contracts.get(job.job_id), members) for job in open_jobs),
+            jobs=tuple(waiting_job(job, contracts.get(job.job_id), members) for job in self.with_activities(open_jobs)),
+            queues=self._queues if self._members else (),
         )
+
+    def with_activities(self, jobs: Sequence[JobRow]) -> tuple[JobRow, ...]:
+        """Return the rows with what the last survey has found out about their jobs."""
+        contracts = {base58(job): contract for job, contract in self._contracts.items()}
+        now_ms = self._clock.unix_ms()
+        return tuple(with_activity(job, contracts.get(job.job_id), self._queues, now_ms) for job in jobs)
 
     @property
     def is_fresh(self) -> bool:
@@ -234,15 +245,9 @@ class NetworkWatcher:
 
     async def _observe(self, stack: AsyncExitStack, genesis: bytes, program: bytes) -> PresenceService:
         """Return an observer with a temporary key, which stays connected between surveys until `stack` closes."""
-        from ..p2p.transport import Libp2pTransport
-
         if self._observer is None or self._observer.wire.genesis != genesis:
             await stack.aclose()
-            key = KeyPair.generate()
-            gate = gate_of(self.home, key.node_id, program, temporary=True)
-            transport = await stack.enter_async_context(Libp2pTransport(key, gate=gate).run())
-            wire = Wire(transport, key, genesis, SystemClock(), members=transport.members)
-            self._observer = PresenceService(wire, SystemRandomness(), (), None)
+            self._observer = await stack.enter_async_context(open_observer(self.home, genesis, program))
             stack.callback(setattr, self, "_observer", None)
         self._observer.state.staked = frozenset(self._jurors)
         self._observer.state.pass_time(self._observer.wire.clock.monotonic_ms())
@@ -258,6 +263,7 @@ class NetworkWatcher:
         members = [member for member in roster.members if presence.cell.holds(NodeId(member.node))]
         # If the chain has not been read, fall back on the members last known to have stake.
         jurors = self._jurors.keys() if self._genesis else {member.node for member in members if member.staked}
+        self._queues = await ask_providers(presence, members, self.own_queue) if presence.wire.members.has_list else ()
         return member_rows(members, online, jurors, is_connected=peers.answered)
 
 

@@ -12,6 +12,9 @@ from typing import Literal
 from msgspec import Struct
 from msgspec.structs import astuple
 
+from ..client.network.roster import DeviceRow
+from ..client.requester.activity import JobActivity
+from ..client.requester.queue import ProviderQueue
 from ..protocol.evidence.verification import Verification
 from ..protocol.loss_curve import LossCurve
 
@@ -117,6 +120,7 @@ class JobRow(Struct, frozen=True, kw_only=True):
     active: bool = False
     reason: str = ""
     waits_for: str = ""  # while it is open
+    activity: JobActivity | None = None  # what an open job is doing, if that is known
     verification: Verification | None = None  # of a bought job
     peer: str = ""  # the worker of a bought job, else its buyer
     started_at_ms: int = 0
@@ -215,17 +219,6 @@ class Spending(Struct, frozen=True):
         return Spending(*(a + b for a, b in zip(astuple(self), astuple(other), strict=True)))
 
 
-class DeviceRow(Struct, frozen=True, kw_only=True):
-    """A member's slots with the same kind of device. `memory_mb` is what one of them has for jobs."""
-
-    kind: str
-    name: str
-    slots: int
-    memory_mb: int
-    busy: int = 0
-    paused: int = 0
-
-
 class MemberRow(Struct, frozen=True, kw_only=True):
     """A provider of the network. It chose its `name` itself, so only `node` and `short_id` tell two of them apart.
     `devices` is empty for a registered juror that this home has never heard."""
@@ -263,6 +256,7 @@ class NetworkStatus(Struct, frozen=True, kw_only=True):
     warnings: tuple[Diagnosis, ...] = ()  # Unlike problems, these do not mean that the network is down.
     members: tuple[MemberRow, ...] = ()
     jobs: tuple[WaitingJob, ...] = ()
+    queues: tuple[ProviderQueue, ...] = ()  # Empty on a network without a member list.
 
 
 class Status(Struct, frozen=True, kw_only=True):

@@ -81,6 +81,7 @@ MODEL_INFO_ROUTES: dict[tuple[str, str], ModelInfoEndpoint] = {
 }
 JobEndpoint = Callable[[looking.VisibleJobs, Request], Awaitable[ASGIApp]]
 JOB_ROUTES: dict[tuple[str, str], JobEndpoint] = {
+    ("GET", "/v1/queue"): looking.show_queue,
     ("GET", "/v1/jobs"): looking.list_jobs,
     ("GET", "/v1/jobs/{name}"): looking.show_job,
     ("DELETE", "/v1/jobs/{name}"): looking.cancel_job,

@@ -102,7 +102,8 @@ def _contract_line(job: JobRow) -> str:
 def _job_row(job: JobRow) -> tuple[str, ...]:
     name = job.name or job.what
     validation = [point[2] for point in job.curve if point[2] is not None]
-    progress = f" {100 * job.progress:.0f} %" if job.status == "running" and job.progress else ""
+    state = job.status if job.activity is None or job.activity.state == "running" else job.activity.state
+    progress = f" {100 * job.progress:.0f} %" if state == "running" and job.progress else ""
     is_unverified = job.verification is not None and job.verification.verdict == NOT_VERIFIED
     if job.role == "bought":
         amount = "unknown" if job.cost_micro_cyx is None else _format_signed(-job.cost_micro_cyx)
@@ -113,7 +114,7 @@ def _job_row(job: JobRow) -> tuple[str, ...]:
         job.identity,
         job.role,
         name if len(name) <= NAME_WIDTH else name[: NAME_WIDTH - 1] + "…",
-        job.status + progress + (f", {NOT_VERIFIED}" if is_unverified else ""),
+        state + progress + (f", {NOT_VERIFIED}" if is_unverified else ""),
         _sparkline(validation if len(validation) > 2 else [point[1] for point in job.curve]),
         f"{datetime.fromtimestamp(job.started_at_ms / 1_000):%m-%d %H:%M}",
         amount,

@@ -67,10 +67,11 @@ def updated_job_index(
             for job_log in jobs
             if not job_log.account.is_final and (job_log.ended or not job_index.running(job_log))
         ]
-        if not stale_jobs or job_index.journal is None:
-            yield job_index, jobs
+        if job_index.journal is not None and (stale_jobs or not all(job_log.ended for job_log in jobs)):
+            rpc = rpc or current_rpc(job_index.folder.parent, last_endpoint(job_index.journal))
+        if not stale_jobs:
+            yield replace(job_index, rpc=rpc or ""), jobs
             return
-        rpc = rpc or current_rpc(job_index.folder.parent, last_endpoint(job_index.journal))
     if archived := [job_log for job_log in stale_jobs if job_log.archived is not None]:
         from ...client.legacy.unfinished_jobs import conclude_jobs
 
@@ -85,7 +86,7 @@ def updated_job_index(
     if problem and any(job_log.account.started and (job_log.ended or not caller_reads_chain) for job_log in stale_jobs):
         click.echo(f"open contracts are shown as they were last read from the chain: {plain(problem)}", err=True)
     with open_job_index(home, name) as job_index:
-        yield job_index, select(job_index)
+        yield replace(job_index, rpc=rpc or "", chain_problem=problem if stale_jobs else ""), select(job_index)
 
 
 def account_for(profile: Profile, bootstrap: SeedSources, job_log: JobLog) -> Account:
@@ -96,8 +97,8 @@ def account_for(profile: Profile, bootstrap: SeedSources, job_log: JobLog) -> Ac
 
 def show_session(account: Account, work: Callable[[JobSession], Awaitable[T]], job_log: JobLog) -> T:
     """Run `work` in a job session and show its events on the terminal. Ctrl-C leaves the job running."""
+    from ...client.limits import ID_SHOWN
     from ...client.requester.session import open_session
-    from ...client.requester.summary import ID_SHOWN
     from ..submit.render import JobView
 
     async def run_with_view() -> T:

@@ -1,7 +1,8 @@
-"""Finds out what a job that no process follows is waiting for."""
+"""Finds out what the jobs that no process follows are doing."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 import click
@@ -13,47 +14,64 @@ from ...protocol.units import base58
 
 if TYPE_CHECKING:
     from ...client.account import Account
+    from ...client.requester.activity import JobActivity
     from ...client.requester.explanation import OnChain
     from ...client.requester.job_index import JobIndex
     from ...scheduler.buyer.log.job_log import JobLog
-    from ...scheduler.buyer.log.waits import Wait
 
-WORKER_ASKED_S = 15.0  # the time for joining the network and asking the worker
+WORKER_ASKED_S = 15.0  # the time for joining the network and asking the workers
 
 
-def read_detached_state(job_index: JobIndex, job_log: JobLog, rpc: str | None, program: str | None) -> OnChain | None:
-    """Return the on-chain state of an unfinished job, and update `job_log.wait` in memory.
-
-    Only the worker knows whether an open claim was refused, so the network is joined if there is such a claim.
-    """
-    from ...client.account import find_account
-    from ...client.network.membership import current_rpc
+def read_chain_state(job_index: JobIndex, job_log: JobLog, rpc: str | None, program: str | None) -> OnChain | None:
+    """Return the on-chain state of an unfinished job, and update `job_log.wait` in memory."""
+    from ...client.requester.explanation import OnChain
     from ...client.requester.job_index import ask_chain
-    from ...scheduler.buyer.log.costs import last_endpoint
     from ...scheduler.buyer.log.waits import NO_JURORS, REFUSED
 
-    home = job_index.folder.parent
-    if job_log.ended or not (rpc := rpc or current_rpc(home, last_endpoint(job_log.journal))):
+    if job_log.ended or not (rpc := job_index.rpc or rpc):
         return None
+    if job_index.rpc and job_index.chain_problem:
+        return OnChain(fault=job_index.chain_problem)
     chain = trio.run(ask_chain, rpc, program, job_log)
-    if chain is None or chain.fault:
-        return chain
-    if job_log.wait is None or job_log.wait.stage in (NO_JURORS, REFUSED):
+    if chain is not None and not chain.fault and (job_log.wait is None or job_log.wait.stage in (NO_JURORS, REFUSED)):
         job_log.wait = chain.wait
-    if chain.contract is not None and chain.contract.claim is not None and (job_index.folder / "key.json").is_file():
-        program = program or base58(job_log.jobs[-1].program)
-        try:
-            account = find_account(home=home, name=job_index.folder.name, rpc=rpc, program=program, faucet=False)
-            job_log.wait = trio.run(_ask_worker, account, job_log) or chain.wait
-        except (CyxError, trio.TooSlowError) as error:
-            cause = plain(str(error)) or "the worker did not answer"
-            click.echo(f"warning: the jurors' verdicts on the open claim are unknown: {cause}", err=True)
     return chain
 
 
-async def _ask_worker(account: Account, job_log: JobLog) -> Wait | None:
+def read_reports(job_index: JobIndex, job_logs: Sequence[JobLog], program: str | None) -> dict[int, JobActivity]:
+    """Ask the workers of the detached jobs among `job_logs`, and return their reports by job number.
+
+    The network is joined only if there is such a job. A wait for jurors or a refusal also updates `JobLog.wait`.
+    """
+    from ...client.account import find_account
+    from ...client.requester.activity import JobActivity
+    from ...client.requester.job_state import needs_report
+
+    folder = job_index.folder
+    job_logs = [job_log for job_log in job_logs if needs_report(job_log) and not job_index.running(job_log)]
+    cause = "the chain cannot be read" if job_index.chain_problem else "its worker could not be asked"
+    reports = {job_log.number: JobActivity("unknown", cause) for job_log in job_logs}
+    if job_logs and not job_index.chain_problem and (folder / "key.json").is_file():
+        program = program or base58(job_logs[0].jobs[-1].program)
+        try:
+            account = find_account(
+                home=folder.parent, name=folder.name, rpc=job_index.rpc, program=program, faucet=False
+            )
+            trio.run(_ask_workers, account, job_logs, reports)
+        except (CyxError, trio.TooSlowError) as error:
+            click.echo(f"warning: a worker could not be asked: {plain(str(error)) or 'no answer'}", err=True)
+    return reports
+
+
+async def _ask_workers(account: Account, job_logs: Sequence[JobLog], reports: dict[int, JobActivity]) -> None:
+    from ...client.requester.activity import DELAYED_STATES
     from ...client.requester.session import open_session
+    from ...client.requester.worker_reports import ask_workers
 
     with trio.fail_after(WORKER_ASKED_S):
         async with open_session(account) as session:
-            return await session.service.decisions.wait_of(job_log)
+            reports.update(await ask_workers(session.service.presence, job_logs))
+            for job_log in job_logs:
+                report = reports[job_log.number]
+                if job_log.verification.jury and report.progress is not None and report.state not in DELAYED_STATES:
+                    job_log.wait = await session.service.decisions.wait_of(job_log) or job_log.wait

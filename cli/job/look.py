@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Callable
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +20,7 @@ from ...client.limits import JOBS_LISTED_MAX
 from ...protocol.errors import LocalError
 from ..options.settings import Command, home_option, name_option, program_option, rpc_option
 from .accounts import endpoint_options, given_rpc, updated_job_index
-from .detached import read_detached_state
+from .detached import read_chain_state, read_reports
 
 JOBS_LISTED = 20
 
@@ -50,17 +50,21 @@ def now_unix_ms() -> int:
 )
 @endpoint_options
 def list_jobs(home: Path, name: str, as_json: bool, limit: int, rpc: str | None, program: str | None) -> None:
-    """List this buyer's jobs, newest first."""
+    """List this buyer's jobs, newest first, with what each is doing and the command that it needs next."""
     from ...client.requester.summary import summarise
-    from .text import show_list, wide_console
+    from .text import list_lines
 
     with updated_job_index(home, name, rpc, program, lambda job_index: job_index.latest(limit)) as (job_index, jobs):
-        summaries = [summarise(job_log, running=job_index.running(job_log)) for job_log in jobs]
+        reports = read_reports(job_index, jobs, program)
+        summaries = [
+            summarise(job_log, running=job_index.running(job_log), report=reports.get(job_log.number))
+            for job_log in jobs
+        ]
     if as_json:
         for summary in summaries:
             click.echo(json.dumps(with_standard_keys(asdict(summary))))
     elif summaries:
-        show_list(wide_console(), summaries)
+        click.echo("\n".join(list_lines(summaries)))
         if len(summaries) == limit:
             click.echo(f"older ones: --limit {min(JOBS_LISTED_MAX, 10 * limit)}", err=True)
     else:
@@ -86,7 +90,8 @@ def status(job_id: str, home: Path, name: str, as_json: bool, rpc: str | None, p
         running = job_index.running(job_log)
         files = job_index.results(job_log)
         if not running and job_log.verification.jury:
-            read_detached_state(job_index, job_log, rpc, program)
+            read_chain_state(job_index, job_log, rpc, program)
+    report = read_reports(job_index, [job_log], program).get(job_log.number)
     record = job_index.record(job_log)
     try:
         run_fields = record_json(record)
@@ -94,7 +99,7 @@ def status(job_id: str, home: Path, name: str, as_json: bool, rpc: str | None, p
         click.echo(f"warning: {error}", err=True)
         record = None
         run_fields = record_json(None)
-    summary = summarise(job_log, running=running, record=record)
+    summary = summarise(job_log, running=running, record=record, report=report)
     if as_json:
         paths = {label: files.get(label, "") for label in RESULT_FILES}
         click.echo(json.dumps({**with_standard_keys(asdict(summary)), **paths, **run_fields}))
@@ -121,14 +126,16 @@ def explain(job_id: str, home: Path, name: str, as_json: bool, rpc: str, program
     ) as selection:
         job_index, (job_log,) = selection
         running = job_index.running(job_log)
-    chain = None if running else read_detached_state(job_index, job_log, rpc, program)
+    chain = None if running else read_chain_state(job_index, job_log, rpc, program)
+    report = read_reports(job_index, [job_log], program).get(job_log.number)
     now_ms = now_unix_ms()
     if job_log.archived is not None:
         from ...client.legacy import jobs
+        from ...client.requester.job_state import job_activity
 
-        explanation = jobs.explain(job_log)
+        explanation = replace(jobs.explain(job_log), activity=job_activity(job_log, now_ms, running=False))
     else:
-        explanation = explain_job(job_log, now_ms, running=running, chain=chain)
+        explanation = explain_job(job_log, now_ms, running=running, chain=chain, report=report)
     if as_json:
         click.echo(json.dumps(explanation_json(job_log.name, explanation)))
     else:

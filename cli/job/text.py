@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from dataclasses import asdict
+from datetime import datetime
 from typing import Any
 
 from rich.console import Console
 from rich.table import Table
 
 from ...client.json_keys import with_standard_keys
+from ...client.limits import ID_SHOWN
+from ...client.requester.activity import JobActivity
 from ...client.requester.explanation import Explanation
 from ...client.requester.job_index import RESULTS
 from ...client.requester.progress import comparison_lines
-from ...client.requester.summary import ID_SHOWN, JobPart, JobSummary, PhaseSpan
-from ...common.text import elapsed_text, plain, unmarked, utc_text
+from ...client.requester.summary import JobPart, JobSummary, PhaseSpan
+from ...common.text import aligned, elapsed_text, plain, unmarked, utc_text
 from ...protocol.evidence.frozen.protocol1 import AuditedAward
 from ...protocol.units import base58, format_cyx
 from ...scheduler.buyer.log.job_log import JobLog
@@ -50,26 +53,38 @@ def wide_console() -> Console:
     return console if console.is_terminal else Console(width=WIDTH)
 
 
-def show_list(console: Console, jobs: list[JobSummary]) -> None:
-    """Print a table with one row per job."""
-    table = Table(box=None, padding=(0, 2, 0, 0))
+def list_lines(jobs: list[JobSummary]) -> list[str]:
+    """Return a table with one row per job. An open job's details and next command get a line below its row."""
     locked = ("locked (CYX)",) if any(summary.locked_micro_cyx for summary in jobs) else ()
-    for heading in ("id", "kind", "state", "submitted", "cost (CYX)", *locked, "what", "why"):
-        table.add_column(heading, justify="right" if heading.endswith("(CYX)") else "left", overflow="fold")
+    rows = [("id", "kind", "state", "submitted", "cost (CYX)", *locked, "what")]
     for summary in jobs:
-        state = f"{summary.status}, detached" if summary.left else summary.status
+        has_ended = summary.activity.state == "ended"
+        description = f"{summary.name}: {summary.what}" if summary.name else summary.what
         cells = (
             summary.job_id[:ID_SHOWN],
             summary.kind,
-            state,
-            format_time(summary.submitted_at_ms),
+            summary.status if has_ended else summary.activity.state,
+            f"{datetime.fromtimestamp(summary.submitted_at_ms / 1_000):%Y-%m-%d %H:%M}",
             _cost_cell(summary),
             *(format_cyx(summary.locked_micro_cyx) for _ in locked),
-            summary.what,
-            summary.reason,
+            f"{description} ({summary.reason})" if has_ended and summary.reason else description,
         )
-        table.add_row(*(unmarked(cell) for cell in cells))
-    console.print(table)
+        rows.append(cells)
+    heading, *job_lines = aligned(rows)
+    lines = [heading]
+    for summary, line in zip(jobs, job_lines, strict=True):
+        lines.append(line.rstrip())
+        if (activity := summary.activity).state != "ended":
+            remark = summary.reason if activity.state == "submitted" else summary.waiting
+            detail = remark if activity.state in ("waiting for a juror", "stopped") else ""
+            detail = detail or "; ".join(filter(None, [activity.detail, remark]))
+            command = "" if summary.waiting else f"({activity.next_command})"
+            lines.append(" " * (ID_SHOWN + 2) + f"{detail}  {command}".strip())
+    return [plain(line) for line in lines]
+
+
+def _state_text(activity: JobActivity, final_text: str) -> str:
+    return final_text if activity.state == "ended" else str(activity)
 
 
 def _cost_cell(summary: JobSummary) -> str:
@@ -92,12 +107,16 @@ def status_lines(summary: JobSummary, files: dict[str, str]) -> list[str]:
         money.append(("max cost", f"{format_cyx(summary.max_cost_micro_cyx)} CYX"))
     lines = [
         f"job id        {summary.job_id}",
-        f"status        {summary.status}{reason}",
+        f"status        {_state_text(summary.activity, summary.status + reason)}",
         f"result        {summary.result or '-'}",
         f"receipt       {files.get('receipt', '-')}",
         f"completed in  {duration}",
         f"cost          {cost}",
     ]
+    if summary.waiting:
+        lines.append(f"waiting       {summary.waiting}")
+    elif summary.activity.next_command:
+        lines.append(f"next          {summary.activity.next_command}")
     if summary.verified_by:
         lines.append(f"verified by   {', '.join(summary.verified_by)}")
     lines.append(f"verification  {summary.verification}")
@@ -128,9 +147,10 @@ def explanation_lines(name: str, explanation: Explanation, now_ms: int) -> list[
     """Return the output of `job explain`: the job's state, its cause, the next deadline and advice."""
     lines = [
         f"job id     {name}",
-        f"state      {explanation.state}",
-        f"since      {format_relative_time(explanation.since_ms, now_ms)}",
+        f"state      {_state_text(explanation.activity, explanation.state)}",
     ]
+    if explanation.activity.state in ("submitted", "ended"):  # The journal may not know when other states began.
+        lines.append(f"since      {format_relative_time(explanation.since_ms, now_ms)}")
     lines.append(f"why        {explanation.why}")
     if explanation.waits_for:
         lines.append(f"waits for  {explanation.waits_for}")
@@ -151,6 +171,7 @@ def explanation_json(name: str, explanation: Explanation) -> dict[str, Any]:
     return {
         "job_id": name,
         "status": explanation.state,
+        "activity": asdict(explanation.activity),
         "since_ms": explanation.since_ms,
         "why": explanation.why,
         "waits_for": explanation.waits_for,

@@ -12,8 +12,8 @@ from ...client.network.address_record import signer_of
 from ...client.network.enrolment import ENROL_TIMEOUT_S, FOUNDER_KEY_FILE
 from ...client.network.invite import Invite, read_invite
 from ...client.network.member_file import read_list
+from ...client.network.roster import load_roster
 from ...client.profile import load_key
-from ...dashboard.roster import load_roster
 from ...p2p.transport import Libp2pTransport
 from ...protocol.envelope import codec
 from ...protocol.errors import LocalError, PeerUnreachable

@@ -23,7 +23,8 @@ from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import home_option, program_option
 
 if TYPE_CHECKING:
-    from ...dashboard.status import DeviceRow, MemberRow, NetworkStatus
+    from ...client.network.roster import DeviceRow
+    from ...dashboard.status import MemberRow, NetworkStatus
 
 
 @click.command()
@@ -57,7 +58,7 @@ def _follow_network(home: Path, rpc: str | None, bootstrap: SeedSources) -> Seed
 
     The members come from earlier runs of this command, since a home that has never bought or sold knows no other peers.
     """
-    from ...dashboard.roster import load_roster
+    from ...client.network.roster import load_roster
 
     joined_rpc = load_config(home).network.get("rpc", "")
     follow_moves(

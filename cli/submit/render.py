@@ -79,9 +79,10 @@ class JobView:
 
     def observe(self, event: JobUpdate) -> None:
         """Show the job's next event."""
+        is_news = isinstance(event, Stage) and self.progress.is_news(event)
         lines = self.progress.update(event, self._now_s())
         self._update_bar()
-        if isinstance(event, Stage) and event.name != "evaluated":
+        if isinstance(event, Stage) and is_news:
             self._print([self.progress.stage_line(event)], COLOURS.get(event.name, ""))
         self._print(lines)
 
@@ -157,10 +158,13 @@ def last_lines(result: Result) -> list[str]:
     money = [f"{name:13} {text}" for name, text in result.money.rows]
     if JobPhase(result.status) not in FINAL:
         return [
-            *lines,
+            lines[0],
+            f"status        {result.activity or result.status}",
             *money,
             f"verification  {result.verification}",
-            f"detached      fetch the result with: cyxnode job result {result.job}",
+            "detached      the worker has all that it needs, so you can close this laptop or switch it off",
+            "to check      cyxnode job list, or cyxnode queue",
+            f"to fetch it   cyxnode job result {result.job}",
         ]
     if not files:
         return [*lines, *(money if result.money.contracts else ()), f"more          cyxnode job explain {result.job}"]

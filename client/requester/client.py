@@ -33,6 +33,7 @@ from ..record.store import RunRecord
 from .estimate import Estimate
 from .finishing import warn_if_worse, warn_of, warn_of_errors
 from .job_index import open_job_index
+from .queue import NetworkQueue
 from .result import Result
 from .session import Balance, JobSession, open_session
 from .summary import JobSummary
@@ -182,6 +183,10 @@ class Client(BaseClient):
         """Return the jobs of this identity, newest first."""
         return self._call_session(JobSession.summaries, limit)
 
+    def queue(self) -> NetworkQueue:
+        """Return whose job runs on each provider of a members' network, who is next, and when."""
+        return self._call_session(JobSession.queue)
+
     def watch(self, job: str, *, after: int = 0) -> Iterator[JobUpdate]:
         """Yield the job's events (state changes and metrics) until it ends.
 
@@ -303,6 +308,10 @@ class AsyncClient(BaseClient):
     async def list(self, limit: int = JOBS_LISTED_MAX) -> tuple[JobSummary, ...]:
         """Return the jobs of this identity, newest first."""
         return await self._call_session(JobSession.summaries, limit)
+
+    async def queue(self) -> NetworkQueue:
+        """Return the queues of all providers, like `Client.queue`."""
+        return await self._call_session(JobSession.queue)
 
     async def watch(self, job: str, *, after: int = 0) -> AsyncIterator[JobUpdate]:
         """Yield the job's events until it ends, like `Client.watch`."""

@@ -18,6 +18,8 @@ from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.buyer.log.phases import JobPhase
 from ...scheduler.buyer.log.waits import NO_JURORS, NO_JURY_TO_SELL, REFUSED, STOPPED, Wait
 from ...scheduler.contract.decline_text import counted, decline_text
+from .activity import DELAYED_STATES, JobActivity
+from .job_state import job_activity
 
 UNDECIDED = frozenset({JobPhase.DRAFT, JobPhase.QUEUED, JobPhase.AWARDED, JobPhase.UNSOLD})
 """The phases without a worker, in which advice about the nodes' declines is useful."""
@@ -57,6 +59,7 @@ class Explanation:
     notes: tuple[str, ...] = ()
     money: Money = Money()  # noqa: RUF009 - frozen
     verification: Verification = field(default_factory=Verification)
+    activity: JobActivity = field(default_factory=JobActivity)
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,18 +71,26 @@ class OnChain:
     wait: Wait | None = None  # Set if the juror registry is too small for the contract.
 
 
-def explain(job_log: JobLog, now_ms: int, *, running: bool, chain: OnChain | None = None) -> Explanation:
-    """Explain a job's state. `running` is whether a process follows the job; `chain` is used if none does."""
+def explain(
+    job_log: JobLog, now_ms: int, *, running: bool, chain: OnChain | None = None, report: JobActivity | None = None
+) -> Explanation:
+    """Explain a job's state. `chain` and the worker's `report` are used if no process is `running` the job."""
     is_detached = not job_log.ended and not running
     causes = _causes(job_log)
+    activity = job_activity(job_log, now_ms, running=running, report=report)
     if not job_log.ended and _is_started_conversation(job_log):
         explanation = _explain_conversation(job_log, is_detached=is_detached)
     elif job_log.ended:
         explanation = _explain_ended(job_log)
+    elif activity.state == "ready":
+        why = f"the work is finished and paid, and its result is {activity.detail}"
+        explanation = Explanation(why, advice=(f"download it: cyxnode job result {job_log.name}",))
+    elif activity.state in (*DELAYED_STATES, "worker offline"):
+        explanation = _explain_delay(job_log, activity, is_detached=is_detached)
     elif job_log.wait is not None:
         explanation = _explain_wait(job_log, job_log.wait, is_detached=is_detached)
     elif is_detached:
-        explanation = _explain_detached(job_log, chain)
+        explanation = _explain_detached(job_log, chain, activity)
     else:
         explanation = _explain_running(job_log, now_ms)
     advice = explanation.advice
@@ -87,7 +98,9 @@ def explain(job_log: JobLog, now_ms: int, *, running: bool, chain: OnChain | Non
         advice += tuple(hint for hint in dict.fromkeys(cause.advice for cause in causes) if hint not in advice)
     state = job_log.phase.value
     notes = _notes(job_log, now_ms)
-    explanation = replace(explanation, money=job_log.account.money, verification=job_log.verification)
+    explanation = replace(
+        explanation, money=job_log.account.money, verification=job_log.verification, activity=activity
+    )
     return replace(explanation, state=state, since_ms=job_log.since_ms, causes=causes, advice=advice, notes=notes)
 
 
@@ -172,6 +185,21 @@ def _explain_running(job_log: JobLog, now_ms: int) -> Explanation:
             return _add_contract_details(job_log, Explanation(why, "the worker's next claim", then=then))
 
 
+def _explain_delay(job_log: JobLog, activity: JobActivity, *, is_detached: bool) -> Explanation:
+    why, waits_for = {
+        "queued": ("its worker has the job, and members take turns", "a free slot"),
+        "downloading": ("its worker is fetching the model's weights from the hub", "the download"),
+        "paused": ("its worker has interrupted the job, and keeps its checkpoint", "the worker to resume"),
+        "worker offline": ("its worker does not answer, and its contract is still open", "the worker to come back"),
+    }[activity.state]
+    advice = ["see all providers and their jobs: cyxnode queue"]
+    if is_detached:
+        advice.append(f"wait for it and download its result: cyxnode job result {job_log.name}")
+    advice.append(f"end it, and pay only for work that is done: cyxnode job cancel {job_log.name}")
+    then = "it runs without you; waiting costs nothing, and the price stays as agreed"
+    return Explanation(why, waits_for, then=then, advice=tuple(advice))
+
+
 def _explain_wait(job_log: JobLog, wait: Wait, *, is_detached: bool) -> Explanation:
     waits_for, then = {
         NO_JURORS: ("jurors to come online, or your decision", "the computed work is claimed and paid"),
@@ -248,14 +276,14 @@ def _explain_ended(job_log: JobLog) -> Explanation:
             return Explanation(f"it was cancelled: {cause}; {_cost_text(job_log)}", advice=retry_advice)
 
 
-def _explain_detached(job_log: JobLog, chain: OnChain | None) -> Explanation:
+def _explain_detached(job_log: JobLog, chain: OnChain | None, activity: JobActivity) -> Explanation:
     """Explain a job whose `submit` process has exited. Its contract and payments continue without that process."""
     preamble = "its `submit` process exited before the job ended"
     if job_log.job is None:
         return Explanation(f"{preamble}, before the job was announced: nothing is owed", advice=("submit it again",))
     resume_advice = f"resume it and download its result: cyxnode job result {job_log.name}"
     if chain is None or chain.fault:
-        why = f"{preamble}; the job continues, and its state is read from the chain"
+        why = f"{preamble}; its state is read from the chain"
         why += f", but the chain could not be reached: {chain.fault}" if chain is not None else ""
         return Explanation(why, "the chain's answer", advice=(resume_advice,))
     if chain.contract is None and job_log.bound is None:
@@ -268,15 +296,19 @@ def _explain_detached(job_log: JobLog, chain: OnChain | None) -> Explanation:
         return Explanation(f"{preamble}; its contract has ended", advice=(resume_advice,))
     payment_text = f"{contract.paid_units} of {contract.terms.units} units are paid"
     if contract.closed:
-        return Explanation(f"{preamble}; its contract is closed, and {payment_text}", advice=(resume_advice,))
-    activity = "the worker is computing"
+        choices = (
+            f"offer any remaining work again, and download the result: cyxnode job result {job_log.name}",
+            f"end it and keep what is paid: cyxnode job cancel {job_log.name}",
+        )
+        return Explanation(f"{preamble}; its contract is closed, and {payment_text}", advice=choices)
+    work_text = "the worker is computing" if activity.state == "running" else "its contract is open"
     waits_for = "the worker's next claim"
     if contract.claim is not None:
-        activity = "jurors are verifying an instalment"
+        work_text = "jurors are verifying an instalment"
         waits_for = "a majority of jurors"
     then = "the worker is paid for each approved instalment without you, and closes the contract after the last"
     if contract.notice_slot:
-        activity = f"{activity}, and you have given notice"
+        work_text = f"{work_text}, and you have given notice"
         then = "the contract can be closed, which refunds the rest"
     advice = (resume_advice, *(_checkpoint_advice(job_log) if contract.paid_units else ()))
-    return Explanation(f"{preamble}; {activity}; {payment_text}", waits_for, then=then, advice=advice)
+    return Explanation(f"{preamble}; {work_text}; {payment_text}", waits_for, then=then, advice=advice)

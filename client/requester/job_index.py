@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from ...common.text import plain, utc_text
@@ -15,7 +15,7 @@ from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import CyxError, LocalError
 from ...protocol.ports.machine import Journal
 from ...scheduler.buyer.log.job_log import RECORDS, JobLog, numbers_named, numbers_of_run, read_job_log, read_job_logs
-from ..limits import CANDIDATES_SHOWN_MAX
+from ..limits import CANDIDATES_SHOWN_MAX, ID_SHOWN
 from ..profile import identity_folder, program_id
 from ..programs import ProgramFiles
 from ..record.entries import RunLink
@@ -23,7 +23,6 @@ from ..record.store import RunRecord
 from ..record.writer import JobWriter
 from .explanation import OnChain
 from .locations import resolve_location
-from .summary import ID_SHOWN
 
 FIX_ID = "see cyxnode job list; --home and --name select the buyer; job watch takes the full id of anybody's job"
 
@@ -34,6 +33,8 @@ class JobIndex:
 
     folder: Path
     journal: Journal | None
+    rpc: str = field(default="", repr=False)  # The endpoint from which a command has tried to update the contracts.
+    chain_problem: str = ""  # Why that has failed.
 
     def running(self, job_log: JobLog) -> bool:
         """Return whether another process is following the job."""

@@ -12,6 +12,7 @@ from ...protocol.limits.deal import ALIVE_INTERVAL_S
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import INSTALMENT_S
 from ...scheduler.buyer.duration import verification_steps
+from ...scheduler.buyer.log.delays import DELAY_STAGES, NO_PROVIDER, RUNNING, Delay
 from ...scheduler.buyer.log.phases import stage_label
 from ...scheduler.buyer.log.waits import (
     NO_JURORS,
@@ -25,20 +26,24 @@ from ...scheduler.buyer.log.waits import (
 from ...scheduler.buyer.recorder import evaluation_text
 from ...scheduler.buyer.request import JobRequest, JobUpdate, Measured, Stage
 from ...scheduler.contract.start_comparison import StartComparison
-from .summary import ID_SHOWN
+from ..limits import ID_SHOWN
+from .activity import JobActivity, delay_activity
 
 TICK_S = 1.0  # interval between calls of `due_lines`
 FIRST_LINES_S = 10.0  # interval between log lines at the start of a stage; it then grows
 LINES_S = 50.0  # the longest interval
+IDLE_LINES_S = 1_800.0  # the longest interval during a wait that may last for hours
+IDLE_FIRST_LINE_S = 60.0
 LATE_STEPS = 3  # a worker is late after this many step times, or keepalive intervals if those are longer
 EVALUATIONS_IN_FULL = 200  # after this many evaluation lines, at most one is logged per second
 
 WORKING = "working"
 ACTIVITIES = {
     "": "connecting to the network",
+    NO_PROVIDER: "waiting for a provider to come online",
     "submitted": "depositing into escrow",
     "announced": "finding a worker",
-    "awarded": "the worker downloads the job and runs its trial",
+    "awarded": "the worker is fetching the job",
     "started": WORKING,
     "claimed": "jurors are being selected",
     "seated": "jurors are verifying the work",
@@ -103,6 +108,8 @@ class JobProgress:
     validation: Mapping[str, float] = field(default_factory=dict)
     job: str = "JOB"  # The id to use in suggested commands.
     _wait_stage: str = ""
+    _delay: Delay | None = None
+    _delay_s: float = 0.0  # when that delay was reported
     _download: str = ""
     _report: Measured | None = None
     _stage_s: float = 0.0  # when the stage began
@@ -129,10 +136,14 @@ class JobProgress:
         if self._line_s is None:
             self._line_s = self._stage_s = now_s
         interval_s = min(max(FIRST_LINES_S, (now_s - self._stage_s) / 4), LINES_S)
+        if self._is_idle(now_s):
+            interval_s = min(max(IDLE_FIRST_LINE_S, self._line_s - self._stage_s), IDLE_LINES_S)
         if now_s < self._line_s + interval_s or self.has_ended:
             return []
         self._line_s = now_s
-        if self._report is not None and self.is_working:
+        if (delay := self._delay_activity(now_s)) is not None:
+            return [(delay.state, delay.detail)]
+        if self._report is not None and self.is_working and not self._is_idle(now_s):
             return [(self.label, self.status(now_s))]
         return [("waiting", f"{self.status(now_s)} ({duration_text(now_s - self._stage_s)} so far)")]
 
@@ -155,6 +166,8 @@ class JobProgress:
 
     def status(self, now_s: float) -> str:
         """Say in one line what the job is doing. A narrow terminal cuts it, so the main facts come first."""
+        if (delay := self._delay_activity(now_s)) is not None:
+            return str(delay)
         activity = self._activity(now_s)
         if self._report is None or not self.is_working:
             return activity
@@ -164,8 +177,18 @@ class JobProgress:
         """Return the status with the latest evaluation, for which a bar has no line of its own."""
         return self.status(now_s) + (f"  validation: {metrics_text(self.validation)}" if self.validation else "")
 
+    def is_news(self, stage: Stage) -> bool:
+        """Return whether the next stage deserves a line. New byte counts and estimates wait for `due_lines`."""
+        old = self._delay
+        new = stage.delay
+        if old is None or new is None:
+            return stage.name != "evaluated"
+        return (old.state, old.position, old.reason) != (new.state, new.position, new.reason)
+
     def stage_line(self, stage: Stage) -> Line:
         """Return the line that reports a stage."""
+        if stage.delay is not None:
+            return stage.delay.state, delay_activity(stage.delay, stage.delay.heard_at_ms).detail
         detail = stage.detail
         if stage.name in WAIT_STAGES:
             detail = Wait(stage.name, detail).text(self.job)
@@ -173,9 +196,34 @@ class JobProgress:
             detail = detail.replace(" units", f" {self.units}")
         return stage_label(stage.name, unverified=stage.unverified), detail
 
+    def _delay_activity(self, now_s: float) -> JobActivity | None:
+        if self._delay is None:
+            return None
+        return delay_activity(self._delay, self._delay.heard_at_ms + round(1_000 * (now_s - self._delay_s)))
+
+    def _is_idle(self, now_s: float) -> bool:
+        """Return whether the job waits for people or other jobs, so that a log has nothing new to say."""
+        if self._delay is not None:
+            return self._delay.state != "downloading"
+        is_computing = self.is_working and now_s - self._step_s <= self._late_s
+        return self.stage in (NO_PROVIDER, "waiting for worker") or (bool(self._wait_stage) and not is_computing)
+
+    @property
+    def _late_s(self) -> float:
+        return LATE_STEPS * max(ALIVE_INTERVAL_S, self._report.step_s if self._report else 0)
+
+    def _on_delay(self, stage: Stage, now_s: float) -> None:
+        """Begin, update or end a delay. Its time does not count as the worker's silence."""
+        if self.is_news(stage):
+            self._line_s = self._stage_s = now_s
+        if self.stage in ("", "waiting for worker"):
+            self.stage = "started"
+        self._delay = stage.delay
+        self._delay_s = self._report_s = self._step_s = now_s
+
     def _activity(self, now_s: float) -> str:
         activity = ACTIVITIES[self.stage]
-        late_s = LATE_STEPS * max(ALIVE_INTERVAL_S, self._report.step_s if self._report else 0)
+        late_s = self._late_s
         if (activity == WORKING or self.is_working) and now_s - self._report_s > late_s:
             return f"the worker has been silent for {duration_text(now_s - self._report_s)}"
         if self._wait_stage and not self.has_ended and self.stage != "waiting for worker":
@@ -191,6 +239,10 @@ class JobProgress:
     def _on_stage(self, stage: Stage, now_s: float) -> list[Line]:
         if stage.name == "evaluated":
             return self._evaluation_lines(stage.detail, now_s)
+        if stage.name in (*DELAY_STAGES.values(), RUNNING):
+            self._on_delay(stage, now_s)
+        elif stage.name in ACTIVITIES and stage.name not in _UNDER_CONTRACT:
+            self._delay = None
         if stage.name == "named":
             self.job = stage.detail[:ID_SHOWN]
         if stage.name in (*WAIT_STAGES, *WAIT_ENDING_STAGES):

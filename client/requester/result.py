@@ -17,6 +17,9 @@ from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.contract.start_comparison import StartComparison
 from ..record.comparison import comparison_of
+from ..world import SystemClock
+from .activity import JobActivity
+from .job_state import job_activity
 from .pinning import ANSWERS_FIX, pin_result
 from .saved_checkpoints import checkpoint_files, read_index
 from .worker_figures import worker_figures
@@ -63,6 +66,8 @@ class Result:
     """The loss at step 0 and that of `weights`, or None if they cannot be compared."""
     verification: Verification = field(default_factory=Verification)
     """What was verified, over all contracts of the job."""
+    activity: JobActivity | None = None
+    """What a job was doing when it was detached. It is None once the job has ended."""
 
     def __post_init__(self) -> None:
         if self.cost_micro_cyx and self.money == Money():  # callers from before `money` existed pass only the cost
@@ -121,6 +126,7 @@ def read_result(job_log: JobLog, files: Mapping[str, str], *, exact: bool = True
         metrics,
         unsold_reasons=job_log.unsold_reasons,
         verification=job_log.verification,
+        activity=None if job_log.ended else job_activity(job_log, SystemClock().unix_ms(), running=True),
     )
     if "weights" not in files:
         return result

@@ -161,6 +161,7 @@ def summary(result: Result) -> dict[str, Any]:
         "job_id": result.job,
         "status": result.status,
         "reason": result.reason,
+        "activity": None if result.activity is None else asdict(result.activity),
         "result_cid": receipt.get("result", {}).get("uri", "").removeprefix("ipfs://"),
         **{kind: files.get(kind, "") for kind in RESULTS},
         "results": list(result.answers),

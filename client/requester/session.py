@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -30,20 +30,31 @@ from ...scheduler.wire.supervision import plain_nursery
 from ..account import Account
 from ..cache import Cache
 from ..compose import connection
-from ..limits import ACCOUNTS_READ_TIMEOUT_S, FOLLOWED_MAX, JOBS_LISTED_MAX, STATUS_CACHE_TTL_S
+from ..limits import (
+    ACCOUNTS_READ_TIMEOUT_S,
+    FOLLOWED_MAX,
+    JOBS_LISTED_MAX,
+    QUEUE_CACHE_TTL_S,
+    QUEUE_TIMEOUT_S,
+    STATUS_CACHE_TTL_S,
+)
 from ..record.describing import order_settings
 from ..record.store import RunRecord
 from ..record.writer import JobWriter
+from .activity import DELAYED_STATES, JobActivity
 from .estimate import Estimate, estimate_of
 from .finishing import finish, keep_checkpoint
 from .followed import FollowedJob
 from .integrity import set_aside_damaged
 from .job_index import RESULTS, JobIndex
+from .job_state import needs_report
 from .locations import RESULTS_FOLDER, stored_location
+from .queue import NetworkQueue, read_queue, with_own_jobs
 from .result import Result, read_result
 from .results import check_free_space, ensure_writable, result_saver, save_result
 from .saved_checkpoints import written_checkpoints
 from .summary import JobSummary, summarise
+from .worker_reports import ask_workers
 
 OTHER_PROGRAM_POLL_S = 0.2  # poll interval while another process of the identity follows a job
 ESTIMATE_WAIT_S = 5.0
@@ -80,6 +91,9 @@ class JobSession:
     jobs: list[FollowedJob] = field(default_factory=list)
     statuses: Cache[int, JobSummary] = field(default_factory=lambda: Cache(JOBS_LISTED_MAX, STATUS_CACHE_TTL_S))
     metrics: Cache[int, Measured] = field(default_factory=lambda: Cache(JOBS_LISTED_MAX, math.inf))
+    _queue: Cache[None, NetworkQueue] = field(default_factory=lambda: Cache(1, QUEUE_CACHE_TTL_S))
+    _queue_lock: trio.Lock = field(default_factory=trio.Lock)
+    _reports: Cache[int, JobActivity] = field(default_factory=lambda: Cache(JOBS_LISTED_MAX, QUEUE_CACHE_TTL_S))
 
     async def estimate(self, request: JobRequest) -> Estimate:
         """Estimate a job once no new node has appeared for a moment. Nothing is ordered or paid."""
@@ -172,13 +186,39 @@ class JobSession:
         """Return up to `limit` jobs, newest first, with costs read from the chain when this process joined or later."""
         with trio.move_on_after(ACCOUNTS_READ_TIMEOUT_S):
             await self.service.funds.bookkeeper.first_pass_done.wait()
-        summaries = [await self._summary(number) for number in numbers_kept(self.service.party.journal)[:limit]]
-        return tuple(summary for summary in summaries if summary is not None)
+        return await self._current_summaries(numbers_kept(self.service.party.journal)[:limit])
 
     async def summary(self, name: str) -> JobSummary | None:
         """Summarise the job with a current or earlier id that begins with `name`. Returns None unless it is unique."""
         numbers = set(numbers_named(self.service.party.journal, name).values())
-        return await self._summary(numbers.pop()) if len(numbers) == 1 else None
+        return next(iter(await self._current_summaries(numbers)), None) if len(numbers) == 1 else None
+
+    async def queue(self) -> NetworkQueue:
+        """Return the queues of all providers. Concurrent callers share one survey."""
+        presence = self.service.presence
+        async with self._queue_lock:
+            if (queue := self._queue.get(None)) is None:
+                queue = await read_queue(presence, self.folder.parent, presence.bootstrap, self.service.party.ledger)
+                self._queue.put(None, queue)
+        return with_own_jobs(queue, self.job_index)
+
+    async def _current_summaries(self, numbers: Iterable[int]) -> tuple[JobSummary, ...]:
+        """Summarise jobs, after asking the workers and the chain about those that are detached."""
+        summaries = {number: await self._summary(number) for number in numbers}
+        detached_logs = [
+            self.job_index.find(summary.job_id)
+            for summary in summaries.values()
+            if summary is not None and summary.left and self._reports.get(summary.number) is None
+        ]
+        reports = await ask_workers(self.service.presence, filter(needs_report, detached_logs))
+        with trio.move_on_after(QUEUE_TIMEOUT_S):
+            for number, report in reports.items():
+                if report.state not in DELAYED_STATES:  # It may have been paid or closed since the last read.
+                    await self.service.funds.bookkeeper.try_update(number)
+        for number, report in reports.items():
+            self._reports.put(number, report)
+            summaries[number] = await self._summary(number)
+        return tuple(summary for summary in summaries.values() if summary is not None)
 
     async def _summary(self, number: int) -> JobSummary | None:
         if (cached_summary := self.statuses.get(number)) is not None:
@@ -187,7 +227,8 @@ class JobSession:
         if (job_log := read_job_log(self.service.party.journal, number)) is None:
             return None
         running = self._is_running(job_log)
-        summary = summarise(job_log, running=running)
+        now_ms = self.service.party.wire.clock.unix_ms()
+        summary = summarise(job_log, running=running, report=self._reports.get(number), now_ms=now_ms)
         # Cache only summaries that can no longer change.
         if job_log.ended and not running and not summary.locked_micro_cyx:
             self.statuses.put(number, summary)
@@ -246,6 +287,7 @@ class JobSession:
         `adapter` replaces the job's own `AdapterPlan`. With `fetch_again`, the files of an already finished job are
         downloaded again.
         """
+        name = self.job_index.find(name).name  # A later job may get the same run name.
         fetch_again = fetch_again and self.job_index.find(name).ended
         job_log = await self.ended(name)
         is_conversation = job_log.placed is not None and job_log.placed.kind == "converse"

@@ -17,10 +17,13 @@ from ...scheduler.buyer.log.phases import JobPhase
 from ...scheduler.contract.decline_text import counted, decline_text
 from ...scheduler.contract.start_comparison import StartComparison
 from ...scheduler.legacy.first_release import JobEvidence, OldJob
+from ..limits import ID_SHOWN
 from ..record.comparison import comparison_of
 from ..record.store import RunRecord
+from ..world import SystemClock
+from .activity import JobActivity
+from .job_state import job_activity
 
-ID_SHOWN = 10  # length of an abbreviated job id, which is still enough to look the job up
 PARTS = (("purse", "submitted"), ("sale", "named"), ("work", "started"), ("judging", "claimed"), ("payment", "carried"))
 """The parts of a job's timeline, each with its first stage. A part lasts until the next begins or the job ends."""
 
@@ -66,10 +69,19 @@ class JobSummary:
     """What was verified, over all contracts of the job."""
     waiting: str = ""
     """Why the job waits for jurors or for your decision, and what you can do. It is empty otherwise."""
+    activity: JobActivity = field(default_factory=JobActivity)
+    """What the job is doing now. Unlike `status`, it is also current for a detached job."""
 
 
-def summarise(job_log: JobLog, *, running: bool, record: RunRecord | None = None) -> JobSummary:
-    """Summarise a job log. `running` is whether a process is following the job. See `comparison_of` for `record`."""
+def summarise(
+    job_log: JobLog,
+    *,
+    running: bool,
+    record: RunRecord | None = None,
+    report: JobActivity | None = None,
+    now_ms: int | None = None,
+) -> JobSummary:
+    """Summarise a job log. See `job_activity` for `running` and `report`, and `comparison_of` for `record`."""
     submission = job_log.placed
     contract = job_log.bound
     money = job_log.account.money
@@ -104,6 +116,7 @@ def summarise(job_log: JobLog, *, running: bool, record: RunRecord | None = None
         money=money,
         verification=job_log.verification,
         waiting="" if job_log.wait is None else job_log.wait.text(job_log.name[:ID_SHOWN]),
+        activity=job_activity(job_log, now_ms or SystemClock().unix_ms(), running=running, report=report),
         start_comparison=comparison,
         worse_than_start=None if comparison is None else comparison.is_worse,
         name=submission.name if submission is not None else "",

@@ -98,7 +98,7 @@ class ProgressTracker:
                 if event.name == REFUSED and not self.writes_log:  # The bar has no room for the figures.
                     print_notes([self.progress.stage_line(event)[1]])
                 self.share = 1.0 if event.name in ("completed", "cancelled") else self.share
-                if event.name not in ("evaluated", "not verified"):
+                if event.name != "not verified" and self.progress.is_news(event):
                     lines.append(self.progress.stage_line(event))
             case Measured():
                 self._record_metrics(event)

@@ -5,7 +5,8 @@ import {COMPARED_MAX, clearCompared, compare, isCompared, isFull, showComparison
 import {jobCharts} from "./curve.js";
 import {$, box, call, cyx, duration, element, percent, prose, redraw, saver, short, sol, when} from "./parts.js";
 
-const TONES = {completed: "good", paid: "good", running: "live", failed: "bad", slashed: "bad", unsold: "warn", waiting: "warn", withdrawn: "warn", detached: "warn", interrupted: "warn"};
+export const TONES = {ready: "good", queued: "", downloading: "live", paused: "warn", stopped: "bad", "waiting for a juror": "warn", "worker offline": "bad",
+  completed: "good", paid: "good", running: "live", failed: "bad", slashed: "bad", unsold: "warn", waiting: "warn", withdrawn: "warn", detached: "warn", interrupted: "warn"};
 const EMPTY = {
   "": "No jobs yet. Jobs that you buy, work on or judge appear here.",
   bought: "You have bought no job yet. Start one with `cyxnode submit train JOB.py`.",
@@ -18,7 +19,7 @@ let rows = new Map(), latest = null, role = "";
 export function showJobs(status = latest) {
   latest = status;
   const text = $("search").value.trim().toLowerCase(), before = rows;
-  const matches = (job) => [job.name, job.what, job.job_id, job.status, job.identity, job.verification?.verdict].join(" ").toLowerCase().includes(text);
+  const matches = (job) => [job.name, job.what, job.job_id, stateOf(job), job.identity, job.verification?.verdict].join(" ").toLowerCase().includes(text);
   const several = status.identities.filter((identity) => identity.is_node).length > 1;
   rows = new Map();
   for (const job of status.jobs.filter((entry) => [entry.role, ""].includes(role) && matches(entry))) {
@@ -53,13 +54,17 @@ function newRow(key) {
   return row;
 }
 
+/** Return a job's activity, unless its status says more, as "verifying" does for a running job. */
+const stateOf = (job) => !job.activity || (job.activity.state === "running" && job.status !== "detached") ? job.status : job.activity.state;
+
 function summary(job, several) {
-  const status = job.status + (job.status === "running" && job.progress ? ` ${percent(job.progress)}` : "");
+  const state = stateOf(job), progress = job.activity?.progress ?? job.progress;
+  const status = state + (state === "running" && progress ? ` ${percent(progress)}` : "");
   const about = [job.role, several && job.role !== "bought" && `by ${job.identity}`].filter(Boolean).join(" ");
   const end = job.ended_at_ms ?? (job.active ? latest.at_ms : job.started_at_ms);
   return [
     box("span", "what", element("span", job.name || job.what), element("small", [about, job.name && job.what, short(job.job_id)].filter(Boolean).join(" · "))),
-    box("span", "", element("span", status, `pill ${TONES[job.status] ?? (job.active ? "live" : "")}`, job.reason),
+    box("span", "", element("span", status, `pill ${TONES[state] ?? (job.active ? "live" : "")}`, job.activity?.detail || job.reason),
       job.verification?.verdict === "not verified" && element("small", "not verified", "verdict", job.verification.detail)),
     box("span", "more", sparkline(trend(job.curve))),
     element("span", when(job.started_at_ms), "dim more"),
@@ -86,6 +91,7 @@ function amount(job) {
 function showDetails(row) {
   const job = row.job, [container, actions] = row.lastChild.lastChild.children, width = chartWidth(container);
   const facts = [
+    ["Now", job.activity?.detail && `${job.activity.state}, ${job.activity.detail}`], ["Next", job.activity?.next_command],
     ["Job id", job.job_id], [job.role === "bought" ? "Worker" : "Buyer", job.peer], ["Started", when(job.started_at_ms)],
     ["Verification", job.verification && `${job.verification.verdict}: ${job.verification.detail}`],
     ...(job.verification?.failed_claims ?? []).map((claim) => ["Failed claim", `no. ${claim.number} of ${short(claim.job_id)}, by ${short(claim.worker)}`]),

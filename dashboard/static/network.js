@@ -1,5 +1,6 @@
 // The members of the network, and what this home's open jobs wait for. Names come from peers, so they are never parsed as markup.
 
+import {TONES as JOB_TONES} from "./jobs.js";
 import {$, box, count, element, prose, redraw, short, when} from "./parts.js";
 
 const TONES = {online: "good", busy: "live", paused: "warn", missing: "bad", incompatible: "bad", unknown: ""};
@@ -13,7 +14,18 @@ export function showNetwork(network) {
   redraw($("problems"), findings, () => findings.map((problem) => box("p", "finding urgent", element("span", problem.text), problem.fix && prose("span", ` ${problem.fix}`, "dim"))));
   const shown = members.map((peer) => ({...peer, last_seen_ms: isSilent(peer) && peer.last_seen_ms})), nobody = network.checked_at_ms !== null && !problems.length;
   redraw($("member-rows"), [shown, nobody], () => members.length ? members.map(member) : [nobody && prose("p", "No provider has joined yet. Start one with `cyxnode up`.", "dim empty")]);
-  redraw($("waiting"), [jobs, shown], () => jobs.length ? [element("h3", "Open jobs"), ...jobs.map((job) => waiting(job, byNode))] : []);
+  const queues = network.queues.filter((provider) => provider.jobs.length);
+  const queueTexts = queues.map((provider) => [provider.node, provider.detail, provider.jobs.map((job) => [job.job_id, job.activity.state, job.activity.detail])]);
+  redraw($("waiting"), [jobs, shown, queueTexts], () => [
+    queues.length && element("h3", "Queue"), ...queues.map(queue),
+    jobs.length && element("h3", "Open jobs"), ...jobs.map((job) => waiting(job, byNode))]);
+}
+
+function queue(provider) {
+  return box("div", "waits",
+    box("p", "", "On ", element("bdi", provider.member || provider.name), element("small", ` ${[short(provider.node), provider.hardware, provider.detail].filter(Boolean).join(" · ")}`, "dim")),
+    ...provider.jobs.map(({job_id: id, member: buyer, activity}) => box("p", "",
+      element("span", activity.state, `pill ${JOB_TONES[activity.state] ?? ""}`), " ", element("bdi", buyer), element("small", ` ${short(id)} `, "dim"), element("span", activity.detail))));
 }
 
 const isSilent = (peer) => ["missing", "unknown"].includes(peer.state);

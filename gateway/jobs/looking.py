@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -17,6 +17,7 @@ from ...client.json_keys import with_standard_keys
 from ...client.limits import JOBS_LISTED_MAX
 from ...client.record.store import RunRecord
 from ...client.requester.job_index import RESULTS
+from ...client.requester.queue import QueuedJob
 from ...client.requester.session import JobSession
 from ...client.requester.summary import JobSummary
 from ...client.requester.worker_figures import saved_worker_figures
@@ -80,6 +81,20 @@ class VisibleJobs:
 async def list_jobs(visible_jobs: VisibleJobs, _: Request) -> Response:
     """List jobs, newest first."""
     return json_response({"data": [_job_json(summary) for summary in await visible_jobs.summaries()]})
+
+
+async def show_queue(visible_jobs: VisibleJobs, _: Request) -> Response:
+    """Get the queue of each provider. Only an owner key sees the ids, names and members of other keys' jobs."""
+    queue = await visible_jobs.session.queue()
+    if not visible_jobs.key.sees_all:
+        own_ids = {summary.job_id for summary in await visible_jobs.summaries()}
+
+        def visible(job: QueuedJob) -> QueuedJob:
+            return job if job.job_id in own_ids else replace(job, job_id="", member="", name="", own=False)
+
+        providers = (replace(provider, jobs=tuple(map(visible, provider.jobs))) for provider in queue.providers)
+        queue = replace(queue, providers=tuple(providers))
+    return json_response(asdict(queue))
 
 
 async def show_job(visible_jobs: VisibleJobs, request: Request) -> Response:
@@ -194,7 +209,8 @@ def _encode_job_event(job_event: JobUpdate) -> bytes:
 
 def _job_json(summary: JobSummary) -> dict[str, object]:
     """Return a job's JSON as the command line prints it, with a simplified `status` and the detailed one in `phase`."""
-    status = "pending" if summary.worker == "" else "running"
+    is_waiting = summary.activity.state in ("queued", "downloading")
+    status = "pending" if summary.worker == "" or is_waiting else "running"
     if summary.status in {phase.value for phase in FINAL}:
         status = "completed" if summary.status == JobPhase.SETTLED.value else "failed"
     return {

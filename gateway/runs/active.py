@@ -25,6 +25,7 @@ from ...frontend.spec import SPECS, FinetuneSpec, JobSpec
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError
 from ...scheduler.buyer.capacity import NoNodeFits
 from ...scheduler.buyer.job_run import JobPaused
+from ...scheduler.buyer.log.delays import RUNNING
 from ...scheduler.buyer.request import JobRequest, Measured, Stage
 from ..auth.orders import Orders
 from ..refusals import Refused, status_of
@@ -161,13 +162,18 @@ class ActiveRun:
             self._update(jobs=[*self.run.jobs, event.job], status=status)
             self.starts_in_s = self._market.service.starts_in_s(event.request) or 0
             self.placed.set()
-        elif self.run.status == "queued" and (isinstance(event, Measured) or _is_stage(event, "started")):
+        elif self.run.status == "queued" and self._begins_work(event):
             self._update(status="running")
         elif _is_stage(event, SAVED) and self._stores_files:
             try:
                 await self._store_checkpoints(self._session.checkpoints(self.run.jobs[-1]))
             except (OSError, CyxError) as error:  # It is tried again at the next checkpoint and at the end.
                 self._warn(f"a checkpoint is not listed yet: {error}")
+
+    def _begins_work(self, event: RunEvent) -> bool:
+        """Return whether an event shows that a worker computes. Among members, a started contract may be queued."""
+        has_queue = self._session.service.party.wire.members.has_list
+        return isinstance(event, Measured) or _is_stage(event, RUNNING if has_queue else "started")
 
     @property
     def _stores_files(self) -> bool:

@@ -23,6 +23,7 @@ from ..limits import PAGE_MAX
 from ..refusals import Refused
 from .runner import Runner
 from .stored import StoredRun
+from .verdicts import run_activity
 
 KINDS: dict[str, type[JobSpec]] = {FinetuneSpec.kind: FinetuneSpec, GraphSpec.kind: GraphSpec}
 _SHOWN_FIELDS = (
@@ -142,6 +143,7 @@ def _run_json(runner: Runner, run: StoredRun) -> dict[str, Any]:
     run = runner.with_verdict(run)
     return {name: getattr(run, name) for name in _SHOWN_FIELDS} | {
         "object": "run",
+        "activity": run_activity(run, runner.orders.session),
         "given": run.given_settings,
         "worse_than_start": run.worse_than_start,
         "checkpoints": [{"step": saved.step_number, "result_file": saved.result_file} for saved in run.checkpoints],

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from ...client.requester.activity import JobActivity
 from ...client.requester.job_index import JobIndex
+from ...client.requester.job_state import job_activity
+from ...client.requester.session import JobSession
 from ...protocol.errors import LocalError
 from ...protocol.evidence.verification import PaidUnits, combined_verification, verification_of
 from .stored import StoredRun
@@ -23,3 +26,10 @@ def with_verdict(run: StoredRun, job_index: JobIndex) -> StoredRun:
     verification = parts[0] if len(parts) == 1 else combined_verification(parts, ended=not run.is_active)
     waits = (job_log.wait.text(job_log.name) for job_log in job_logs if job_log.wait is not None)
     return replace(run, verification=verification, waiting=next(waits, ""))
+
+
+def run_activity(run: StoredRun, session: JobSession) -> JobActivity | None:
+    """Return what the run's latest job is doing, or None if it has no job yet or has ended."""
+    if not run.is_active or not run.jobs or (job_log := session.job_index.lookup(run.jobs[-1])) is None:
+        return None
+    return job_activity(job_log, session.service.party.wire.clock.unix_ms(), running=True)

@@ -13,13 +13,14 @@ import trio
 from chronicles import QUEUED, STATES, told
 from commands import in_process
 from cyxnode.cli.network.status import network_lines
+from cyxnode.client.limits import MEMBERS_MAX, UNSTAKED_KEPT_MS
+from cyxnode.client.network.roster import ROSTER_FILE, KnownMember, load_roster, remember
 from cyxnode.common.text import plain_name
 from cyxnode.dashboard.bought import waits_for
 from cyxnode.dashboard.home import HomeReader
-from cyxnode.dashboard.limits import MEMBERS_MAX, SURVEY_FRESH_S, UNSTAKED_KEPT_MS
+from cyxnode.dashboard.limits import SURVEY_FRESH_S
 from cyxnode.dashboard.members import member_rows
 from cyxnode.dashboard.network import NetworkWatcher
-from cyxnode.dashboard.roster import ROSTER_FILE, KnownMember, load_roster, remember
 from cyxnode.dashboard.status import IdentityStatus, JobRow, Status
 from cyxnode.protocol.errors import ChainUnreachable
 from cyxnode.protocol.units import base58

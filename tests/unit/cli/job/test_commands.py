@@ -100,7 +100,8 @@ def test_all_jobs_are_listed_newest_first(job: Command, journal: SqliteJournal) 
     ]
     heading, *lines = job("list").out.splitlines()
     assert heading.split()[:4] == ["id", "kind", "state", "submitted"]
-    assert len(lines) == 3 and NAME[:10] in lines[1] and "budget: too little" in lines[2]
+    assert len(lines) == 4 and NAME[:10] in lines[2] and "budget: too little" in lines[3]
+    assert "stopped" in lines[0] and "submit it again" in lines[1]
 
 
 @pytest.mark.parametrize("command", ["status", "explain", "trace"])
@@ -162,7 +163,7 @@ def test_declines_are_counted_with_hints(job: Command, journal: SqliteJournal, s
 
 def test_a_job_that_submit_left_asks_the_chain_and_lives_without_it(job: Command, journal: SqliteJournal) -> None:
     write(journal, STATES["running"])
-    assert "`submit` exited" in job("status", NAME).out
+    assert "status        unknown, " in job("status", NAME).out
     ended = job("explain", NAME, *CHAIN_DOWN)
     assert ended.code == 0 and "`submit` process exited" in ended.out
     assert "could not be reached" in ended.out and "job result" in ended.out

@@ -15,8 +15,8 @@ from cyxnode.client.account import find_account
 from cyxnode.client.network.address_record import NetworkAddresses, sign_record
 from cyxnode.client.network.following import ADDRESSES_PROTOCOL, RecordExchange
 from cyxnode.client.network.joining import join_network
+from cyxnode.client.network.roster import KnownMember, remember
 from cyxnode.client.world import SystemClock, SystemRandomness
-from cyxnode.dashboard.roster import KnownMember, remember
 from cyxnode.ledger.client import locators, routes
 from cyxnode.ledger.client.http import open_http_rpc
 from cyxnode.ledger.identity_journal import open_buyer_journal

@@ -13,14 +13,24 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from ..common.files import write_atomically
-from ..common.text import plain_name
-from ..protocol.messages.presence import Capability
-from ..protocol.units import NodeId, base58
-from .limits import MEMBER_ADDRESSES_KEPT, MEMBER_KEPT_MS, MEMBERS_MAX, UNSTAKED_KEPT_MS
-from .status import DeviceRow
+from ...common.files import write_atomically
+from ...common.text import plain_name
+from ...protocol.messages.presence import Capability
+from ...protocol.units import NodeId, base58
+from ..limits import MEMBER_ADDRESSES_KEPT, MEMBER_KEPT_MS, MEMBERS_MAX, UNSTAKED_KEPT_MS
 
 ROSTER_FILE = "members.json"
+
+
+class DeviceRow(msgspec.Struct, frozen=True, kw_only=True):
+    """A member's slots with the same kind of device. `memory_mb` is what one of them has for jobs."""
+
+    kind: str
+    name: str
+    slots: int
+    memory_mb: int
+    busy: int = 0
+    paused: int = 0
 
 
 class KnownMember(msgspec.Struct, frozen=True, kw_only=True):

@@ -7,17 +7,17 @@ from dataclasses import dataclass, field
 
 import trio
 
-from ..protocol.contract.accounts import Contract
-from ..protocol.contract.pools import PROGRAM_POOLS
-from ..protocol.envelope.envelope import open_as
-from ..protocol.errors import CyxError
-from ..protocol.limits.presence import PEERS_ASKED_MAX
-from ..protocol.messages.presence import Capability
-from ..protocol.ports.ledger import Ledger
-from ..protocol.units import JobId, NodeId
-from ..scheduler.peers.service import PresenceService
-from ..scheduler.wire.supervision import plain_nursery
-from .limits import MEMBERS_DIALLED_MAX, MEMBERS_MAX, SURVEY_TIMEOUT_S
+from ...protocol.contract.accounts import Contract
+from ...protocol.contract.pools import PROGRAM_POOLS
+from ...protocol.envelope.envelope import open_as
+from ...protocol.errors import CyxError
+from ...protocol.limits.presence import PEERS_ASKED_MAX
+from ...protocol.messages.presence import Capability
+from ...protocol.ports.ledger import Ledger
+from ...protocol.units import JobId, NodeId
+from ...scheduler.peers.service import PresenceService
+from ...scheduler.wire.supervision import plain_nursery
+from ..limits import MEMBERS_DIALLED_MAX, MEMBERS_MAX, SURVEY_TIMEOUT_S
 from .roster import KnownMember, known_member
 
 

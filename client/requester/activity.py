@@ -1,0 +1,155 @@
+"""`JobActivity`, which says what a job is doing. Every view of a job or a queue takes its words from here."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from datetime import datetime
+from typing import Literal
+
+from ...common.text import duration_text, plain, size_text
+from ...protocol.limits.shared import MICRO
+from ...protocol.messages.queue import QueueEntry, QueueState
+from ...scheduler.buyer.log.delays import Delay
+
+ActivityState = Literal[
+    "submitted",
+    "queued",
+    "downloading",
+    "running",
+    "paused",
+    "waiting for a juror",
+    "worker offline",
+    "ready",
+    "stopped",
+    "ended",
+    "unknown",
+]
+DELAYED_STATES = ("queued", "downloading", "paused")
+FORECAST_MAX_MS = 300 * 86_400_000  # A later estimate counts as unknown.
+SOON_MS = 60_000
+_ORDINALS = ("next", "second", "third", "fourth", "fifth", "sixth", "seventh", "eighth", "ninth", "tenth")
+_ENTRY_STATES: dict[QueueState, tuple[ActivityState, str]] = {
+    "uploading": ("submitted", "its data is being uploaded"),
+    "downloading": ("downloading", ""),
+    "queued": ("queued", ""),
+    "running": ("running", ""),
+    "paused": ("paused", ""),
+    "verifying": ("running", "its claim is being settled"),
+    "no jurors": ("waiting for a juror", "too few jurors are online"),
+    "no funds": ("paused", "its worker lacks the funds for a claim"),
+    "refused": ("stopped", "the jury refused a claim"),
+    "closed": ("stopped", "its worker closed the contract"),
+}
+"""The state that users see for each state of a worker's queue, and the reason if the worker gives none."""
+
+
+@dataclass(frozen=True, slots=True)
+class JobActivity:
+    """What a job is doing now. Times are the worker's estimates in Unix milliseconds, or None if they are unknown."""
+
+    state: ActivityState = "unknown"
+    detail: str = ""
+    """The other fields as text, in local time."""
+    next_command: str = ""
+    """The command that moves the job on, or that shows more."""
+    position: int | None = None
+    """The place in its worker's queue. The next job to start has position 1."""
+    starts_at_ms: int | None = None
+    ends_at_ms: int | None = None
+    progress: float | None = None
+    """The completed fraction of the work, from 0 to 1."""
+    downloaded_bytes: int = 0
+    download_bytes: int = 0
+    download_bytes_per_s: int = 0
+    reason: str = ""
+    """Why the job is not being computed, as its worker reports it."""
+
+    def __str__(self) -> str:
+        return f"{self.state}, {self.detail}" if self.detail else self.state
+
+
+def entry_activity(entry: QueueEntry, sent_at_ms: int, now_ms: int) -> JobActivity:
+    """Describe an entry of a queue that has just arrived. `sent_at_ms` corrects for the worker's clock."""
+    state, default_reason = _ENTRY_STATES[entry.state]
+    activity = JobActivity(
+        state,
+        position=entry.position or None,
+        starts_at_ms=local_forecast(entry.starts_at_ms, sent_at_ms, now_ms),
+        ends_at_ms=local_forecast(entry.ends_at_ms, sent_at_ms, now_ms),
+        progress=entry.progress_ppm / MICRO,
+        downloaded_bytes=entry.downloaded_bytes,
+        download_bytes=entry.download_bytes,
+        download_bytes_per_s=entry.bytes_per_s,
+        reason=plain(entry.reason) or default_reason,
+    )
+    return with_detail(activity, now_ms)
+
+
+def delay_activity(delay: Delay, now_ms: int) -> JobActivity:
+    """Describe the delay that a buyer has recorded."""
+    activity = JobActivity(
+        delay.state,
+        position=delay.position or None,
+        starts_at_ms=local_forecast(delay.starts_at_ms, now_ms, now_ms),
+        downloaded_bytes=delay.done_bytes,
+        download_bytes=delay.total_bytes,
+        download_bytes_per_s=delay.bytes_per_s,
+        reason=plain(delay.reason),
+    )
+    return with_detail(activity, now_ms)
+
+
+def local_forecast(at_ms: int | None, sent_at_ms: int, now_ms: int) -> int | None:
+    """Convert a time from a peer's clock to ours. Returns None if it is unknown or implausible."""
+    if at_ms is None or abs(at_ms - sent_at_ms) > FORECAST_MAX_MS:
+        return None
+    return at_ms - sent_at_ms + now_ms
+
+
+def with_detail(activity: JobActivity, now_ms: int) -> JobActivity:
+    """Return the activity with a `detail` that is made from its other fields."""
+    progress = f"{int(100 * activity.progress)} % done" if activity.progress else ""
+    match activity.state:
+        case "queued":
+            start = forecast_text("starts", activity.starts_at_ms, now_ms) or "start time unknown"
+            parts = [_position_text(activity.position), f"{start} ({activity.reason})" if activity.reason else start]
+        case "downloading":
+            parts = [*_download_parts(activity), activity.reason]
+        case "paused":
+            resumption = forecast_text("continues", activity.starts_at_ms, now_ms) or "continues when its worker does"
+            parts = [activity.reason, progress, resumption]
+        case "running":
+            parts = [progress, activity.reason or forecast_text("ends", activity.ends_at_ms, now_ms)]
+        case _:
+            parts = [activity.reason, progress]
+    return replace(activity, detail=", ".join(filter(None, parts)))
+
+
+def forecast_text(verb: str, at_ms: int | None, now_ms: int) -> str:
+    """Return a text such as 'starts about 21:40'. It is empty if the time is unknown or has clearly passed."""
+    if at_ms is None or at_ms < now_ms - SOON_MS:
+        return ""
+    return f"{verb} soon" if at_ms < now_ms + SOON_MS else f"{verb} about {clock_text(at_ms, now_ms)}"
+
+
+def clock_text(at_ms: int, now_ms: int) -> str:
+    """Format a local time, with its day unless that is today: '21:40', '07:00 tomorrow' or '07:00 on Sat 9 Jan'."""
+    moment = datetime.fromtimestamp(at_ms / 1_000)
+    days = (moment.date() - datetime.fromtimestamp(now_ms / 1_000).date()).days
+    day = {-1: " yesterday", 0: "", 1: " tomorrow"}.get(days, f" on {moment:%a} {moment.day} {moment:%b}")
+    return f"{moment:%H:%M}{day}"
+
+
+def _position_text(position: int | None) -> str:
+    if position is None:
+        return ""
+    return _ORDINALS[position - 1] if position <= len(_ORDINALS) else f"number {position}"
+
+
+def _download_parts(activity: JobActivity) -> list[str]:
+    sizes = f"{size_text(activity.downloaded_bytes)} of {size_text(activity.download_bytes)}"
+    remaining_bytes = activity.download_bytes - activity.downloaded_bytes
+    rate = activity.download_bytes_per_s
+    if not rate or remaining_bytes <= 0:
+        return [sizes]
+    return [f"{sizes} at {size_text(rate)}/s", f"{duration_text(remaining_bytes / rate)} left"]

@@ -1,0 +1,106 @@
+"""The words for what a job is doing, and how often a log repeats them."""
+
+from dataclasses import replace
+from datetime import datetime
+
+import pytest
+
+from chronicles import AT_MS, CONTRACT, JOB, RUNNING, WORKER, told
+from cyxnode.client.requester.activity import JobActivity, entry_activity
+from cyxnode.client.requester.explanation import OnChain, explain
+from cyxnode.client.requester.job_state import contract_activity, job_activity
+from cyxnode.client.requester.progress import JobProgress
+from cyxnode.protocol.messages.queue import QueueEntry
+from cyxnode.scheduler.buyer.log.costs import ContractRecord
+from cyxnode.scheduler.buyer.log.delays import Delay
+from cyxnode.scheduler.buyer.request import Measured, Stage
+
+EVENING_MS = int(1_000 * datetime(2027, 1, 15, 21, 0).timestamp())
+MINUTE_MS = 60_000
+DAY_MS = 86_400_000
+
+
+@pytest.mark.parametrize(
+    ("fields", "text"),
+    [
+        ({"position": 2, "starts_at_ms": 40 * MINUTE_MS}, "queued, second, starts about 21:40"),
+        ({"position": 1, "starts_at_ms": 190 * MINUTE_MS}, "queued, next, starts about 00:10 tomorrow"),
+        ({"position": 11, "starts_at_ms": 3 * DAY_MS}, "queued, number 11, starts about 21:00 on Mon 18 Jan"),
+        ({"position": 1, "starts_at_ms": 5_000}, "queued, next, starts soon"),
+        ({"position": 3, "reason": "a game\x1b"}, "queued, third, start time unknown (a game·)"),
+        ({"starts_at_ms": 2**53 - 1}, "queued, start time unknown"),
+        ({"state": "running", "progress_ppm": 999_999}, "running, 99 % done"),
+        (
+            {"state": "paused", "reason": "night", "starts_at_ms": 60 * MINUTE_MS},
+            "paused, night, continues about 22:00",
+        ),
+        (
+            {"state": "downloading", "downloaded_bytes": 10**8, "download_bytes": 7 * 10**8, "bytes_per_s": 2 * 10**6},
+            "downloading, 100.0 MB of 700.0 MB at 2.0 MB/s, 5 min left",
+        ),
+    ],
+)
+def test_times_are_local_even_if_the_workers_clock_is_wrong(fields, text):
+    entry = QueueEntry(job=JOB, buyer=WORKER, home="ada", kind="train", **{"state": "queued", **fields})
+    assert str(entry_activity(entry, sent_at_ms=0, now_ms=EVENING_MS)) == text
+
+
+@pytest.mark.parametrize(
+    ("changes", "reported_state", "state", "command"),
+    [
+        ({"paid_units": 64}, "running", "ready", "cyxnode job result"),
+        ({"paid_units": 64, "closed": True}, "worker offline", "ready", "cyxnode job result"),
+        ({"paid_units": 32, "closed": True}, "worker offline", "stopped", "cyxnode job result"),
+        ({}, "paused", "paused", "cyxnode queue"),
+        ({}, "worker offline", "worker offline", "cyxnode queue"),
+        ({}, "unknown", "unknown", "cyxnode job explain"),
+    ],
+)
+def test_the_contract_of_a_detached_job_counts_before_its_workers_report(changes, reported_state, state, command):
+    job_log = told(RUNNING)
+    contract = replace(CONTRACT, **changes)
+    job_log.costs.contracts[JOB] = ContractRecord(job=JOB, status="open", contract=contract)
+    explanation = explain(job_log, AT_MS, running=False, chain=OnChain(contract), report=JobActivity(reported_state))
+    assert (explanation.state, explanation.activity.state) == ("running", state)
+    assert explanation.activity.next_command.startswith(command)
+    assert "is computing" not in explanation.why
+
+
+def test_an_old_report_is_not_shown_as_current():
+    job_log = told(RUNNING)
+    job_log.delay = Delay(state="queued", heard_at_ms=EVENING_MS, position=2, starts_at_ms=EVENING_MS)
+    activity = job_activity(job_log, EVENING_MS + DAY_MS, running=False)
+    assert activity.state == "unknown" and activity.detail.endswith("it was queued at 21:00 yesterday")
+    assert job_activity(job_log, EVENING_MS + DAY_MS, running=True).detail == "second, start time unknown"
+
+
+def test_short_completions_are_ready_and_no_past_date_is_promised():
+    contract = replace(CONTRACT, paid_units=5, closed=True)
+    activity = contract_activity(contract, "infer", EVENING_MS, EVENING_MS)
+    assert str(activity) == "ready, kept at least until 21:00 on Fri 22 Jan"
+    assert "until" not in contract_activity(contract, "infer", EVENING_MS, EVENING_MS + 8 * DAY_MS).detail
+
+
+def log_of_delay(progress, state, seconds):
+    """Return the log of a delay that the worker reports every ten seconds."""
+    lines = []
+    for now_s in range(0, seconds, 10):
+        delay = Delay(state=state, heard_at_ms=AT_MS + 1_000 * now_s, done_bytes=now_s * 10**6, total_bytes=10**9)
+        stage = Stage(delay.stage, delay.heard_at_ms, delay.detail, delay=delay)
+        lines += [progress.stage_line(stage)] * progress.is_news(stage)
+        lines += progress.update(stage, now_s) + progress.due_lines(now_s)
+    return lines
+
+
+def test_a_paused_night_fills_no_log_and_is_not_called_silence():
+    progress = JobProgress(total=100)
+    progress.update(Measured(0.1, 10, 0, {"loss": 1.5}, {}, 11.0, 0.1), 0)
+    lines = log_of_delay(progress, "paused", 28_800)
+    assert {label for label, _ in lines} == {"paused"} and len(lines) < 25
+    progress.update(Stage("running", 0, ""), 28_800)
+    assert progress.status(28_801).startswith("step 10/100  loss 1.5") and progress.status(28_801).endswith("left")
+
+
+def test_a_download_gets_a_new_line_at_least_once_a_minute():
+    lines = log_of_delay(JobProgress(), "downloading", 600)
+    assert 10 <= len(set(lines)) == len(lines) < 25
