@@ -54,7 +54,9 @@ async def open_monitor(
         async def report(_: Request) -> Response:
             return json_response(await observer.report())
 
-        watcher = NetworkWatcher(folder.parent, presence=node.presence, ledger=context.ledger)
+        watcher = NetworkWatcher(
+            folder.parent, presence=node.presence, ledger=context.ledger, own_queue=node.listing.report
+        )
         nursery.start_soon(supervised, NO_JOB, watcher.record_members)
         reader = HomeReader(folder.parent, nursery, own={folder.name: observer.report}, network=watcher)
         gauges = Gauges(

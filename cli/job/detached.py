@@ -73,5 +73,8 @@ async def _ask_workers(account: Account, job_logs: Sequence[JobLog], reports: di
             reports.update(await ask_workers(session.service.presence, job_logs))
             for job_log in job_logs:
                 report = reports[job_log.number]
+                if report.state in ("unknown", "stopped"):  # It may have ended since the chain was read.
+                    await session.service.funds.bookkeeper.try_update(job_log.number)
+                    job_log.costs = session.job_index.find(job_log.name).costs
                 if job_log.verification.jury and report.progress is not None and report.state not in DELAYED_STATES:
                     job_log.wait = await session.service.decisions.wait_of(job_log) or job_log.wait

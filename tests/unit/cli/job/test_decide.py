@@ -2,6 +2,7 @@
 
 import json
 import math
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
 
@@ -22,6 +23,8 @@ def open_buyer(command, home, monkeypatch, autojump_clock):
 
     @asynccontextmanager
     async def open_context():
+        token = trio.lowlevel.current_trio_token()
+
         async def in_session(work):
             autojump_clock.autojump_threshold = 0
             try:
@@ -31,13 +34,17 @@ def open_buyer(command, home, monkeypatch, autojump_clock):
 
         async def job(*arguments):
             autojump_clock.autojump_threshold = math.inf
-            try:
-                return await trio.to_thread.run_sync(command, "job", *arguments)
-            finally:
-                autojump_clock.autojump_threshold = 0
+            has_ended = trio.Event()
+            with ThreadPoolExecutor(1) as pool:  # Virtual time would stand still for a thread of trio's.
+                future = pool.submit(command, "job", *arguments)
+                future.add_done_callback(lambda _: token.run_sync_soon(has_ended.set))
+                await has_ended.wait()
+            autojump_clock.autojump_threshold = 0
+            return future.result()
 
         monkeypatch.setattr(
-            "cyxnode.cli.job.decide.show_session", lambda _, work, __: trio.from_thread.run(in_session, work)
+            "cyxnode.cli.job.decide.show_session",
+            lambda _, work, __: trio.from_thread.run(in_session, work, trio_token=token),
         )
         monkeypatch.setattr(
             "cyxnode.client.requester.job_index.open_job_index", lambda *_: nullcontext(session.job_index)
