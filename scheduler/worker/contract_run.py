@@ -169,6 +169,7 @@ class ContractRun:
         if new.claims > old.claims or new.paid_units > old.paid_units:  # An unconfirmed claim may land in a pause.
             self.turn.set_serves_jury(new.claim is not None)
         if new.paid_units > old.paid_units:
+            self._discard_paid_checkpoints(new)
             self.unpaid.set_refusal(None)
             self.unpaid.set_state("working")
             price = format_cyx(new.spent - old.spent)
@@ -263,15 +264,18 @@ class ContractRun:
         store = self._records.data.store
         if contract.claim is None:
             discard_drawn_states(self._chain.party.journal, store, self.job)
+        self._discard_paid_checkpoints(contract)
+        self._records.drop_superseded(self.job, contract.result, *([contract.claim.digest] if contract.claim else []))
+        if contract.result == NO_DIGEST or contract.closed:
+            return None
+        return self.claims.find_claim(contract.result)
+
+    def _discard_paid_checkpoints(self, contract: Contract) -> None:
         self.runner.compute.discard_checkpoints(
             lambda name: (
                 name[:32] == self.job and (contract.closed or int.from_bytes(name[32:], "big") < contract.paid_units)
             )
         )
-        self._records.drop_superseded(self.job, contract.result, *([contract.claim.digest] if contract.claim else []))
-        if contract.result == NO_DIGEST or contract.closed:
-            return None
-        return self.claims.find_claim(contract.result)
 
     def _instalment(self, done: int, previous: StoredClaim | None) -> Instalment:
         order = instalments.instalment_order(self._order, done, None if previous is None else previous.claim)

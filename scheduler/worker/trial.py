@@ -32,7 +32,8 @@ SETUP_MAX_MS = GPU_STARTS_IN_MS + RANKS_START_MS
 async def run_trial(bidder: Bidder, award: AwardAudit, order: Order, nursery: trio.Nursery) -> SessionHandle:
     """Run the trial on the job's slots and return its session. Raise Unfit, or the error of the session."""
     group = bidder.group_of(award.job)
-    order = replace(order, placement=Placement(bidder.active_leases[award.job].slots))
+    placement = Placement(bidder.active_leases[award.job].slots)
+    order = replace(order, placement=placement, has_jury=bool(award.terms.min_jury))
     # After `attempt_ms` the buyer also awards the next bid, if there is one. Our award stays valid for longer.
     bid_without_wait = msgspec.structs.replace(award.bid, starts_in_ms=min(award.bid.starts_in_ms, SETUP_MAX_MS))
     timeout_s = max(attempt_ms(award.announce, bid_without_wait) / 1_000, UNSOLD_AFTER_S)

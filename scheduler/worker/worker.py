@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Container, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 
 import trio
@@ -194,9 +194,9 @@ class Worker:
 
         async def load(instalment: Instalment) -> Order:
             sources = contract.requester, *run.contract.signers
-            return await gather_order(
-                self.records.data_of(job, contract.requester), job, encode_order(instalment.order), sources
-            )
+            data = self.records.data_of(job, contract.requester)
+            order = await gather_order(data, job, encode_order(instalment.order), sources)
+            return replace(order, has_jury=bool(contract.terms.min_jury))
 
         try:
             async with plain_nursery() as nursery:
