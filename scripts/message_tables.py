@@ -46,7 +46,9 @@ ROUTES: dict[str, str] = {
     "Summons": f"{SUMMONS}, worker to juror, first frame",
     "Looking": f"{SUMMONS}, juror to worker",
     "Opinion": f"{SUMMONS}, last frame; inside Update",
-    "ShowRequest": f"`{protocols.SHOW}`, juror to worker, or `{protocols.SHOW_AGAIN}`, to a juror; first frame",
+    "PrefetchRequest": f"`{protocols.PREFETCH}`, worker to juror",
+    "ShowRequest": f"`{protocols.SHOW}` or `{protocols.SHOW_REST}`, juror to worker, "
+    f"or `{protocols.SHOW_AGAIN}`, to a juror; first frame",
     "Shown": "answer to ShowRequest",
     "AcceptAnswer": f"{CONVERSATION_STREAM}, buyer to worker",
     "Prompt": f"{CONVERSATION_STREAM}, buyer to worker",

@@ -16,7 +16,7 @@ TESTS = Path(__file__).parent
 PRESENCE = ("Capability", "Heartbeat")
 ADDITIONS_PATH = TESTS / "vectors" / "additions.json"
 """The vectors of kinds that were added to a released protocol version, under protocol ids that its release lacks."""
-ADDED_FIELDS = {("ApprovedClaim", "acceptance")}
+ADDED_FIELDS = {("ApprovedClaim", "acceptance"), ("ShowRequest", "offset")}
 """Optional fields that were added to a released protocol version. Nodes of its release are never sent them."""
 
 

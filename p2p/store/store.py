@@ -22,6 +22,7 @@ import trio
 
 from ...protocol.envelope.cid import CHUNK_BYTES, LEAF_BYTES, chunks_in, cid_of_leaves, is_cid, leaf_of
 from ...protocol.errors import LocalError, RemoteError
+from ...protocol.limits.data import PARTIAL_KEPT_S
 from ...protocol.ports.machine import Blob, BlobFile, Clock
 from .backends import BlobStorage, FolderStorage, MemoryStorage
 from .hub_files import HubFileStore
@@ -31,6 +32,7 @@ from .namespace import BlobNamespace
 from .stored_blob import TRAILER, StoredBlob, cid_in, leaves_match, length_of
 
 _log = structlog.get_logger()
+_PARTIAL_KEPT_MS = round(1_000 * PARTIAL_KEPT_S)
 
 
 @dataclass(slots=True)
@@ -256,6 +258,8 @@ class BlobStore:
                 missing_bytes = min(blob.missing_bytes, needed_bytes)
                 self._inventory.make_room(missing_bytes, reserved_bytes=missing_bytes)
             self.keep(cid, until_ms)
+            if blob.missing and chunks is None:
+                self.spare(cid, until_ms + _PARTIAL_KEPT_MS)
             yield blob.missing
         finally:
             blob.active_downloads -= 1
@@ -290,6 +294,8 @@ class BlobStore:
     def _complete(self, cid: str, blob: StoredBlob) -> None:
         if blob.is_complete:
             self._storage.rename(cid + PART, cid)
+            if blob.spare_ms <= blob.until_ms + _PARTIAL_KEPT_MS:  # It was cached only so that its download can resume.
+                self.unspare(cid)
 
 
 def file_store(folder: Path, quota_bytes: int, clock: Clock, others: Callable[[], Iterable[Path]] = tuple) -> BlobStore:

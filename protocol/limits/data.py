@@ -5,7 +5,8 @@ from .trade import DATA_MIN_BYTES_PER_S
 
 # store
 STORED_MAX_BYTES = 64 * 1024**3  # size of one blob, enough for the frozen weights of a large model
-FETCHED_KEPT_S = 3_600.0  # retention of a partial blob, or of a fetched blob that no contract needs yet
+FETCHED_KEPT_S = 3_600.0  # retention of a fetched blob that no contract needs yet
+PARTIAL_KEPT_S = 3 * 24 * 3_600.0  # further retention of an interrupted download, while there is disk space
 INDEFINITELY_MS = 2**63  # a Unix time that never comes: a blob spared until then stays until its space is needed
 FROZEN_KEPT_S = 30 * 24 * 3_600.0  # retention of frozen weights for later jobs, while there is disk space
 HUB_BYTES_PER_MEMORY_BYTE = 8
@@ -28,6 +29,11 @@ ANSWER_S = 10.0  # time allowed for a source to answer a request, which may need
 assert SERVE_QUEUE_TIMEOUT_S < ANSWER_S, "nobody would hear that a source is busy"
 TRIES_MAX = 3  # consecutive attempts per source without a new chunk
 RETRY_S = 0.5
+RECONNECT_S = 180.0  # how long a transfer that has made progress waits for its peer, as after a router's restart
+RECONNECT_DELAY_S = 5.0  # interval between the attempts in that time
+HUB_MIN_BYTES_PER_S = 250_000  # 2 Mbit/s; on a public network, nobody waits for a slower download of weights
+PREFETCH_INTERVAL_S = 600.0  # interval at which a worker asks the jurors of a small group to download the weights
+JUROR_DISK_WAIT_S = 3_600.0  # after this time, a verification takes the disk space of jobs that wait for their jurors
 HUB_TIMEOUT_S = 30.0  # timeout for a model hub's response, and for each piece of a file
 HUB_REDIRECTS_MAX = 20  # as huggingface_hub
 HUB_RETRY_DELAYS_S = (1.0, 2.0, 4.0, 8.0, 8.0)  # delays between retries without progress, as in huggingface_hub

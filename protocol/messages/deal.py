@@ -195,6 +195,10 @@ class Summons(JobMessage, frozen=True):
     history: CidText | UnsetType = UNSET  # the blob with the earlier claims
 
 
+class PrefetchRequest(JobMessage, frozen=True):
+    """A worker asks a juror of a small group to download the job's frozen weights before the first claim."""
+
+
 class Looking(JobMessage, frozen=True):
     """A keepalive that a juror sends every few seconds while it verifies a claim."""
 
@@ -224,6 +228,7 @@ class ShowRequest(JobMessage, frozen=True):
     leaf: Leaf
     parts: Annotated[tuple[PartName, ...], Meta(min_length=1, max_length=5)]
     slices: Annotated[bytes, Meta(max_length=4 * SLICES_MAX)] = b""  # see `evidence/slices.py`; empty: the parts whole
+    offset: UInt53 | UnsetType = UNSET  # the bytes of the first part that have already arrived, and are left out
 
 
 class Shown(Message, frozen=True):

@@ -138,6 +138,12 @@ class StoredContract(msgspec.Struct, frozen=True, kw_only=True):
         return decode_order(self.order).hub_files if self.order else ()
 
     @property
+    def frozen_weights(self) -> tuple[str, ...]:
+        """The names of the order's hub files, and the CID of the frozen weights that its buyer has uploaded."""
+        uploaded_cid = getattr(decode_order(self.order), "fixed", None) if self.order else None
+        return *(file.cid for file in self.hub_files), *([uploaded_cid] if uploaded_cid else [])
+
+    @property
     def order_blobs(self) -> tuple[str, ...]:
         order = decode_order(self.order) if self.order else None
         referenced = (*order.blobs, *(file.cid for file in order.hub_files)) if order is not None else ()
@@ -170,6 +176,8 @@ class ContractStore:
     chain: ContractWatcher
     data: DataService
     start_pruning: Callable[[ContractStore], None] = lambda records: None  # see `retention.py`
+    expected_jurors: dict[JobId, set[NodeId]] = field(default_factory=dict)
+    """The jurors that may fetch a job's order and frozen weights before its claim (`worker/prefetch.py`)."""
     _last_used_s: BoundedDict[JobId, float] = field(default_factory=lambda: BoundedDict(CONTRACTS_KNOWN_MAX))
     _needed_blobs: BoundedDict[JobId, frozenset[str]] = field(default_factory=lambda: BoundedDict(CONTRACTS_KNOWN_MAX))
     _delivered: BoundedDict[tuple[JobId, str], None] = field(default_factory=lambda: BoundedDict(CONTRACTS_KNOWN_MAX))
@@ -430,6 +438,8 @@ class ContractStore:
         order is decoded.
         """
         record = self.get(job)
+        if record is not None and node in self.expected_jurors.get(job, ()) and cid in record.frozen_weights:
+            return not cid.startswith(GATED) or any(cid == file.cid for file in record.hub_files)
         if record is None or not await self._is_participant(job, record, node):
             return False
         if cid.startswith(GATED):
@@ -451,7 +461,12 @@ class ContractStore:
     async def _serve_order(self, signed: Signed[OrderRequest]) -> OrderAnswer:
         job = JobId(signed.message.job)
         record = self.get(job)
-        if record is None or not record.order or not await self._is_participant(job, record, signed.sender):
+        is_expected = signed.sender in self.expected_jurors.get(job, ())
+        if (
+            record is None
+            or not record.order
+            or not (is_expected or await self._is_participant(job, record, signed.sender))
+        ):
             raise NotReady("only the worker and the selected jurors may fetch the order")
         return OrderAnswer(order=record.order)
 

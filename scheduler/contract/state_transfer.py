@@ -1,23 +1,29 @@
 """Transfers training states to jurors.
 
 A stream carries one ShowRequest, followed by a Shown header and the bytes of each requested part. While the server
-recomputes a state it sends empty frames as keepalives. Large parts are received into files rather than into memory.
+recomputes a state it sends empty frames as keepalives. Large parts are received into files rather than into memory,
+and continue on a new stream if theirs breaks.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass
 
 import trio
 from blake3 import blake3
+from msgspec.structs import replace
 
 from ...protocol.contract.accounts import Terms
 from ...protocol.envelope.envelope import open_as
-from ...protocol.errors import RemoteError
+from ...protocol.errors import PeerUnreachable, Refusal, RemoteError, TransientError
 from ...protocol.limits import shared as limits
 from ...protocol.limits.compute import MASKS_MAX_BYTES
-from ...protocol.limits.deal import CONCURRENT_SHOWS_MAX, PROOF_MAX, SHOWS_PER_PEER_MAX
+from ...protocol.limits.data import HUB_MIN_BYTES_PER_S, RECONNECT_DELAY_S, RECONNECT_S
+from ...protocol.limits.deal import CONCURRENT_SHOWS_MAX, PROOF_MAX, SHOWS_PER_PEER_MAX, VERIFICATION_MAX_S
+from ...protocol.limits.trade import HUB_CHEAPER
 from ...protocol.limits.verification import (
     IN_MEMORY_MAX_BYTES,
     KEEPALIVE_INTERVAL_S,
@@ -30,6 +36,7 @@ from ...protocol.saved_weights import check_saved
 from ...protocol.tree import HASHED, SHARED_FROM_BYTES, STATE, Part, PartHashes, ShownState, check_proof, leaf_hash
 from ...protocol.units import Buffer, JobId, NodeId
 from ..data.places import PeerLimiter
+from ..wire.protocols import SHOW, SHOW_REST
 from ..wire.supervision import plain_nursery
 from ..wire.wire import Wire, next_frame, send_frame
 
@@ -45,6 +52,11 @@ def max_state_bytes(terms: Terms) -> int:
     return max(limits.STATE_MAX_BYTES, terms.memory_mb * limits.MICRO)
 
 
+def slowest_download_s(terms: Terms) -> float:
+    """Return how long a juror on a slow line may download for one claim. `fetch_mb` counts hub files at a discount."""
+    return min(VERIFICATION_MAX_S, HUB_CHEAPER * terms.fetch_mb * limits.MICRO / HUB_MIN_BYTES_PER_S)
+
+
 async def check_saved_blob(blob: Buffer, claim: ClaimFile, leaf: int) -> tuple[int, int]:
     """Verify a saved checkpoint against its claim with `check_saved`, in a thread if the checkpoint is large."""
     if len(blob) < SHARED_FROM_BYTES:
@@ -55,7 +67,8 @@ async def check_saved_blob(blob: Buffer, claim: ClaimFile, leaf: int) -> tuple[i
 def serve_states(wire: Wire, protocol: str, authorize: StateAuthorizer) -> None:
     """Serve training states on `protocol` to the peers that `authorize` admits."""
     limiter = PeerLimiter(SHOWS_PER_PEER_MAX, CONCURRENT_SHOWS_MAX)
-    wire.transport.serve_stream(protocol, lambda stream: show(wire, stream, authorize, limiter))
+    for protocol_id in (SHOW, SHOW_REST) if protocol == SHOW else (protocol,):
+        wire.transport.serve_stream(protocol_id, lambda stream: show(wire, stream, authorize, limiter))
 
 
 async def show(wire: Wire, stream: Stream, authorize: StateAuthorizer, limiter: PeerLimiter) -> None:
@@ -86,7 +99,8 @@ async def show(wire: Wire, stream: Stream, authorize: StateAuthorizer, limiter: 
             hashes = state.hashes
             header = Shown(len(data), hashes.state, state.proof, hashes.gradient, hashes.loss)
             await stream.send(wire.seal(header))
-            for start in range(0, len(data), limits.BLOB_CHUNK_BYTES):
+            offset = (message.offset or 0) if part.value == message.parts[0] else 0
+            for start in range(offset, len(data), limits.BLOB_CHUNK_BYTES):
                 chunk = bytes(data[start : start + limits.BLOB_CHUNK_BYTES])
                 await send_frame(stream, chunk, limits.BLOB_FRAME_TIMEOUT_S)
         await stream.close()
@@ -117,17 +131,17 @@ async def fetch_state(
     Returns None if `node` does not provide them. Raises RemoteError if they do not match the claim, and LocalError if
     our disk is full. The caller must apply a timeout.
     """
-    stream = await wire.transport.open_stream(node, protocol)
+    reader = _PartReader(wire, await wire.transport.open_stream(node, protocol), can_resume=protocol == SHOW)
     parts = dict[Part, Buffer]()
     try:
-        await stream.send(wire.seal(request))
-        for part in map(Part, request.parts):
-            header = await _receive_header(wire, stream)
+        await reader.stream.send(wire.seal(request))
+        for index, part in enumerate(map(Part, request.parts)):
+            header = await _receive_header(wire, reader.stream)
             if header.size == ABSENT:
                 return None
             max_bytes = max_total_bytes - sum(map(len, parts.values())) if part in HASHED else MASKS_MAX_BYTES
             hashes = _proven_hashes(claim, request.leaf, header, max_bytes)
-            parts[part], digest = await _receive(stream, header.size, store)
+            parts[part], digest = await reader.receive(replace(request, parts=request.parts[index:]), header, store)
             if part in HASHED and request.slices:
                 from ...protocol.evidence.slices import check_slices  # Imported late, since it loads numpy.
 
@@ -135,7 +149,7 @@ async def fetch_state(
             elif part in HASHED and digest != hashes.of(part):
                 raise RemoteError("the checkpoint part does not match the claimed hash", peer=node)
     finally:
-        await stream.reset()
+        await reader.stream.reset()
     return ShownState(parts, hashes, header.proof)
 
 
@@ -160,22 +174,57 @@ def _proven_hashes(claim: ClaimFile, leaf: int, header: Shown, max_bytes: int) -
     return hashes
 
 
-async def _receive(stream: Stream, size: int, store: Store) -> tuple[Buffer, bytes]:
-    """Receive the next `size` bytes, and return them with their hash."""
-    hasher = blake3()
+@dataclass(slots=True)
+class _PartReader:
+    """Reads the bytes of a state's parts from `stream`, which it replaces after a break if `can_resume` is set."""
 
-    async def fill(write: Callable[[bytes], None]) -> None:
-        remaining = size
-        while remaining:
-            chunk = await next_frame(stream, limits.STREAM_IDLE_TIMEOUT_S)
-            if not 0 < len(chunk) <= remaining:
-                raise RemoteError("the data sent does not match the declared size", peer=stream.peer)
-            hasher.update(chunk)
-            write(chunk)
-            remaining -= len(chunk)
+    wire: Wire
+    stream: Stream
+    can_resume: bool
 
-    if size > IN_MEMORY_MAX_BYTES:
-        return await store.spool(size, fill), hasher.digest()
-    data = bytearray()
-    await fill(data.extend)
-    return bytes(data), hasher.digest()
+    async def receive(self, request: ShowRequest, header: Shown, store: Store) -> tuple[Buffer, bytes]:
+        """Receive the first part of `request`, whose header has been read, and return it with its hash."""
+        hasher = blake3()
+
+        async def fill(write: Callable[[bytes], None]) -> None:
+            received = 0
+            resumed_at = 0
+            while received < header.size:
+                try:
+                    chunk = await self._next_chunk(header.size - received)
+                except PeerUnreachable:
+                    has_progressed = received - resumed_at >= IN_MEMORY_MAX_BYTES
+                    if not (self.can_resume and has_progressed and await self._resume(request, header, received)):
+                        raise
+                    resumed_at = received
+                    continue
+                hasher.update(chunk)
+                write(chunk)
+                received += len(chunk)
+
+        if header.size > IN_MEMORY_MAX_BYTES:
+            return await store.spool(header.size, fill), hasher.digest()
+        data = bytearray()
+        await fill(data.extend)
+        return bytes(data), hasher.digest()
+
+    async def _next_chunk(self, max_bytes: int) -> bytes:
+        chunk = await next_frame(self.stream, limits.STREAM_IDLE_TIMEOUT_S)
+        if not 0 < len(chunk) <= max_bytes:
+            raise RemoteError("the data sent does not match the declared size", peer=self.stream.peer)
+        return chunk
+
+    async def _resume(self, request: ShowRequest, header: Shown, offset: int) -> bool:
+        """Try for RECONNECT_S to open a stream that continues at `offset`. A worker of release 0.4.0 offers none."""
+        peer = self.stream.peer
+        deadline = trio.current_time() + RECONNECT_S
+        while trio.current_time() < deadline:
+            await self.stream.reset()
+            with suppress(Refusal, TransientError):
+                self.stream = await self.wire.transport.open_stream(peer, SHOW_REST)
+                await self.stream.send(self.wire.seal(replace(request, offset=offset)))
+                if await _receive_header(self.wire, self.stream) == header:
+                    return True
+            await trio.sleep(RECONNECT_DELAY_S)
+            await self.wire.find(peer)
+        return False

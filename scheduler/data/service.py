@@ -288,6 +288,8 @@ class DataService:
             await arrival.begin(*size_and_leaves)
         while not arrival.done:
             ready = [source for source in sources if not source.is_abandoned]
+            if not ready and (ready := [source for source in sources if source.may_reconnect]):
+                await trio.sleep(limits.RECONNECT_DELAY_S)
             if not ready:
                 raise NotFetched(
                     arrival.cid, {source.node: source.failure for source in sources if source.failure is not None}
@@ -326,10 +328,10 @@ async def ask_order(wire: Wire, job: JobId, spec_hash: bytes, sources: Sequence[
     raise failure
 
 
-async def _keep_fetched(data: DataService, cids: Collection[str]) -> None:
+async def keep_fetched(data: DataService, cids: Collection[str]) -> None:
     """Keep extending the retention of downloaded blobs, because the rest of a large order can take hours."""
     while True:
-        await trio.sleep(limits.FETCHED_KEPT_S / 2)
+        await trio.sleep(limits.FETCHED_KEPT_S / 4)
         for cid in cids:
             data.keep(cid, data._retention_deadline_ms())
 
@@ -362,7 +364,7 @@ async def gather_order(
             f"the order references {order.hub_bytes} bytes on a hub, but only {max_total_bytes} were announced in total"
         )
     async with plain_nursery() as nursery:
-        nursery.start_soon(_keep_fetched, data, blobs)
+        nursery.start_soon(keep_fetched, data, blobs)
         for cid in as_judged(order).blobs if juror else order.blobs:
             if juror is not None and cid in (getattr(order, "train", None), getattr(order, "data", None)):
                 # A juror reads only the examples of the units that it verifies.

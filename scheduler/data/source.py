@@ -5,6 +5,9 @@ fall behind that rate by SLOW_AFTER_S plus two chunks, and earns no credit for h
 
 Only the time spent waiting for the source counts, and it is measured in short ticks, so a stall of this process costs
 the source at most one tick. Concurrent streams share our link, so each must reach only its share of the rate.
+
+Members share home connections and know each other. Among them a transfer has the lowest minimum rate, and one that
+breaks after some progress is retried for RECONNECT_S.
 """
 
 from __future__ import annotations
@@ -25,7 +28,14 @@ from ...protocol.contract.footprint import mbit_text
 from ...protocol.envelope import codec
 from ...protocol.envelope.cid import CHUNK_BYTES, LEAF_BYTES, chunks_in, leaf_of
 from ...protocol.errors import PeerUnreachable, RemoteError, TransientError
-from ...protocol.limits.data import ANSWER_S, RANGE_CHUNKS, SLOW_AFTER_S, SLOW_TICK_S, TRIES_MAX
+from ...protocol.limits.data import (
+    ANSWER_S,
+    RANGE_CHUNKS,
+    RECONNECT_S,
+    SLOW_AFTER_S,
+    SLOW_TICK_S,
+    TRIES_MAX,
+)
 from ...protocol.limits.trade import DATA_MIN_BYTES_PER_S
 from ...protocol.limits.verification import UPLOAD_MIN_BYTES_PER_S
 from ...protocol.messages.deal import DataAnswer, DataRange, DataRequest, Given
@@ -74,12 +84,13 @@ class NotFetched(TransientError):
     @property
     def is_temporary(self) -> bool:
         """Whether some source failed only because of its connection or its load."""
-        return any(cause in (*_RETRYABLE, FetchCause.SLOW) for cause, _ in self.failures.values())
+        return any(cause in _TEMPORARY for cause, _ in self.failures.values())
 
 
 _ANSWER_BYTES = 128
 _DECLINED = {Given.REFUSED: FetchCause.REFUSED, Given.ABSENT: FetchCause.ABSENT, Given.BUSY: FetchCause.BUSY}
 _RETRYABLE = {FetchCause.UNREACHABLE, FetchCause.BUSY}
+_TEMPORARY = {*_RETRYABLE, FetchCause.SLOW}
 
 
 class _Failed(Exception):
@@ -169,6 +180,7 @@ class BlobSource:
     _waiting: bool = False
     _behind_s: float = 0.0
     is_last_resort: bool = False
+    _reconnect_until_s: float = float("-inf")
 
     def __post_init__(self) -> None:
         if slow_source.get() == self.node:
@@ -176,6 +188,14 @@ class BlobSource:
         elif (buyer := buyer_source.get()) is not None and buyer[0] == self.node:
             self.min_bytes_per_s = buyer[1]
             self.is_last_resort = True
+        if self.wire.members.has_list:
+            self.min_bytes_per_s = min(self.min_bytes_per_s, UPLOAD_MIN_BYTES_PER_S)
+
+    @property
+    def may_reconnect(self) -> bool:
+        """Whether an abandoned source is worth waiting for, if no other one is left."""
+        is_broken = self.failure is not None and self.failure[0] in _TEMPORARY
+        return is_broken and trio.current_time() < self._reconnect_until_s
 
     @property
     def is_abandoned(self) -> bool:
@@ -200,6 +220,10 @@ class BlobSource:
         except _Failed as error:
             # Reset the failure count if the source made progress before it failed.
             self._failures = 1 if self._chunks_received >= RANGE_CHUNKS else self._failures + 1
+            if self.wire.members.has_list and self._chunks_received >= RANGE_CHUNKS:
+                self._reconnect_until_s = trio.current_time() + RECONNECT_S
+            if error.cause is FetchCause.SLOW:
+                self._behind_s = 0.0
             self._chunks_received = 0
             self.failure = (error.cause, error.detail)
 

@@ -7,7 +7,7 @@ downloads each of them once.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Hashable, Iterator, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Literal
@@ -52,6 +52,7 @@ class Reservation:
     is_urgent: bool = False
     preemption: trio.CancelScope | None = None  # If set, it is cancelled when another job needs the space.
     working_bytes: int = 0
+    waits_for_jurors: Callable[[], bool] = lambda: False
     granted: trio.Event = field(default_factory=trio.Event)
     waits_for: Obstacle = ""
     cause: str = ""
@@ -112,6 +113,11 @@ class JobWeights:
         if files and job not in self.reservations:
             self.reservations[job] = Reservation(tuple(files), trio.current_time(), is_urgent, preemption)
             self._grant_space()
+
+    def watch_jury(self, job: Hashable, waits_for_jurors: Callable[[], bool]) -> None:
+        """Set the function that says whether a contract computes nothing until its jurors have answered."""
+        if job in self.reservations:
+            self.reservations[job].waits_for_jurors = waits_for_jurors
 
     def release(self, job: Hashable) -> None:
         """End a job's reservation. Its files stay cached until their space is needed."""
@@ -203,7 +209,7 @@ class JobWeights:
             is_held_back = reservation.requested_at_s > overtaking_ends_s and not reservation.is_urgent
             if reservation.granted.is_set() or is_held_back:
                 continue
-            if self._fits(reservation, self._granted()):
+            if self._fits(reservation, self._granted()) or self._displace_for(reservation):
                 reservation.granted.set()
             elif reservation.preemption is None:
                 self._preempt()
@@ -219,6 +225,21 @@ class JobWeights:
         needs_headroom = others and not reservation.is_urgent and self.missing_bytes(reservation.files)
         headroom_bytes = max(entry.headroom_bytes for entry in (*others, reservation)) if needs_headroom else 0
         return self.store.hub_files.pin((*other_files, *reservation.files)) >= headroom_bytes
+
+    def _displace_for(self, reservation: Reservation) -> bool:
+        """Give a verification the space of the jobs that wait for jurors, and return whether it now fits.
+
+        Two nodes that verify each other, and have room for one model each, would otherwise wait for ever.
+        """
+        if not reservation.is_urgent or trio.current_time() < reservation.requested_at_s + limits.JUROR_DISK_WAIT_S:
+            return False
+        active_reservations = [other for other in self._granted() if not other.waits_for_jurors()]
+        if not self._fits(reservation, active_reservations):
+            return False
+        for other in self._granted():
+            if other not in active_reservations:
+                other.granted = trio.Event()
+        return True
 
     def _preempt(self) -> None:
         for other in self._granted():

@@ -33,6 +33,7 @@ from ..wire.protocols import SHOW_AGAIN, SUMMONS, SUMMONS_AFTER_ACCEPTANCE
 from ..wire.supervision import plain_nursery, supervised
 from .capacity import JudgingCapacity
 from .postponement import Postponement
+from .prefetch import Prefetcher
 from .verification import Verification
 
 CHAIN_LAG_TIMEOUT_S = 5.0
@@ -67,6 +68,7 @@ class Juror:
         wire.transport.serve_stream(SUMMONS, self._handle_summons)
         wire.transport.serve_stream(SUMMONS_AFTER_ACCEPTANCE, self._handle_summons)
         serve_states(wire, SHOW_AGAIN, self._state_lookup_for)
+        Prefetcher(self.records).start()
 
     def active_verifications(self) -> list[Verification]:
         """Return the open verifications, except those that wait for the owner or for other programs."""

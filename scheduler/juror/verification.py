@@ -6,7 +6,7 @@ computes no longer than the fee pays for.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Hashable
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import accumulate, pairwise
@@ -34,9 +34,10 @@ from ...protocol.tree import STATE, Part, ShownState, part_hash
 from ...protocol.units import Buffer, JobId
 from ..contract import instalments
 from ..contract.records import ContractStore, StoredClaim
-from ..contract.state_transfer import check_saved_blob
-from ..data.service import ask_order, gather_order
+from ..contract.state_transfer import check_saved_blob, slowest_download_s
+from ..data.service import ask_order, gather_order, keep_fetched
 from ..data.source import buyer_source, slow_source
+from ..wire.supervision import plain_nursery
 from .claim_states import ClaimStates
 from .postponement import Postponement
 from .turns import ComputingTurns
@@ -82,6 +83,8 @@ class Verification:
         chain = self.records.chain
         judging_s = terms.judging_slots * chain.slot_s
         timeout_s = min(VERIFICATION_MAX_S, 2 * judging_s)
+        if chain.party.wire.members.has_list:
+            timeout_s = max(timeout_s, slowest_download_s(terms))
         finding = Finding(ClaimStatus.UNAVAILABLE, f"timeout: the claim was not provided within {timeout_s:.0f} s")
         chain.party.counts["verifications_started"] += 1
         slow_source.set(self.contract.worker)
@@ -108,15 +111,39 @@ class Verification:
         )
 
     async def _verify(self, judging_s: float) -> Finding:
+        """Verify the claim, and keep its downloads in the store meanwhile, since a slow line can take hours."""
+        terms = self.contract.terms
+        data = self.records.data_of(self.job, self.contract.requester)
+        claim, instalment = await self._read_instalment()
+        if instalment.hub_bytes > HUB_BYTES_PER_MEMORY_BYTE * terms.memory_mb * MICRO:
+            raise _Invalid("the order references more bytes on a hub than the contract's memory allows")
+        outputs = (cid for cid in (claim.result, claim.state, self.summons.history) if cid)
+        async with plain_nursery() as nursery:
+            nursery.start_soon(keep_fetched, data, (*instalment.blobs, *outputs))
+            with data.weights.reserved(instalment.hub_files) as reservation:
+                await self._fetch_weights(reservation, instalment)
+                finding = await self._judge(claim, instalment, judging_s)
+            nursery.cancel_scope.cancel()
+        return finding
+
+    async def _fetch_weights(self, reservation: Hashable, instalment: instalments.ClaimedOrder) -> None:
+        """Download the hub files under a time limit of their own, because a worker cannot speed up our line."""
+        data = self.records.data
+        has_members = data.wire.members.has_list
+        peers = data.hub_peers((self.contract.worker, *self.contract.signers), self.job)
+        timeout = self.postponement.timeout
+        remaining_s = timeout.deadline - trio.current_time()
+        timeout.deadline += VERIFICATION_MAX_S if has_members else slowest_download_s(self.contract.terms)
+        await data.weights.fetch(reservation, instalment.hub_files, peers=peers, wait=has_members)
+        timeout.deadline = trio.current_time() + remaining_s
+
+    async def _judge(self, claim: ClaimFile, instalment: instalments.ClaimedOrder, judging_s: float) -> Finding:
         contract = self.contract
         data = self.records.data_of(self.job, contract.requester)
         wire = self.records.chain.party.wire
         terms = contract.terms
         parties = (contract.worker, contract.requester)
         turns = self.turns = ComputingTurns(self.limiter, max_judging_s(terms.fee, self.rate_micro_per_s))
-        claim, instalment = await self._read_instalment()
-        if instalment.hub_bytes > HUB_BYTES_PER_MEMORY_BYTE * terms.memory_mb * MICRO:
-            raise _Invalid("the order references more bytes on a hub than the contract's memory allows")
         order = await gather_order(
             data,
             self.job,

@@ -10,6 +10,7 @@ PROGRESS = "/cyx/1/progress"
 UPDATE = "/cyx/1/update"
 # Served by the worker.
 SHOW = "/cyx/1/show"
+SHOW_REST = "/cyx/1/show-rest"  # Release 0.4.0 cannot read a ShowRequest with an offset.
 CANCEL = "/cyx/1/cancel"
 UNPAID = "/cyx/1/unpaid"
 ACCEPT = "/cyx/1/accept"
@@ -23,3 +24,4 @@ CLAIM_FILE = "/cyx/1/claim-file"
 SUMMONS = "/cyx/1/summons"
 SUMMONS_AFTER_ACCEPTANCE = "/cyx/1/summons-after-acceptance"  # Release 0.4.0 would refuse such a claim's history.
 SHOW_AGAIN = "/cyx/1/show-again"
+PREFETCH = "/cyx/1/prefetch"

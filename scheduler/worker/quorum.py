@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 from ...protocol.contract.draw import approvals_needed
+from ...protocol.limits.data import RECONNECT_S
 from ...protocol.limits.deal import JUROR_BACKOFF_S, JUROR_SILENT_S
 from ...protocol.units import NodeId
 
@@ -43,6 +44,8 @@ class QuorumTracker:
     asks_all: bool = False  # An audit summons every juror.
     quorum: int = 0  # The quorum in the contract's terms.
     _requests: dict[NodeId, _JurorRequest] = field(default_factory=dict)
+    _activity: dict[NodeId, tuple[float, float]] = field(default_factory=dict)
+    """The time of each juror's last keepalive, and how long it has worked over all requests."""
 
     @property
     def needed(self) -> int:
@@ -70,6 +73,14 @@ class QuorumTracker:
         """Return the jurors that may still respond soon: those that are verifying or have not been summoned yet."""
         return tuple(juror for juror in self.jury if juror not in self._requests or self._is_at_work(juror, now_s))
 
+    def still_working(self, now_s: float, max_work_s: float) -> set[NodeId]:
+        """Return the jurors that send keepalives or may be restarting, even if late, unless they have refused."""
+        return {
+            juror
+            for juror, (seen_s, work_s) in self._activity.items()
+            if now_s - seen_s < RECONNECT_S and work_s + now_s - seen_s < max_work_s
+        }.difference(self.answered("refused"))
+
     def is_anybody_verifying(self) -> bool:
         """Return whether any request is still open, including those to slow jurors."""
         return any(not request.is_over for request in self._requests.values())
@@ -77,6 +88,8 @@ class QuorumTracker:
     def record_keepalive(self, juror: NodeId, now_s: float) -> None:
         """Record a keepalive from a juror."""
         self._requests[juror].seen_s = now_s
+        seen_s, work_s = self._activity.get(juror, (now_s, 0.0))
+        self._activity[juror] = now_s, work_s + min(now_s - seen_s, RECONNECT_S)
 
     def record_answer(self, juror: NodeId, answer: Answer | None, now_s: float) -> None:
         """Record a juror's response. `answer` is None if it gave no verdict or was unreachable."""

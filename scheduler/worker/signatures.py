@@ -12,13 +12,14 @@ from ...protocol.contract.statements import approval_message
 from ...protocol.envelope.envelope import Signed
 from ...protocol.envelope.identity import verify
 from ...protocol.errors import CyxError, RemoteError
-from ...protocol.limits.deal import JUROR_BACKOFF_S, JUROR_SILENT_S
+from ...protocol.limits.deal import JUROR_BACKOFF_S, JUROR_SILENT_S, VERIFICATION_MAX_S
 from ...protocol.limits.trade import REFERENCE_MICRO_PER_S
 from ...protocol.messages.deal import Approval, Looking, Opinion, Summons
 from ...protocol.messages.fields import Message
 from ...protocol.probe import probe_matches
 from ...protocol.units import NodeId, base58
 from ..contract.records import StoredClaim
+from ..contract.state_transfer import slowest_download_s
 from ..contract.watcher import ContractWatcher
 from ..wire.protocols import SUMMONS
 from ..wire.supervision import plain_nursery
@@ -61,6 +62,10 @@ class SignatureCollector:
         slow_s = contract.terms.judging_slots * chain.slot_s
         paid_s = min(slow_s / 2, PAID_TIME_FACTOR * contract.terms.fee / REFERENCE_MICRO_PER_S)
         self._tracker = QuorumTracker(contract.claim.jury, slow_s, paid_s, asks_all, contract.terms.quorum)
+        # Late jurors may still be downloading. A new jury would cost a deposit, and would have to download too.
+        self._max_wait_s = (
+            VERIFICATION_MAX_S if chain.party.wire.members.has_list else slowest_download_s(contract.terms)
+        )
         self._changed = trio.Event()
         self.opinions: dict[NodeId, Signed[Opinion]] = {}
         self.absent = set[NodeId]()  # The jurors that did not respond to their latest summons, or postponed it.
@@ -87,7 +92,7 @@ class SignatureCollector:
                     if signers or tracker.is_refused():
                         break
                 if not tracker.awaited(now_s) or not (can_show() or tracker.is_anybody_verifying()):
-                    keeps_waiting = can_show() and self._awaits_postponed_jurors(now_s)
+                    keeps_waiting = can_show() and self._awaits_late_jurors(now_s)
                     if tracker.asks_all or (is_last_round and not keeps_waiting):
                         break
                     is_last_round = not keeps_waiting and await is_time_over()
@@ -100,11 +105,13 @@ class SignatureCollector:
             nursery.cancel_scope.cancel()
         return tuple(Approval(juror, self.opinions[juror].message.signature) for juror in signers)
 
-    def _awaits_postponed_jurors(self, now_s: float) -> bool:
-        """Return whether jurors that have postponed their verdict could still complete the majority."""
-        postponed = sum(signed.message.is_postponed for signed in self.opinions.values())
-        approved = sum(signed.message.status == "valid" for signed in self.opinions.values())
-        return now_s < self._postponed_until_s and approved + postponed >= self._tracker.needed
+    def _awaits_late_jurors(self, now_s: float) -> bool:
+        """Return whether jurors that still work, or have postponed their verdict, could complete the majority."""
+        jurors = self._tracker.still_working(now_s, self._max_wait_s)
+        for juror, signed in self.opinions.items():
+            if signed.message.status == "valid" or (signed.message.is_postponed and now_s < self._postponed_until_s):
+                jurors.add(juror)
+        return len(jurors) >= self._tracker.needed
 
     @property
     def refusers(self) -> tuple[NodeId, ...]:

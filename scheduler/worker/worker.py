@@ -32,6 +32,7 @@ from .jurors import IsLive
 from .leases import Leases
 from .metrics_log import serve_metrics
 from .policy import WorkerPolicy
+from .prefetch import request_prefetches
 from .queue import JobQueue
 from .runner import Instalment, InstalmentRunner
 from .session import SessionHandle
@@ -193,6 +194,7 @@ class Worker:
         job = contract.job
 
         async def load(instalment: Instalment) -> Order:
+            await self._restore_weights(job)
             sources = contract.requester, *run.contract.signers
             data = self.records.data_of(job, contract.requester)
             order = await gather_order(data, job, encode_order(instalment.order), sources)
@@ -220,6 +222,8 @@ class Worker:
                     starts_small=self.starts_small,
                 )
                 self.runs[job] = run
+                self.records.data.weights.watch_jury(job, partial(self._waits_for_jurors, job))
+                nursery.start_soon(supervised, job, request_prefetches, self.records, contract)
                 await run.run()
                 nursery.cancel_scope.cancel()
         finally:
@@ -244,6 +248,19 @@ class Worker:
         if is_needed():
             await runner.close()
             runner.turn.release()
+
+    def _waits_for_jurors(self, job: JobId) -> bool:
+        if (run := self.runs.get(job)) is None or job in self.leases.by_job:
+            return False
+        return run.contract.claim is not None or run.unpaid.state == "no jurors"
+
+    async def _restore_weights(self, job: JobId) -> None:
+        """Download a begun contract's hub files again if they are gone, and leave its slots to others meanwhile."""
+        weights = self.records.data.weights
+        while weights.progress(job) is not None:
+            self.queue.release(job)
+            await weights.fetch(job, self.records.of(job).hub_files)
+            await self.queue.wait_for_turn(job)
 
     def _place(self, job: JobId) -> Placement:
         """Choose the slots for a contract's next session, using the fingerprint and slot count in its record.

@@ -64,7 +64,7 @@ async def test_a_node_leaves_its_pools_while_it_cannot_judge(autojump_clock, mon
     async with open_deals(1) as world:
         with monkeypatch.context() as patch:
             if lacking == "disk":
-                patch.setattr(world["juror0"].store._inventory, "_quota", 10**6)
+                patch.setattr(world["juror0"].store._inventory, "quota_bytes", 10**6)
             else:
                 patch.setattr(world["juror0"].compute, "memory_mb", 0)
             await trio.sleep(40)

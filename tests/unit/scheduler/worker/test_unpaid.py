@@ -110,7 +110,7 @@ async def test_the_backlog_is_bounded(autojump_clock, monkeypatch, limit):
         if limit == "--max-disk":
             worker.node.worker.policy.checkpoints_bytes = 10**6
         elif "disk" in limit:
-            monkeypatch.setattr(worker.store._inventory, "_quota", 10**7)
+            monkeypatch.setattr(worker.store._inventory, "quota_bytes", 10**7)
         else:
             monkeypatch.setattr(backlog, "UNPAID_MAX", 1)
         deal = await start_without_jurors(world)
