@@ -1,0 +1,222 @@
+"""A provider's queue on a members' network, with real buyers and the real program, in virtual time."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import msgspec
+import pytest
+import trio
+
+from cyxnode.protocol.contract.instructions import Notice
+from cyxnode.protocol.errors import DeviceFailed, OrderAtFault, Refusal
+from cyxnode.protocol.hub import HubFile, HubTensor
+from cyxnode.protocol.limits import trade as limits
+from cyxnode.protocol.messages.deal import Cancel
+from cyxnode.scheduler.wire.protocols import CANCEL
+from cyxnode.simulation.world.world import BALANCE
+from node_world import wish
+from queue_world import GAME, shared_machine
+
+pytestmark = pytest.mark.slow
+STEPS_PER_S = 20
+WEIGHTS = HubFile(
+    repository="me/model", revision="c0" * 20, path="model.safetensors", sha256=bytes(32), size=360_000_000,
+    tensors=(HubTensor(0, "float32", 8),),
+)  # fmt: skip
+
+
+def request_with(**order_fields):
+    request = wish(20)
+    return replace(request, order=msgspec.structs.replace(request.order, **order_fields))
+
+
+async def balance_of(machine, buyer):
+    return (await machine.world.ledger(buyer.key).purse(buyer.node_id)).balance
+
+
+async def test_a_sweep_of_fifty_holds_up_another_home_for_one_job_and_ends_without_its_buyer(autojump_clock):
+    async with shared_machine() as machine:
+        ada = await machine.buyer("ada")
+        ada_desktop = await machine.buyer("ada-desktop", home="ada")
+        bob = await machine.buyer("bob")
+        machine.pause()
+        sweep = [await machine.submit(ada) for _ in range(49)]
+        sweep.append(await machine.submit(ada_desktop))
+        bob_jobs = [await machine.submit(bob) for _ in range(2)]
+        expected_turns = [sweep[0], bob_jobs[0], sweep[1], bob_jobs[1], *sweep[2:]]
+        entries = await machine.ask(bob)
+        assert [(entry.position, entry.job) for entry in entries] == list(enumerate(expected_turns, 1))
+        assert [entry.home for entry in entries[:2]] == ["ada", "bob"]
+        assert {(entry.state, entry.reason, entry.starts_at_ms) for entry in entries} == {("queued", GAME, None)}
+        for buyer in (ada, ada_desktop, bob):
+            machine.world.kill_requester(buyer)
+        machine.resume()
+        assert await machine.finish() == 52
+        assert machine.turns == expected_turns
+
+
+async def test_the_order_and_the_turns_survive_a_kill_and_a_month_without_power(autojump_clock):
+    async with shared_machine() as machine:
+        ada = await machine.buyer("ada")
+        bob = await machine.buyer("bob")
+        running_job = await machine.submit(ada, wish(40 * STEPS_PER_S))
+        ada_jobs = [await machine.submit(ada) for _ in range(3)]
+        bob_job = await machine.submit(bob)
+        machine.world.kill_requester(ada)
+        machine.world.kill_requester(bob)
+        machine.world.kill(machine.provider)
+        await trio.sleep(1)
+        machine.provider.compute.opened_jobs.clear()
+        object.__setattr__(machine.provider.clock, "skew_ms", 30 * 86_400_000)  # Its store uses the same clock.
+        await machine.world.start(machine.provider)
+        assert await machine.finish() == 5
+        assert machine.turns == [running_job, bob_job, *ada_jobs]
+
+
+async def test_a_job_starts_when_the_queue_said_it_would(autojump_clock):
+    async with shared_machine() as machine:
+        ada = await machine.buyer("ada")
+        await machine.submit(ada, wish(50 * STEPS_PER_S))
+        await machine.submit(ada, wish(40 * STEPS_PER_S))
+        job = await machine.submit(ada)
+        assert machine.node.queued.jobs[job].award.bid.starts_in_ms == pytest.approx(85_000, abs=6_000)
+        running_entry, _, entry = await machine.ask(ada)
+        assert (running_entry.state, running_entry.slots, entry.position) == ("running", ("slot0",), 2)
+        await machine.until(lambda: job in machine.turns)
+        assert machine.provider.clock.unix_ms() == pytest.approx(entry.starts_at_ms, abs=3_000)
+
+
+async def test_a_download_holds_no_slot_and_its_jobs_keep_their_order(autojump_clock):
+    async with shared_machine() as machine:
+        machine.provider.hub.bytes_per_s = 2_000_000
+        ada = await machine.buyer("ada")
+        request = request_with(hub=(WEIGHTS,)).with_size(judged_bytes=WEIGHTS.size)
+        hub_jobs = [await machine.submit(ada, request) for _ in range(3)]
+        ready_job = await machine.submit(ada)
+        (entry,) = await machine.ask(ada, hub_jobs[0])
+        assert (entry.state, entry.download_bytes, entry.slots) == ("downloading", WEIGHTS.size, ())
+        assert entry.starts_at_ms - machine.provider.clock.unix_ms() == pytest.approx(180_000, abs=15_000)
+        machine.world.kill_requester(ada)
+        assert await machine.finish() == 4
+        assert machine.turns == [ready_job, *hub_jobs]
+
+
+@pytest.mark.parametrize(
+    ("errors", "ending"),
+    [([OrderAtFault("the loss is NaN")], "order"), ([DeviceFailed("the GPU is gone")] * 3, "node")],
+)
+async def test_a_failed_trial_is_free_and_only_its_buyer_learns_why_after_a_restart(autojump_clock, errors, ending):
+    async with shared_machine() as machine:
+        ada = await machine.buyer("ada")
+        machine.pause()
+        job = await machine.submit(ada)
+        machine.provider.compute.errors = list(errors)
+        machine.resume()
+        assert await machine.finish() == 0
+        assert not machine.provider.compute.errors
+        assert await balance_of(machine, ada) == BALANCE
+        machine.world.kill(machine.provider)
+        await trio.sleep(1)
+        await machine.world.start(machine.provider)
+        assert await machine.ask(await machine.buyer("bob"), job) == ()
+        (entry,) = await machine.ask(ada, job)
+        assert (entry.state, entry.ending, entry.reason) == ("closed", ending, str(errors[0]))
+
+
+async def test_a_pause_during_the_trial_keeps_the_job_first(autojump_clock):
+    async with shared_machine() as machine:
+        ada = await machine.buyer("ada")
+        bob = await machine.buyer("bob")
+        machine.pause()
+        ada_job = await machine.submit(ada)
+        bob_job = await machine.submit(bob)
+        machine.resume()
+        await trio.sleep(0.5 / STEPS_PER_S)
+        machine.pause()
+        await trio.sleep(5)
+        assert not machine.provider.compute.sessions
+        machine.resume()
+        assert await machine.finish() == 2
+        assert machine.provider.compute.opened_jobs == [ada_job, ada_job, bob_job]
+
+
+async def test_a_cancellation_a_notice_and_a_removal_close_queued_jobs_on_a_paused_node(autojump_clock):
+    async with shared_machine() as machine:
+        ada = await machine.buyer("ada")
+        bob = await machine.buyer("bob")
+        machine.pause()
+        cancelled_job, noticed_job, bob_job = [await machine.submit(buyer) for buyer in (ada, ada, bob)]
+
+        async def cancel(buyer):
+            wire = buyer.service.sales.party.wire
+            await wire.deliver(machine.provider.node_id, CANCEL, wire.seal(Cancel(cancelled_job)))
+
+        with pytest.raises(Refusal):
+            await cancel(bob)
+        await cancel(ada)
+        await trio.sleep(3)
+        assert list(machine.node.queued.jobs) == [noticed_job, bob_job]
+        await machine.world.ledger(ada.key).submit(Notice(noticed_job))
+        machine.world.founder.remove("bob")
+        assert await machine.finish() == 0
+        assert await balance_of(machine, ada) == await balance_of(machine, bob) == BALANCE
+
+
+@pytest.mark.parametrize(
+    ("limit", "value", "text"),
+    [("QUEUED_JOBS_PER_HOME_MAX", 1, "your home has 1 jobs"), ("QUEUED_MB_PER_HOME_MAX", 0, "the limit is 0 MB")],
+)
+async def test_a_home_at_its_limit_is_told_so_and_other_homes_can_still_queue(
+    autojump_clock, monkeypatch, limit, value, text
+):
+    monkeypatch.setattr(limits, limit, value)
+    async with shared_machine() as machine:
+        ada = await machine.buyer("ada")
+        machine.pause()
+        await machine.submit(ada)
+        assert text in (await machine.detach(ada, wish(20))).reason
+        await machine.submit(await machine.buyer("bob"))
+
+
+async def test_a_job_waits_for_the_memory_of_a_game_but_not_for_more_than_the_slot_has(autojump_clock):
+    async with shared_machine(ram_mb=2_000, ram_capacity_mb=8_000) as machine:
+        ada = await machine.buyer("ada")
+        large_job = await machine.submit(ada, wish(20).with_size(memory_mb=8_000))
+        (entry,) = await machine.ask(ada)
+        assert (entry.state, entry.waits_for, entry.starts_at_ms) == ("queued", "memory", None)
+        small_job = await machine.submit(ada, wish(30 * STEPS_PER_S))
+        began_s = trio.current_time()
+        result = await machine.detach(ada, wish(20).with_size(memory_mb=8_001))
+        assert "8000 MB are free when the node is idle" in result.reason
+        assert trio.current_time() - began_s < 10
+        machine.provider.compute.slot_changes[0]["ram_mb"] = 8_000
+        assert await machine.finish() == 2
+        assert machine.turns == [small_job, large_job]
+
+
+async def test_neither_small_jobs_nor_a_buyer_without_a_queue_pass_a_job_that_needs_two_slots(
+    autojump_clock, monkeypatch
+):
+    async with shared_machine(2) as machine:
+        ada = await machine.buyer("ada")
+        bob = await machine.buyer("bob")
+        monkeypatch.setattr("cyxnode.scheduler.buyer.auction.sale.QUEUE_BID", "/cyx/1/unused")  # As in release 0.4.0.
+        old_buyer = await machine.buyer("old")
+        running_job = await machine.submit(ada, wish(20 * STEPS_PER_S))
+        wide_job = await machine.submit(bob, request_with(gpus=2, accumulation=2))
+        small_job = await machine.submit(ada)
+        old_job = await machine.submit(old_buyer)
+        assert await machine.finish() == 4
+        assert machine.turns == [running_job, wide_job, small_job, old_job]
+
+
+async def test_a_free_gpu_goes_to_a_waiting_juror_first_but_not_for_ever(autojump_clock, monkeypatch):
+    monkeypatch.setattr(limits, "JURORS_FIRST_S", 20)
+    async with shared_machine(kind="cuda", vram_mb=8_000) as machine:
+        assert machine.node.queue.is_juror_waiting == machine.node.juror.needs_device
+        machine.node.queue.is_juror_waiting = lambda: True
+        await machine.submit(await machine.buyer("ada"))
+        await trio.sleep(10)
+        assert not machine.turns
+        assert await machine.finish() == 1
