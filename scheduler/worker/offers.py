@@ -82,13 +82,16 @@ class OfferSource:
             has_hub_token=any(hub.has_token for hub in hubs),
         )
 
-    def offer_at_turn(self, pool: bytes, group: Group) -> Offer:
-        """Return what a group of slots will offer once no other job, game or pause holds it."""
+    def offer_at_turn(self, pool: bytes, group: Group, queued_mb: int) -> Offer:
+        """Return what a group of slots will offer once no other job, game or pause holds it.
+
+        `queued_mb` is the data of the jobs in the queue, which leaves the disk after them.
+        """
         return replace(
             self.offer(pool, group),
             memory_mb=min(slot.idle_memory_mb for slot in group),
             host_memory_mb=group[0].idle_ram_mb,
-            disk_mb=min(self.disk_at_turn_mb, self._disk_share_mb(group)),
+            disk_mb=min(self.disk_at_turn_mb + queued_mb, self._disk_share_mb(group)),
             away=self.away if self.is_leaving else "",
         )
 

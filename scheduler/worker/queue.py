@@ -17,6 +17,8 @@ from ...protocol.messages.trade import Announce
 from ...protocol.slots import DeviceSlot
 from ...protocol.units import JobId, NodeId, base58
 from ..contract.records import ContractStore
+from ..contract.watcher import NO_JOB
+from ..wire.supervision import supervised
 from .leases import Group, Lease, Leases, slots_needed
 from .queue_store import QueueStore
 from .turn_order import Ticket, TurnOrder, WorkingPeriod, always_working
@@ -198,7 +200,7 @@ class JobQueue:
     def _dispatch_within(self, delay_s: float) -> None:
         if self._recheck is None:
             self._recheck = trio.CancelScope()
-            self.records.chain.party.nursery.start_soon(self._dispatch_later, self._recheck)
+            self.records.chain.party.nursery.start_soon(supervised, NO_JOB, self._dispatch_later, self._recheck)
         self._recheck.deadline = min(self._recheck.deadline, trio.current_time() + delay_s)
 
     async def _dispatch_later(self, timer: trio.CancelScope) -> None:

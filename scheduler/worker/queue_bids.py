@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -53,7 +54,7 @@ class QueueBidder:
         is_member = wire.members.has_list and wire.members.admits(buyer)
         if not is_member or announce.kind not in QUEUED_KINDS or repetition < state.next_queue_repetition:
             return False
-        responses = await self.bidder.quotes_at_turn(job, announce, buyer, self.offers.offer_at_turn)
+        responses = await self._quotes(job, announce, buyer)
         if not responses:
             return state.accepts_queue
         if job in self.queued.jobs:
@@ -75,6 +76,12 @@ class QueueBidder:
         elif not message.position:
             self.bidder.compute.prepare()
         return True
+
+    async def _quotes(self, job: JobId, announce: Announce, buyer: NodeId) -> list[Bid | NoBid]:
+        """Return the responses of an idle node with an empty queue, so that waiting would not change a decline."""
+        queued_mb = _data_mb(entry for entry in self.queued.jobs.values() if entry.blob_sizes is not None)
+        offer = partial(self.offers.offer_at_turn, queued_mb=queued_mb)
+        return await self.bidder.quotes_at_turn(job, announce, buyer, offer)
 
     def _best_response(
         self, job: JobId, signed: Signed[Announce], responses: Sequence[Bid | NoBid], renewals: int
@@ -101,7 +108,7 @@ class QueueBidder:
     async def admit(self, award: AwardAudit) -> None:
         """Queue an awarded job and carry it out. Raise Unfit if this node would no longer bid for it."""
         buyer = award.requester
-        responses = await self.bidder.quotes_at_turn(award.job, award.announce, buyer, self.offers.offer_at_turn)
+        responses = await self._quotes(award.job, award.announce, buyer)
         if not responses:
             raise Unfit(Reason.PURSE, "the escrow account no longer exists on the chain")
         if isinstance(responses[0], NoBid):
@@ -124,7 +131,8 @@ class QueueBidder:
             limit_mb = limits.QUEUED_MB_PER_HOME_MAX
             return f"your home would have {home_mb} MB of data in this node's queue, and the limit is {limit_mb} MB"
         arriving_mb = _data_mb(entry for entry in entries if entry.blob_sizes is None) + _upload_mb(announce)
-        needs_mb = [entry.award.announce.hub_mb + working_disk_mb(entry.award.announce) for entry in entries]
+        announces = (announce, *(entry.award.announce for entry in entries))
+        needs_mb = [other.hub_mb + working_disk_mb(other) for other in announces]
         needs_mb.append(sum(lease.disk_mb for lease in self.bidder.active_leases.values()))
         if arriving_mb + max(needs_mb) > self.offers.disk_at_turn_mb:
             return "the jobs in this node's queue need the rest of its disk"

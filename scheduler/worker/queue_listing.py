@@ -83,18 +83,21 @@ class QueueListing:
     def _run_entry(self, run: ContractRun, turns: Mapping[JobId, ExpectedTurn]) -> QueueEntry:
         state: QueueState = "verifying"
         reason = ""
-        if run.job in self.queue.leases.by_job:
+        if run.turn.is_frozen and run.is_computing:
+            state = "paused"
+            reason = self.queue.pause_reason(tuple(slot for slot in self.queue.slots() if slot.name in run.turn.slots))
+        elif run.job in self.queue.leases.by_job:
             state = "running"
         elif run.unpaid.state in ("no jurors", "no funds", "refused"):
             state = run.unpaid.state
-            reason = shortened(run.unpaid.reason)
+            reason = run.unpaid.reason
         elif (ticket := self.queue.tickets.get(run.job)) is not None:
             reason = self.pause_reason(self._slots_of(ticket))
             state = "paused" if reason else "queued"
         order = run.progress.order
         progress_ppm = min(MICRO, MICRO * (order.before + _units_done(run)) // (order.before + order.units))
         entry = self._entry(run.job, run.contract.requester, order.kind, state)
-        return self._with_times(replace(entry, reason=reason, progress_ppm=progress_ppm), turns)
+        return self._with_times(replace(entry, reason=shortened(reason), progress_ppm=progress_ppm), turns)
 
     def _queued_entry(self, queued_job: QueuedJob, turns: Mapping[JobId, ExpectedTurn]) -> QueueEntry:
         award = queued_job.award
@@ -126,8 +129,9 @@ class QueueListing:
     def _with_times(self, entry: QueueEntry, turns: Mapping[JobId, ExpectedTurn]) -> QueueEntry:
         job = JobId(entry.job)
         if (lease := self.queue.leases.by_job.get(job)) is not None:
-            end = after_work(self._now(), self._remaining_ms(job), self.queue.working_period)
-            return replace(entry, slots=lease.slots, starts_at_ms=lease.granted_at_ms or None, ends_at_ms=end.at_ms)
+            start = self._unknown() if entry.state == "paused" else self._now()
+            end = after_work(start, self._remaining_ms(job), self.queue.working_period)
+            return replace(entry, slots=lease.slots, starts_at_ms=lease.granted_at_ms or None, ends_at_ms=end.known_ms)
         if (turn := turns.get(job)) is None:
             return entry
         return replace(entry, position=turn.position, starts_at_ms=turn.start.known_ms, ends_at_ms=turn.end.known_ms)

@@ -8,14 +8,16 @@ import msgspec
 import pytest
 import trio
 
+from cyxnode.executor.inprocess.simulated import simulated_order
 from cyxnode.protocol.contract.instructions import Notice
 from cyxnode.protocol.errors import DeviceFailed, OrderAtFault, Refusal
 from cyxnode.protocol.hub import HubFile, HubTensor
 from cyxnode.protocol.limits import trade as limits
 from cyxnode.protocol.messages.deal import Cancel
+from cyxnode.scheduler.data import service as data_service
 from cyxnode.scheduler.wire.protocols import CANCEL
 from cyxnode.simulation.world.world import BALANCE
-from node_world import wish
+from node_world import add_nodes, wish
 from queue_world import GAME, shared_machine
 
 pytestmark = pytest.mark.slow
@@ -29,6 +31,11 @@ WEIGHTS = HubFile(
 def request_with(**order_fields):
     request = wish(20)
     return replace(request, order=msgspec.structs.replace(request.order, **order_fields))
+
+
+def request_with_data(data):
+    order, blobs = simulated_order(20, data=data)
+    return replace(wish(20), order=order, blobs=blobs)
 
 
 async def balance_of(machine, buyer):
@@ -220,3 +227,69 @@ async def test_a_free_gpu_goes_to_a_waiting_juror_first_but_not_for_ever(autojum
         await trio.sleep(10)
         assert not machine.turns
         assert await machine.finish() == 1
+
+
+async def test_an_upload_goes_on_while_bytes_arrive_and_holds_no_slot(autojump_clock, monkeypatch):
+    send_frame = data_service.send_frame
+
+    async def send_slowly(stream, frame, within_s):
+        await trio.sleep(len(frame) / 20_000)
+        await send_frame(stream, frame, within_s)
+
+    monkeypatch.setattr(data_service, "send_frame", send_slowly)
+    async with shared_machine() as machine:
+        ada = await machine.buyer("ada")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(machine.submit, ada, request_with_data(bytes(2_000_000)))
+            bob_job = await machine.submit(await machine.buyer("bob"))
+        assert await machine.finish() == 2
+        assert machine.turns[0] == bob_job
+
+
+async def test_a_disk_that_queued_jobs_fill_is_no_reason_to_give_up_on_the_node(autojump_clock, monkeypatch):
+    async with shared_machine() as machine:
+        ada = await machine.buyer("ada")
+        machine.pause()
+        job = await machine.submit(ada)
+        machine.node.queued.jobs[job].blob_sizes = {"data": 10**9}
+        monkeypatch.setattr(machine.provider.store, "room", lambda: 0)
+        assert "queue need the rest of its disk" in (await machine.detach(ada, wish(20))).reason
+
+
+async def test_two_providers_verify_each_other_while_both_have_a_queue(autojump_clock):
+    async with shared_machine() as machine:
+        nodes = [machine.node, *await add_nodes(machine.world, 1)]
+        ada = await machine.buyer("ada")
+        async with trio.open_nursery() as nursery:
+            for _ in range(6):
+                nursery.start_soon(machine.detach, ada, wish(20 * STEPS_PER_S))
+        assert all(node.queued.jobs for node in nodes)
+        assert all(contract.terms.min_jury for contract in await machine.contracts())
+        machine.world.kill_requester(ada)
+        await machine.until(lambda: sum(node.party.counts["claims_paid"] for node in nodes) == 6)
+
+
+async def test_a_frozen_or_paused_job_is_listed_as_paused_and_continues_before_the_queue(autojump_clock):
+    async with shared_machine() as machine:
+        ada = await machine.buyer("ada")
+        ada_job = await machine.submit(ada, wish(20 * STEPS_PER_S))
+        bob_job = await machine.submit(await machine.buyer("bob"))
+        for released_slots in ([], ["slot0"]):
+            machine.node.pause({"slot0": GAME}, released_slots)
+            await trio.sleep(2)
+            entry, _ = await machine.ask(ada)
+            assert (entry.job, entry.state, entry.reason, entry.ends_at_ms) == (ada_job, "paused", GAME, None)
+        machine.resume()
+        assert await machine.finish() == 2
+        assert machine.provider.compute.opened_jobs == [ada_job, ada_job, bob_job]
+
+
+async def test_a_queued_job_is_closed_when_its_hardware_stays_away(autojump_clock, monkeypatch):
+    monkeypatch.setattr(limits, "HARDWARE_GONE_S", 10)
+    async with shared_machine() as machine:
+        ada = await machine.buyer("ada")
+        machine.pause()
+        job = await machine.submit(ada)
+        machine.provider.compute.slot_changes[0]["failure"] = "the GPU is gone"
+        assert await machine.finish() == 0
+        assert [entry.ending for entry in await machine.ask(ada, job)] == ["node"]
