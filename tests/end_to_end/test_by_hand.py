@@ -173,7 +173,7 @@ def test_what_a_killed_submit_has_missed_is_fetched_later(network: Network, tmp_
         _, job = until(lambda: network.working()[seen:], "somebody works")[-1]
         submit.kill()
     left = json.loads(network.look("explain", job, "--name", "carol", "--rpc", network.rpc).stdout)
-    assert "`submit` process exited" in left["why"]
+    assert left["status"] != "settled" and f"cyxnode job result {job}" in " ".join(left["advice"])
     fetched = network.run("job", "result", job, "--name", "carol", "--json")
     assert fetched.returncode == 0, fetched.stderr
     end = json.loads(fetched.stdout)

@@ -125,7 +125,7 @@ def test_a_job_of_instalments_without_its_buyer_and_with_a_killed_worker_gives_t
     assert 0 < saved["units"] < saved["units_total"] == epochs * STEPS_PER_EPOCH
 
     network.nodes[worker] = network.node(worker)  # on another port, and with a new log
-    while "its contract is closed" not in run(network, "job", "explain", job)["why"]:
+    while run(network, "job", "explain", job)["activity"]["state"] != "ready":
         so_far = len(logged(network, "contract"))
         until(lambda so_far=so_far: len(logged(network, "contract")) > so_far, "the job goes on")
     assert events(network.home / f"{worker}.log", "first progress")[0]["step"] > saved["units"]

@@ -1,51 +1,47 @@
 """`cyxnode job accept` and `job retry`, with their session on a simulated network."""
 
 import json
-import math
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
+from queue import SimpleQueue
 
 import pytest
 import trio
 
 from cyxnode.client.requester.session import JobSession
 from cyxnode.executor.inprocess.hash_chain import Misbehavior
-from cyxnode.scheduler.buyer.pausing import JobStopped
+from cyxnode.scheduler.buyer.auction.sellers import Sellers
 from cyxnode.scheduler.wire.supervision import plain_nursery
 from laptop_world import open_laptop
 from node_world import wish
 
 
 @pytest.fixture
-def open_buyer(command, home, monkeypatch, autojump_clock):
-    """Yield a laptop, its session, and a function that runs `cyxnode job` on it. Only the session lets time pass."""
+def open_buyer(command, home, monkeypatch):
+    """Yield a laptop, its session, and a function that runs `cyxnode job` on it."""
 
     @asynccontextmanager
     async def open_context():
-        token = trio.lowlevel.current_trio_token()
+        requests = SimpleQueue()
 
-        async def in_session(work):
-            autojump_clock.autojump_threshold = 0
-            try:
-                return await work(session)
-            finally:
-                autojump_clock.autojump_threshold = math.inf
+        def show_session(account, work, job_log):
+            answer = Future()
+            requests.put((work, answer))
+            return answer.result()
 
         async def job(*arguments):
-            autojump_clock.autojump_threshold = math.inf
-            has_ended = trio.Event()
-            with ThreadPoolExecutor(1) as pool:  # Virtual time would stand still for a thread of trio's.
-                future = pool.submit(command, "job", *arguments)
-                future.add_done_callback(lambda _: token.run_sync_soon(has_ended.set))
-                await has_ended.wait()
-            autojump_clock.autojump_threshold = 0
-            return future.result()
+            with ThreadPoolExecutor(1) as pool:
+                outcome = pool.submit(command, "job", *arguments)
+                outcome.add_done_callback(lambda _: requests.put(None))
+                for work, answer in iter(requests.get, None):  # This blocks, so the command takes no virtual time.
+                    try:
+                        answer.set_result(await work(session))
+                    except BaseException as error:
+                        answer.set_exception(error)
+            return outcome.result()
 
-        monkeypatch.setattr(
-            "cyxnode.cli.job.decide.show_session",
-            lambda _, work, __: trio.from_thread.run(in_session, work, trio_token=token),
-        )
+        monkeypatch.setattr("cyxnode.cli.job.decide.show_session", show_session)
         monkeypatch.setattr(
             "cyxnode.client.requester.job_index.open_job_index", lambda *_: nullcontext(session.job_index)
         )
@@ -53,13 +49,14 @@ def open_buyer(command, home, monkeypatch, autojump_clock):
             await laptop.world.open_requester(laptop.peer, lambda event: None)
             session = JobSession(laptop.peer.service, nursery, home / "requester")
             await trio.sleep(6)
-            yield laptop, session, job
+            with trio.fail_after(600):
+                yield laptop, session, job
             nursery.cancel_scope.cancel()
 
     return open_context
 
 
-async def test_accept_pays_for_the_work_whose_juror_has_left(open_buyer):
+async def test_accept_pays_for_the_work_whose_juror_has_left(autojump_clock, open_buyer):
     async with open_buyer() as (laptop, session, job):
         job_id = await session.submit(wish(400).with_terms(name="night"))
         await trio.sleep(8)
@@ -76,18 +73,17 @@ async def test_accept_pays_for_the_work_whose_juror_has_left(open_buyer):
         assert "has ended: settled" in (await job("accept", "night")).err
 
 
-async def test_retry_admits_the_failed_workers_only_when_it_is_told_to(open_buyer):
+async def test_retry_admits_the_failed_workers_only_when_it_is_told_to(autojump_clock, open_buyer):
     async with open_buyer() as (laptop, session, job):
-        providers = laptop.world.peers[:2]
-        for peer in providers:
-            peer.compute.lies = Misbehavior(false_share=1.0)
-        job_id = await session.submit(wish(100))
-        with pytest.raises(JobStopped):
-            await session.ended(job_id)
-        activity = (await session.summary(job_id)).activity
-        assert (activity.state, activity.next_command) == ("stopped", f"cyxnode job retry {laptop.told.name[:10]}")
-        for peer in providers:
-            peer.compute.lies = Misbehavior()
+        worker = laptop.world.peers[0]
+        worker.compute.lies = Misbehavior(false_share=1.0)
+        request = wish(100).with_terms(sellers=Sellers(only=frozenset({worker.node_id})))
+        job_id = await session.submit(request, detach=True)
+        await trio.sleep(30)
+        session.jobs.clear()  # The command's session has not submitted the job.
+        assert (await session.summary(job_id)).activity.state == "stopped"
+        worker.compute.lies = Misbehavior()
         assert "--same-workers" in (await job("retry", job_id[:6])).err
+        assert (await session.summary(job_id)).activity.next_command == f"cyxnode job retry {laptop.told.name[:10]}"
         retried = await job("retry", job_id[:6], "--same-workers")
         assert retried.code == 0 and "status        settled" in retried.out and "approved by jurors" in retried.out
