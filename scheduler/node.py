@@ -131,6 +131,7 @@ class Node:
         self.awards = AwardHandler(
             self.bidder, MarketTopics(party), data, self._run_contract, queue_bidder.admit, open_jobs
         )
+        self.listing.downloading_awards = self.awards.downloads.awards
         known_peers = KnownPeers(party.journal, party.wire.clock, party.wire.genesis)
         read_registry = partial(registered_nodes, party.ledger)
         self.presence = PresenceService(

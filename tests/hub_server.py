@@ -11,6 +11,7 @@ from pathlib import Path
 from threading import Thread
 
 COMMIT = "c0" * 20
+BLOCK_BYTES = 200_000
 
 
 class HubServer(ThreadingHTTPServer):
@@ -26,6 +27,7 @@ class HubServer(ThreadingHTTPServer):
         self.redirect = ""  # the URL of another hub
         self.break_after = 0  # bytes, in the next download
         self.faults: list[str] = []  # of the next requests: a status, "drop", "cut", "whole", "unsized" or "moved"
+        # "page" sends a web page, and "block" rounds the range down and sends at most BLOCK_BYTES.
         self.gated: dict[str, str] = {}  # by repository, the token that has access
         self.faulty_methods = ("GET",)
         self.private: dict[str, str] = {}  # the same
@@ -43,6 +45,8 @@ class _Handler(BaseHTTPRequestHandler):
         self.fault = hub.faults.pop(0) if hub.faults and self.command in hub.faulty_methods else ""
         if self.fault == "drop":
             return None
+        if self.fault == "page":
+            return self._headers(200, 0, {"Content-Type": "text/html"})
         if self.fault == "moved":
             return self._headers(307, 0, {"Location": self.path})
         if self.fault.isdecimal():
@@ -73,9 +77,14 @@ class _Handler(BaseHTTPRequestHandler):
         part = re.fullmatch(r"bytes=(\d+)-(\d*)", self.headers.get("Range", ""))
         part = None if self.fault == "whole" else part
         start, end = (int(part[1]), int(part[2] or size - 1) + 1) if part else (0, size)
+        headers = {"X-Repo-Commit": COMMIT}
+        if self.fault == "block":
+            start -= start % BLOCK_BYTES
+            end = min(size, start + BLOCK_BYTES)
+            headers["Content-Range"] = f"bytes {start}-{end - 1}/{size}"
         with path.open("rb") as file, suppress(ConnectionError):
             digest = hub.digests.get(path.name) or hashlib.file_digest(file, "sha256").hexdigest()
-            self._headers(206 if part else 200, end - start, {"ETag": f'"{digest}"', "X-Repo-Commit": COMMIT})
+            self._headers(206 if part else 200, end - start, {"ETag": f'"{digest}"', **headers})
             if self.command == "GET":
                 count, hub.break_after = hub.break_after or (end - start + 1) // (1 + (self.fault == "cut")), 0
                 count = min(count, end - start)

@@ -21,7 +21,7 @@ from ..envelope.envelope import Signed, open_as
 from ..envelope.identity import verify
 from ..errors import RemoteError
 from ..limits import trade as limits
-from ..limits.data import LOAD_MB_PER_S, LOADED_AT_ONCE_MB
+from ..limits.data import HUB_MIN_BYTES_PER_S, LOAD_MB_PER_S, LOADED_AT_ONCE_MB, SLOW_DOWNLOAD_MAX_MS
 from ..limits.shared import GOSSIP_MESSAGE_MAX_BYTES, MICRO, SLOT_MS
 from ..messages.fields import COUNT_MAX
 from ..messages.trade import Announce, Award, Bid
@@ -101,7 +101,15 @@ def fetch_ms(announce: Announce, bid: Bid) -> int:
 
 def slow_upload_ms(announce: Announce) -> int:
     """Return how much longer than `fetch_ms` a buyer on a slow line may upload. The worker sells its slot meanwhile."""
-    return min(limits.SLOW_UPLOAD_MAX_MS, 1_000 * _uploaded_bytes(announce) // limits.BUYER_MIN_BYTES_PER_S)
+    size = _uploaded_bytes(announce)
+    large_upload_ms = min(limits.LARGE_UPLOAD_MAX_MS, 1_000 * size // limits.DATA_MIN_BYTES_PER_S)
+    return max(large_upload_ms, min(limits.SLOW_UPLOAD_MAX_MS, 1_000 * size // limits.BUYER_MIN_BYTES_PER_S))
+
+
+def slow_download_ms(announce: Announce) -> int:
+    """Return how much longer than `fetch_ms` a worker may download from a hub. `hub_mb` leaves out gated files."""
+    hub_mb = announce.data_mb if announce.access else announce.hub_mb
+    return min(SLOW_DOWNLOAD_MAX_MS, 1_000 * hub_mb * MB // HUB_MIN_BYTES_PER_S)
 
 
 def min_upload_bytes_per_s(announce: Announce, bid: Bid) -> int:

@@ -35,6 +35,7 @@ FETCH_BEGINS_MS = 5_000  # time allowed for connecting and for fetching the orde
 FETCH_LEAST_MS = 60_000  # cap on the download time of a short job; see `ranking.fetch_ms`
 BUYER_MIN_BYTES_PER_S = 100_000  # minimum upload speed of a buyer: 0.8 Mbit/s
 SLOW_UPLOAD_MAX_MS = 900_000  # how long a worker keeps downloading after it has released the slot
+LARGE_UPLOAD_MAX_MS = 6 * 3_600_000  # that limit for an upload that needs longer even at DATA_MIN_BYTES_PER_S
 SLOW_UPLOADS_MAX = 2  # concurrent downloads of that kind per worker
 HINT_MAX_CHARS = 256  # length of a node's explanation for declining
 TRIAL_STARTS_MS = 10_000  # time allowed for starting the trial process and confirming the contract's start

@@ -11,8 +11,9 @@ from ...protocol.contract.statements import job_id
 from ...protocol.limits import job as limits
 from ...protocol.limits.deal import LATENESS_FACTOR
 from ...protocol.limits.trade import CHAIN_REREAD_S
+from ...protocol.messages.queue import QueueEntry
 from ...protocol.order import ProgramOrder, encode_order
-from ..contract.events import Bound, Kept, Named, Sent
+from ..contract.events import Bound, Kept, Named, Sent, clipped
 from ..wire.supervision import plain_nursery
 from .auction.auction import Sold, Unsold
 from .auction.sale import Sale, Sales
@@ -20,8 +21,10 @@ from .funds import Funds
 from .log.delays import Delay
 from .providers import Providers
 from .purchase.purchases import Purchases
+from .purchase.queue_watch import delay_of
 from .quote import Quote
 from .recorder import JobRecorder
+from .request import Stage
 from .upload_meter import UploadMeter
 
 
@@ -51,6 +54,7 @@ class JobSeller:
     async def prepare(self, quote: Quote) -> None:
         """Fund the escrow account and put the job's data into the store."""
         store = self.purchases.records.data.store
+        self._sale.on_download = self._show_download
         until_ms = self.recorder.clock.unix_ms() + round(1_000 * limits.ORDER_KEPT_S)
         async with plain_nursery() as nursery:
             nursery.start_soon(self._fund, quote)
@@ -115,6 +119,12 @@ class JobSeller:
             if outcome.transaction:
                 self.recorder.emit(Sent("start", outcome.transaction))
         return outcome
+
+    def _show_download(self, entry: QueueEntry) -> None:
+        """Show a winner's download. It is not stored as the job's delay, since the job has no contract yet."""
+        now_ms = self.recorder.clock.unix_ms()
+        if (delay := delay_of(entry, now_ms, now_ms)) is not None:
+            self.recorder.observe(Stage(delay.stage, now_ms, clipped(delay.detail), delay=delay))
 
     async def _wait_for_expiry(self, ready_slot: int) -> None:
         """Wait for absent jurors to leave the draw. A jury without an online majority would take far longer."""

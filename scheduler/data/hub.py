@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import partial
 from weakref import WeakValueDictionary
@@ -32,6 +33,8 @@ from ...protocol.ports.machine import Blob, Clock, Store
 from .source import BlobDownload, NotFetched
 
 Peer = Callable[[BlobDownload], Awaitable[None]]  # fetches a whole blob from one peer; raises NotFetched
+on_received = ContextVar[Callable[[int], None]]("on_received", default=lambda count: None)
+"""Called with the size of each piece of a hub file that this task downloads, even if the file turns out wrong."""
 _log = structlog.get_logger()
 
 
@@ -45,6 +48,7 @@ class _Transfer:
 
     def record(self, count: int) -> None:
         now_s = trio.current_time()
+        on_received.get()(count)
         self._received_bytes += count
         while self._samples and self._samples[0][0] < now_s - RATE_WINDOW_S:
             self._samples.popleft()

@@ -345,7 +345,6 @@ async def gather_order(
     max_total_bytes: int = 2**53,
     juror: Download | None = None,
     holders: Sequence[NodeId] = (),
-    on_hub: Callable[[], None] = lambda: None,
     with_hub_files: bool = True,
 ) -> Order:
     """Download an order's blobs and hub files, which may total at most `max_total_bytes` bytes.
@@ -354,8 +353,7 @@ async def gather_order(
 
     A juror needs only part of the data. It passes as `juror` the function that runs its on-demand downloads.
 
-    `holders` are the fallback for files that no hub delivers. Hub files are downloaded last, each after a call to
-    `on_hub`. They cost the buyer nothing, so the buyer must first deliver its own blobs.
+    `holders` are the fallback for files that no hub delivers. The caller should reserve their space in `data.weights`.
     """
     order = decode_order(encoded)
     blobs = dict[str, Blob]()
@@ -376,7 +374,6 @@ async def gather_order(
                     await data.require_delivery(cid, nodes, job=job, max_bytes=max_bytes)
                 blobs[cid] = await data.lend(cid, nodes, job=job, max_bytes=max_bytes, keep_cached=keep_cached)
         for file in order.hub_files if with_hub_files else ():
-            on_hub()
             blobs[file.cid] = await data.lend_hub_file(file, holders, job=job)
         nursery.cancel_scope.cancel()
     return Order(encoded, blobs, job)

@@ -2,7 +2,7 @@
 
 Until the contract starts the node is unpaid, so the cost of an award is limited. It holds the job's slots and data of
 the announced size for `ranking.fetch_ms` plus the trial. A slower upload may continue for `ranking.slow_upload_ms`,
-while the slots are offered to other buyers.
+while the slots are offered to other buyers. The same holds for a slow download from a hub (`unpaid_downloads.py`).
 
 An award must contain our bid, which requires an escrow balance that covers the job. A buyer whose award fails is
 ignored for a while: immediately if it lied, and otherwise after the second failure.
@@ -14,7 +14,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Container
-from dataclasses import dataclass, field
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from functools import partial
 
 import msgspec
@@ -39,10 +40,11 @@ from ...protocol.evidence.ranking import (
     audit,
     fetch_ms,
     min_upload_bytes_per_s,
+    slow_download_ms,
     slow_upload_ms,
 )
 from ...protocol.hub import access_proof
-from ...protocol.limits.data import HUB_BYTES_PER_MEMORY_BYTE
+from ...protocol.limits.data import DOWNLOAD_POLL_S, HUB_BYTES_PER_MEMORY_BYTE
 from ...protocol.limits.trade import (
     BID_MAX_BYTES,
     JOBS_HEARD_MAX,
@@ -57,7 +59,7 @@ from ...protocol.units import JobId, base58
 from ..contract.instalments import pool_of_order
 from ..contract.market import MarketTopics
 from ..data.hub import stored_access_key
-from ..data.service import DataService, ask_order, gather_order
+from ..data.service import DataService, ask_order, gather_order, keep_fetched
 from ..data.source import FetchCause, NotFetched, buyer_source
 from ..wire.supervision import plain_nursery, supervised
 from ..wire.wire import Wire
@@ -66,6 +68,7 @@ from .contract_start import start_contract
 from .quoting import Unfit
 from .session import SessionHandle
 from .trial import run_trial
+from .unpaid_downloads import DownloadFailed, UnpaidDownloads
 
 LOCAL_REASONS = (Reason.BUSY, Reason.MEMORY, Reason.STAKE, Reason.DRAINING, Reason.DISK)
 """The reasons for declining an award that are not the buyer's fault."""
@@ -87,6 +90,7 @@ class AwardHandler:
     engage: Callable[[Contract, Order, SessionHandle], Awaitable[None]]
     enqueue: Callable[[AwardAudit], Awaitable[None]] | None = None
     open_jobs: Container[JobId] = ()  # Their awards may be repeated after a restart.
+    downloads: UnpaidDownloads = field(default_factory=UnpaidDownloads)
     _handled_awards: BoundedDict[tuple[JobId, int | None], None] = field(
         default_factory=lambda: BoundedDict(2 * JOBS_HEARD_MAX)
     )
@@ -157,6 +161,8 @@ class AwardHandler:
         except Unfit as error:
             if error.blamed:
                 ignore_list.ignore(buyer, bidder.now_ms())
+            elif isinstance(error, DownloadFailed):
+                self.downloads.unproven_buyers[buyer] = None
             elif enqueue is None and error.reason not in LOCAL_REASONS:
                 ignore_list.record_failure(buyer, bidder.now_ms(), began_ms)
             log.info("award declined", job=base58(award.job), peer=base58(buyer), cause=str(error), blamed=error.blamed)
@@ -169,13 +175,13 @@ class AwardHandler:
         finally:
             self._trials.pop(award.job, None)
             bidder.leave(award.job)
+            if enqueue is None and slow_download_ms(award.announce):
+                self.data.weights.release(award.job)
 
     async def _fetch_and_run(self, award: AwardAudit) -> None:
         wire = self.bidder.party.wire
         wire.transport.learn(award.requester, award.announce.addresses)
-        async with plain_nursery() as nursery:
-            nursery.start_soon(self._revalidate_bid, award)
-            order = await self._fetch(award)
+        order = await self._fetch(award)
         try:
             async with plain_nursery() as nursery:
                 await self._run_trial_and_contract(award, order, nursery)
@@ -194,10 +200,13 @@ class AwardHandler:
         """
         bidder = self.bidder
         began_ms = bidder.now_ms()
-        async with plain_nursery() as nursery:
+        async with plain_nursery() as validation, plain_nursery() as nursery:
+            validation.start_soon(self._revalidate_bid, award)
             nursery.start_soon(self._release_slots, award)
             order = await fetch(bidder.party.wire, self.data, award)
             nursery.cancel_scope.cancel()
+        if decode_order(order.encoded).hub_files:
+            order = await self._add_weights(award, order, began_ms)
         if award.job not in bidder.active_leases:
             if not bidder.take_award(award):
                 # Count this as a failure, or a buyer could block the slot for free with a series of slow jobs.
@@ -206,10 +215,59 @@ class AwardHandler:
             await self._revalidate_bid(award)
         return order
 
+    async def _add_weights(self, award: AwardAudit, order: Order, began_ms: int) -> Order:
+        """Return the order with its hub files. They cost the buyer nothing, so they come after its own upload."""
+        decoded_order = decode_order(order.encoded)
+        files = decoded_order.hub_files
+        is_download_needed = bool(self.data.weights.missing_bytes(files))
+        async with plain_nursery() as nursery:
+            nursery.start_soon(keep_fetched, self.data.of_buyer(award.requester), order.blobs)
+            nursery.start_soon(self._release_if_late, award, began_ms + fetch_ms(award.announce, award.bid))
+            await self.downloads.fetch(self.data.weights, award, files)
+            nursery.cancel_scope.cancel()
+        if is_download_needed or award.requester in self.downloads.unproven_buyers:
+            self.data.weights.release(award.job)  # A bid counts the weights among the disk space that it needs.
+            await self._continue_after_download(award)
+            self.data.weights.reserve(award.job, files)
+        try:
+            weights = {file.cid: await self.data.lend_hub_file(file, (), job=award.job) for file in files}
+            await check_access(self.data, award, decoded_order)
+        except (HubFailed, LocalError) as error:
+            raise DownloadFailed(Reason.DISK, str(error)) from None
+        return replace(order, blobs={**order.blobs, **weights})
+
+    async def _release_if_late(self, award: AwardAudit, due_ms: int) -> None:
+        """Offer the slots to other buyers as soon as the weights are not expected by `due_ms`."""
+        remaining_s = 0.0
+        while self.bidder.now_ms() + 1_000 * remaining_s < due_ms:
+            await trio.sleep(DOWNLOAD_POLL_S)
+            progress = self.data.weights.progress(award.job)
+            remaining_s = (progress.remaining_s or 0.0) if progress is not None else 0.0
+        self.bidder.leave(award.job)
+
+    async def _continue_after_download(self, award: AwardAudit) -> None:
+        """Lease the slots again if the award still stands. Whatever has changed meanwhile is not the buyer's fault."""
+        ledger = self.bidder.party.ledger
+        with suppress(TransientError):
+            purse = await ledger.purse(award.requester)
+            if purse is None or purse.has_used(award.terms.number) or await ledger.slot() > award.terms.last_slot:
+                raise DownloadFailed(Reason.BUSY, "the award ended during the download; this node keeps the weights")
+        if award.job in self.bidder.active_leases:
+            return
+        if not self.bidder.take_award(award):
+            raise DownloadFailed(Reason.BUSY, "this node took another job during the download; it keeps the weights")
+        try:
+            await self._revalidate_bid(award)
+        except Unfit as error:
+            raise DownloadFailed(error.reason, error.hint) from None
+
     async def _release_slots(self, award: AwardAudit) -> None:
         lease_s = fetch_ms(award.announce, award.bid) / 1_000
+        if award.requester in self.downloads.unproven_buyers and slow_download_ms(award.announce):
+            self.bidder.leave(award.job)
         await trio.sleep(lease_s)
-        if sum(job not in self.bidder.active_leases for job in self._trials) >= SLOW_UPLOADS_MAX:
+        other_uploads = self._trials.keys() - self.downloads.awards.keys() - {award.job}
+        if sum(job not in self.bidder.active_leases for job in other_uploads) >= SLOW_UPLOADS_MAX:
             cause = f"your upload takes over {lease_s:.0f} s, and it already waits for {SLOW_UPLOADS_MAX} slow uploads"
             raise Unfit(Reason.SLOW, f"{NO_DATA}: {cause}")
         self.bidder.leave(award.job)
@@ -243,6 +301,7 @@ class AwardHandler:
         await trio.lowlevel.checkpoint_if_cancelled()
         del self._trials[award.job]
         contract = await start_contract(self.bidder.party, award)
+        self.downloads.record_contract(award)
         if award.announce.kind != "converse":  # A conversation's buyer may still leave without paying.
             self.bidder.ignored[award.announce.kind].record_success(award.requester)
         self.bidder.begin(award.job, award.announce, award.bid.work_ms)
@@ -252,7 +311,7 @@ class AwardHandler:
 async def fetch(wire: Wire, data: DataService, award: AwardAudit, *, is_queued: bool = False) -> Order:
     """Download and validate an awarded order with its blobs, within the time limit and the announced size.
 
-    A job that `is_queued` holds no slot, so it has no time limit, and its hub files are left for later.
+    A job that `is_queued` holds no slot, so it has no time limit. Hub files are left for later.
     Raises Unfit with the reason for declining the award.
     """
     job = award.job
@@ -261,7 +320,6 @@ async def fetch(wire: Wire, data: DataService, award: AwardAudit, *, is_queued: 
     timeout_s = (fetch_ms(announce, award.bid) + slow_upload_ms(announce)) / 1_000
     min_bytes_per_s = QUEUED_UPLOAD_MIN_BYTES_PER_S if is_queued else min_upload_bytes_per_s(announce, award.bid)
     context_token = buyer_source.set((award.requester, min_bytes_per_s))
-    on_hub = trio.Event()
     with trio.move_on_after(math.inf if is_queued else timeout_s):
         try:
             encoded = await ask_order(wire, job, announce.spec_hash, sources, award.raw)
@@ -283,20 +341,14 @@ async def fetch(wire: Wire, data: DataService, award: AwardAudit, *, is_queued: 
                 )
             if bool(order.gated_files) != bool(announce.access):
                 raise RemoteError("the order and its announcement disagree on whether the weights are gated")
-            loaded_order = await gather_order(
+            return await gather_order(
                 data.of_buyer(award.requester),
                 job,
                 encoded,
                 sources,
                 max_total_bytes=announce.data_mb * MB,
-                on_hub=on_hub.set,
-                with_hub_files=not is_queued,
+                with_hub_files=False,
             )
-            if not is_queued:
-                await check_access(data, award, order)
-            return loaded_order
-        except HubFailed as error:
-            raise Unfit(Reason.GATED if announce.access else Reason.MODEL, str(error)) from None
         except (Refusal, TransientError) as error:
             # A cancellation, a crash or a broken connection is not cheating.
             raise Unfit(Reason.SLOW, f"{NO_DATA}: {_describe_download_error(error)}") from None
@@ -304,8 +356,6 @@ async def fetch(wire: Wire, data: DataService, award: AwardAudit, *, is_queued: 
             raise Unfit(Reason.ORDER, str(error), blamed=True) from None
         finally:
             buyer_source.reset(context_token)
-    if on_hub.is_set():
-        raise Unfit(Reason.MODEL, f"timeout: the weights were not downloaded from the hub within {timeout_s:.0f} s")
     raise Unfit(
         Reason.SLOW, f"{NO_DATA}: your upload of {announce.data_mb - announce.hub_mb} MB took over {timeout_s:.0f} s"
     )

@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
 from ...protocol.causes import shortened
 from ...protocol.envelope.envelope import Signed
 from ...protocol.errors import Refusal
-from ...protocol.evidence.ranking import MB
+from ...protocol.evidence.ranking import MB, AwardAudit
 from ...protocol.limits import trade as limits
 from ...protocol.limits.shared import MICRO
 from ...protocol.messages.queue import QueueEntry, QueueList, QueueRequest, QueueState
 from ...protocol.slots import DeviceSlot
 from ...protocol.units import JobId, JobKind, NodeId
+from ..data.weights import DownloadProgress
 from ..wire.wire import Wire
 from .contract_run import ContractRun
 from .queue import JobQueue
@@ -33,6 +34,7 @@ class QueueListing:
     queue: JobQueue
     queued: QueuedContracts
     runs: Mapping[JobId, ContractRun]
+    downloading_awards: Mapping[JobId, AwardAudit] = field(default_factory=dict)  # These have no contract yet.
     _hub_bytes_per_s: int = limits.UPLINK_DEFAULT_BYTES_PER_S  # The latest speed that was seen.
 
     async def serve(self, signed: Signed[QueueRequest]) -> QueueList:
@@ -53,6 +55,9 @@ class QueueListing:
             )
         if (queued_job := self.queued.jobs.get(job)) is not None and queued_job.award.requester == buyer:
             return (self._queued_entry(queued_job, self.expected_turns()),)
+        award = self.downloading_awards.get(job)
+        if award and award.requester == buyer and (download := self.queue.records.data.weights.progress(job)):
+            return (_with_download(self._entry(job, buyer, award.announce.kind, "downloading"), download),)
         return ()
 
     def report(self) -> QueueList:
@@ -107,15 +112,7 @@ class QueueListing:
         elif queued_job.state == "uploading":
             entry = replace(entry, state="uploading")
         elif (download := self.queue.records.data.weights.progress(award.job)) is not None:
-            entry = replace(
-                entry,
-                state="downloading",
-                downloaded_bytes=download.done_bytes,
-                download_bytes=download.total_bytes,
-                bytes_per_s=download.bytes_per_s,
-                waits_for=download.waits_for,
-                reason=shortened(download.cause),
-            )
+            entry = _with_download(entry, download)
         elif self.queue.lacks_memory(queued_job.ticket, self._slots_of(queued_job.ticket)):
             reason = f"other programs leave less than the {award.announce.memory_mb} MB of memory that it needs"
             entry = replace(entry, waits_for="memory", reason=reason)
@@ -208,6 +205,18 @@ class QueueListing:
 
     def _unknown(self) -> ExpectedTime:
         return ExpectedTime(self.wire.clock.unix_ms() + limits.UNKNOWN_START_MS, is_known=False)
+
+
+def _with_download(entry: QueueEntry, download: DownloadProgress) -> QueueEntry:
+    return replace(
+        entry,
+        state="downloading",
+        downloaded_bytes=download.done_bytes,
+        download_bytes=download.total_bytes,
+        bytes_per_s=download.bytes_per_s,
+        waits_for=download.waits_for,
+        reason=shortened(download.cause),
+    )
 
 
 def _units_done(run: ContractRun) -> int:

@@ -17,7 +17,7 @@ from cyxnode.protocol.errors import LocalError, RemoteError
 from cyxnode.protocol.hub import HubFile, HubTensor
 from cyxnode.protocol.limits.data import HUB_RETRY_DELAYS_S
 from cyxnode.protocol.order import PredictOrder, decode_order, encode_order
-from cyxnode.protocol.ports.hub import HubFailed
+from cyxnode.protocol.ports.hub import HubFailed, HubUnavailable
 from cyxnode.scheduler.data.hub import HubFetcher
 from cyxnode.scheduler.data.service import gather_order
 from data_world import JOB, LATER_MS, MIB, data_world, holding, noise
@@ -263,9 +263,18 @@ async def test_a_download_survives_what_huggingface_hub_survives(hub, pauses) ->
 @pytest.mark.parametrize(("faults", "said"), [(["502"] * 6, "HTTP 502"), (["429"] * 6, "HTTP 429"), (["403"], "403")])
 async def test_retries_end(hub, pauses, faults, said) -> None:
     hub.faults = list(faults)
-    with pytest.raises(HubFailed, match=said):
+    with pytest.raises(HubFailed, match=said) as failure:
         await anext(allowed_hubs([hub.url])[0].download(FILE))
+    assert isinstance(failure.value, HubUnavailable) == (faults != ["403"])
     assert len(pauses["ours"]) == len(faults) - 1
+
+
+@pytest.mark.parametrize("faults", [[], ["whole"], ["moved", "403"], ["page"], ["block"] * 3, ["522", "cut"]], ids=str)
+async def test_a_download_continues_at_any_byte(hub, faults) -> None:
+    hub.faults = list(faults)
+    pieces = [piece async for piece in allowed_hubs([hub.url])[0].download(FILE, start=300_000)]
+    assert b"".join(pieces) == DATA[300_000:]
+    assert not hub.faults
 
 
 async def test_a_busy_hub_is_waited_for_only_if_no_peer_has_the_file(hub, pauses) -> None:

@@ -12,6 +12,7 @@ The caller feeds in bids, time and chain state, and carries out the effects that
   start succeeds. A winner that was busy may bid again.
 - A member's bid for a place in its queue may start at any time. Its winner starts the contract as soon as it has our
   data, and is passed over only if the upload stalls.
+- If no other bid is left, a winner also gets more time while its download from a hub makes progress.
 - The number of concurrent awards grows with the number of winners that timed out, up to OPEN_AWARDS_MAX.
 - The auction ends with a contract, or when no award can lead to one, so a job is never bought twice. Awards that are
   still valid are cancelled on the chain. If that fails, the auction waits until they expire.
@@ -25,7 +26,7 @@ from dataclasses import dataclass, field, replace
 
 from ....protocol.contract.accounts import NUMBERS_KEPT, Contract, JurorRegistry, Purse, Terms
 from ....protocol.envelope.envelope import Signed
-from ....protocol.evidence.ranking import asked, slow_upload_ms, terms_of, trial_ms
+from ....protocol.evidence.ranking import asked, slow_download_ms, slow_upload_ms, terms_of, trial_ms
 from ....protocol.limits import trade as limits
 from ....protocol.limits.data import LOAD_MB_PER_S
 from ....protocol.limits.job import BUSY_AUCTION_S, QUEUE_AWARD_S, QUEUE_BIDS_WINDOW_S, UPLOAD_STALLED_S
@@ -249,10 +250,32 @@ class Auction:
     def record_upload(self, node: NodeId, now_ms: int) -> None:
         """Record that a winner downloaded a chunk. Our upload time extends both its deadline and the auction's."""
         entry = self.bidders.bids.get(node)
-        if entry is not None and entry.has_order and not entry.is_passed_over:
-            due_ms = min(entry.latest_ms, now_ms + self._start_within_ms(entry))
+        if entry is not None and entry.has_order and (not entry.is_passed_over or entry.queue_bid is not None):
+            self._extend(entry, min(entry.latest_ms, now_ms + self._start_within_ms(entry)), now_ms)
+
+    @property
+    def downloading_winners(self) -> list[NodeId]:
+        """The winners that may be downloading from a hub, which they must finish before they start."""
+        entries = (entry for entry in self.awarded if entry.has_order and entry.queue_bid is None)
+        return [entry.bid.sender for entry in entries if entry.timed_out or not entry.is_passed_over]
+
+    def record_download(self, node: NodeId, done_bytes: int, now_ms: int) -> None:
+        """Record a winner's report of its hub download. It may be false, so it never holds back another bid."""
+        entry = self.bidders.bids.get(node)
+        if entry is None or done_bytes <= entry.downloaded_bytes:
+            return
+        entry.downloaded_bytes = done_bytes
+        if not self.bidders.has_candidates:
+            latest_ms = entry.latest_ms + slow_download_ms(self.bidders.announce)
+            self._extend(entry, min(latest_ms, now_ms + self._start_within_ms(entry)), now_ms)
+
+    def _extend(self, entry: BidEntry, due_ms: int, now_ms: int) -> None:
+        """Move a winner's deadline to `due_ms`, and take it back into the auction if it had only timed out."""
+        if due_ms > max(now_ms, entry.due_ms) and (entry.timed_out or not entry.is_passed_over):
             self.opened_ms = min(now_ms, self.opened_ms + due_ms - entry.due_ms)
             entry.due_ms = due_ms
+            entry.is_passed_over = False
+            entry.timed_out = False
 
     def on_purse(self, node: NodeId, purse: Purse | None, now_ms: int) -> None:
         """Record a bidder's escrow account. `purse` is None if it has none or the chain is unreachable."""
@@ -370,8 +393,12 @@ class Auction:
         bid = ranking[rank].bid
         window = tuple(entry.bid for entry in ranking[first : first + limits.BIDS_COUNTED_MAX])
         terms = terms_of(self.bidders.announce, bid.message, self.slot)
-        if ranking[rank].queue_bid is not None:
-            slot_ms = self.bidders.announce.slot_ms or SLOT_MS
+        slot_ms = self.bidders.announce.slot_ms or SLOT_MS
+        if ranking[rank].queue_bid is None:
+            spare_slots = max(0, self.slot + 1_000 * QUEUE_AWARD_S // slot_ms - terms.last_slot)
+            download_slots = min(spare_slots, slow_download_ms(self.bidders.announce) // slot_ms)
+            terms = replace(terms, last_slot=terms.last_slot + download_slots)
+        else:
             terms = replace(terms, last_slot=self.slot + self._longest_upload_ms // slot_ms)
         sellers = self.bidders.sellers
         selection = "chosen by the buyer" if sellers.only or sellers.has_preference else "the best remaining"

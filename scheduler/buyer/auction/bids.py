@@ -38,6 +38,7 @@ class BidEntry:
     due_ms: int = 0  # The deadline for fetching the order, and then for starting. 0 without an award.
     has_order: bool = False
     latest_ms: int = 0  # The limit to which a slow upload may extend `due_ms`.
+    downloaded_bytes: int = 0  # How much of the hub files the winner has reported.
     is_passed_over: bool = False  # The winner declined or timed out.
     timed_out: bool = False  # The winner missed `due_ms`.
     queue_bid: QueueBid | None = None  # Set if the node would put the job into its queue.

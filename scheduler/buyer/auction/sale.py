@@ -24,11 +24,13 @@ from ....protocol.contract.statements import award_message, job_id
 from ....protocol.envelope.envelope import Signed, open_as
 from ....protocol.envelope.gossip import trade_topic
 from ....protocol.errors import CyxError, LocalError, Refusal, RemoteError
+from ....protocol.evidence.ranking import slow_download_ms
+from ....protocol.limits.data import DOWNLOAD_POLL_S
 from ....protocol.limits.deal import CHAIN_BACKOFF_S
 from ....protocol.limits.shared import GOSSIP_MESSAGE_MAX_BYTES, SLOT_MS
 from ....protocol.limits.trade import BID_MAX_BYTES, CHAIN_REREAD_S, OPEN_AWARDS_MAX
 from ....protocol.messages.deal import OrderAnswer, OrderRequest, Started
-from ....protocol.messages.queue import QueueBid
+from ....protocol.messages.queue import QueueBid, QueueEntry
 from ....protocol.messages.trade import Announce, Award, Bid, NoBid, Reason
 from ....protocol.units import JobId, NodeId, base58
 from ...contract.decline_text import counted, decline_text
@@ -39,6 +41,7 @@ from ...contract.watcher import backoff
 from ...wire.party import Party
 from ...wire.protocols import ORDER, QUEUE_BID, STARTED
 from ...wire.supervision import plain_nursery, supervised
+from ..queues import ask_queue
 from .auction import Auction, PublishAnnounce, PublishAward, ReadPurse, Sold, Unsold, VoidAwards, initial_invitees
 from .bids import BidBook
 from .sellers import ANYBODY, Sellers
@@ -136,6 +139,7 @@ class Sale:
     may_queue: bool = False
     is_patient: bool = False  # see `Auction`
     backlogs_ms: Mapping[NodeId, int] = field(default_factory=dict)  # see `BidBook`
+    on_download: Callable[[QueueEntry], None] = lambda entry: None  # Called with the hub download that is furthest.
     admitted: set[NodeId] = field(default_factory=set)  # Winners that may fetch the order and its data.
     started: dict[NodeId, str] = field(default_factory=dict)  # The start transaction that each winner reported.
     start_reported: trio.Event = field(default_factory=trio.Event)
@@ -182,6 +186,8 @@ class Sale:
         try:
             async with self.sales.market.subscribe(pool, self.on_response), plain_nursery() as nursery:
                 nursery.start_soon(self._watch_chain)
+                if slow_download_ms(self.announce):
+                    nursery.start_soon(self._watch_downloads)
                 outcome = await self._drive(auction, nursery)
                 if isinstance(outcome, Contract) and self.announce.kind != "converse":
                     await self._wait_for_start_report(outcome.worker)
@@ -263,6 +269,19 @@ class Sale:
                 await self.poll_requested.wait()
             self.poll_requested = trio.Event()
 
+    async def _watch_downloads(self) -> None:
+        """Poll the winners that download the weights before they start the contract."""
+        while True:
+            await trio.sleep(DOWNLOAD_POLL_S)
+            downloads = []
+            for node in self._auction.downloading_winners[-OPEN_AWARDS_MAX:]:
+                queue = await ask_queue(self.party.wire, node, self.job)
+                if queue is not None and queue.entries and queue.entries[0].state == "downloading":
+                    downloads.append(queue.entries[0])
+                    self._auction.record_download(node, queue.entries[0].downloaded_bytes, self._now_ms())
+            if downloads:
+                self.on_download(max(downloads, key=lambda entry: entry.downloaded_bytes))
+
     # effects --------------------------------------------------------------------------------------------------------
 
     async def _drive(self, auction: Auction, nursery: trio.Nursery) -> Contract | Unsold:
@@ -322,7 +341,7 @@ class Sale:
                 self._auction.voided()
                 self._changed.set()
             self.poll_requested.set()
-            if not self._auction.queue_bids:  # Other awards expire soon.
+            if not (self._auction.queue_bids or slow_download_ms(self.announce)):  # Other awards expire soon.
                 return
             await trio.sleep(delay_s)
 

@@ -9,49 +9,106 @@ import pytest
 import trio
 from msgspec.structs import replace
 
+from cyxnode.p2p.store.store import memory_store
 from cyxnode.protocol.contract.statements import job_id
-from cyxnode.protocol.hub import HubFile, HubTensor, access_key, access_proof
+from cyxnode.protocol.hub import access_key, access_proof
+from cyxnode.protocol.messages.queue import QueueRequest
 from cyxnode.protocol.order import decode_order, encode_order, order_hash
-from cyxnode.protocol.ports.hub import HubFailed
 from cyxnode.scheduler.buyer.auction.auction import Sold, Unsold
 from cyxnode.scheduler.contract.events import Declined
-from sale_world import ORDER, announce, sale, world
+from cyxnode.scheduler.data.hub import HubFetcher
+from cyxnode.scheduler.data.service import DataService
+from cyxnode.scheduler.wire.protocols import QUEUE
+from cyxnode.scheduler.worker.queue_listing import QueueListing
+from data_world import noise
+from sale_world import ORDER, TRAIN, announce, sale, world
+from slow_hub import SlowHub
 
-FILE = HubFile(
-    repository="me/model", revision="c0" * 20, path="model.safetensors", sha256=bytes(32), size=5_000_000,
-    tensors=(HubTensor(0, "float32", 8),),
-)  # fmt: skip
+FILE = SlowHub().add()
+WEIGHTS = noise(FILE.size, seed=0)
 WITH_HUB = encode_order(replace(decode_order(ORDER), hub=(FILE,)))
+ANNOUNCE = announce(spec_hash=order_hash(WITH_HUB), data_mb=4, judged_mb=4, hub_mb=3)
 
 
-@pytest.mark.parametrize(
-    ("hub_mb", "stalls", "said", "blamed"),
-    [
-        (5, False, "answers HTTP 503", False),
-        (5, True, "were not downloaded from the hub", False),
-        (0, False, "differs from the announcement", True),
-        (6, False, "differs from the announcement", True),  # it would lower the jurors' fee
-    ],
-)
-async def test_who_is_blamed(hub_mb, stalls, said, blamed, autojump_clock) -> None:
-    async def lend_hub_file(*arguments, **named):
-        if stalls:
-            await trio.sleep_forever()
-        raise HubFailed("the hub answers HTTP 503")
+@pytest.fixture(autouse=True)
+def small_files_may_take_long(monkeypatch):
+    monkeypatch.setattr("cyxnode.protocol.evidence.ranking.HUB_MIN_BYTES_PER_S", 7_500)
 
-    async with world() as made:
-        seller, buying = await made.seller(), await made.buyer()
-        seller.data.lend_hub_file = lend_hub_file
-        told = announce(spec_hash=order_hash(WITH_HUB), data_mb=7, judged_mb=7, hub_mb=hub_mb)
-        one, news = sale(buying, told, WITH_HUB)
-        assert isinstance(await one.run(), Unsold) and not made.chain.program.contracts
-        assert any(said in fact.hint for _, fact in news if isinstance(fact, Declined))
-        assert bool(seller.bidder.ignored["train"].remaining_s(buying.party.me, seller.bidder.now_ms())) == blamed
+
+async def seller_with_hub(market, hub, buyer, **settings):
+    """Return a seller with a real store, which holds the buyer's data, and which reports its downloads."""
+    hub.add()
+    seller = await market.seller(**settings)
+    wire = seller.party.wire
+    data = seller.awards.data = DataService(wire, memory_store(10**8, wire.clock), HubFetcher([hub]))
+    await data.of_buyer(buyer.party.me).blobs.put(TRAIN, until_ms=2**50)
+    queue = SimpleNamespace(records=SimpleNamespace(data=data), store=SimpleNamespace(ending={}.get), slots=tuple)
+    listing = QueueListing(wire, queue, SimpleNamespace(jobs={}), {}, seller.awards.downloads.awards)
+    wire.serve(QUEUE, QueueRequest, listing.serve)
+    return seller
+
+
+async def decline_hints(buyer, **changes):
+    auction, events = sale(buyer, replace(ANNOUNCE, **changes), WITH_HUB)
+    outcome = await auction.run()
+    assert isinstance(outcome, Unsold)
+    return " ".join(event.hint for _, event in events if isinstance(event, Declined))
+
+
+@pytest.mark.parametrize("hub_mb", [0, 4])
+async def test_a_misstated_hub_size_is_held_against_the_buyer(hub_mb, autojump_clock) -> None:
+    async with world() as market:
+        buyer = await market.buyer()
+        seller = await seller_with_hub(market, SlowHub(), buyer)
+        assert "differs from the announcement" in await decline_hints(buyer, hub_mb=hub_mb)
+        ignored_buyers = seller.bidder.ignored["train"].nodes(seller.bidder.now_ms())
+        assert ignored_buyers
+
+
+async def test_a_failing_hub_is_never_held_against_the_buyer(autojump_clock) -> None:
+    async with world() as market:
+        buyer = await market.buyer()
+        await seller_with_hub(market, SlowHub(is_down=True), buyer)
+        for number in range(1, 4):
+            assert "HTTP 503" in await decline_hints(buyer, number=number)
+
+
+async def test_a_slow_download_frees_the_slot_shows_progress_and_ends_in_a_contract(autojump_clock) -> None:
+    async with world() as market:
+        buyer = await market.buyer()
+        seller = await seller_with_hub(market, SlowHub(chunk_s=40), buyer)
+        auction, _ = sale(buyer, ANNOUNCE, WITH_HUB)
+        reports = []
+        auction.on_download = lambda entry: reports.append((entry.downloaded_bytes, len(seller.bidder.active_leases)))
+        outcome = await auction.run()
+        assert isinstance(outcome, Sold)
+        assert (FILE.size // 2, 0) in reports
+
+
+async def test_a_stalled_download_ends(autojump_clock) -> None:
+    async with world() as market:
+        buyer = await market.buyer()
+        seller = await seller_with_hub(market, SlowHub(chunk_s=10**6), buyer)
+        assert "did not start" in await decline_hints(buyer)
+        await trio.sleep(1_000)
+        reserved_bytes = seller.awards.data.weights.reserved_bytes
+        assert reserved_bytes == 0
+
+
+async def test_downloads_without_a_contract_have_a_daily_limit(autojump_clock, monkeypatch) -> None:
+    monkeypatch.setattr("cyxnode.scheduler.worker.unpaid_downloads.UNPAID_BYTES_PER_DAY", FILE.size * 3 // 2)
+    hub = SlowHub()
+    async with world() as market:
+        buyer = await market.buyer()
+        await seller_with_hub(market, hub, buyer)
+        hub.contents[FILE.path] = bytes(FILE.size)
+        for number, cause in enumerate(("its hash", "its hash", "limit for unpaid downloads"), 1):
+            assert cause in await decline_hints(buyer, number=number)
+        assert hub.sent_chunks == 16
 
 
 GATED = replace(FILE, gated=True)
 WITH_GATED = replace(decode_order(ORDER), hub=(GATED,))
-WEIGHTS = bytes(range(251)) * 20_000
 
 
 @pytest.mark.parametrize(
@@ -66,15 +123,10 @@ WEIGHTS = bytes(range(251)) * 20_000
     ids=["access", "no access", "copied proof", "no proof", "no token"],
 )
 async def test_gated_weights_are_only_for_a_buyer_who_has_them(has_token, known, buyer, said, autojump_clock) -> None:
-    async def lend_hub_file(*arguments, **named):
-        return WEIGHTS
-
-    async def read(cid, start, count):
-        return WEIGHTS[start : start + count]
-
     async with world() as made:
-        seller, buying, order = await made.seller(has_hub_token=has_token), await made.buyer(), encode_order(WITH_GATED)
-        seller.data.lend_hub_file, seller.data.store = lend_hub_file, SimpleNamespace(resolve=str, read=read)
+        buying = await made.buyer()
+        seller = await seller_with_hub(made, SlowHub(), buying, has_hub_token=has_token)
+        order = encode_order(WITH_GATED)
         key = known and access_key(known[at : at + count] for at, count in GATED.samples(WITH_GATED.secret))
         proof = access_proof(key, job_id(buyer or buying.party.me, 1)) if key else msgspec.UNSET
         told = announce(spec_hash=order_hash(order), data_mb=7, judged_mb=7, access=proof)

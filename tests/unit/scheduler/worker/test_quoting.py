@@ -186,7 +186,8 @@ def test_an_award_holds_until_its_order_is_fetched_and_tried() -> None:
         ({"data_mb": 50}, 500, 100_000),
         ({"data_mb": 5_050, "hub_mb": 5_000}, 500, 100_000),
         ({"data_mb": 480}, 900, 500_000),
-        ({"data_mb": 60_000}, 900, 1_000_000),
+        ({"data_mb": 16_000}, 16_000, 909_090),
+        ({"data_mb": 60_000}, 21_600, 1_000_000),
     ],
 )
 def test_a_slow_upload_is_bounded_and_must_be_able_to_finish(sizes, longer_s, least) -> None:
