@@ -213,7 +213,7 @@ class DataService:
         """
         return await self.hub.lend(file, self.store, self.wire.clock, self.hub_peers(peers, job))
 
-    def hub_peers(self, nodes: Sequence[NodeId], job: JobId) -> list[Peer]:
+    def hub_peers(self, nodes: Sequence[NodeId], job: JobId) -> Sequence[Peer]:
         """Return the functions that download a job's hub files from these nodes."""
 
         async def download(node: NodeId, arrival: BlobDownload) -> None:
