@@ -54,7 +54,6 @@ class JobSeller:
     async def prepare(self, quote: Quote) -> None:
         """Fund the escrow account and put the job's data into the store."""
         store = self.purchases.records.data.store
-        self._sale.on_download = self._show_download
         until_ms = self.recorder.clock.unix_ms() + round(1_000 * limits.ORDER_KEPT_S)
         async with plain_nursery() as nursery:
             nursery.start_soon(self._fund, quote)
@@ -92,6 +91,7 @@ class JobSeller:
         self._sale = Sale(
             self.sales, announce, encoded, self.recorder.emit, sellers, upload.add, may_queue, is_patient, backlogs_ms
         )
+        self._sale.on_download = self._show_download
         until_ms = self.recorder.clock.unix_ms() + round(1_000 * limits.ORDER_KEPT_S)
         for cid in quote.request.blobs:
             data.grant(cid, self._sale.admitted, job=job, until_ms=until_ms)
