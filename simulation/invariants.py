@@ -80,6 +80,7 @@ class Auditor:
     config: Config
     violations: list[Violation] = field(default_factory=list)
     contracts: dict[JobId, Contract] = field(default_factory=dict)  # The latest state of each contract.
+    closed_at_s: dict[JobId, float] = field(default_factory=dict)
     moved: defaultdict[JobId, Counter[NodeId]] = field(default_factory=lambda: defaultdict(Counter))
     purses: dict[NodeId, Purse] = field(default_factory=dict)
     pay: Counter[NodeId] = field(default_factory=Counter)  # Each worker's income from paid claims.
@@ -145,6 +146,8 @@ class Auditor:
         worker = new.worker
         old = self.contracts.get(job)
         self.contracts[job] = new
+        if new.closed:
+            self.closed_at_s.setdefault(job, trio.current_time())
         self.moved[job].update(gains)
         gains[new.requester] = gains.get(new.requester, 0) + _locked(new) - (0 if old is None else _locked(old))
         old = old or Contract(job=job, requester=new.requester, worker=worker, terms=new.terms, started_slot=0)

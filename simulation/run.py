@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import gc
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from typing import TypeVar
 
 import trio
 import trio._core._run as trio_run
@@ -28,6 +29,7 @@ from .world.market_job import MarketJob
 from .world.trace import Trace
 from .world.world import BALANCE, REAL_BALANCE, World, open_world, stake_of, waits_of
 
+T = TypeVar("T")
 ProgressCallback = Callable[[float, int], None]
 Prepare = Callable[[World], None]
 DRAIN_JUDGING_PERIODS = 40
@@ -187,19 +189,26 @@ def run_plan(
     before they start.
     """
     jobs: list[MarketJob] = []
-    trio_run._ALLOW_DETERMINISTIC_SCHEDULING = True  # type: ignore[misc]
-    trio_run._r.seed(plan.seed)
     gc.collect()
     cpu_start_s = time.process_time()
     instruments = [_ProgressReporter(on_progress, jobs)] if on_progress is not None else []
+    run = run_in_virtual_time(plan.seed, partial(_main, plan, jobs, prepare), instruments)
+    run.cpu_seconds = time.process_time() - cpu_start_s
+    return run
+
+
+def run_in_virtual_time(
+    seed: int, main: Callable[[], Awaitable[T]], instruments: Sequence[trio.abc.Instrument] = ()
+) -> T:
+    """Run `main` on a clock that jumps to the next deadline, with an order of tasks that follows from `seed`."""
+    trio_run._ALLOW_DETERMINISTIC_SCHEDULING = True  # type: ignore[misc]
+    trio_run._r.seed(seed)
     clock = trio.testing.MockClock(autojump_threshold=0)
     # Virtual time changes only when it jumps. Reading it directly avoids millions of calls to the real clock.
     clock.current_time = partial(getattr, clock, "_virtual_base")  # type: ignore[method-assign]
     thresholds = gc.get_threshold()
     gc.set_threshold(*GC_THRESHOLDS)
     try:
-        run = trio.run(_main, plan, jobs, prepare, clock=clock, instruments=instruments)
+        return trio.run(main, clock=clock, instruments=instruments)
     finally:
         gc.set_threshold(*thresholds)
-    run.cpu_seconds = time.process_time() - cpu_start_s
-    return run

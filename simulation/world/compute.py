@@ -46,6 +46,7 @@ class WorldCompute(SimulatedCompute):
 
     decoys: set[bytes] = field(default_factory=set)
     times_uploads: bool = True  # False if an UplinkTransport simulates the upload time instead.
+    times_results: bool = True  # False if the download of a result takes its own time.
     workloads: dict[bytes, Workload | None] = field(default_factory=dict)  # by contract
     false_units: dict[bytes, frozenset[int]] = field(default_factory=dict)  # by the Merkle root of the work
     is_ally: Callable[[JudgingTask], Awaitable[bool]] | None = None

@@ -53,7 +53,8 @@ class UplinkTransport:
             claim = run.contract.claim
             workload = self._compute.workloads.get(run.job)
             if claim is not None and workload is not None and juror in claim.jury:
-                result_mb = 0.0 if claim.digest in self._results_sent else workload.weights_mb
+                is_first = self._compute.times_results and claim.digest not in self._results_sent
+                result_mb = workload.weights_mb if is_first else 0.0
                 self._results_sent.add(claim.digest)
                 return workload.juror_states_mb / STATES_SHOWN + result_mb
         return 0.0

@@ -301,10 +301,13 @@ def _hardware(machine: Machine) -> Hardware:
 
 
 @asynccontextmanager
-async def open_world(plan: Plan) -> AsyncIterator[World]:
-    """Start a chain, a network and a bootstrap node. The caller adds the peers."""
-    cluster = LocalChain(Random(f"{plan.seed}/world").randbytes, now_unix_s=START_S)
-    rpc = await deploy_chain(plan, cluster, waits_of(plan))
+async def open_world(plan: Plan, chain: LocalChain | None = None, waits: Waits | None = None) -> AsyncIterator[World]:
+    """Start a chain, a network and a bootstrap node. The caller adds the peers.
+
+    A given `chain` must advance its slots by itself. `waits` replace the shortened timeouts of the plan.
+    """
+    cluster = chain or LocalChain(Random(f"{plan.seed}/world").randbytes, now_unix_s=START_S)
+    rpc = await deploy_chain(plan, cluster, waits or waits_of(plan))
     profile = PROFILES[plan.faults]
     trace = Trace()
     geography = Geography(jitter=profile.jitter)
@@ -313,7 +316,8 @@ async def open_world(plan: Plan) -> AsyncIterator[World]:
     )
     network.traffic = trace.traffic
     async with network.run(), trio.open_nursery() as nursery:
-        nursery.start_soon(tick, cluster, lambda: START_S + int(trio.current_time()))
+        if chain is None:
+            nursery.start_soon(tick, cluster, lambda: START_S + int(trio.current_time()))
         world = World(plan, network, geography, cluster, trace, nursery, rpc=rpc)
         bootstrap_peer = world.new_peer("bootstrap")
         if plan.private:

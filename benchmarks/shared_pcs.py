@@ -1,0 +1,122 @@
+"""Simulates weeks in which five people share two gaming PCs, with 8B fine-tunings and 20 Mbit/s lines.
+
+    python benchmarks/shared_pcs.py [--json] [--weeks 50] [--first-seed 0] [--days 7] [--real-intervals] [--keep DIR]
+
+Every job that fits must deliver its true weights with no second command, and a free GPU may idle for at most 5 % of the
+time in which it has a ready job. The exit code is 1 if a target is missed or an invariant is violated.
+
+Heartbeats and polls are slowed down as `weeks/intervals.py` lists, unless --real-intervals is given. With --keep, each
+week's figures are saved in DIR, and a later run of the same code continues with the missing seeds. docs/figures.md
+lists what is not modelled.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import multiprocessing
+import os
+import sys
+from collections import Counter
+from collections.abc import Sequence
+from functools import partial
+from hashlib import sha256
+from pathlib import Path
+
+import structlog
+from reporting.store import ROOT, changed_options, store_result
+from weeks.calendar import DAY_S, HOUR_S, absences, submissions
+from weeks.measures import Figures
+from weeks.week import run_week
+
+IDLE_SHARE_MAX = 0.05
+SIMULATED_FOLDERS = ("benchmarks/weeks", "executor", "ledger", "p2p", "protocol", "scheduler", "simulation")
+
+
+def code_digest() -> str:
+    """Return a hash of the simulated code, so that the weeks of different versions are never mixed."""
+    paths = sorted(path for folder in SIMULATED_FOLDERS for path in (ROOT / folder).rglob("*.py"))
+    return sha256(b"".join(path.read_bytes() for path in paths)).hexdigest()[:12]
+
+
+def week_figures(days: float, real_intervals: bool, folder: Path | None, seed: int) -> Figures:
+    """Simulate one week, unless `folder` has its figures."""
+    path = None if folder is None else folder / f"{seed}.json"
+    if path is not None and path.exists():
+        return json.loads(path.read_text())
+    structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(50))
+    figures = run_week(seed, submissions(seed, days), partial(absences, seed), real_intervals=real_intervals)
+    if path is not None:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.with_suffix(".tmp").write_text(json.dumps(figures))
+        path.with_suffix(".tmp").replace(path)
+    jobs = figures["jobs"]
+    progress = f"{jobs['ended']} of {jobs['fit']} jobs ended, {_idle_share(figures['gpu_seconds']):.1%} idle"
+    print(f"seed {seed}: {progress}, {figures['cpu_s']:.0f} CPU seconds", file=sys.stderr)
+    return figures
+
+
+def _idle_share(gpu_seconds: Figures) -> float:
+    return gpu_seconds["idle"] / max(1.0, gpu_seconds["ready"])
+
+
+def totals(weeks: Sequence[Figures]) -> Figures:
+    """Add up the figures of several weeks."""
+
+    def sums(key: str) -> Figures:
+        names = dict.fromkeys(name for week in weeks for name in week[key])
+        return {name: sum(week[key].get(name, 0) for week in weeks) for name in names}
+
+    def entries(key: str) -> list[Figures]:
+        return [{"seed": week["seed"], **entry} for week in weeks for entry in week[key]]
+
+    jobs = sums("jobs")
+    gpu_seconds = sums("gpu_seconds")
+    jobs_ahead = Counter(count for week in weeks for count in week["jobs_ahead"])
+    have_all_ended = jobs["ended"] == jobs["fit"] and jobs["oversized_refused"] == jobs["oversized"]
+    return {
+        "weeks": len(weeks),
+        "virtual_days": round(sum(week["virtual_s"] for week in weeks) / DAY_S, 1),
+        "cpu_seconds": round(sum(week["cpu_s"] for week in weeks)),
+        "absences": sums("absences"),
+        "jobs": jobs,
+        "stranded": entries("stranded"),
+        "violated": entries("violated"),
+        "gpu_hours": {name: round(seconds / HOUR_S, 2) for name, seconds in gpu_seconds.items()},
+        "idle_share": _idle_share(gpu_seconds),
+        "idle_or_loading_share": (gpu_seconds["idle"] + gpu_seconds["loading"]) / max(1.0, gpu_seconds["ready"]),
+        "worst_week_idle_share": max(_idle_share(week["gpu_seconds"]) for week in weeks),
+        "longest_idles": sorted(entries("long_idles"), key=lambda entry: -entry["seconds"])[:10],
+        "jobs_by_jobs_of_one_home_ahead": {str(count): jobs_ahead[count] for count in sorted(jobs_ahead)},
+        "most_jobs_of_one_home_ahead": max(jobs_ahead, default=0),
+        "longest_use_in_a_game_s": round(max(week["longest_use_in_a_game_s"] for week in weeks)),
+        "met": have_all_ended and _idle_share(gpu_seconds) <= IDLE_SHARE_MAX and not entries("violated"),
+    }
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--weeks", type=int, default=50)
+    parser.add_argument("--first-seed", type=int, default=0)
+    parser.add_argument("--days", type=float, default=7.0, help="the days of each week on which jobs are submitted")
+    parser.add_argument("--real-intervals", action="store_true")
+    parser.add_argument("--keep", type=Path, metavar="DIR")
+    parser.add_argument("--max-concurrency", type=int, default=1)
+    parser.add_argument("--json", action="store_true")
+    options = parser.parse_args()
+    if min(options.weeks, options.max_concurrency) < 1 or not 0 < options.days <= 7:
+        parser.error("--weeks and --max-concurrency must be at least 1, and --days above 0 and at most 7")
+    intervals = "real" if options.real_intervals else "long"
+    folder = options.keep and options.keep / f"{code_digest()}-{options.days:g}-days-{intervals}-intervals"
+    seeds = range(options.first_seed, options.first_seed + options.weeks)
+    os.environ["PYTHONHASHSEED"] = "0"
+    with multiprocessing.get_context("spawn").Pool(options.max_concurrency) as pool:
+        weeks = pool.map(partial(week_figures, options.days, options.real_intervals, folder), seeds, chunksize=1)
+    result = totals(weeks)
+    store_result("shared_pcs", result, **changed_options(parser, options, "weeks", "first_seed", "days", "real_intervals"))
+    print(json.dumps(result, indent=None if options.json else 1))
+    return int(not result["met"])
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,105 @@
+"""Runs one week on real nodes of a members' network, with the real timeouts of contracts."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import nullcontext
+from functools import partial
+
+import trio
+
+from cyxnode.ledger.private.chain import REGISTRATION_S
+from cyxnode.protocol.contract.accounts import Waits
+from cyxnode.protocol.limits.shared import SLOT_MS
+from cyxnode.simulation.invariants import Auditor
+from cyxnode.simulation.plan import Plan
+from cyxnode.simulation.run import run_in_virtual_time
+from cyxnode.simulation.world.world import REAL_BALANCE, World, open_world
+
+from .calendar import DAY_S, Absence, Submission
+from .chain import OnDemandChain
+from .intervals import long_intervals
+from .laptops import Laptop, new_job
+from .lines import Lines
+from .measures import Figures, measure_gpus, measure_jobs
+from .pcs import Pc, add_pcs
+
+DRAIN_S = 7 * DAY_S  # A job that is not done this long after the last submission counts as stranded.
+LOOK_INTERVAL_S = 600.0
+LONG_REGISTRATION_S = DAY_S
+
+
+def run_week(
+    seed: int, submissions: Sequence[Submission], absences: Callable[[int], Iterable[Absence]], *, real_intervals: bool
+) -> Figures:
+    """Run until all jobs have ended, and return the figures. `absences` returns those of a PC by its number."""
+    cpu_start_s = time.process_time()
+    registration_s = REGISTRATION_S if real_intervals else LONG_REGISTRATION_S
+    waits = Waits(check_in=1_000 * registration_s // SLOT_MS)
+    with nullcontext() if real_intervals else long_intervals():
+        figures = run_in_virtual_time(seed, partial(_main, seed, submissions, absences, waits))
+    return {"seed": seed, **figures, "cpu_s": time.process_time() - cpu_start_s}
+
+
+async def _main(
+    seed: int, submissions: Sequence[Submission], absences: Callable[[int], Iterable[Absence]], waits: Waits
+) -> Figures:
+    async with open_world(Plan(seed, private=True, real_jobs=1.0), OnDemandChain(seed), waits) as world:
+        lines = Lines(world)
+        pcs = add_pcs(world, lines)
+        laptops = _add_laptops(world, submissions)
+        auditor = Auditor(world, await world.ledger(world.peers[0].key).config())
+        with lines.installed():
+            async with trio.open_nursery() as nursery:
+                for number, pc in enumerate(pcs):
+                    await world.start(pc.peer)
+                    nursery.start_soon(pc.live, absences(number))
+                with trio.move_on_at(max((command.at_s for command in submissions), default=0) + DRAIN_S):
+                    await _submit_all(lines, submissions, laptops)
+                    while auditor.open_contracts:  # noqa: ASYNC110
+                        await trio.sleep(LOOK_INTERVAL_S)
+                nursery.cancel_scope.cancel()
+            distinct_laptops = list({laptop.peer.name: laptop for laptop in laptops}.values())
+            jobs = [job for laptop in distinct_laptops for job in laptop.jobs]
+            gpu_figures = measure_gpus(auditor, pcs, jobs)
+            await _fetch_results(auditor, pcs, distinct_laptops)
+        auditor.final(job.record for job in jobs)
+        return {**measure_jobs(auditor, jobs), **gpu_figures}
+
+
+def _add_laptops(world: World, submissions: Sequence[Submission]) -> list[Laptop]:
+    """Return the buyer of each submission. An attached command has another key of the same home, as it runs long."""
+    names = [
+        f"{command.person}'s terminal {number}" if command.is_attached else f"{command.person}'s laptop"
+        for number, command in enumerate(submissions)
+    ]
+    laptops = {}
+    for name, command in zip(names, submissions, strict=True):
+        if name not in laptops:
+            world.requesters.append(world.new_peer(name, micro_cyx=REAL_BALANCE, home=command.person))
+            laptops[name] = Laptop(world, world.requesters[-1])
+    return [laptops[name] for name in names]
+
+
+async def _submit_all(lines: Lines, submissions: Sequence[Submission], laptops: Sequence[Laptop]) -> None:
+    first_number = 0
+    async with trio.open_nursery() as nursery:
+        for command, laptop in zip(submissions, laptops, strict=True):
+            numbers = range(first_number, first_number + command.jobs)
+            jobs = [new_job(lines.world.plan.seed, number, command, laptop.peer, lines) for number in numbers]
+            nursery.start_soon(laptop.submit, jobs)
+            first_number += command.jobs
+
+
+async def _fetch_results(auditor: Auditor, pcs: Sequence[Pc], laptops: Sequence[Laptop]) -> None:
+    """Fetch only the jobs that are paid in full and closed, so that this command cannot help any job along."""
+    for pc in pcs:
+        if pc.peer.node is None:
+            await auditor.world.start(pc.peer)
+    for laptop in laptops:
+        for job in laptop.jobs:
+            contracts = auditor.contracts_of(job.record)
+            paid_units = sum(contract.paid_units for contract in contracts if contract.closed)
+            if paid_units == job.record.units and job.log_number and not job.submission.is_attached:
+                await laptop.fetch(job)

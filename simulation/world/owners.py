@@ -1,0 +1,21 @@
+"""What the owner of a simulated node does to get the device back."""
+
+from __future__ import annotations
+
+from .world import Peer, World
+
+REASON = "its owner paused it"
+
+
+def pause_node(world: World, peer: Peer) -> None:
+    """Pause all slots of a running node, as `cyxnode pause` or a game does."""
+    if peer.node is not None:
+        world.trace.event("game", peer.name)
+        names = [slot.name for slot in peer.compute.slots]
+        peer.node.pause(dict.fromkeys(names, REASON), names)
+
+
+def resume_node(world: World, peer: Peer) -> None:
+    if peer.node is not None:
+        world.trace.event("game over", peer.name)
+        peer.node.pause({}, ())
