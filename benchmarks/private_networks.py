@@ -4,8 +4,9 @@
 
 redraws: `--jobs` jobs of one instalment. Every worker fakes half its steps, judges honestly, and tries every way to
     get another draw. Two draws deliver 12.1 % of such jobs as verified, so the count must fit that rate.
-hostile: `--worlds` groups of one to four providers, with nights, restarts, removals, a stranger, and none to half of
-    all keys hostile. No invariant may be violated, and each incomplete job of an honest buyer must have a known cause.
+hostile: `--worlds` groups of one to four providers, with queues, pauses, evictions, nights, restarts, removals, a
+    stranger, and none to half of all keys hostile. No invariant may be violated, and each incomplete job of an honest
+    buyer must have a known cause.
 
 The exit code is 1 if a target is missed.
 """
@@ -32,6 +33,7 @@ from cyxnode.simulation.sweep.process import report_plan
 Figures = dict[str, Any]
 JOBS_PER_WORLD = 10
 SIGNIFICANCE = 0.01
+EVENTS = ("night", "down", "away", "split", "removed", "stranger", "game", "evicted")
 FALSE_WORK = ("redrawer", "faker", "nibbler", "colluder", "false-accuser", "trapper")
 
 
@@ -60,7 +62,7 @@ def hostile_plan(seed: int) -> Plan:
         peers=1 + seed % 4,
         minutes=2.0,
         jobs=3,
-        requesters=rng.choice((1, 2)),
+        requesters=rng.choice((1, 2, 3)),
         faults="default",
         haste=6.0,
         decoys=0,
@@ -71,6 +73,7 @@ def hostile_plan(seed: int) -> Plan:
         nights=0.2,
         removals=0.1,
         accepts=0.5,
+        unattended=0.4,
     )
 
 
@@ -123,7 +126,7 @@ def hostile(options: argparse.Namespace) -> Figures:
     unexplained = totals["causes"].get(UNEXPLAINED, 0)
     return {
         **totals,
-        "events": {kind: events[kind] for kind in ("night", "down", "away", "split", "removed", "stranger")},
+        "events": {kind: events[kind] for kind in EVENTS},
         "unexplained": unexplained,
         "met": not totals["violated"] and not unexplained,
     }

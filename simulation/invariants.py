@@ -30,6 +30,7 @@ from ..protocol.units import JobId, NodeId, base58
 from ..scheduler.buyer.log.phases import FINAL
 from .continuity import continuity_faults
 from .promises import JUROR_PROMISE, PAYMENT_PROMISE, ContractChange, NoticeWatch, breaches
+from .unattended import ENDS_UNATTENDED, unattended_faults
 from .verification import VerificationAuditor
 from .world.market_job import MarketJob
 from .world.world import World
@@ -51,6 +52,7 @@ INVARIANTS = {
     13: "a claim's steps are drawn once, and a job survives one failed claim, at another home",
     14: "no step of a verified job is paid unverified without its buyer's signature, or called verified then",
     15: "only members connect, and a removed one gets nothing new after a minute",
+    16: "a queued or paused job ends without its buyer, if its worker and jurors come back",
 }
 """The description of each invariant by its number. A run that crashes violates number 0."""
 # These two invariants are checked in `accounts`.
@@ -207,6 +209,11 @@ class Auditor:
                 self._check_job(record, honest[record.requester])
 
     def _check_job(self, record: MarketJob, buyer: NodeId) -> None:
+        if (absence := record.unattended) is not None:
+            has_failed_claim = self.verification.histories[absence.job].has_failed_claim
+            contract = self.contracts[absence.job]
+            for fault in unattended_faults(self.world, absence, contract, has_failed_claim=has_failed_claim):
+                self.record_violation(ENDS_UNATTENDED, f"job {record.number}: {fault}")
         result = record.result
         if not record.error and (result is None or result.phase not in FINAL):
             return self.record_violation(5, f"job {record.number} never ended; stages {list(record.stages)}")

@@ -113,6 +113,8 @@ class Plan:
     """The share of a private network's jobs whose buyer uses `job accept` when jurors are missing or refuse."""
     steps: int = 0
     """The number of steps of every job, or 0 to derive it from the seed."""
+    unattended: float = 0.0
+    """The share of a private network's jobs whose buyer stays away, while owners pause, kill and evict."""
 
     @property
     def prompt_share(self) -> float:
@@ -155,6 +157,8 @@ class Plan:
             parts.append(f"--nights {self.nights * 100:g}%")
         if self.private:
             parts.append(f"--private --removals {self.removals * 100:g}% --accepts {self.accepts * 100:g}%")
+        if self.unattended:
+            parts.append(f"--unattended {self.unattended * 100:g}%")
         if self.steps:
             parts.append(f"--steps {self.steps}")
         if self.endpoint is not None:

@@ -29,8 +29,11 @@ from .calendar import HOUR_S, Submission
 from .lines import Lines
 from .pcs import FAST_PC
 
-QLORA_8B = structs.replace(GPU_WORKLOADS["lora-8b"], step_mflop=49_600_000, memory_mb=11_000)
-"""Rank 16 on all linear layers, 8 x 2,048 tokens a step: an adapter of 168 MB, and 503 MB with AdamW's moments."""
+QLORA_8B = structs.replace(GPU_WORKLOADS["lora-8b"], step_mflop=49_600_000, memory_mb=11_000, data_mb=70 + 168)
+"""Rank 16 on all linear layers, 8 x 2,048 tokens a step: an adapter of 168 MB, and 503 MB with AdamW's moments.
+
+The buyer uploads 70 MB of tokens and the initial adapter.
+"""
 OVERSIZED = structs.replace(QLORA_8B, memory_mb=38_000)
 LID_OPEN_S = (300, 1_800)
 LID_CLOSED_S = (2 * HOUR_S, 14 * HOUR_S)
@@ -55,7 +58,7 @@ def new_job(seed: int, number: int, submission: Submission, buyer: Peer, lines: 
     workload = OVERSIZED if submission.is_oversized else QLORA_8B
     steps = round(submission.work_s * FAST_PC.bf16_mflop_per_s / workload.step_mflop)
     data = rng.randbytes(64)
-    lines.blob_mb[cid_of(data)] = workload.data_mb + workload.weights_mb
+    lines.blob_mb[cid_of(data)] = workload.data_mb
     request = workload_request(workload, steps, data=data, secret=rng.randbytes(32))
     assert isinstance(request.order, TrainOrder)
     weights = structs.replace(request.order.hub_files[0], sha256=sha256(bytes([submission.model])).digest())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 import trio
 
@@ -74,6 +75,7 @@ def add_pcs(world: World, lines: Lines) -> list[Pc]:
         gpu = RecordedGpu(**vars(peer.compute), blob_mb=lines.blob_mb)
         gpu.times_results = False
         peer.compute = gpu
+        peer.hub.is_line_taken = partial(lines.is_downlink_taken, peer)
         world.peers.append(peer)
         pcs.append(Pc(world, peer, gpu))
     return pcs

@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext
 from functools import partial
+from itertools import cycle
 
 import trio
 
@@ -25,6 +26,7 @@ from .lines import Lines
 from .measures import Figures, measure_gpus, measure_jobs
 from .pcs import Pc, add_pcs
 
+REGIONS = ("eu-west", "eu-north")  # A round trip between them takes 35 ms.
 DRAIN_S = 7 * DAY_S  # A job that is not done this long after the last submission counts as stranded.
 LOOK_INTERVAL_S = 600.0
 LONG_REGISTRATION_S = DAY_S
@@ -49,6 +51,7 @@ async def _main(
         lines = Lines(world)
         pcs = add_pcs(world, lines)
         laptops = _add_laptops(world, submissions)
+        world.geography.region = dict(zip(world.geography.region, cycle(REGIONS), strict=False))
         auditor = Auditor(world, await world.ledger(world.peers[0].key).config())
         with lines.installed():
             async with trio.open_nursery() as nursery:

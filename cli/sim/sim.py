@@ -210,6 +210,14 @@ PLAN_OPTIONS = (
         group=Heading.FAULTS,
     ),
     option(
+        "--unattended",
+        default="0%",
+        show_default=True,
+        type=Share(),
+        help="Fraction of the private network's jobs whose buyer stays away, while owners pause, kill and evict.",
+        group=Heading.FAULTS,
+    ),
+    option(
         "--accepts",
         default="0%",
         show_default=True,
@@ -251,8 +259,7 @@ def _check_network(plan: Plan) -> None:
             raise LocalError(
                 "a private chain has no public endpoint", field="endpoint", fix="leave it or --private out"
             )
-    elif plan.removals or plan.accepts:
-        field = "removals" if plan.removals else "accepts"
+    elif field := next((name for name in ("removals", "accepts", "unattended") if getattr(plan, name)), None):
         raise LocalError("this is simulated only on a private network", field=field, fix="add --private")
 
 

@@ -127,6 +127,10 @@ class Uplink:
     sent_mb: float = 0.0
     _lock: trio.Lock = field(default_factory=trio.Lock)
 
+    @property
+    def is_busy(self) -> bool:
+        return self._lock.locked()
+
     async def send(self, mb: float, bytes_per_s: int) -> None:
         self.sent_mb += mb
         remaining_s = mb * MICRO / bytes_per_s if bytes_per_s else 0.0

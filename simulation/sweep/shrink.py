@@ -57,6 +57,8 @@ def _by_faults(plan: Plan) -> Iterator[Plan]:
         yield smaller(plan, long_jobs=0.0)
     if plan.absent:
         yield smaller(plan, absent=0.0)
+    if plan.unattended:
+        yield smaller(plan, unattended=0.0)
     if plan.accepts:
         yield smaller(plan, accepts=0.0)
     if plan.prompt_jobs:

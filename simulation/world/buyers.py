@@ -86,7 +86,7 @@ class SimulatedBuyer:
         if interruption is None:
             return await service.submit(request)
         self.world.trace.event("job", f"{record.number} {interruption.kind} after {interruption.moment}")
-        return await InterruptedJob(self.world, self.peer, self._on_event, interruption).run(request)
+        return await InterruptedJob(self.world, self.peer, self._on_event, interruption, record).run(request)
 
     def _request(self, number: int) -> JobRequest:
         rng = Random(f"{self.world.plan.seed}/prompts/{number}")

@@ -44,7 +44,7 @@ async def run_schedule(
                     jobs.append(record)
                     nursery.start_soon(buyers[requester].submit, record)
                 case NodeCrashes(node, down_s):
-                    world.nursery.start_soon(_crash, world, world.peers[node], down_s)
+                    world.nursery.start_soon(world.crash, world.peers[node], down_s)
                 case NodePauses(node, pause_s):
                     world.nursery.start_soon(_pause, world, world.peers[node], pause_s)
                 case NodeLeaves(node):
@@ -63,15 +63,6 @@ async def run_schedule(
                     assert_never(unknown)
 
 
-async def _crash(world: World, peer: Peer, down_s: float) -> None:
-    if peer.node is None:
-        return
-    world.kill(peer)
-    await trio.sleep(down_s)
-    if peer.node is None:
-        await world.start(peer)
-
-
 async def _pause(world: World, peer: Peer, pause_s: float) -> None:
     """Stall a node's links in both directions for `pause_s`."""
     if peer.node is None:
@@ -86,7 +77,7 @@ async def _leave(world: World, peer: Peer) -> None:
     """Shut a node down cleanly, and restart it after RESTART_DELAY_S."""
     if peer.node is not None:
         await peer.node.leave()
-        await _crash(world, peer, RESTART_DELAY_S)
+        await world.crash(peer, RESTART_DELAY_S)
 
 
 def night_s(world: World) -> float:
@@ -98,7 +89,7 @@ async def switch_off(world: World, peer: Peer, is_clean: bool) -> None:
     world.trace.event("night", peer.name)
     if is_clean and peer.node is not None:
         await peer.node.leave()
-    await _crash(world, peer, night_s(world))
+    await world.crash(peer, night_s(world))
 
 
 async def _vanish(world: World, peer: Peer) -> None:
@@ -106,7 +97,7 @@ async def _vanish(world: World, peer: Peer) -> None:
     while peer.node is None or peer.node.worker.runs or peer.node.bidder.active_leases:  # noqa: ASYNC110
         await trio.sleep(1)
     world.trace.event("absent", peer.name)
-    await _crash(world, peer, max(night_s(world), 60 * world.plan.minutes))
+    await world.crash(peer, max(night_s(world), 60 * world.plan.minutes))
 
 
 async def remove_home(world: World, home: str) -> None:

@@ -41,6 +41,8 @@ class SimulatedHub(HubFetcher):
     is_down: bool = False
     downloaded_bytes: int = 0
     pinned_files: Callable[[], Sequence[HubFile]] = tuple
+    is_line_taken: Callable[[], bool] = lambda: False  # Whether a transfer from a peer fills the downlink.
+    completed_at_s: dict[str, float] = field(default_factory=dict)  # When each file was first complete.
     _stored: Counter[str] = field(default_factory=Counter)  # Bytes by file, the least recently used first.
     _locks: dict[str, trio.Lock] = field(default_factory=dict)
 
@@ -64,6 +66,9 @@ class SimulatedHub(HubFetcher):
             while not self.is_complete(file):
                 if self.is_down:
                     raise HubUnavailable(f"the hub does not respond ({file})")
+                if self.is_line_taken():
+                    await trio.sleep(STEP_S)
+                    continue
                 self._evict_for(file, store)
                 bytes_per_s = self.rate_of(file)
                 count = min(file.size - self._stored[file.cid], round(STEP_S * bytes_per_s))
@@ -74,6 +79,7 @@ class SimulatedHub(HubFetcher):
                     count = min(count, round((trio.current_time() - began_s) * bytes_per_s))
                     self._stored[file.cid] += count
                     self.downloaded_bytes += count
+            self.completed_at_s.setdefault(file.cid, trio.current_time())
 
     def _evict_for(self, file: HubFile, store: Store) -> None:
         needed_cids = {file.cid, *(pinned_file.cid for pinned_file in self.pinned_files())}

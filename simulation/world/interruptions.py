@@ -17,10 +17,14 @@ from ...scheduler.buyer.purchase.checkpoints import ResultUnavailable
 from ...scheduler.buyer.request import JobRequest, JobResult, JobUpdate, Stage
 from ...scheduler.buyer.service import BuyerService
 from ..plan import Plan
+from .market_job import MarketJob
 from .suspension import suspended
+from .unattended import leave_unattended
 from .world import Peer, World, waits_of
 
 KINDS = ("buyer sleeps", "buyer detaches", "buyer restarts", "worker restarts", "worker sleeps")
+BUYER_LEAVES = "buyer leaves"  # It detaches, and returns only after its contract has ended.
+DETACHING_KINDS = ("buyer detaches", BUYER_LEAVES)
 MOMENTS = ("awarded", "started", "started", "claimed", "checkpoint")  # The stages that can trigger an interruption.
 # How often, and after what delay, the simulated user follows the advice to try again later.
 RESUMES_MAX = 8
@@ -43,6 +47,8 @@ def interruption_of(plan: Plan, number: int) -> PlannedInterruption | None:
 
     Half of the interrupted buyers stay away long enough for the worker to be paid without them.
     """
+    if Random(f"{plan.seed}/unattended/{number}").random() < plan.unattended:
+        return PlannedInterruption(BUYER_LEAVES, "started", 0.0, 1.0)
     rng = Random(f"{plan.seed}/interruption/{number}")
     if rng.random() >= plan.interruptions:
         return None
@@ -69,13 +75,14 @@ class InterruptedJob:
     buyer: Peer
     observe: Callable[[JobUpdate], None]
     interruption: PlannedInterruption
+    job: MarketJob
     _number: int = 0
     _last_stage: str = ""
     _reached: trio.Event = field(default_factory=trio.Event)
 
     async def run(self, request: JobRequest) -> JobResult:
         """Run the job to its end, and re-raise the error of the last attempt if that failed."""
-        detach = self.interruption.kind == "buyer detaches"
+        detach = self.interruption.kind in DETACHING_KINDS
 
         async def submit(service: BuyerService, run: JobRun) -> JobResult:
             return await run.run(await service.priced(request), detach=detach)
@@ -89,6 +96,8 @@ class InterruptedJob:
         if outcome is None or (detach and self._is_open()):
             self.world.trace.event("away", self.buyer.name)
             self.world.kill_requester(self.buyer)
+            if self.interruption.kind == BUYER_LEAVES:
+                await self._stay_away()
             await trio.sleep(self.interruption.lasts_s)
             await self.world.open_requester(self.buyer, self.observe)
             outcome = await self._run_attempt(resume, None)
@@ -102,6 +111,11 @@ class InterruptedJob:
             raise outcome
         assert outcome is not None
         return outcome
+
+    async def _stay_away(self) -> None:
+        job_log = read_job_log(self.buyer.journal, self._number)
+        if job_log is not None and job_log.job is not None and job_log.bound is not None:
+            await leave_unattended(self.world, self.job, job_log.job, job_log.bound.worker)
 
     def _is_open(self) -> bool:
         job_log = read_job_log(self.buyer.journal, self._number)
@@ -138,7 +152,7 @@ class InterruptedJob:
                 done.set()
             elif interruption.kind == "buyer sleeps":
                 await self._suspend(self.buyer, service.party.nursery, interruption.lasts_s)
-            elif interruption.kind != "buyer detaches" and (bound := run.recorder.job_log.bound) is not None:
+            elif interruption.kind not in DETACHING_KINDS and (bound := run.recorder.job_log.bound) is not None:
                 self.world.nursery.start_soon(self._interrupt_worker, bound.worker, interruption)
 
         with service.running(_discard_result, self._on_event) as run:

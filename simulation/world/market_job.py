@@ -11,6 +11,15 @@ from ...scheduler.buyer.request import JobResult
 
 
 @dataclass(slots=True)
+class UnattendedContract:
+    """What happened to a contract while its buyer was away."""
+
+    job: JobId
+    has_ended: bool = False
+    is_evicted: bool = False
+
+
+@dataclass(slots=True)
 class MarketJob:
     """The record of one simulated job. Times are virtual seconds, and `contracts` lists every contract offered."""
 
@@ -27,6 +36,7 @@ class MarketJob:
     accepted_units: int = 0  # The units that the user signed for with `job accept`.
     abandoned_wait: str = ""  # What the job waited for when its user lost patience and cancelled it.
     last_stage: str = ""
+    unattended: UnattendedContract | None = None
 
     @property
     def reason(self) -> str:

@@ -11,6 +11,7 @@ def pause_node(world: World, peer: Peer) -> None:
     """Pause all slots of a running node, as `cyxnode pause` or a game does."""
     if peer.node is not None:
         world.trace.event("game", peer.name)
+        peer.is_paused = True
         names = [slot.name for slot in peer.compute.slots]
         peer.node.pause(dict.fromkeys(names, REASON), names)
 
@@ -18,4 +19,5 @@ def pause_node(world: World, peer: Peer) -> None:
 def resume_node(world: World, peer: Peer) -> None:
     if peer.node is not None:
         world.trace.event("game over", peer.name)
+        peer.is_paused = False
         peer.node.pause({}, ())

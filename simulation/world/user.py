@@ -37,8 +37,7 @@ async def attend(world: World, buyer: Peer, job: MarketJob) -> None:
         job_log = service.runs[0].recorder.job_log
         wait = job_log.wait
         is_waiting = wait is not None or job.last_stage == WAITING_FOR_WORKER
-        is_anyone_away = any(peer.node is None and not world.is_removed(peer) for peer in world.peers)
-        waited_s = waited_s + LOOK_INTERVAL_S if is_waiting and not is_anyone_away else 0.0
+        waited_s = waited_s + LOOK_INTERVAL_S if is_waiting and not world.is_any_member_away() else 0.0
         with suppress(CyxError):  # The user tries again at the next look.
             if waited_s > patience_s:
                 job.abandoned_wait = WAITING_FOR_WORKER if wait is None else wait.cause

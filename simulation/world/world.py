@@ -101,6 +101,7 @@ class Peer:
     service: BuyerService | None = None
     scope: trio.CancelScope | None = None
     lives: int = 0
+    is_paused: bool = False  # Whether its owner has paused its current process.
 
     @property
     def node_id(self) -> NodeId:
@@ -191,6 +192,10 @@ class World:
     def is_removed(self, peer: Peer) -> bool:
         return self.founder is not None and not self.founder.is_member(peer.node_id)
 
+    def is_any_member_away(self) -> bool:
+        """Return whether a provider that will come back is switched off or paused."""
+        return any((peer.node is None or peer.is_paused) and not self.is_removed(peer) for peer in self.peers)
+
     async def _refill_wallet(self, key: KeyPair, micro_cyx: int) -> str:
         """Implement the `Faucet` port without any quota, so that no loss deters a cheater."""
         wallet = await self.ledger(key).wallet(key.node_id)
@@ -247,8 +252,18 @@ class World:
         if peer.scope is not None and peer.node is not None:
             self.trace.event("down", peer.name)
             peer.node = None
+            peer.is_paused = False
             self.network.kill(peer.node_id)
             peer.scope.cancel()
+
+    async def crash(self, peer: Peer, down_s: float) -> None:
+        """Kill a running node, and restart it after `down_s`."""
+        if peer.node is None:
+            return
+        self.kill(peer)
+        await trio.sleep(down_s)
+        if peer.node is None:
+            await self.start(peer)
 
     async def open_requester(self, peer: Peer, on_event: Callable[[JobUpdate], None]) -> None:
         """Start a buyer that runs until it is killed or the simulation ends."""

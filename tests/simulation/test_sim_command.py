@@ -62,7 +62,7 @@ class Played(RunProcesses):
         Plan(seed=1, cheaters=0.07, cheats=("faker", "jumper")),
         Plan(seed=2, faults="harsh", endpoint="none", nights=0.25),
         Plan(seed=2, endpoint="public,drops=0.5"),
-        Plan(seed=3, peers=1, private=True, removals=0.25, accepts=0.5, steps=40),
+        Plan(seed=3, peers=1, private=True, removals=0.25, accepts=0.5, steps=40, unattended=0.5),
     ],
 )
 def test_the_printed_command_plays_the_same_plan(plan: Plan, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -80,7 +80,7 @@ def test_a_cheat_whose_mechanism_is_gone_is_replaced_with_a_warning(monkeypatch:
     assert end.stderr.count("no longer allow the cheat") == 2
 
 
-@pytest.mark.parametrize("options", ["--removals 10%", "--accepts 10%", "--endpoint public --private"])
+@pytest.mark.parametrize("options", ["--removals 10%", "--accepts 10%", "--unattended 10%", "--endpoint public --private"])
 def test_an_option_for_the_other_kind_of_network_is_refused(options: str) -> None:
     error = asked("run", *options.split()).exception
     assert isinstance(error, LocalError) and options.startswith(f"--{error.field}") and "--private" in error.fix
