@@ -34,6 +34,14 @@ LONG_INTERVALS: dict[str, object] = {
     "ALIVE_INTERVAL_S": 600.0,
     "STATUS_DIGEST_INTERVAL_MS": 3_600_000,
     "CONTRACT_READ_S": (120.0, 900.0),
+    # waiting
+    "PROVIDER_POLL_S": 300.0,
+    "QUEUE_POLL_S": (0.5, 600.0),
+    "QUEUE_READ_S": 3_600.0,
+    "TURN_BUSY_RECHECK_S": 1_800.0,
+    "CHAIN_REREAD_S": 20.0,
+    "REDIAL_S": 900.0,
+    "WORKER_SILENT_S": 1_850.0,
     # verification
     "JUROR_KEEPALIVE_S": 300.0,
     "JUROR_SILENT_S": 1_000.0,

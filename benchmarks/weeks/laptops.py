@@ -63,6 +63,7 @@ def new_job(seed: int, number: int, submission: Submission, buyer: Peer, lines: 
     assert isinstance(request.order, TrainOrder)
     weights = structs.replace(request.order.hub_files[0], sha256=sha256(bytes([submission.model])).digest())
     request = replace(request, order=structs.replace(request.order, hub=(weights,)))
+    request = request.with_terms(waits_for_provider=True)  # as at a terminal
     record = MarketJob(number, buyer.name, submission.at_s, units=steps, order=encode_order(request.order))
     return WeekJob(submission, record, request, weights)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ...protocol.units import JobId
 from .world import Peer, World
 
 REASON = "its owner paused it"
@@ -21,3 +22,12 @@ def resume_node(world: World, peer: Peer) -> None:
         world.trace.event("game over", peer.name)
         peer.is_paused = False
         peer.node.pause({}, ())
+
+
+def evict_job(world: World, peer: Peer, job: JobId) -> bool:
+    """Evict a job as `cyxnode evict` does, and return whether the node knew it."""
+    if peer.node is None or job not in (*peer.node.worker.runs, *peer.node.queued.jobs):
+        return False
+    world.trace.event("evicted", peer.name)
+    peer.node.worker.evict(job)
+    return True
