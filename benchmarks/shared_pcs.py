@@ -80,6 +80,7 @@ def totals(weeks: Sequence[Figures]) -> Figures:
         "cpu_seconds": round(sum(week["cpu_s"] for week in weeks)),
         "absences": sums("absences"),
         "jobs": jobs,
+        "steps": sums("steps"),
         "stranded": entries("stranded"),
         "violated": entries("violated"),
         "gpu_hours": {name: round(seconds / HOUR_S, 2) for name, seconds in gpu_seconds.items()},

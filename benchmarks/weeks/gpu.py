@@ -13,12 +13,14 @@ from cyxnode.executor.inprocess.hash_chain import judge_claim, parts_of
 from cyxnode.executor.inprocess.simulated import SimulatedWork
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.ports.compute import Finding, JudgingTask, Order, RevealState, TrialResult, WorkDone
+from cyxnode.protocol.tree import Part, ShownState
 from cyxnode.protocol.units import Buffer
 from cyxnode.simulation.world.compute import WorldCompute
 
 from .spans import Span, overlap, total_s
 
 LOAD_S = 45.0  # The estimated time to start a process and to read 16 GB from an SSD, in every session.
+STORE_MB_PER_S = 300
 TRIAL_STEPS = 19  # see `TRIAL_UNITS`
 Activity = Literal["training", "checking", "judging", "loading", "session"]
 
@@ -39,6 +41,7 @@ class RecordedGpu(WorldCompute):
     blob_mb: dict[str, float] = field(default_factory=dict)
     uses: list[Use] = field(default_factory=list)
     computed_at_s: dict[bytes, float] = field(default_factory=dict)  # When each contract's last step was computed.
+    trained_steps: int = 0  # Includes the steps that were lost and computed again.
     judging_spans: list[Span] = field(default_factory=list)
 
     @contextmanager
@@ -83,7 +86,10 @@ class _RecordedSession(SimulatedWork):
         """Train, and make up for the time that verifications took from the same GPU meanwhile."""
         begin_s = trio.current_time()
         with self.compute.record("training", self.order):
-            units = await super()._compute(units, done_count)
+            try:
+                units = await super()._compute(units, done_count)
+            finally:
+                self.compute.trained_steps += round((trio.current_time() - begin_s) / self.unit_s)
             if shared_s := total_s(overlap(self.compute.judging_spans[-2:], [(begin_s, trio.current_time())])):
                 with trio.move_on_after(shared_s):
                     await self.stopped.wait()
@@ -96,6 +102,13 @@ class _RecordedSession(SimulatedWork):
     async def _replay(self, leaf: int, *, gradient: bool = False) -> None:
         with self.compute.record("checking", self.order):
             await super()._replay(leaf, gradient=gradient)
+
+    async def copy(self, leaf: int, part: Part) -> ShownState:
+        """Return a part of a state after the time to hash and store it, in which the GPU idles."""
+        assert self.workload is not None
+        if part not in (Part.BUFFERS, Part.SIDES):
+            await trio.sleep(self.workload.weights_mb / STORE_MB_PER_S)
+        return await super().copy(leaf, part)
 
     async def _upload(self) -> None:
         """Do nothing, because `lines.py` simulates the upload time."""

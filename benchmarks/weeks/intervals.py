@@ -27,6 +27,8 @@ LONG_INTERVALS: dict[str, object] = {
     "RESTORE_CHECK_S": 14_400.0,
     "CAPABILITY_CHECK_S": 3_600.0,
     "REFILL_CHECK_S": 14_400.0,
+    "PRUNE_INTERVAL_MS": 43_200_000,
+    "ACCOUNTS_POLL_S": 14_400.0,
     "GPU_SAMPLE_S": 3_600.0,
     # progress
     "REPORT_INTERVAL_MAX_S": 600.0,
@@ -36,6 +38,7 @@ LONG_INTERVALS: dict[str, object] = {
     "CONTRACT_READ_S": (120.0, 900.0),
     # waiting
     "PROVIDER_POLL_S": 300.0,
+    "CLAIM_RETRY_S": 300.0,
     "QUEUE_POLL_S": (0.5, 600.0),
     "QUEUE_READ_S": 3_600.0,
     "TURN_BUSY_RECHECK_S": 1_800.0,
@@ -47,6 +50,7 @@ LONG_INTERVALS: dict[str, object] = {
     "JUROR_SILENT_S": 1_000.0,
     "KEEPALIVE_INTERVAL_S": 300.0,
     "STREAM_IDLE_TIMEOUT_S": 900.0,
+    "JUROR_BACKOFF_S": (150.0, 600.0),
     "BUSY_POLL_S": 300.0,
     "TURN_S": 60.0,
 }

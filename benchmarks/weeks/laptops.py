@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import math
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field, replace
-from functools import partial
 from hashlib import sha256
 from random import Random
 
@@ -17,6 +16,7 @@ from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import CyxError
 from cyxnode.protocol.hub import HubFile
 from cyxnode.protocol.order import TrainOrder, encode_order
+from cyxnode.scheduler.buyer.job_run import JobRun
 from cyxnode.scheduler.buyer.log.job_log import read_job_log
 from cyxnode.scheduler.buyer.request import JobRequest, JobUpdate, Stage
 from cyxnode.scheduler.buyer.service import BuyerService
@@ -105,7 +105,7 @@ class Laptop:
                     await self._run(service, job)
 
     async def _run(self, service: BuyerService, job: WeekJob) -> None:
-        with service.running(_discard_result, partial(self._on_event, job.record)) as run:
+        with self._running(service, job.record) as run:
             try:
                 quote = await service.priced(job.request)
                 job.record.result = await run.run(quote, detach=not job.submission.is_attached)
@@ -138,19 +138,24 @@ class Laptop:
         job_log = read_job_log(self.peer.journal, job.log_number)
         assert job_log is not None
         async with self._command() as service:
-            with service.running(_discard_result, partial(self._on_event, job.record)) as run:
+            with self._running(service, job.record) as run:
                 try:
                     with trio.move_on_after(FETCH_TIMEOUT_S):
                         job.record.result = await run.resume(job_log)
                 except CyxError as error:
                     job.record.error = str(error)
 
-    def _on_event(self, record: MarketJob, event: JobUpdate) -> None:
-        if isinstance(event, Stage):
-            record.last_stage = event.name
-            record.stages.setdefault(event.name, trio.current_time())
-            self.world.trace.event("job", f"{record.number} {event.name} {event.detail}")
-            assert self.peer.service is not None
-            for run in self.peer.service.runs:
+    @contextmanager
+    def _running(self, service: BuyerService, record: MarketJob) -> Iterator[JobRun]:
+        """Yield a run whose stages and contracts are noted in `record`."""
+
+        def on_event(event: JobUpdate) -> None:
+            if isinstance(event, Stage):
+                record.last_stage = event.name
+                record.stages.setdefault(event.name, trio.current_time())
+                self.world.trace.event("job", f"{record.number} {event.name} {event.detail}")
                 if (contract := run.recorder.job_log.job) is not None and contract not in record.contracts:
                     record.contracts += (contract,)
+
+        with service.running(_discard_result, on_event) as run:
+            yield run

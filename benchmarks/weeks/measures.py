@@ -82,6 +82,10 @@ def measure_gpus(auditor: Auditor, pcs: Sequence[Pc], jobs: Sequence[WeekJob]) -
     return {
         "virtual_s": trio.current_time(),
         "gpu_seconds": seconds,
+        "steps": {
+            "trained": sum(pc.gpu.trained_steps for pc in pcs),
+            "paid": sum(contract.paid_units for contract in auditor.contracts.values()),
+        },
         "long_idles": long_idles,
         "jobs_ahead": turns,
         "longest_use_in_a_game_s": max(release_times_s, default=0.0),
