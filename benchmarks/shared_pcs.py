@@ -114,7 +114,9 @@ def main() -> int:
     with multiprocessing.get_context("spawn").Pool(options.max_concurrency) as pool:
         weeks = pool.map(partial(week_figures, options.days, options.real_intervals, folder), seeds, chunksize=1)
     result = totals(weeks)
-    store_result("shared_pcs", result, **changed_options(parser, options, "weeks", "first_seed", "days", "real_intervals"))
+    store_result(
+        "shared_pcs", result, **changed_options(parser, options, "weeks", "first_seed", "days", "real_intervals")
+    )
     print(json.dumps(result, indent=None if options.json else 1))
     return int(not result["met"])
 

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Literal
 
 import trio
 
 from cyxnode.executor.inprocess.hash_chain import judge_claim, parts_of
-from cyxnode.executor.inprocess.simulated import SimulatedWork
+from cyxnode.executor.inprocess.simulated import Emit, SimulatedWork
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.ports.compute import Finding, JudgingTask, Order, RevealState, TrialResult, WorkDone
 from cyxnode.protocol.tree import Part, ShownState
 from cyxnode.protocol.units import Buffer
 from cyxnode.simulation.world.compute import WorldCompute
 
-from .spans import Span, overlap, total_s
+from .spans import Span
 
 LOAD_S = 45.0  # The estimated time to start a process and to read 16 GB from an SSD, in every session.
 STORE_MB_PER_S = 300
@@ -42,7 +42,8 @@ class RecordedGpu(WorldCompute):
     uses: list[Use] = field(default_factory=list)
     computed_at_s: dict[bytes, float] = field(default_factory=dict)  # When each contract's last step was computed.
     trained_steps: int = 0  # Includes the steps that were lost and computed again.
-    judging_spans: list[Span] = field(default_factory=list)
+    owed_s: float = 0.0  # The time that verifications still take from the running session.
+    reports_each_step: bool = False
 
     @contextmanager
     def record(self, activity: Activity, order: Order) -> Iterator[None]:
@@ -62,6 +63,7 @@ class RecordedGpu(WorldCompute):
             with self.record("session", order):
                 with self.record("loading", order):
                     await trio.sleep(LOAD_S)
+                self.owed_s = 0.0
                 yield _RecordedSession(self, order)
 
     async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
@@ -69,7 +71,7 @@ class RecordedGpu(WorldCompute):
             await trio.sleep(LOAD_S)
         finding = await judge_claim(order, task, result, show)
         judging_s = self.judging_s(SimulatedWork(self, order).workload)
-        self.judging_spans.append((trio.current_time(), trio.current_time() + judging_s))
+        self.owed_s += judging_s
         with self.record("judging", order):
             await trio.sleep(judging_s)
         return finding
@@ -82,17 +84,22 @@ class _RecordedSession(SimulatedWork):
         await self._spend((TRIAL_STEPS - 1) * self.unit_s)
         return await super().attempt()
 
+    async def work(self, emit: Emit, units: int = 0) -> WorkDone:
+        step_time_us = round(1e6 * self.unit_s)
+        return await super().work(lambda event: emit(replace(event, step_time_us=step_time_us)), units)
+
     async def _compute(self, units: int, done_count: int) -> int:
-        """Train, and make up for the time that verifications took from the same GPU meanwhile."""
+        """Train, at half speed while a verification shares the GPU."""
         begin_s = trio.current_time()
         with self.compute.record("training", self.order):
             try:
-                units = await super()._compute(units, done_count)
+                units = await super()._compute(1 if self.compute.reports_each_step else units, done_count)
             finally:
                 self.compute.trained_steps += round((trio.current_time() - begin_s) / self.unit_s)
-            if shared_s := total_s(overlap(self.compute.judging_spans[-2:], [(begin_s, trio.current_time())])):
-                with trio.move_on_after(shared_s):
-                    await self.stopped.wait()
+        if shared_s := min(self.compute.owed_s, units * self.unit_s):
+            self.compute.owed_s -= shared_s
+            with self.compute.record("judging", self.order), trio.move_on_after(shared_s):
+                await self.stopped.wait()
         return units
 
     async def _spend(self, seconds: float) -> None:

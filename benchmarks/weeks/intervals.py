@@ -33,6 +33,7 @@ LONG_INTERVALS: dict[str, object] = {
     # progress
     "REPORT_INTERVAL_MAX_S": 600.0,
     "OVERRUN_CHECK_S": 600.0,
+    "OVERRUN_MIN_S": 1_800.0,
     "ALIVE_INTERVAL_S": 600.0,
     "STATUS_DIGEST_INTERVAL_MS": 3_600_000,
     "CONTRACT_READ_S": (120.0, 900.0),

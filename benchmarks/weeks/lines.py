@@ -53,7 +53,10 @@ class Lines:
         for source in (node for node in sources if node != receiver):
             service = peers[source].service
             while self.world.network.reachable(source, receiver):
-                piece_mb = min(PIECE_MB if service is None else BUYER_PIECE_MB, self.blob_mb[cid] - self._received_mb[receiver, cid])
+                piece_mb = min(
+                    PIECE_MB if service is None else BUYER_PIECE_MB,
+                    self.blob_mb[cid] - self._received_mb[receiver, cid],
+                )
                 if piece_mb <= 0:
                     del self._received_mb[receiver, cid]
                     return

@@ -37,16 +37,16 @@ def run_week(
 ) -> Figures:
     """Run until all jobs have ended, and return the figures. `absences` returns those of a PC by its number."""
     cpu_start_s = time.process_time()
-    registration_s = REGISTRATION_S if real_intervals else LONG_REGISTRATION_S
-    waits = Waits(check_in=1_000 * registration_s // SLOT_MS)
     with nullcontext() if real_intervals else long_intervals():
-        figures = run_in_virtual_time(seed, partial(_main, seed, submissions, absences, waits))
+        figures = run_in_virtual_time(seed, partial(_main, seed, submissions, absences, real_intervals))
     return {"seed": seed, **figures, "cpu_s": time.process_time() - cpu_start_s}
 
 
 async def _main(
-    seed: int, submissions: Sequence[Submission], absences: Callable[[int], Iterable[Absence]], waits: Waits
+    seed: int, submissions: Sequence[Submission], absences: Callable[[int], Iterable[Absence]], real_intervals: bool
 ) -> Figures:
+    registration_s = REGISTRATION_S if real_intervals else LONG_REGISTRATION_S
+    waits = Waits(check_in=1_000 * registration_s // SLOT_MS)
     async with open_world(Plan(seed, private=True, real_jobs=1.0), OnDemandChain(seed), waits) as world:
         lines = Lines(world)
         pcs = add_pcs(world, lines)
@@ -56,6 +56,7 @@ async def _main(
         with lines.installed():
             async with trio.open_nursery() as nursery:
                 for number, pc in enumerate(pcs):
+                    pc.gpu.reports_each_step = real_intervals
                     await world.start(pc.peer)
                     nursery.start_soon(pc.live, absences(number))
                 with trio.move_on_at(max((command.at_s for command in submissions), default=0) + DRAIN_S):

@@ -80,7 +80,9 @@ def test_a_cheat_whose_mechanism_is_gone_is_replaced_with_a_warning(monkeypatch:
     assert end.stderr.count("no longer allow the cheat") == 2
 
 
-@pytest.mark.parametrize("options", ["--removals 10%", "--accepts 10%", "--unattended 10%", "--endpoint public --private"])
+@pytest.mark.parametrize(
+    "options", ["--removals 10%", "--accepts 10%", "--unattended 10%", "--endpoint public --private"]
+)
 def test_an_option_for_the_other_kind_of_network_is_refused(options: str) -> None:
     error = asked("run", *options.split()).exception
     assert isinstance(error, LocalError) and options.startswith(f"--{error.field}") and "--private" in error.fix
