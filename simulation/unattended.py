@@ -16,7 +16,7 @@ def unattended_faults(
 ) -> Iterator[str]:
     """Yield a description if an honest worker did not finish a contract while its buyer was away.
 
-    An evicted contract only has to close. A hostile or removed juror excuses a wait or a failed claim, but no other end.
+    An evicted contract only has to close. A hostile or removed juror excuses only a wait or a failed claim.
     """
     unreliable_keys = {peer.node_id for peer in world.peers if peer.cheat or world.is_removed(peer)}
     if contract.worker in unreliable_keys:
@@ -26,4 +26,4 @@ def unattended_faults(
     if not absence.has_ended:
         yield "it stalled while its buyer was away and all providers were available"
     elif contract.paid_units < contract.terms.units and not absence.is_evicted:
-        yield f"its contract was closed after {contract.paid_units} of {contract.terms.units} units, with its buyer away"
+        yield f"it was closed after {contract.paid_units} of {contract.terms.units} units, with its buyer away"
