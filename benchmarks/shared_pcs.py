@@ -1,6 +1,7 @@
 """Simulates weeks in which five people share two gaming PCs, with 8B fine-tunings and 20 Mbit/s lines.
 
-    python benchmarks/shared_pcs.py [--json] [--weeks 50] [--first-seed 0] [--days 7] [--real-intervals] [--keep DIR]
+    python benchmarks/shared_pcs.py [--json] [--weeks 50] [--first-seed 0] [--days 7] [--load 1]
+        [--real-intervals] [--keep DIR]
 
 Every job that fits must deliver its true weights with no second command, and a free GPU may idle for at most 5 % of the
 time in which it has a ready job. The exit code is 1 if a target is missed or an invariant is violated.
@@ -39,13 +40,14 @@ def code_digest() -> str:
     return sha256(b"".join(path.read_bytes() for path in paths)).hexdigest()[:12]
 
 
-def week_figures(days: float, real_intervals: bool, folder: Path | None, seed: int) -> Figures:
+def week_figures(options: argparse.Namespace, folder: Path | None, seed: int) -> Figures:
     """Simulate one week, unless `folder` has its figures."""
     path = None if folder is None else folder / f"{seed}.json"
     if path is not None and path.exists():
         return json.loads(path.read_text())
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(50))
-    figures = run_week(seed, submissions(seed, days), partial(absences, seed), real_intervals=real_intervals)
+    commands = submissions(seed, options.days, options.load)
+    figures = run_week(seed, commands, partial(absences, seed), real_intervals=options.real_intervals)
     if path is not None:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.with_suffix(".tmp").write_text(json.dumps(figures))
@@ -100,22 +102,28 @@ def main() -> int:
     parser.add_argument("--weeks", type=int, default=50)
     parser.add_argument("--first-seed", type=int, default=0)
     parser.add_argument("--days", type=float, default=7.0, help="the days of each week on which jobs are submitted")
+    parser.add_argument("--load", type=int, default=1, help="a multiplier for the number of submissions")
     parser.add_argument("--real-intervals", action="store_true")
     parser.add_argument("--keep", type=Path, metavar="DIR")
     parser.add_argument("--max-concurrency", type=int, default=1)
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
-    if min(options.weeks, options.max_concurrency) < 1 or not 0 < options.days <= 7:
-        parser.error("--weeks and --max-concurrency must be at least 1, and --days above 0 and at most 7")
+    if min(options.weeks, options.load, options.max_concurrency) < 1 or not 0 < options.days <= 7:
+        parser.error("--weeks, --load and --max-concurrency must be at least 1, and --days above 0 and at most 7")
     intervals = "real" if options.real_intervals else "long"
-    folder = options.keep and options.keep / f"{code_digest()}-{options.days:g}-days-{intervals}-intervals"
+    folder = (
+        options.keep
+        and options.keep / f"{code_digest()}-{options.days:g}-days-load-{options.load:g}-{intervals}-intervals"
+    )
     seeds = range(options.first_seed, options.first_seed + options.weeks)
     os.environ["PYTHONHASHSEED"] = "0"
     with multiprocessing.get_context("spawn").Pool(options.max_concurrency) as pool:
-        weeks = pool.map(partial(week_figures, options.days, options.real_intervals, folder), seeds, chunksize=1)
+        weeks = pool.map(partial(week_figures, options, folder), seeds, chunksize=1)
     result = totals(weeks)
     store_result(
-        "shared_pcs", result, **changed_options(parser, options, "weeks", "first_seed", "days", "real_intervals")
+        "shared_pcs",
+        result,
+        **changed_options(parser, options, "weeks", "first_seed", "days", "load", "real_intervals"),
     )
     print(json.dumps(result, indent=None if options.json else 1))
     return int(not result["met"])

@@ -67,14 +67,14 @@ def absences(seed: int, pc: int) -> Iterator[Absence]:
             yield Absence("power cut" if is_cut else "shutdown", begin_s, _time_s(day + 1, rng.uniform(7, 10)))
 
 
-def submissions(seed: int, days: float) -> list[Submission]:
+def submissions(seed: int, days: float, load: float = 1.0) -> list[Submission]:
     """Return the commands of the first `days` days in order. People submit between 8 in the morning and midnight."""
     commands = []
     for person in PEOPLE:
         rng = Random(f"{seed}/submissions/{person}")
         waking_days = 0.25  # Noon is a quarter into the 16 waking hours.
         while True:
-            waking_days += rng.expovariate(SUBMISSIONS_PER_DAY)
+            waking_days += rng.expovariate(load * SUBMISSIONS_PER_DAY)
             at_s = _time_s(int(waking_days), 8 + 16 * (waking_days % 1))
             if at_s >= days * DAY_S:
                 break

@@ -31,7 +31,7 @@ def test_a_verified_job_survives_a_game_and_a_night():
     week = run_week(0, [Submission("cleo", 60, 1, HOUR_S, 0)], lambda pc: absences, real_intervals=False)
     assert (week["stranded"], week["violated"], week["jobs"]["verified"]) == ([], [], 1)
     assert week["absences"] == {"game": 2, "power cut": 2}
-    assert week["gpu_seconds"]["training"] > HOUR_S
+    assert week["steps"]["trained"] > week["steps"]["paid"]
     assert week["gpu_seconds"]["idle"] < 60
 
 
