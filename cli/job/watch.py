@@ -21,7 +21,7 @@ from ...protocol.errors import LocalError
 from ...protocol.messages.deal import Moment, Progress
 from ...protocol.ports.ledger import Ledger
 from ...protocol.units import JobId, base58, format_cyx, parse_id
-from ...scheduler.buyer.request import Measured
+from ...scheduler.buyer.request import Measured, Stage
 from ...scheduler.contract.training_metrics import TrainingMetrics
 from ..limits import GOSSIP_QUEUE_MAX
 from ..options.paying import sends_no_transaction
@@ -31,9 +31,11 @@ from ..submit.options import term_options
 
 if TYPE_CHECKING:
     from ...scheduler.peers.service import PresenceService
+    from ...scheduler.wire.wire import Wire
     from ..submit.render import JobView
 
 POLL_INTERVAL_S = 1.0
+QUEUE_INTERVAL_S = 5.0
 
 
 @click.command()
@@ -90,6 +92,11 @@ def watch(
             for row in progress_rows(digest):
                 record(row)
 
+    async def print_delays(wire: Wire, ledger: Ledger) -> None:
+        if wire.members.has_list and (contract := await ledger.contract(job)) is not None:
+            async for stage in follow_delays(wire, contract):
+                view.observe(stage)
+
     async def main() -> None:
         async with open_wallet(rpc, program, key) as reader:
             genesis = (await reader.ledger.config()).genesis
@@ -102,6 +109,8 @@ def watch(
                 trio.open_nursery() as nursery,
             ):
                 nursery.start_soon(print_progress, presence)
+                if not as_json:
+                    nursery.start_soon(print_delays, wire, reader.ledger)
                 async for contract in follow_contract(reader.ledger, job):
                     if as_json:
                         print_json(contract_json(contract))
@@ -157,6 +166,30 @@ async def follow_progress(presence: PresenceService, job: JobId) -> AsyncIterato
     async with presence.wire.subscribe(job_topic(job), STATUS_KINDS, on_message):
         async for digest in receive_channel:
             yield digest
+
+
+async def follow_delays(wire: Wire, contract: Contract) -> AsyncIterator[Stage]:
+    """Yield the stages of a member's job while it is queued, downloading or paused, until cancelled."""
+    from ...scheduler.buyer.log.delays import RUNNING
+    from ...scheduler.buyer.purchase.queue_watch import delay_of
+    from ...scheduler.buyer.queues import ask_queue
+
+    last_stage = RUNNING
+    while True:
+        listing = await ask_queue(wire, contract.worker)
+        now_ms = wire.clock.unix_ms()
+        stage = None
+        if listing is None:
+            if last_stage != RUNNING:  # A worker of release 0.4.0 never answers, and is not away.
+                stage = Stage("waiting for worker", now_ms, "it does not answer")
+        elif entry := next((entry for entry in listing.entries if entry.job == contract.job), None):
+            stage = Stage(RUNNING, now_ms, "the worker computes the job")
+            if (delay := delay_of(entry, listing.sent_at_ms, now_ms)) is not None:
+                stage = Stage(delay.stage, now_ms, delay.detail, delay=delay)
+        if stage is not None and (stage.delay is not None or stage.name != last_stage):
+            last_stage = stage.name
+            yield stage
+        await trio.sleep(QUEUE_INTERVAL_S)
 
 
 def contract_text(contract: Contract | None) -> str:

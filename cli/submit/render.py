@@ -16,6 +16,7 @@ from ...client.runs.events import Estimated, Note, RunEvent
 from ...common.screen import Show, elapsed_s, print_notes, terminal_bar
 from ...common.text import elapsed_text, plain, unmarked
 from ...install import shell_line
+from ...scheduler.buyer.log.delays import DELAY_STAGES, RUNNING
 from ...scheduler.buyer.log.phases import FINAL, JobPhase
 from ...scheduler.buyer.log.waits import WAIT_STAGES
 from ...scheduler.buyer.request import JobUpdate, Stage
@@ -128,9 +129,20 @@ def waterfall(timeline_ms: Mapping[str, int]) -> list[tuple[str, int, int]]:
     for name, start, end in WATERFALL[:-1] if "checkpoint" in timeline_ms else WATERFALL:
         if name == "work" and end not in timeline_ms:  # an unverified claim is paid at once
             end = "carried"
+        if name == "work" and _waited_before_work(timeline_ms):
+            rows.append(("wait to start", timeline_ms[start], timeline_ms[RUNNING] - timeline_ms[start]))
+            start = RUNNING
         if start in timeline_ms and end in timeline_ms and timeline_ms[start] <= timeline_ms[end]:
             rows.append((name, timeline_ms[start], timeline_ms[end] - timeline_ms[start]))
     return rows
+
+
+def _waited_before_work(timeline_ms: Mapping[str, int]) -> bool:
+    """Return whether a job's first delay was a queue or a download before its work, and not an interruption."""
+    if RUNNING not in timeline_ms or "started" not in timeline_ms:
+        return False
+    later_stages = timeline_ms.keys() & {DELAY_STAGES["paused"], "claimed", "carried"}
+    return all(timeline_ms[RUNNING] <= timeline_ms[stage] for stage in later_stages)
 
 
 def show_waterfall(console: Console, timeline_ms: Mapping[str, int]) -> None:

@@ -6,6 +6,7 @@ from datetime import datetime
 import pytest
 
 from chronicles import AT_MS, CONTRACT, JOB, RUNNING, WORKER, told
+from cyxnode.cli.submit.render import waterfall
 from cyxnode.client.requester.activity import JobActivity, entry_activity
 from cyxnode.client.requester.explanation import OnChain, explain
 from cyxnode.client.requester.job_state import contract_activity, job_activity
@@ -79,6 +80,12 @@ def test_short_completions_are_ready_and_no_past_date_is_promised():
     activity = contract_activity(contract, "infer", EVENING_MS, EVENING_MS)
     assert str(activity) == "ready, kept at least until 21:00 on Fri 22 Jan"
     assert "until" not in contract_activity(contract, "infer", EVENING_MS, EVENING_MS + 8 * DAY_MS).detail
+
+
+def test_the_time_in_the_queue_does_not_count_as_work():
+    timeline_ms = {"started": 5, "running": 100, "carried": 110}
+    assert waterfall(timeline_ms | {"queued": 6}) == [("wait to start", 5, 95), ("work", 100, 10)]
+    assert waterfall(timeline_ms | {"worker paused": 50}) == [("work", 5, 105)]
 
 
 def log_of_delay(progress, state, seconds):
