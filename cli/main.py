@@ -203,6 +203,7 @@ def main() -> None:
     """Run the command line. An expected error prints one line, and an unexpected one prints a traceback."""
     enable_postponing()
     tolerate_encoding(sys.stdout)
+    tolerate_encoding(sys.stderr)
     warnings.formatwarning = _warning_line
     try:
         code = cli.main(standalone_mode=False)

@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, TextIO
 if TYPE_CHECKING:
     from rich.text import Text
 
-_ASCII = str.maketrans({"█": "#", "…": "...", "×": "x", "·": ".", "→": "->", "─": "-", "≤": "<=", "≥": ">="})
+_ASCII = str.maketrans({"…": "...", "×": "x", "·": ".", "→": "->", "─": "-", "≤": "<=", "≥": ">="})
+_ASCII |= {ord(char): fallback for char, fallback in zip("▁▂▃▄▅▆▇█━≈", "_.:-=+*#-~", strict=True)}
 _STACKED_MARKS_MAX = 3
 _ALLOWED_CONTROLS = (
     "\n\t\u200c\u200d"  # allowed in multi-line text; the zero-width joiners are part of some scripts and emoji

@@ -17,7 +17,6 @@ MODULES = (
     "libp2p.bitswap.cid",
     "libp2p.crypto.rsa",
     "libp2p.crypto.secp256k1",
-    "libp2p.discovery.bootstrap.bootstrap",
     "libp2p.discovery.mdns",
     "libp2p.discovery.mdns.mdns",
     "libp2p.discovery.upnp.upnp",

@@ -2,14 +2,28 @@
 
 Each of them serves one module that the library always imports and a node never uses: nodes speak Noise and not secio,
 accept only Ed25519 keys, and forward ports themselves. Where the package is installed, nothing changes.
+
+The library's bootstrap discovery is unused too, and importing it fails on a machine without a name server.
 """
 
 from __future__ import annotations
 
 import sys
+from importlib import import_module
 from importlib.util import find_spec
 from types import ModuleType
-from typing import NoReturn
+from typing import Any, NoReturn
+
+_BOOTSTRAP_MODULE = "libp2p.discovery.bootstrap.bootstrap"
+
+
+class _LazyBootstrapDiscovery:
+    """Loads the library's class only if another user of libp2p in this process creates an instance."""
+
+    def __new__(cls, *args: Any, **kwargs: Any) -> Any:
+        if sys.modules[_BOOTSTRAP_MODULE].BootstrapDiscovery is cls:
+            del sys.modules[_BOOTSTRAP_MODULE]
+        return import_module(_BOOTSTRAP_MODULE).BootstrapDiscovery(*args, **kwargs)
 
 
 class _UnsupportedKey:
@@ -33,6 +47,9 @@ def replace_unusable_modules() -> None:
         "libp2p.crypto.secp256k1", "coincurve", Secp256k1PublicKey=_UnsupportedKey, Secp256k1PrivateKey=_UnsupportedKey
     )
     _replace("libp2p.discovery.upnp.upnp", "miniupnpc", UpnpManager=_missing_upnp_manager)
+    bootstrap_module = ModuleType(_BOOTSTRAP_MODULE)
+    vars(bootstrap_module)["BootstrapDiscovery"] = _LazyBootstrapDiscovery
+    sys.modules.setdefault(_BOOTSTRAP_MODULE, bootstrap_module)
 
 
 def _replace(module_name: str, required_package: str, **attributes: object) -> None:

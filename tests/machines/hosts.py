@@ -18,11 +18,11 @@ UP = "up --yes --rate 0.02 --slots 1 --hub none --allow-battery"
 
 
 def run(command: Sequence[str], *, answer: str = "", encoding: str = "utf-8") -> str:
-    """Run a command that must succeed, and return its standard output."""
+    """Run a command that must succeed, and return its standard error followed by its standard output."""
     process = subprocess.run(command, input=answer, capture_output=True, encoding=encoding, timeout=HANG_S, check=False)
     print(process.stdout, process.stderr, sep="", end="", flush=True)
     assert process.returncode == 0, f"{shlex.join(command)} exited with {process.returncode}"
-    return process.stdout
+    return process.stderr + process.stdout
 
 
 def wait_until(condition: Callable[[], object]) -> None:

@@ -21,7 +21,7 @@ INTERPRETER = Path(sys.executable).resolve()
 PACKAGES = "systemd-sysv dbus-user-session libpam-systemd polkitd openssh-server bubblewrap procps python3"
 SETUP_SCRIPT = f"""
 id friend || useradd --shell /bin/bash friend
-rm -rf /home/friend /var/lib/systemd/linger/* /var/log/journal/*
+rm -rf /home/friend /var/lib/systemd/linger/* /var/log/journal/* /etc/polkit-1/rules.d/*cyxnode*
 install -d -o friend -g friend /home/friend
 chmod 755 /root  # the host's Python or the checkout may be mounted below it
 echo 'AuthorizedKeysFile /etc/ssh/test_keys' > /etc/ssh/sshd_config.d/test.conf

@@ -1,11 +1,13 @@
 """The services of a founder who also sells compute, under real systemd. The tests share one PC, and run in order."""
 
+import json
+import re
 from contextlib import closing
 
 import pytest
 
 from machines.debian_root import on_host
-from machines.hosts import UP, Host, write_job
+from machines.hosts import UP, Host, wait_until, write_job
 from machines.systemd_container import SystemdContainer
 
 UNITS = on_host("/home/friend/.config/systemd/user")
@@ -38,6 +40,25 @@ def wait_for_node_start(pc, number: int) -> None:
 
 def unit_property(pc, name: str) -> str:
     return pc.as_friend(f"systemctl --user show --value --property={name} cyxnode").strip()
+
+
+def inhibitors(pc, unit: str) -> set[tuple[str, str]]:
+    """Return the kind and the mode of each lock that logind lists for a unit."""
+    manager = "org.freedesktop.login1 /org/freedesktop/login1 org.freedesktop.login1.Manager"
+    (locks,) = json.loads(pc.as_root(f"busctl --json=short call {manager} ListInhibitors"))["data"]
+    process_ids = pc.as_root(f"cat /sys/fs/cgroup/user.slice/*/*/app.slice/{unit}.service/cgroup.procs").split()
+    return {(kind, mode) for kind, _, _, mode, _, process_id in locks if str(process_id) in process_ids}
+
+
+def assert_a_job_blocks_sleep(pc, buyer, unit: str, idle_locks: set[tuple[str, str]]) -> None:
+    wait_until(lambda: inhibitors(pc, unit) == idle_locks)
+    write_job(buyer.folder, epochs=1_000)
+    with buyer.running("submit train job.py", until=" started ") as job:
+        wait_until(lambda: inhibitors(pc, unit) == idle_locks | {("sleep", "block"), ("idle", "block")})
+        job_id = re.search(r"job id +(\w+)", job.log.read_text())[1]
+        buyer.cyxnode(f"job cancel {job_id}")
+        job.process.wait()
+    wait_until(lambda: inhibitors(pc, unit) == idle_locks)
 
 
 def assert_node_stopped_first(pc) -> None:
@@ -78,10 +99,22 @@ def test_a_job_survives_a_reboot_after_which_nobody_logs_in(pc, buyer):
     assert unit_property(pc, "NRestarts") == "0"
 
 
+def test_sleep_is_blocked_during_a_job_once_the_printed_polkit_rule_is_installed(pc, buyer):
+    warning = pc.as_root(f"{JOURNAL} | grep -m 1 'may sleep during a job'")
+    pc.as_root(re.search("run `(.+?)`", warning)[1].replace("sudo ", ""))
+    assert_a_job_blocks_sleep(pc, buyer, "cyxnode", idle_locks={("sleep", "delay")})
+
+
 def test_a_killed_node_is_restarted(pc):
     pc.as_friend("systemctl --user kill --signal=KILL --kill-whom=main cyxnode")
     wait_for_node_start(pc, 4)
     assert unit_property(pc, "NRestarts") == "1"
+
+
+def test_the_network_blocks_sleep_while_another_machine_works(pc, buyer):
+    pc.as_friend("cyxnode down")
+    with buyer.running(UP, until="dashboard http"):
+        assert_a_job_blocks_sleep(pc, buyer, "cyxnode-network", idle_locks=set())
 
 
 def test_stopping_leaves_no_unit_and_no_process(pc):

@@ -32,3 +32,13 @@ def test_any_text_can_be_printed_on_any_terminal(encoding: str, expected: str) -
     tolerate_encoding(stream)
     stream.write("██ é… 梨")
     assert stream.buffer.getvalue().decode(encoding) == expected
+
+
+@pytest.mark.parametrize("name", ["stdout", "stderr"])
+def test_a_command_prints_bars_as_ascii_to_a_windows_pipe(command, monkeypatch, name: str) -> None:
+    stream = io.TextIOWrapper(io.BytesIO(), "cp1252", errors="backslashreplace", write_through=True)
+    with monkeypatch.context() as patch:
+        patch.setattr(f"sys.{name}", stream)
+        command("--version")
+    stream.write("▁▄█ ≈")
+    assert stream.buffer.getvalue().endswith(b"_-# ~")
