@@ -241,8 +241,8 @@ class JobProgress:
             return self._evaluation_lines(stage.detail, now_s)
         if stage.name in (*DELAY_STAGES.values(), RUNNING):
             self._on_delay(stage, now_s)
-        elif stage.name in ACTIVITIES and stage.name not in _UNDER_CONTRACT:
-            self._delay = None
+        elif stage.name in ACTIVITIES and not {self.stage, stage.name} <= set(_UNDER_CONTRACT):
+            self._delay = None  # On a public network, a download ends with the start of the contract.
         if stage.name == "named":
             self.job = stage.detail[:ID_SHOWN]
         if stage.name in (*WAIT_STAGES, *WAIT_ENDING_STAGES):

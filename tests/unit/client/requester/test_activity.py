@@ -111,3 +111,12 @@ def test_a_paused_night_fills_no_log_and_is_not_called_silence():
 def test_a_download_gets_a_new_line_at_least_once_a_minute():
     lines = log_of_delay(JobProgress(), "downloading", 600)
     assert 10 <= len(set(lines)) == len(lines) < 25
+
+
+def test_a_download_before_the_contract_ends_with_its_start():
+    progress = JobProgress()
+    progress.update(Stage("awarded", 0, ""), 0)
+    log_of_delay(progress, "downloading", 20)
+    assert progress.status(20).startswith("downloading, 10.0 MB of")
+    progress.update(Stage("started", 0, ""), 20)
+    assert progress.status(20) == "working"
