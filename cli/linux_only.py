@@ -6,7 +6,7 @@ import click
 
 from ..common.platforms import needs_linux
 
-LINUX_COMMANDS = {"demo", "up", "down", "pause", "resume", "run", "bootstrap", "doctor", "sim"}
+LINUX_COMMANDS = {"demo", "up", "down", "pause", "resume", "evict", "run", "bootstrap", "doctor", "sim"}
 LINUX_SUBCOMMANDS = {"chain": ("run",), "network": ("create", "run", "stop")}
 
 

@@ -112,6 +112,10 @@ class WorkedJobs:
             status = "waiting"
             reason = f"claim refused: {run.unpaid.reason}"
             waits_for = "its buyer to accept the refused claim or to give notice"
+        if run.turn.waits_to:
+            status = "waiting"
+            reason = f"paused: {run.turn.pause_reason}" if run.turn.is_paused else "waiting for its turn"
+            waits_for = "the end of the pause" if run.turn.is_paused else "a free slot"
         if run.runner.is_moving:
             status = "waiting"
             reason = "moving to another slot"

@@ -42,6 +42,7 @@ from .legacy.wallet import affordable_stake
 from .models import memory_budget, open_models
 from .monitor import open_monitor
 from .owner.enforcer import RuleEnforcer
+from .owner.eviction import serve_evictions
 from .owner.rules import Rule, rules_for
 from .ports import open_ports
 from .qualification import measure_cpu, qualify_gpus
@@ -136,6 +137,7 @@ async def open_provider(
         nursery.start_soon(
             report_reachability, as_measured_transport(ports.transport), notify, node.presence.announce_capability, port
         )
+        nursery.start_soon(serve_evictions, node, folder)
         if follower is not None:
             nursery.start_soon(follower.run, node.presence)
         cpu = next((slot for slot in compute.slots if slot.kind == "cpu"), None)

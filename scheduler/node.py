@@ -256,6 +256,11 @@ class Node:
         self.juror.capacity.set_paused(hand_over)
         self.registrar.set_paused(bool(hand_over) and all(slot.failure or slot.name in hand_over for slot in slots))
 
+    def finish_begun_jobs(self, reason: str) -> None:
+        """Start no new job while there is a `reason`. The jobs that have begun still get their turns."""
+        self.offers.finishing = reason
+        self.queue.finishing = reason
+
     async def leave(self, *, drain: bool = False) -> None:
         """Prepare for shutdown.
 

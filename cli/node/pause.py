@@ -1,4 +1,4 @@
-"""`cyxnode pause` and `cyxnode resume`, which control a node through a marker file in its folder."""
+"""`cyxnode pause` and `cyxnode resume`, which control a node through marker files in its folder."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import click
 
 from ...client.profile import Profile
 from ...common.options import unlisted
-from ...node.owner.rules import PAUSE_FILE
+from ...node.owner.rules import AFTER_JOB_FILE, PAUSE_FILE
 from ...protocol.errors import LocalError
 from ..options.paying import sends_no_transaction
 from ..options.settings import profile_options
@@ -21,15 +21,20 @@ json_option = click.option("--json", "as_json", is_flag=True, help="Print one JS
 @sends_no_transaction
 @unlisted("--key", "--program", "--rpc", "--rpc-rate-limit")
 @profile_options("node")
+@click.option("--after-job", is_flag=True, help="Finish the jobs that have begun first, and start no other.")
 @json_option
-def pause(profile: Profile, as_json: bool) -> None:
+def pause(profile: Profile, after_job: bool, as_json: bool) -> None:
     """Stop the node's work until `cyxnode resume`, also across restarts.
 
-    Running jobs stop within two seconds. The node is paid for the steps that are done, and the jobs continue elsewhere
-    from their checkpoints. Leave the node running: jurors still fetch those checkpoints from it.
+    Running jobs save a checkpoint, free the device, and continue after the pause. On a public network, a job whose
+    buyer is online moves to another node instead.
     """
-    changed = _set_paused(profile, True)
-    message = "paused: the node claims the work that it has done, and takes no more" if changed else "already paused"
+    if after_job and not (profile.home / profile.name / PAUSE_FILE).exists():
+        changed = _set_marker(profile, AFTER_JOB_FILE, True)
+        message = "the node finishes the jobs that have begun, and then pauses until `cyxnode resume`"
+        return _report(as_json, message, paused=True, changed=changed, after_job=True)
+    changed = _set_marker(profile, PAUSE_FILE, True)
+    message = "paused: jobs save a checkpoint and free the device" if changed else "already paused"
     _report(as_json, f"{message}; `cyxnode resume` ends the pause", paused=True, changed=changed)
 
 
@@ -40,13 +45,14 @@ def pause(profile: Profile, as_json: bool) -> None:
 @json_option
 def resume(profile: Profile, as_json: bool) -> None:
     """Let the node work again after `cyxnode pause`. Its other rules, such as --hours, still apply."""
-    changed = _set_paused(profile, False)
+    changed = _set_marker(profile, AFTER_JOB_FILE, False)
+    changed |= _set_marker(profile, PAUSE_FILE, False)
     message = "resumed: the node takes work whenever its other rules allow" if changed else "the node was not paused"
     _report(as_json, message, paused=False, changed=changed)
 
 
-def _set_paused(profile: Profile, paused: bool) -> bool:
-    """Create or remove the pause file, and return whether the state changed.
+def _set_marker(profile: Profile, name: str, paused: bool) -> bool:
+    """Create or remove a pause file, and return whether the state changed.
 
     The file is empty, so pausing also works on a full disk.
     """
@@ -54,7 +60,7 @@ def _set_paused(profile: Profile, paused: bool) -> bool:
     if not folder.is_dir():
         fix = "give the --home and --name that the node runs with"
         raise LocalError(f"there is no node named {profile.name} in {profile.home}", field="name", fix=fix)
-    path = folder / PAUSE_FILE
+    path = folder / name
     was_paused = path.exists()
     try:
         if paused:

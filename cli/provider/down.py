@@ -45,8 +45,8 @@ POLL_INTERVAL_S = 0.1
 def down(profile: Profile, unstake: bool, timeout: int, as_json: bool) -> None:
     """Stop the node gracefully, and show when its stake comes back.
 
-    The node stops bidding, claims the work that it has done, closes its contracts, leaves the juror registries, and
-    finishes the claims that it is verifying.
+    The node stops bidding, leaves the juror registries, and finishes the claims that are being verified. Among members,
+    its jobs continue after `cyxnode up`. On a public network, it claims its running jobs and closes their contracts.
 
     Its systemd service is removed. Keys and saved options stay, so `cyxnode up` resumes.
     """
@@ -55,7 +55,7 @@ def down(profile: Profile, unstake: bool, timeout: int, as_json: bool) -> None:
     process = NodeProcess(folder)
     record = process.find()
     if record is not None:
-        drain_note = ": it claims its work and finishes its juries first" if timeout else ""
+        drain_note = ": it saves its work and finishes its juries first" if timeout else ""
         notify(f"stopping the node (process {record.pid}){drain_note}")
         _stop(process, timeout)
     removed = UserService(profile.home, profile.name).remove()

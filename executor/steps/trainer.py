@@ -107,8 +107,8 @@ class Trainer:
         if step > order.first_step:
             del state
             state = yield from rebuild(compute, checkpoints, step)
-            # The earlier process may have died during this evaluation.
-            if order.eval_steps and compute.evaluates_after(step) and not repeating:
+            # The earlier process may have died or been paused during this evaluation.
+            if compute.evaluates_after(step) and not repeating:
                 yield EpochDone(compute.epoch_of(step - 1), (yield from self._evaluate(step, state)))
         evaluates_start = step == 0 and order.validation is not None and not repeating and not self._stop_reason
         if evaluates_start:

@@ -107,6 +107,10 @@ class RuleEnforcer:
         node = self._node
         now_s = trio.current_time()
         stops = self._current_stops()
+        message = "; ".join(stop.why for stop in stops)
+        node.finish_begun_jobs(next((stop.why for stop in stops if stop.after_job), ""))
+        if any(run.unpaid.state != "refused" for run in node.worker.runs.values()):
+            stops = [stop for stop in stops if not stop.after_job]
         names = [slot.name for slot in node.compute.slots]
         stop_by_slot = {name: stop for stop in reversed(stops) for name in names if stop.slot in (None, name)}
         self._stopped_at_s = {name: self._stopped_at_s.get(name, now_s) for name in stop_by_slot}
@@ -125,7 +129,6 @@ class RuleEnforcer:
             if self._slot_control is not None and (is_leaving or name in released):
                 self._slot_control.interrupt(name)
         self._freeze(frozen)
-        message = "; ".join(stop.why for stop in stops)
         if message != self._last_message and not quiet:
             with suppress(OSError):  # a closed terminal must not end a node that has open contracts
                 self._notify(f"paused: {message}" if message else "resumed: the node takes work")

@@ -21,6 +21,7 @@ from .config import OwnerConfig
 from .hours import Hours
 
 PAUSE_FILE = "paused"  # in the identity's folder
+AFTER_JOB_FILE = "paused-after-job"
 POLL_INTERVAL_S = 0.5
 COOLING_CELSIUS = 5.0  # Work resumes this far below the temperature limit.
 RESUME_SHARE = 0.9  # Work resumes below this fraction of the power or memory limit.
@@ -42,6 +43,7 @@ class StopReason:
     why: str
     slot: str | None = None  # None stops all slots.
     brief: bool = False
+    after_job: bool = False  # The jobs that have begun are finished first.
     until_ms: int = field(default=0, compare=False)  # The Unix time at which the stop ends, or 0 if that is unknown.
 
 
@@ -63,11 +65,11 @@ class PauseRule(Rule):
     folder: Path
 
     def check(self, now_s: float) -> list[StopReason]:
-        return (
-            [StopReason("the owner has stopped work until `cyxnode resume`")]
-            if (self.folder / PAUSE_FILE).exists()
-            else []
-        )
+        if (self.folder / PAUSE_FILE).exists():
+            return [StopReason("the owner has stopped work until `cyxnode resume`")]
+        if (self.folder / AFTER_JOB_FILE).exists():
+            return [StopReason("the owner allows no further job until `cyxnode resume`", after_job=True)]
+        return []
 
 
 @dataclass

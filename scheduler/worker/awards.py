@@ -65,6 +65,7 @@ from ..wire.supervision import plain_nursery, supervised
 from ..wire.wire import Wire
 from .bidding import Bidder
 from .contract_start import start_contract
+from .evictions import check_not_evicted
 from .quoting import Unfit
 from .session import SessionHandle
 from .trial import run_trial
@@ -182,6 +183,7 @@ class AwardHandler:
         wire = self.bidder.party.wire
         wire.transport.learn(award.requester, award.announce.addresses)
         order = await self._fetch(award)
+        check_not_evicted(self.bidder.party, award.requester, order.encoded)
         try:
             async with plain_nursery() as nursery:
                 await self._run_trial_and_contract(award, order, nursery)

@@ -49,6 +49,7 @@ class OfferSource:
     serves_models: bool
     bidder: Bidder = field(init=False)
     away: str = ""  # The reason why the node accepts no work, or empty if it does.
+    finishing: str = ""  # The reason why the node only finishes the jobs that have begun.
     paused: Mapping[str, str] = field(default_factory=dict)  # The reason for each paused slot, by slot name.
     is_leaving: bool = False  # The node is shutting down, so it does not even queue a job.
     queue_ends_at_ms: Callable[[], int] = lambda: 0
@@ -148,7 +149,7 @@ class OfferSource:
 
     def activity(self) -> object:
         """Return a cheap value that changes whenever a slot becomes busy, free or paused."""
-        return frozenset(self.bidder.active_leases), bool(self.away), frozenset(self.paused)
+        return frozenset(self.bidder.active_leases), bool(self.away or self.finishing), frozenset(self.paused)
 
     def slot_status(self) -> tuple[SlotStatus, ...]:
         """Return the detailed status of each slot, for the node's owner."""
@@ -173,7 +174,7 @@ class OfferSource:
         )
 
     def pause_reason(self, group: Group) -> str:
-        return self.away or next((self.paused[slot.name] for slot in group if slot.name in self.paused), "")
+        return self.away or next((self.paused[slot.name] for slot in group if slot.name in self.paused), self.finishing)
 
     @property
     def _disk_mb(self) -> int:

@@ -44,6 +44,7 @@ class JobQueue:
     is_juror_waiting: Callable[[], bool] = lambda: False  # Whether a verification needs the device.
     is_almost_ready: Callable[[JobId], bool] = lambda job: False  # Whether a job is about to wait for its turn.
     close_unbegun: Callable[[JobId, QueueEnding, str], bool] = lambda job, ending, reason: False
+    finishing: str = ""  # A pause with this reason holds back only the jobs that have not begun.
     is_restoring: bool = False  # After a restart, new jobs wait until the interrupted ones are back.
     tickets: dict[JobId, Ticket] = field(default_factory=dict)
     store: QueueStore = field(init=False)
@@ -123,7 +124,7 @@ class JobQueue:
             self._jurors_first_until_s = math.inf
             return
         slots = self.slots()
-        open_slots = {slot.name for slot in slots if not self.pause_reason((slot,))}
+        open_slots = {slot.name for slot in slots if self.pause_reason((slot,)) in ("", self.finishing)}
         order = TurnOrder(self.tickets.values(), self.store.last_turns)
         while open_slots and (ticket := order.pop(self._is_ready)) is not None:
             if (group := self._best_group(ticket, slots, open_slots)) is None:
@@ -141,6 +142,8 @@ class JobQueue:
 
     def _is_ready(self, ticket: Ticket) -> bool:
         job = ticket.job
+        if self.finishing and ticket.announce is not None:
+            return False
         return job not in self.leases.by_job and (job in self._waiters or self.is_almost_ready(job))
 
     def _best_group(self, ticket: Ticket, slots: Sequence[DeviceSlot], open_slots: set[str]) -> Group | None:

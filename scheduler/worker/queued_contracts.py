@@ -37,6 +37,7 @@ from ..wire.supervision import plain_nursery, supervised
 from .awards import check_access, fetch
 from .bidding import Bidder
 from .contract_start import start_contract
+from .evictions import check_not_evicted
 from .queue import JobQueue, working_disk_mb
 from .queue_store import StoredJob
 from .quoting import Unfit
@@ -134,6 +135,7 @@ class QueuedContracts:
         try:
             with entry.wait_scope:
                 order = await fetch(self._party.wire, self._records.data, award, is_queued=True)
+                check_not_evicted(self._party, award.requester, order.encoded)
                 entry.arriving_until_s = trio.current_time() + limits.ARRIVING_S
                 self._records.open(award.job, award.requester, award.worker, order=order.encoded)
                 self._read_order(entry)

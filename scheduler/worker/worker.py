@@ -28,6 +28,7 @@ from ..wire.supervision import plain_nursery, supervised
 from .contract_run import ContractRun
 from .device_turn import DeviceTurn
 from .drawn_states import discard_drawn_states
+from .evictions import EVICTED, remember_eviction
 from .jurors import IsLive
 from .leases import Leases
 from .metrics_log import serve_metrics
@@ -131,6 +132,16 @@ class Worker:
             if not run.turn.is_paused:
                 run.hand_over(reason)
 
+    def evict(self, job: JobId) -> None:
+        """End a running or queued job for the node's owner. Its finished work is claimed."""
+        if (record := self.records.get(job)) is not None:
+            remember_eviction(self.chain.party, record.requester, record.order)
+        if (run := self.runs.get(job)) is None:
+            self.queue.close_unbegun(job, "evicted", EVICTED)
+            return
+        self.queue.record_ending(job, run.contract.requester, "evicted", EVICTED)
+        run.hand_over(EVICTED)
+
     @property
     def has_work(self) -> bool:
         """Whether a contract is computing, waits for a slot that is not paused, or is having a claim verified."""
@@ -224,6 +235,8 @@ class Worker:
                 self.runs[job] = run
                 self.records.data.weights.watch_jury(job, partial(self._waits_for_jurors, job))
                 nursery.start_soon(supervised, job, request_prefetches, self.records, contract)
+                if (ending := self.queue.store.ending(job)) is not None:  # It was evicted before a restart.
+                    run.stop(ending.reason, immediately=True)
                 await run.run()
                 nursery.cancel_scope.cancel()
         finally:

@@ -189,3 +189,23 @@ def test_pause_and_resume_need_no_running_node_and_may_be_repeated(tmp_path):
     for command, said in [("pause", "paused:"), ("pause", "already"), ("resume", "resumed:"), ("resume", "the node")]:
         assert in_process(tmp_path, command).stdout.startswith(said)
         assert bool(rules.PauseRule(tmp_path / "node").check(0.0)) == (command == "pause")
+
+
+def test_a_pause_after_the_job_never_weakens_a_pause_and_ends_at_resume(tmp_path):
+    def stops_after(*arguments):
+        in_process(tmp_path, *arguments)
+        return [stop.after_job for stop in rules.PauseRule(tmp_path / "node").check(0.0)]
+
+    (tmp_path / "node").mkdir()
+    assert stops_after("pause", "--after-job") == [True]
+    assert stops_after("pause") == [False]
+    assert stops_after("pause", "--after-job") == [False]
+    assert stops_after("resume") == []
+
+
+def test_the_hours_tell_the_queue_when_work_resumes_and_ends():
+    noon_s = time.mktime((2026, 1, 15, 12, 0, 0, 0, 0, -1))
+    rule = rules.HoursRule(parse_hours("22-7"), lambda: noon_s + 20)
+    begin_ms = 1_000 * (noon_s + 10 * 3_600)
+    assert [stop.until_ms for stop in rule.check(0.0)] == [begin_ms]
+    assert rule.working_period(1_000 * noon_s) == (begin_ms, begin_ms + 9 * 3_600_000)

@@ -1,0 +1,74 @@
+"""Passes `cyxnode evict` to the running node, as a request file and an answer file in the identity's folder."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import msgspec
+import trio
+
+from ...client.programs import RUN_FOLDER
+from ...common.files import write_atomically
+from ...protocol.errors import LocalError
+from ...protocol.units import base58
+
+if TYPE_CHECKING:
+    from ...scheduler.node import Node
+
+REQUEST_SUFFIX = ".evict"
+ANSWER_SUFFIX = ".evicted"
+POLL_INTERVAL_S = 0.5
+ANSWER_POLLS = 60
+
+
+class EvictionAnswer(msgspec.Struct, frozen=True):
+    """The open jobs whose id has the requested prefix. If there is exactly one, it has been evicted."""
+
+    matches: tuple[str, ...]
+    has_begun: bool = False
+
+
+def evict_by_prefix(node: Node, prefix: str) -> EvictionAnswer:
+    """Evict the running or queued job whose id begins with `prefix`, unless there are several."""
+    jobs = [job for job in (*node.worker.runs, *node.queued.jobs) if prefix and base58(job).startswith(prefix)]
+    matches = tuple(map(base58, jobs))
+    if len(jobs) != 1:
+        return EvictionAnswer(matches)
+    node.worker.evict(jobs[0])
+    return EvictionAnswer(matches, has_begun=jobs[0] in node.worker.runs)
+
+
+async def serve_evictions(node: Node, folder: Path) -> None:
+    """Answer the requests in an identity's folder until cancelled."""
+    while True:
+        await trio.sleep(POLL_INTERVAL_S)
+        for path in (folder / RUN_FOLDER).glob(f"*{REQUEST_SUFFIX}"):
+            with suppress(OSError):  # The command may have withdrawn its request.
+                prefix = path.read_text(errors="replace")
+                path.unlink()
+                write_atomically(path.with_suffix(ANSWER_SUFFIX), msgspec.json.encode(evict_by_prefix(node, prefix)))
+
+
+def request_eviction(folder: Path, prefix: str) -> EvictionAnswer:
+    """Ask the node that runs in an identity's folder to evict a job. Raise LocalError if it does not answer."""
+    request_path = folder / RUN_FOLDER / f"{secrets.token_hex(8)}{REQUEST_SUFFIX}"
+    answer_path = request_path.with_suffix(ANSWER_SUFFIX)
+    try:
+        write_atomically(request_path, prefix.encode(errors="replace"))
+        for _ in range(ANSWER_POLLS):
+            time.sleep(POLL_INTERVAL_S)
+            if answer_path.exists():
+                return msgspec.json.decode(answer_path.read_bytes(), type=EvictionAnswer)
+    except OSError as error:
+        fix = "run this as the node's user, with some free disk space"
+        raise LocalError(f"{request_path.parent}: {error.strerror}", field="home", fix=fix) from None
+    finally:
+        for path in (request_path, answer_path):
+            with suppress(OSError):
+                path.unlink()
+    fix = "wait until it is ready, or restart it if it was started with a release before 0.5.0"
+    raise LocalError("the node does not answer", field="name", fix=fix)

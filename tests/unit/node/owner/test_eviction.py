@@ -1,0 +1,112 @@
+"""Tests `cyxnode evict` and `cyxnode pause --after-job` on a provider with a queue, in virtual time."""
+
+import json
+
+import msgspec
+import pytest
+import trio
+from queue_world import shared_machine
+
+from commands import assert_one_line, in_process
+from cyxnode.node.owner import eviction
+from cyxnode.node.owner.enforcer import RuleEnforcer
+from cyxnode.node.owner.eviction import EvictionAnswer, evict_by_prefix
+from cyxnode.node.owner.rules import AFTER_JOB_FILE, PauseRule
+from cyxnode.node.process import NodeProcess, ProcessRecord
+from cyxnode.protocol.limits.deal import EVICTED_S
+from cyxnode.protocol.order import continued, encode_order
+from cyxnode.protocol.units import base58
+from cyxnode.scheduler.worker.evictions import check_not_evicted
+from cyxnode.scheduler.worker.quoting import Unfit
+from node_world import wish
+
+pytestmark = pytest.mark.slow
+STEPS = 600  # 30 s
+
+
+async def paid_units(machine, job):
+    return (await machine.node.chain.read(job)).paid_units
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+async def test_an_evicted_job_is_paid_for_its_steps_and_does_not_come_back(autojump_clock, is_paused):
+    async with shared_machine() as machine:
+        buyer = await machine.buyer("ada")
+        job = await machine.submit(buyer, wish(STEPS))
+        next_job = await machine.submit(buyer)
+        await trio.sleep(10)
+        if is_paused:
+            machine.pause()
+            await trio.sleep(5)
+        assert evict_by_prefix(machine.node, base58(job)[:6]) == EvictionAnswer((base58(job),), has_begun=True)
+        await trio.sleep(10)
+        assert [(entry.state, entry.ending) for entry in await machine.ask(buyer, job)] == [("closed", "evicted")]
+        assert 150 < await paid_units(machine, job) < STEPS
+        machine.resume()
+        await machine.finish()
+        assert machine.turns == [job, next_job]
+
+        order = wish(STEPS).order
+        rest = encode_order(continued(order, 200, order.train, 64))
+        with pytest.raises(Unfit, match="another 24 h"):
+            check_not_evicted(machine.node.party, buyer.node_id, rest)
+        party = machine.node.party
+    await trio.sleep(EVICTED_S)
+    check_not_evicted(party, buyer.node_id, rest)
+
+
+async def test_a_queued_job_is_evicted_by_a_request_file_and_costs_nothing(autojump_clock, tmp_path):
+    async with shared_machine() as machine:
+        buyer = await machine.buyer("ada")
+        machine.pause()
+        job = await machine.submit(buyer)
+        assert not evict_by_prefix(machine.node, "").matches
+        request_path = tmp_path / eviction.RUN_FOLDER / f"request{eviction.REQUEST_SUFFIX}"
+        request_path.parent.mkdir()
+        request_path.write_text(base58(job)[:4])
+        with trio.move_on_after(1):
+            await eviction.serve_evictions(machine.node, tmp_path)
+        answer = json.loads(request_path.with_suffix(eviction.ANSWER_SUFFIX).read_text())
+        assert answer == {"matches": [base58(job)], "has_begun": False}
+        assert await machine.finish() == 0
+        assert [entry.ending for entry in await machine.ask(buyer, job)] == ["evicted"]
+        assert "evicted" in (await machine.detach(buyer, wish(20))).reason
+
+
+def test_the_command_reports_the_answer_of_the_node(tmp_path, monkeypatch):
+    def answer_requests(seconds):
+        for path in folder.glob(f"*{eviction.REQUEST_SUFFIX}"):
+            matches = tuple(job for job in ("abc", "abd") if job.startswith(path.read_text()))
+            path.with_suffix(eviction.ANSWER_SUFFIX).write_bytes(msgspec.json.encode(EvictionAnswer(matches)))
+
+    assert_one_line(in_process(tmp_path, "evict", "abc"), "name", 2)
+    folder = tmp_path / "node" / eviction.RUN_FOLDER
+    folder.mkdir(parents=True)
+    monkeypatch.setattr(NodeProcess, "find", lambda process: ProcessRecord())
+    monkeypatch.setattr(eviction.time, "sleep", answer_requests)
+    assert_one_line(in_process(tmp_path, "evict", "x"), "job", 2)
+    assert "abc, abd" in in_process(tmp_path, "evict", "ab").stderr
+    assert in_process(tmp_path, "evict", "abd").stdout.startswith("evicted abd")
+    assert not list(folder.iterdir())
+
+
+async def test_a_pause_after_the_job_lets_it_finish_despite_a_sleep_and_starts_no_other(autojump_clock, tmp_path):
+    async with shared_machine() as machine:
+        enforcer = RuleEnforcer(machine.node, None, [PauseRule(tmp_path)], lambda line: None)
+        async with enforcer.running():
+            buyer = await machine.buyer("ada")
+            job = await machine.submit(buyer, wish(STEPS))
+            next_job = await machine.submit(buyer)
+            (tmp_path / AFTER_JOB_FILE).touch()
+            await trio.sleep(5)
+            await enforcer.release_device("the machine sleeps")
+            assert not machine.provider.compute.sessions
+            await trio.sleep(5)
+            assert [entry.state for entry in await machine.ask(buyer)] == ["paused", "queued"]
+            enforcer.reclaim_device("the machine sleeps")
+            await trio.sleep(40)
+            assert await paid_units(machine, job) == STEPS
+            assert machine.turns == [job] and machine.node.offers.paused
+            (tmp_path / AFTER_JOB_FILE).unlink()
+            await machine.finish()
+            assert machine.turns == [job, next_job]
