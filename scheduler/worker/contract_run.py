@@ -370,6 +370,8 @@ class ContractRun:
             cause = await wait_for_overrun(
                 unit_s, instalment.units, reached, self.progress.evaluated_units, has_long_steps=is_stream
             )
+            if self._policy.members.has_list:  # The cause may be a game, and closing would strand a detached job.
+                return self._chain.warn(self.job, f"{cause}; `cyxnode evict` would end the job")
             self._chain.warn(self.job, f"stopping early: {cause}")
             self.stop(cause, immediately=True)
 

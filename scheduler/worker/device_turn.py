@@ -9,16 +9,14 @@ from __future__ import annotations
 import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Literal, TypeVar
+from typing import Literal, Protocol, TypeVar
 
 import trio
 
 from ...protocol.limits.deal import PAUSE_SAVE_S, STOPPED_TURN_WAIT_S, TURN_IDLE_S
+from ...protocol.slots import Placement
 from ...protocol.units import JobId
 from .queue import JobQueue
-
-if TYPE_CHECKING:
-    from .runner import InstalmentRunner
 
 T = TypeVar("T")
 Purpose = Literal["compute", "claim"]
@@ -32,6 +30,18 @@ class WorkPaused(Exception):
     """A session has stopped for a pause, and its checkpoints are on disk."""
 
 
+class SessionOwner(Protocol):
+    """Holds a contract's compute session. `InstalmentRunner` implements it."""
+
+    placement: Placement
+    place: Callable[[], Placement]
+
+    @property
+    def has_session(self) -> bool: ...
+    def pause(self) -> bool: ...
+    async def close(self) -> None: ...
+
+
 class DeviceTurn:
     """Holds one contract's slots while it works, and gives them back while it is paused or only waits.
 
@@ -42,7 +52,7 @@ class DeviceTurn:
     def __init__(
         self,
         job: JobId,
-        runner: InstalmentRunner,
+        runner: SessionOwner,
         queue: JobQueue,
         why_paused: Callable[[str], str],
         *,
@@ -192,7 +202,7 @@ class DeviceTurn:
         """Lease the contract's slots even if they are paused, so that no other job starts beside its session."""
         if self.has_queue and self._job not in self._leases.by_job:
             names = self._runner.place().slots
-            if not any(self._leases.on(slot) for slot in self._runner.compute.slots if slot.name in names):
+            if not any(self._leases.on(slot) for slot in self._queue.slots() if slot.name in names):
                 self._queue.take_now(self._job)
 
     @contextmanager

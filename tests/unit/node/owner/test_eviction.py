@@ -5,7 +5,6 @@ import json
 import msgspec
 import pytest
 import trio
-from queue_world import shared_machine
 
 from commands import assert_one_line, in_process
 from cyxnode.node.owner import eviction
@@ -19,6 +18,7 @@ from cyxnode.protocol.units import base58
 from cyxnode.scheduler.worker.evictions import check_not_evicted
 from cyxnode.scheduler.worker.quoting import Unfit
 from node_world import wish
+from queue_world import shared_machine
 
 pytestmark = pytest.mark.slow
 STEPS = 600  # 30 s

@@ -85,6 +85,17 @@ async def test_paused_time_is_neither_compute_time_nor_throughput(autojump_clock
         assert codec.decode(stored_claim.claim.report, WorkReport, max_bytes=1_024).compute_time_ms == 1_000 * UNITS
 
 
+@pytest.mark.parametrize("is_frozen", [False, True])
+async def test_slow_steps_end_neither_a_frozen_job_nor_a_members_job(autojump_clock, is_frozen):
+    async with open_deals(1, worker=SimulatedCompute(unit_s=10)) as world:
+        deal = await (world.start(follow=False, **NO_JURY) if is_frozen else start_private(world, **NO_JURY))
+        await trio.sleep(1)
+        if is_frozen:
+            world["worker"].node.pause({"cpu0": "too hot"}, ())
+        await trio.sleep(10 * UNITS)
+        assert (await deal.closed()).paid_units == UNITS
+
+
 async def test_an_open_claim_is_served_from_disk_during_a_pause(autojump_clock):
     async with open_deals(juror=slow_juror) as world:
         deal = await start_private(world)
