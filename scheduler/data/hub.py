@@ -22,7 +22,6 @@ from ...protocol.envelope.cid import CHUNK_BYTES, LEAF_BYTES, chunks_in, leaf_of
 from ...protocol.errors import LocalError, RemoteError
 from ...protocol.hub import HubFile, access_key
 from ...protocol.limits.data import (
-    FETCHED_KEPT_S,
     FROZEN_KEPT_S,
     RATE_WINDOW_S,
     READS_MAX,
@@ -88,7 +87,7 @@ class HubFetcher:
             await self.fetch(file, store, peers)
             cid = store.resolve(file.cid)
             now_ms = clock.unix_ms()
-            store.keep(cid, now_ms + round(1_000 * FETCHED_KEPT_S))
+            store.keep(cid, now_ms)  # This only marks it as recently used. A reservation is what protects it.
             store.spare(cid, now_ms + round(1_000 * FROZEN_KEPT_S))
             if (blob := await store.lend(cid)) is not None:
                 return blob

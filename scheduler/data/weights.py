@@ -124,7 +124,7 @@ class JobWeights:
         if (reservation := self.reservations.pop(job, None)) is None:
             return
         for file in reservation.files:
-            if self.store.is_hub_file(file.cid):
+            if self.store.is_hub_file(file.cid):  # Release 0.4.0 has kept it for a week instead of reserving it.
                 self.store.expire(self.store.resolve(file.cid), self.clock.unix_ms())
         self._grant_space()
 

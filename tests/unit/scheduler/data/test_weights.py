@@ -138,11 +138,11 @@ async def test_two_models_that_do_not_fit_together_are_each_downloaded_once(auto
         await trio.sleep(number)
         await weights.fetch(number, files)
         async with slot:
-            await trio.sleep(NIGHT_S)
+            await trio.sleep(600)
             assert not weights.missing_bytes(files)
         weights.release(number)
 
-    with trio.fail_after(6 * NIGHT_S + 60):
+    with trio.fail_after(6 * 600 + 60):
         async with trio.open_nursery() as nursery:
             for number in range(6):
                 nursery.start_soon(run_job, number)
@@ -153,6 +153,7 @@ async def test_later_jobs_on_the_stored_model_cannot_starve_another_model(autoju
     stored_model = [hub.add()]
     weights = start_node(hub)
     await weights.fetch("first", stored_model)
+    await weights.fetcher.lend(stored_model[0], weights.store, weights.clock, ())
     await fetch_for(OVERTAKING_S + 1, weights, "other", [hub.add()])
     weights.reserve("late", stored_model)
     weights.release("first")

@@ -89,3 +89,23 @@ async def test_a_contract_keeps_its_weights_over_a_restart_until_it_closes(autoj
         await deal.closed()
         await trio.sleep(60)
         assert not weights.reserved_bytes
+
+
+async def test_two_nodes_that_verify_each_other_finish_with_room_for_one_model_each(autojump_clock, monkeypatch):
+    monkeypatch.setattr("cyxnode.protocol.limits.data.JUROR_DISK_WAIT_S", 60)
+    monkeypatch.setattr("cyxnode.protocol.limits.deal.JUROR_DISK_MIN_BYTES", 0)
+    hub = SlowHub()
+    async with open_deals(2) as world:
+        deals = []
+        for name in world.jurors:
+            node = world[name].node
+            file = hub.add()
+            node.data.hub.hubs = [hub]
+            node.party.wire.members = node.worker.policy.members = AllMembers()
+            node.data.store._inventory.quota_bytes = file.size * 3 // 2
+            order = sample_order()
+            order = Order(encode_order(replace(decode_order(order.encoded), hub=(file,))), order.blobs)
+            deals.append(await world.start(order, worker=name, min_jury=1, follow=False, instalments=3))
+        for deal in deals:
+            contract = await deal.closed()
+            assert (contract.claims, contract.paid_units) == (3, UNITS)

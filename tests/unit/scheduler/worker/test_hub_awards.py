@@ -76,13 +76,14 @@ async def test_a_failing_hub_is_never_held_against_the_buyer(autojump_clock) -> 
 async def test_a_slow_download_frees_the_slot_shows_progress_and_ends_in_a_contract(autojump_clock) -> None:
     async with world() as market:
         buyer = await market.buyer()
-        seller = await seller_with_hub(market, SlowHub(chunk_s=40), buyer)
-        auction, _ = sale(buyer, ANNOUNCE, WITH_HUB)
+        seller = await seller_with_hub(market, SlowHub(chunk_s=12), buyer)
+        auction, events = sale(buyer, ANNOUNCE, WITH_HUB)
         reports = []
         auction.on_download = lambda entry: reports.append((entry.downloaded_bytes, len(seller.bidder.active_leases)))
         outcome = await auction.run()
         assert isinstance(outcome, Sold)
         assert (FILE.size // 2, 0) in reports
+        assert not [event for _, event in events if isinstance(event, Declined)]
 
 
 async def test_a_stalled_download_ends(autojump_clock) -> None:
