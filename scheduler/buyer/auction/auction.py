@@ -287,6 +287,7 @@ class Auction:
         """Record the chain's state: our escrow account's latest contract number, and whether it has used this one."""
         self.slot = max(self.slot, slot)
         self._is_overtaken = newest_number >= self.bidders.announce.number + NUMBERS_KEPT
+        self.voiding |= self._is_overtaken
         is_number_used = self.voiding and (
             is_used or self._is_overtaken or newest_number == self.bidders.announce.number
         )
@@ -440,7 +441,7 @@ class Auction:
         reasons = {**self.reasons, **rejected}
         declined = {node: Reason(decline.reason) for node, decline in self.declines.items()}
         cause, fix = why_unsold(cause, reasons, self.declines, cancelled=self.cancelled)
-        self.outcome = Unsold(cause, declined, fix, self._is_overtaken and bool(self.awarded))
+        self.outcome = Unsold(cause, declined, fix, self._is_overtaken)
 
 
 def initial_invitees(job: JobId, registry: JurorRegistry, slot: int) -> frozenset[NodeId]:

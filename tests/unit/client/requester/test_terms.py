@@ -98,3 +98,28 @@ def test_a_packed_order_keeps_the_choice_of_workers(tmp_path):
 def test_an_unclear_no_jury_is_refused(terms):
     with pytest.raises(LocalError, match="no_jury: "):
         prepare_request(wish(), **terms)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "line", "wait_s"),
+    [
+        ("--wait 10m JOB", "", 600),
+        ("JOB --wait=2d", 'wait = "1h"', 172_800),
+        ("--wait JOB", 'wait = "1h"', 3_600),
+        ("JOB --wait", "wait = 0\nwait += 1", 0),
+    ],
+)
+def test_wait_is_a_duration_and_its_former_uses_still_work(tmp_path, arguments, line, wait_s):
+    (tmp_path / "job.py").write_text(JOB + line)
+    (tmp_path / "config.toml").write_text("[submit.train]\nwait = true\n")
+    words = [str(tmp_path / "job.py") if word == "JOB" else word for word in arguments.split()]
+    process = in_process(tmp_path, "submit", "train", *words, "--pack", str(tmp_path / "packed"))
+    assert process.returncode == 0, process.stderr
+    assert read_packed(tmp_path / "packed").terms.wait_s == wait_s
+
+
+@pytest.mark.parametrize("value", ["10", "0s", "-5m", "1h30m", "400d"])
+def test_a_wait_that_is_no_valid_duration_is_refused(tmp_path, value):
+    process = in_process(tmp_path, "submit", "train", "job.py", "--wait", value)
+    assert process.returncode == 2
+    assert "such as 10m or 12h" in process.stderr

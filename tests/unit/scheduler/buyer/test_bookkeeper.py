@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -106,3 +107,11 @@ async def test_a_worker_settles_nothing_of_its_buyer(autojump_clock):
     await trio.sleep(48 * HOUR)
     assert await Bookkeeper(here.worker, MemoryJournal(), VirtualClock()).settle_abandoned() == []
     assert here.chain.sent == []
+
+
+@pytest.mark.parametrize(("terms", "instructions"), [({}, []), ({"instalment": 0}, ["Notice"])])
+async def test_among_members_only_a_conversation_is_abandoned_after_30_days(autojump_clock, terms, instructions):
+    scenario = Abandoned(**terms)
+    scenario.books.members = SimpleNamespace(has_list=True)
+    assert await scenario.settle_at(scenario.chain.now() + 30 * 24 * HOUR / SLOT_S) == [scenario.contract]
+    assert scenario.sent == instructions

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
+from msgspec import structs
 
 from contract_model.chain import CONFIG, CYX
 from cyxnode.protocol.contract.accounts import Contract, Purse
@@ -14,6 +15,7 @@ from cyxnode.protocol.contract.statements import job_id
 from cyxnode.protocol.envelope.envelope import Signed
 from cyxnode.protocol.evidence.ranking import trial_ms
 from cyxnode.protocol.limits.trade import BIDS_HEARD_MAX, CONCURRENT_PURSE_READS, OPEN_AWARDS_MAX, VOID_SLOTS
+from cyxnode.protocol.messages.queue import QueueBid
 from cyxnode.protocol.messages.trade import Bid, NoBid, Reason
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId
 from cyxnode.scheduler.buyer.auction.auction import (
@@ -425,3 +427,43 @@ def test_awards_whose_cancellation_is_not_confirmed_are_waited_for():
     assert play.state.outcome is None
     play.look(slot=play.state.last_slot + VOID_SLOTS + 1)
     assert isinstance(play.state.outcome, Unsold)
+
+
+def bid_for_queue(play: Play, number: int, price: int, starts_in_ms: int) -> None:
+    message = structs.replace(bid(number, price).message, starts_in_ms=starts_in_ms)
+    queue_bid = QueueBid(job=JOB, response=b"", position=int(starts_in_ms > 0))
+    play.tell(play.state.on_queue_bid, Signed(node(number), message, b""), queue_bid, play.now_ms)
+
+
+@pytest.mark.parametrize(("value_of_time", "winner"), [(0, 2), (1, 1)])
+def test_a_late_bid_of_a_free_node_beats_a_cheaper_queue_unless_time_is_priced(value_of_time, winner) -> None:
+    play = Play(asked=(1, 2))
+    play.state.bidders.announce = announce(worth_micro_per_s=value_of_time)
+    bid_for_queue(play, 1, 100, 3_600_000)
+    play.until(3_000)
+    bid_for_queue(play, 2, 200, 0)
+    assert play.awarded() == [winner]
+
+
+def test_an_upload_to_a_queue_lasts_until_it_stalls() -> None:
+    play = Play(asked=(1,))
+    play.state.bidders.announce = announce(data_mb=100)
+    bid_for_queue(play, 1, 100, 86_400_000)
+    play.tell(play.state.on_order_fetched, node(1), 0)
+    for minute in range(1, 301):
+        play.until(60_000 * minute)
+        play.tell(play.state.record_upload, node(1), play.now_ms)
+    assert play.state.open_awards == 1
+    assert play.state.last_slot > 1_000 + play.now_ms // 400
+    play.until(play.now_ms + 100_000)
+    assert play.state.timed_out_winners == (node(1),)
+
+
+def test_an_auction_that_64_later_jobs_have_overtaken_ends_without_a_transaction() -> None:
+    play = Play(asked=(1,))
+    bid_for_queue(play, 1, 100, 0)
+    play.look(newest=64)
+    assert play.state.outcome is None
+    for _ in range(3):
+        play.look(newest=65)
+    assert play.state.outcome.is_overtaken

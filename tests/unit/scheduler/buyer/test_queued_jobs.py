@@ -1,0 +1,277 @@
+"""A buyer on a members' network, whose providers are busy, paused or switched off."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import replace
+
+import pytest
+import trio
+from msgspec import structs
+
+from cyxnode.protocol.errors import LocalError
+from cyxnode.protocol.evidence.ranking import audit
+from cyxnode.protocol.messages.queue import QueueBid
+from cyxnode.protocol.messages.trade import Bid
+from cyxnode.scheduler.buyer import providers
+from cyxnode.scheduler.buyer.capacity import NoNodeFits
+from cyxnode.scheduler.buyer.log.delays import NO_PROVIDER
+from cyxnode.scheduler.buyer.log.job_log import read_job_log, read_job_logs
+from cyxnode.scheduler.buyer.log.phases import JobPhase
+from cyxnode.scheduler.buyer.purchase import purchase
+from cyxnode.scheduler.wire.wire import Wire
+from laptop_world import MACHINE, open_laptop
+from node_world import add_nodes, wish
+
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+STEPS_PER_S = 20
+
+
+def job(seconds=5, **terms):
+    return wish(STEPS_PER_S * seconds).with_terms(no_jury=True, **terms)
+
+
+def pause(peer):
+    slots = [slot.name for slot in peer.compute.slots]
+    peer.node.pause(dict.fromkeys(slots, "a game"), slots)
+
+
+async def detach(laptop, request):
+    laptop.submit(request, detach=True)
+    return await laptop.result()
+
+
+async def detach_together(laptop, requests):
+    """Submit the requests concurrently from one process, and return all job logs, the oldest first."""
+
+    async def submit(service, request):
+        with service.running(None) as run:
+            await run.run(await service.priced(request), detach=True)
+
+    async def submit_all(service, run):
+        async with trio.open_nursery() as nursery:
+            for request in requests:
+                nursery.start_soon(submit, service, request)
+
+    laptop._start(submit_all)
+    assert await laptop.result() is None
+    return list(read_job_logs(laptop.peer.journal, 100))[::-1]
+
+
+async def test_a_detached_job_reports_its_place_and_runs_without_its_buyer():
+    async with open_laptop(1, private=True) as laptop:
+        assert (await detach(laptop, job(100))).delay is None
+        delay = (await detach(laptop, job())).delay
+        assert (delay.state, delay.position) == ("queued", 1)
+        assert 70_000 < delay.starts_at_ms - delay.heard_at_ms < 130_000
+        assert laptop.told.delay == delay
+        assert [stage.delay.position for stage in laptop.stages if stage.name == "queued"] == [1]
+        await laptop.settled()
+        laptop.resume()
+        result = await laptop.result()
+        assert (result.phase, result.delay) == (JobPhase.SETTLED, None)
+
+
+async def test_twenty_concurrent_jobs_spread_over_two_nodes_in_their_order():
+    async with open_laptop(1, private=True) as laptop:
+        await add_nodes(laptop.world, 1, replace(MACHINE, rate=2 * MACHINE.rate))
+        job_logs = await detach_together(laptop, [job(300)] * 20)
+        assert sorted(Counter(job_log.bound.worker for job_log in job_logs).values()) == [10, 10]
+        for peer in laptop.world.peers:
+            delays = [job_log.delay for job_log in job_logs if job_log.bound.worker == peer.node_id]
+            assert [delay.position if delay else 0 for delay in delays] == list(range(10))
+        audits = [audit(log.evidence["award"], log.jobs[0].genesis, log.jobs[0].program) for log in job_logs]
+        assert {(award.place, award.fault) for award in audits} == {(0, ""), (1, "")}
+
+
+async def test_a_node_that_always_bids_an_immediate_start_does_not_get_the_sweep(monkeypatch):
+
+    seal = Wire.seal
+    async with open_laptop(1, private=True) as laptop:
+        liar = laptop.world.peers[0].node_id
+
+        def seal_with_lies(wire, message):
+            lies = {Bid: {"starts_in_ms": 0}, QueueBid: {"position": 0}}.get(type(message), {})
+            return seal(wire, structs.replace(message, **lies) if wire.me == liar else message)
+
+        monkeypatch.setattr(Wire, "seal", seal_with_lies)
+        await add_nodes(laptop.world, 1, replace(MACHINE, rate=2 * MACHINE.rate))
+        job_logs = await detach_together(laptop, [job(300)] * 7)
+        assert sum(job_log.bound.worker == liar for job_log in job_logs) == 4
+
+
+async def test_a_queued_job_outlives_more_than_64_later_jobs():
+    async with open_laptop(1, private=True) as laptop:
+        (peer,) = laptop.world.peers
+        pause(peer)
+        await detach(laptop, job())
+        laptop.peer.journal.put(b"sale/number", (70).to_bytes(8, "big"))
+        await detach(laptop, job())
+        peer.node.pause({}, ())
+        laptop._start(lambda service, run: run.resume(read_job_log(laptop.peer.journal, 1)))
+        result = await laptop.result()
+        assert result.phase is JobPhase.SETTLED
+        assert result.money.cost_micro_cyx == read_job_log(laptop.peer.journal, 1).bound.price
+
+
+async def test_a_queued_or_paused_job_is_never_called_silent_or_late():
+    async with open_laptop(1, private=True) as laptop:
+        (peer,) = laptop.world.peers
+        pause(peer)
+        laptop.submit(job(20, replace_after_s=30))
+        await trio.sleep(300)
+        peer.node.pause({}, ())
+        await laptop.reaches("running")
+        await trio.sleep(5)
+        pause(peer)
+        await add_nodes(laptop.world, 1, MACHINE)
+        await trio.sleep(300)
+        assert (laptop.told.delay.state, laptop.told.delay.reason) == ("paused", "a game")
+        peer.node.pause({}, ())
+        assert (await laptop.result()).phase is JobPhase.SETTLED
+        assert not laptop.heard("waiting for worker") + laptop.heard("notice")
+
+
+async def test_a_followed_job_moves_to_a_node_that_is_free(monkeypatch):
+    for module in (providers, purchase):
+        monkeypatch.setattr(module, "MOVE_GAIN_MS", 30_000)
+    async with open_laptop(1, private=True) as laptop:
+        await detach(laptop, job(600))
+        laptop.submit(job())
+        await laptop.reaches("queued")
+        await add_nodes(laptop.world, 1, MACHINE)
+        result = await laptop.result()
+        assert laptop.worker() is laptop.world.peers[1]
+        assert result.money.cost_micro_cyx == laptop.told.bound.price
+
+
+async def test_a_silent_worker_gets_notice_only_once_another_can_start():
+    async with open_laptop(2, private=True) as laptop:
+        first, second = laptop.world.peers
+        pause(second)
+        laptop.submit(job(20, replace_after_s=30))
+        await laptop.reaches("started")
+        laptop.world.kill(first)
+        await laptop.reaches("waiting for worker")
+        assert not laptop.heard("notice")
+        second.node.pause({}, ())
+        assert (await laptop.result()).phase is JobPhase.SETTLED
+
+
+@pytest.mark.parametrize("is_worker_online", [True, False])
+async def test_cancelling_a_queued_job_is_immediate_and_free(is_worker_online):
+    async with open_laptop(1, private=True) as laptop:
+        (peer,) = laptop.world.peers
+        pause(peer)
+        await detach(laptop, job())
+        if not is_worker_online:
+            laptop.world.kill(peer)
+        began_s = trio.current_time()
+        laptop.resume(cancel=True)
+        result = await laptop.result()
+        assert trio.current_time() - began_s < (8 if is_worker_online else 16)
+        assert result.phase is JobPhase.CANCELLED
+        if not is_worker_online:
+            assert "its worker is offline" in result.reason
+            await laptop.world.start(peer)
+            await laptop.settled()
+        assert await laptop.spent() == 0
+
+
+@pytest.mark.parametrize(("ending", "code"), [("order", "ORDER"), ("gated", "GATED"), ("evicted", "PASSED OVER")])
+async def test_a_returning_buyer_learns_why_its_queued_job_was_closed(ending, code):
+    async with open_laptop(1, private=True) as laptop:
+        (peer,) = laptop.world.peers
+        pause(peer)
+        await detach(laptop, job())
+        assert peer.node.queued.close(laptop.told.job, ending, "the worker's explanation")
+        await laptop.settled()
+        await trio.sleep(10)
+        laptop.resume()
+        result = await laptop.result()
+        assert "closed the job free of charge: the worker's explanation" in result.reason
+        assert laptop.told.unsold_reasons == (code,)
+        assert await laptop.spent() == 0
+
+
+async def test_wait_cancels_a_queued_job_and_spares_one_that_runs():
+    async with open_laptop(1, private=True) as laptop:
+        await detach(laptop, job(60))
+        result = await detach(laptop, job(wait_s=20))
+        assert (result.phase, result.money.cost_micro_cyx) == (JobPhase.CANCELLED, 0)
+        assert "did not start within 20 s" in result.reason
+        assert "still queued (position 1" in result.reason
+        assert (await detach(laptop, job(60, wait_s=50))).delay is None
+        laptop.resume()
+        assert (await laptop.result()).phase is JobPhase.SETTLED
+
+
+async def test_only_a_patient_job_waits_for_a_provider():
+    async with open_laptop(0, private=True) as laptop:
+        assert (await detach(laptop, job())).field == "budget"
+        error = await detach(laptop, job(wait_s=30))
+        assert error.field == "wait"
+        assert "no provider is online" in error.message
+        laptop.submit(job(waits_for_provider=True))
+        await trio.sleep(100)
+        await add_nodes(laptop.world, 1, MACHINE)
+        assert (await laptop.result()).phase is JobPhase.SETTLED
+
+
+async def test_a_job_waits_for_a_provider_that_has_just_lost_power():
+    async with open_laptop(1, private=True) as laptop:
+        (peer,) = laptop.world.peers
+        laptop.submit(job(waits_for_provider=True), detach=True)
+        await laptop.reaches("submitted")
+        laptop.world.kill(peer)
+        await laptop.reaches(NO_PROVIDER)
+        await trio.sleep(100)
+        await laptop.world.start(peer)
+        assert (await laptop.result()).phase is JobPhase.RUNNING
+
+
+async def test_a_job_fails_at_once_only_if_it_fits_no_member():
+    async with open_laptop(1, private=True) as laptop:
+        await add_nodes(laptop.world, 1, replace(MACHINE, memory_mb=64_000))
+        small, large = laptop.world.peers
+        await trio.sleep(5)
+        laptop.world.kill(large)
+        await trio.sleep(400)
+        too_large = job(waits_for_provider=True).with_size(memory_mb=100_000)
+        assert isinstance(await detach(laptop, too_large), NoNodeFits)
+        error = await detach(laptop, job().with_size(memory_mb=32_000))
+        assert error.message == "no provider that can take the job is online (offline: node1)"
+        laptop.world.kill(small)
+        await trio.sleep(400)
+        error = await detach(laptop, too_large)
+        assert isinstance(error, LocalError)
+        assert "the largest had 64,000 MB" in error.message
+        laptop.submit(too_large.with_size(memory_mb=32_000))
+        await trio.sleep(30)
+        await laptop.world.start(large)
+        assert (await laptop.result()).phase is JobPhase.SETTLED
+
+
+async def test_a_busy_juror_counts_and_the_buyer_hears_of_a_paused_one():
+    async with open_laptop(2, replace(MACHINE, gpu=True), private=True) as laptop:
+        await detach_together(laptop, [job(300)] * 2)
+        await detach(laptop, wish())
+        assert laptop.told.min_jury == 1
+        pause(laptop.world.peers[0])
+        await trio.sleep(40)
+        await detach(laptop, wish())
+        assert "1 provider is paused or short of free memory" in laptop.heard("not verified")[-1]
+
+
+async def test_the_estimated_start_follows_the_queue():
+    async with open_laptop(1, private=True) as laptop:
+
+        async def estimate():
+            laptop._start(lambda service, run: service.providers.starts_in_s(job()))
+            return await laptop.result()
+
+        assert await estimate() == 0
+        await detach_together(laptop, [job(300)] * 2)
+        assert 550 < await estimate() < 700
+        pause(laptop.world.peers[0])
+        assert await estimate() is None
