@@ -152,16 +152,18 @@ class BidBook:
         self.reading.discard(node)
         if (entry := self.bids.get(node)) is not None:
             entry.checked_ms = now_ms
-            entry.rejection = _rejection_reason(self.announce, entry.bid.message, purse, self.config)
+            entry.rejection = _rejection_reason(self.announce, entry, purse, self.config)
 
 
-def _rejection_reason(announce: Announce, bid: Bid, purse: Purse | None, config: Config) -> str:
+def _rejection_reason(announce: Announce, entry: BidEntry, purse: Purse | None, config: Config) -> str:
     """Return why the chain contradicts a bid, or an empty string. Only errors in the bidder's favour count."""
     if purse is None:
         return "it has no escrow account on the chain"
+    bid = entry.bid.message
     true_cost = cost(announce, replace(bid, done=purse.done, failed=purse.failed))
     if true_cost > cost(announce, bid) or (bid.done and not purse.done):
         return "its on-chain job history is worse than its bid states"
-    if max(0, purse.free_stake) < min_deposit(announce.kind, terms_of(announce, bid, 0), config):
+    returning_stake = 0 if entry.queue_bid is None else purse.at_risk  # Open claims are paid by the job's turn.
+    if max(0, purse.free_stake + returning_stake) < min_deposit(announce.kind, terms_of(announce, bid, 0), config):
         return "its free stake does not cover a claim's deposit"
     return ""

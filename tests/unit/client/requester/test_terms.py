@@ -106,7 +106,7 @@ def test_an_unclear_no_jury_is_refused(terms):
         ("--wait 10m JOB", "", 600),
         ("JOB --wait=2d", 'wait = "1h"', 172_800),
         ("--wait JOB", 'wait = "1h"', 3_600),
-        ("JOB --wait", "wait = 0\nwait += 1", 0),
+        ("JOB --wait", "wait = 0\nstop = wait > 3\nassert not stop", 0),
     ],
 )
 def test_wait_is_a_duration_and_its_former_uses_still_work(tmp_path, arguments, line, wait_s):

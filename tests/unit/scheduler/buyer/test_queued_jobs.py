@@ -23,7 +23,6 @@ from cyxnode.scheduler.wire.wire import Wire
 from laptop_world import MACHINE, open_laptop
 from node_world import add_nodes, wish
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
 STEPS_PER_S = 20
 
 
@@ -58,7 +57,7 @@ async def detach_together(laptop, requests):
     return list(read_job_logs(laptop.peer.journal, 100))[::-1]
 
 
-async def test_a_detached_job_reports_its_place_and_runs_without_its_buyer():
+async def test_a_detached_job_reports_its_place_and_runs_without_its_buyer(autojump_clock):
     async with open_laptop(1, private=True) as laptop:
         assert (await detach(laptop, job(100))).delay is None
         delay = (await detach(laptop, job())).delay
@@ -72,7 +71,7 @@ async def test_a_detached_job_reports_its_place_and_runs_without_its_buyer():
         assert (result.phase, result.delay) == (JobPhase.SETTLED, None)
 
 
-async def test_twenty_concurrent_jobs_spread_over_two_nodes_in_their_order():
+async def test_twenty_concurrent_jobs_spread_over_two_nodes_in_their_order(autojump_clock):
     async with open_laptop(1, private=True) as laptop:
         await add_nodes(laptop.world, 1, replace(MACHINE, rate=2 * MACHINE.rate))
         job_logs = await detach_together(laptop, [job(300)] * 20)
@@ -84,7 +83,7 @@ async def test_twenty_concurrent_jobs_spread_over_two_nodes_in_their_order():
         assert {(award.place, award.fault) for award in audits} == {(0, ""), (1, "")}
 
 
-async def test_a_node_that_always_bids_an_immediate_start_does_not_get_the_sweep(monkeypatch):
+async def test_a_node_that_always_bids_an_immediate_start_does_not_get_the_sweep(autojump_clock, monkeypatch):
 
     seal = Wire.seal
     async with open_laptop(1, private=True) as laptop:
@@ -100,7 +99,7 @@ async def test_a_node_that_always_bids_an_immediate_start_does_not_get_the_sweep
         assert sum(job_log.bound.worker == liar for job_log in job_logs) == 4
 
 
-async def test_a_queued_job_outlives_more_than_64_later_jobs():
+async def test_a_queued_job_outlives_more_than_64_later_jobs(autojump_clock):
     async with open_laptop(1, private=True) as laptop:
         (peer,) = laptop.world.peers
         pause(peer)
@@ -114,7 +113,7 @@ async def test_a_queued_job_outlives_more_than_64_later_jobs():
         assert result.money.cost_micro_cyx == read_job_log(laptop.peer.journal, 1).bound.price
 
 
-async def test_a_queued_or_paused_job_is_never_called_silent_or_late():
+async def test_a_queued_or_paused_job_is_never_called_silent_or_late(autojump_clock):
     async with open_laptop(1, private=True) as laptop:
         (peer,) = laptop.world.peers
         pause(peer)
@@ -132,7 +131,7 @@ async def test_a_queued_or_paused_job_is_never_called_silent_or_late():
         assert not laptop.heard("waiting for worker") + laptop.heard("notice")
 
 
-async def test_a_followed_job_moves_to_a_node_that_is_free(monkeypatch):
+async def test_a_followed_job_moves_to_a_node_that_is_free(autojump_clock, monkeypatch):
     for module in (providers, purchase):
         monkeypatch.setattr(module, "MOVE_GAIN_MS", 30_000)
     async with open_laptop(1, private=True) as laptop:
@@ -145,7 +144,7 @@ async def test_a_followed_job_moves_to_a_node_that_is_free(monkeypatch):
         assert result.money.cost_micro_cyx == laptop.told.bound.price
 
 
-async def test_a_silent_worker_gets_notice_only_once_another_can_start():
+async def test_a_silent_worker_gets_notice_only_once_another_can_start(autojump_clock):
     async with open_laptop(2, private=True) as laptop:
         first, second = laptop.world.peers
         pause(second)
@@ -159,7 +158,7 @@ async def test_a_silent_worker_gets_notice_only_once_another_can_start():
 
 
 @pytest.mark.parametrize("is_worker_online", [True, False])
-async def test_cancelling_a_queued_job_is_immediate_and_free(is_worker_online):
+async def test_cancelling_a_queued_job_is_immediate_and_free(autojump_clock, is_worker_online):
     async with open_laptop(1, private=True) as laptop:
         (peer,) = laptop.world.peers
         pause(peer)
@@ -179,7 +178,7 @@ async def test_cancelling_a_queued_job_is_immediate_and_free(is_worker_online):
 
 
 @pytest.mark.parametrize(("ending", "code"), [("order", "ORDER"), ("gated", "GATED"), ("evicted", "PASSED OVER")])
-async def test_a_returning_buyer_learns_why_its_queued_job_was_closed(ending, code):
+async def test_a_returning_buyer_learns_why_its_queued_job_was_closed(autojump_clock, ending, code):
     async with open_laptop(1, private=True) as laptop:
         (peer,) = laptop.world.peers
         pause(peer)
@@ -194,7 +193,7 @@ async def test_a_returning_buyer_learns_why_its_queued_job_was_closed(ending, co
         assert await laptop.spent() == 0
 
 
-async def test_wait_cancels_a_queued_job_and_spares_one_that_runs():
+async def test_wait_cancels_a_queued_job_and_spares_one_that_runs(autojump_clock):
     async with open_laptop(1, private=True) as laptop:
         await detach(laptop, job(60))
         result = await detach(laptop, job(wait_s=20))
@@ -206,7 +205,7 @@ async def test_wait_cancels_a_queued_job_and_spares_one_that_runs():
         assert (await laptop.result()).phase is JobPhase.SETTLED
 
 
-async def test_only_a_patient_job_waits_for_a_provider():
+async def test_only_a_patient_job_waits_for_a_provider(autojump_clock):
     async with open_laptop(0, private=True) as laptop:
         assert (await detach(laptop, job())).field == "budget"
         error = await detach(laptop, job(wait_s=30))
@@ -218,7 +217,7 @@ async def test_only_a_patient_job_waits_for_a_provider():
         assert (await laptop.result()).phase is JobPhase.SETTLED
 
 
-async def test_a_job_waits_for_a_provider_that_has_just_lost_power():
+async def test_a_job_waits_for_a_provider_that_has_just_lost_power(autojump_clock):
     async with open_laptop(1, private=True) as laptop:
         (peer,) = laptop.world.peers
         laptop.submit(job(waits_for_provider=True), detach=True)
@@ -230,7 +229,7 @@ async def test_a_job_waits_for_a_provider_that_has_just_lost_power():
         assert (await laptop.result()).phase is JobPhase.RUNNING
 
 
-async def test_a_job_fails_at_once_only_if_it_fits_no_member():
+async def test_a_job_fails_at_once_only_if_it_fits_no_member(autojump_clock):
     async with open_laptop(1, private=True) as laptop:
         await add_nodes(laptop.world, 1, replace(MACHINE, memory_mb=64_000))
         small, large = laptop.world.peers
@@ -252,7 +251,7 @@ async def test_a_job_fails_at_once_only_if_it_fits_no_member():
         assert (await laptop.result()).phase is JobPhase.SETTLED
 
 
-async def test_a_busy_juror_counts_and_the_buyer_hears_of_a_paused_one():
+async def test_a_busy_juror_counts_and_the_buyer_hears_of_a_paused_one(autojump_clock):
     async with open_laptop(2, replace(MACHINE, gpu=True), private=True) as laptop:
         await detach_together(laptop, [job(300)] * 2)
         await detach(laptop, wish())
@@ -263,7 +262,7 @@ async def test_a_busy_juror_counts_and_the_buyer_hears_of_a_paused_one():
         assert "1 provider is paused or short of free memory" in laptop.heard("not verified")[-1]
 
 
-async def test_the_estimated_start_follows_the_queue():
+async def test_the_estimated_start_follows_the_queue(autojump_clock):
     async with open_laptop(1, private=True) as laptop:
 
         async def estimate():
