@@ -8,8 +8,8 @@ process can resume the job at any point.
 from __future__ import annotations
 
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, nullcontext
+from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from itertools import count
 
@@ -40,7 +40,7 @@ from .log.phases import JobPhase
 from .log.waits import STOPPED, WAIT_OVER, Wait
 from .metrics_reader import MetricsReader
 from .named_nodes import absence_text
-from .patience import TIMED_OUT, is_patient, timeout_error, wait_until_overdue
+from .patience import TIMED_OUT, is_patient, start_limit
 from .pausing import JobPaused as JobPaused
 from .pausing import ask_buyer, pause, wait_for_jurors_s
 from .plan import JobPlan, forget_plan, read_plan, write_plan
@@ -54,6 +54,7 @@ from .quote import Quote
 from .recorder import EarlyStopping, JobRecorder
 from .request import JobRequest, JobResult, Stage
 from .sale_turns import SaleTurns
+from .terms import JobTerms
 
 
 @dataclass(slots=True)
@@ -97,7 +98,7 @@ class JobRun:
         LocalError and chain errors can be raised before the announce. After it, only errors from which `resume` can
         continue are raised.
         """
-        async with self._start_limit(quote.request):
+        async with start_limit(quote.request.terms, self.recorder, self.purchases, self._time_out):
             turn = self.turns.turn(self.sales.party.programs, self._wait_scope)
             async with turn if self._seller.can_queue(quote) else nullcontext():
                 first_outcome = await self._place_and_offer(quote, results)
@@ -125,7 +126,8 @@ class JobRun:
         if (wait := job_log.wait) is not None and job_log.bound is not None and wait.stage != STOPPED:
             job_log.details.pop(wait.stage, None)  # This process shows the wait too, if it still lasts.
         purchase = await self._find_purchase()
-        async with self._start_limit(plan.request) if plan is not None else nullcontext():
+        terms = JobTerms() if plan is None else plan.request.terms
+        async with start_limit(terms, recorder, self.purchases, self._time_out):
             return await self._run_to_end(purchase)
 
     async def _find_purchase(self) -> Purchase | None:
@@ -188,24 +190,10 @@ class JobRun:
 
     # until the job runs ---------------------------------------------------------------------------------------------
 
-    @asynccontextmanager
-    async def _start_limit(self, request: JobRequest) -> AsyncIterator[None]:
-        """Enforce the job's `wait` while the context is open."""
-        if not request.terms.start_by_ms:
-            yield
-            return
-        async with plain_nursery() as nursery:
-            nursery.start_soon(self._cancel_if_overdue, request)
-            try:
-                yield
-            finally:
-                nursery.cancel_scope.cancel()
-
-    async def _cancel_if_overdue(self, request: JobRequest) -> None:
-        cause = await wait_until_overdue(self.recorder, self.purchases, request.terms.start_by_ms)
-        if cause and not self._seller.cancelled:
-            self.timeout = timeout_error(request.terms, cause)
-            self.recorder.observe(Stage(TIMED_OUT, self.recorder.clock.unix_ms(), cause))
+    async def _time_out(self, error: LocalError) -> None:
+        if not self._seller.cancelled:
+            self.timeout = error
+            self.recorder.observe(Stage(TIMED_OUT, self.recorder.clock.unix_ms(), error.message))
             await self.cancel()
 
     async def _hand_over(self, purchase: Purchase) -> None:
@@ -236,7 +224,7 @@ class JobRun:
             self.recorder.stage(NO_PROVIDER, f"{unsold.cause}, so the job waits")
             await trio.sleep(limits.PROVIDER_POLL_S)
             try:
-                await self.wait_for_provider(request, lambda obstacle: None)  # `_start_limit` ends this wait.
+                await self.wait_for_provider(request, lambda obstacle: None)  # `start_limit` ends this wait.
             except LocalError as error:
                 raise _CannotResume(str(error)) from None
         return is_busy or bool(self.providers.online(request))

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from dataclasses import replace
 
 import trio
@@ -12,6 +13,7 @@ from ...protocol.errors import LocalError, TransientError
 from ...protocol.limits.job import PROVIDER_POLL_S
 from ...protocol.ports.machine import Clock
 from ...protocol.ports.members import Members
+from ..wire.supervision import plain_nursery
 from .log.job_log import JobLog
 from .log.phases import JobPhase
 from .purchase.purchases import Purchases
@@ -39,7 +41,26 @@ def timeout_error(terms: JobTerms, cause: str) -> LocalError:
     return LocalError(message, field="wait", fix=_FIX)
 
 
-async def wait_until_overdue(recorder: JobRecorder, purchases: Purchases, deadline_ms: int) -> str:
+@asynccontextmanager
+async def start_limit(
+    terms: JobTerms, recorder: JobRecorder, purchases: Purchases, cancel: Callable[[LocalError], Awaitable[None]]
+) -> AsyncIterator[None]:
+    """Call `cancel` if the job misses its deadline while the context is open."""
+
+    async def cancel_if_overdue() -> None:
+        if cause := await _wait_until_overdue(recorder, purchases, terms.start_by_ms):
+            await cancel(timeout_error(terms, cause))
+
+    if not terms.start_by_ms:
+        yield
+        return
+    async with plain_nursery() as nursery:
+        nursery.start_soon(cancel_if_overdue)
+        yield
+        nursery.cancel_scope.cancel()
+
+
+async def _wait_until_overdue(recorder: JobRecorder, purchases: Purchases, deadline_ms: int) -> str:
     """Return what a job still waits for after its deadline, or an empty string once it has run."""
     clock = recorder.clock
     # Unlike a timer, the wall clock advances while the machine is suspended.

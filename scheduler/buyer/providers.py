@@ -21,7 +21,7 @@ from ..peers.service import PresenceService
 from ..wire.party import Party
 from .capacity import shortfall
 from .named_nodes import IDS_SHOWN_MAX
-from .queues import ask_queue, can_start_now, expected_wait_ms, own_backlogs_ms, remaining_slots
+from .queues import ask_queue, can_start_now, expected_wait_ms, own_backlogs_ms, remaining_slots, slot_count
 from .quote import Quote
 from .request import JobRequest
 
@@ -86,8 +86,8 @@ class Providers:
         offers = {node: offer for node, offer in self.last_offers().items() if self._is_away(request, node)}
         nodes = {node for node, offer in offers.items() if _may_take(request, node, offer)}
         for node, memory_mb in (await self._registered_mb(request, request.pool)).items():
-            is_news = node not in offers or offers[node].memory_mb < request.size.memory_mb
-            if is_news and memory_mb >= request.size.memory_mb:
+            is_offer_outdated = node not in offers or offers[node].memory_mb < request.size.memory_mb
+            if is_offer_outdated and memory_mb >= request.size.memory_mb:
                 nodes.add(node)
         if nodes:
             names = ", ".join(sorted({members.home_of(node) or base58(node)[:8] for node in nodes})[:IDS_SHOWN_MAX])
@@ -121,7 +121,7 @@ class Providers:
             if (queue := await ask_queue(wire, node)) is None:
                 waits_ms.append(max(0, offer.free_at_ms - wire.clock.unix_ms()))
             else:
-                waits_ms.append(expected_wait_ms(queue, wire.members.home_of(wire.me) or "", offer.free_at_ms))
+                waits_ms.append(expected_wait_ms(queue, wire.members.home_of(wire.me) or "", slot_count(offer)))
             if 0 in waits_ms:
                 nursery.cancel_scope.cancel()
 

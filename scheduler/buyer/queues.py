@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping
 from ...protocol.contract.accounts import Contract
 from ...protocol.errors import RemoteError, TransientError
 from ...protocol.limits.job import QUEUE_ASKED_S
+from ...protocol.limits.trade import QUEUE_LISTED_MAX
 from ...protocol.messages.presence import Capability
 from ...protocol.messages.queue import QueueList, QueueRequest
 from ...protocol.units import JobId, NodeId
@@ -25,7 +26,8 @@ async def ask_queue(wire: Wire, node: NodeId, job: JobId | None = None) -> Queue
 
 
 def slot_count(offer: Capability) -> int:
-    return max(1, sum(group.slots for group in offer.hardware if group.kind == offer.device))
+    slots = sum(group.slots for group in offer.hardware if group.kind == offer.device)
+    return min(max(1, slots), QUEUE_LISTED_MAX)
 
 
 async def can_start_now(presence: PresenceService, node: NodeId, slots: int) -> bool:
@@ -65,18 +67,20 @@ def own_backlogs_ms(
     return backlogs
 
 
-def expected_wait_ms(queue: QueueList, home: str, free_at_ms: int) -> int | None:
+def expected_wait_ms(queue: QueueList, home: str, slots: int) -> int | None:
     """Estimate the wait of a home's next job at a node, or return None if the node's pause has no known end.
 
-    Homes take turns, so the job passes those of a home that has many more. `free_at_ms` is the end of the whole queue.
+    Homes take turns, so the job passes those of a home that has many more.
     """
-    waiting = [entry for entry in queue.entries if entry.position]
-    turns = 1 + sum(entry.home == home for entry in waiting)
-    counts = Counter(entry.home for entry in queue.entries if entry.state == "running" and entry.home != home)
-    for entry in waiting:
+    if queue.paused and queue.resumes_at_ms is None:
+        return None
+    entries = [entry for entry in queue.entries if entry.slots or entry.position]
+    turns = 1 + sum(entry.home == home for entry in entries)
+    counts = Counter[str]()
+    free_at_ms = [queue.resumes_at_ms or 0] * slots
+    for entry in entries:
         counts[entry.home] += 1
-        if entry.starts_at_ms is None and queue.paused:
-            return None
-        if counts[entry.home] > turns and entry.starts_at_ms is not None:
-            return max(0, entry.starts_at_ms - queue.sent_at_ms)
-    return None if queue.paused and free_at_ms <= queue.sent_at_ms else max(0, free_at_ms - queue.sent_at_ms)
+        if entry.position and counts[entry.home] > turns:
+            break
+        free_at_ms += [entry.ends_at_ms or 0] * max(1, len(entry.slots))
+    return max(0, sorted(free_at_ms)[-slots] - queue.sent_at_ms)

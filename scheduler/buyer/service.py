@@ -246,9 +246,13 @@ class BuyerService:
         """Return `quote` with a minimum jury that suits the jurors currently online, unless it is decided."""
         if quote.has_decided_jury:
             return quote.with_jury(await self.juries.keep(quote.request, self.offers(quote.request)))
-        return quote.with_jury(
-            await self.juries.find(quote.request, self.offers(self._without_optional_jury(quote).request))
-        )
+        request = self._without_optional_jury(quote).request
+        workers = self.offers(request)
+        if self.party.wire.members.has_list:  # A paused worker leaves the registry, and a juror must not pass for it.
+            price_limit = quote.price_limit or self.quoted(request).price_limit
+            sellers = self.providers.online(request).items()
+            workers = {node: offer for node, offer in sellers if request.price_at(offer) <= price_limit} or workers
+        return quote.with_jury(await self.juries.find(quote.request, workers))
 
     def _without_optional_jury(self, quote: Quote) -> Quote:
         """Return `quote` without a jury if that is allowed, which lowers the uplink that a worker needs."""

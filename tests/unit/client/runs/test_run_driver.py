@@ -173,6 +173,35 @@ async def test_a_run_goes_on_without_a_job_that_stopped_after_a_failed_claim(aut
     )
 
 
+async def test_wait_limits_only_the_start_of_a_run_whose_jobs_share_one_queue(autojump_clock, tmp_path):
+    request = wish(400).with_terms(wait_s=10)
+    plan = plan_in_rounds([request, request], [request])
+    async with open_laptop(1, private=True) as laptop, open_server(laptop, tmp_path) as session:
+        outcome = await Driver(SessionHost(session)).start(plan)
+        assert [job.status for job in outcome.jobs] == ["settled"] * 3
+        await session.wait_until_handed_over(await session.submit(wish(20_000)))
+        with pytest.raises(ExecutionFailed, match="did not start within 10 s"):
+            await Driver(SessionHost(session)).start(plan)
+        with pytest.raises(LocalError, match="wait: the job did not start"):
+            await session.wait_until_handed_over(await session.submit(request))
+        assert len(await laptop.contracts()) == 1
+
+
+async def test_a_run_that_waits_for_a_provider_says_so_and_can_be_cancelled(autojump_clock, tmp_path):
+    stages = []
+
+    def cancel(stage):
+        stages.append(stage.name)
+        session.nursery.start_soon(driver.cancel)
+
+    async with open_laptop(0, private=True) as laptop, open_server(laptop, tmp_path) as session:
+        session.observe = cancel
+        driver = Driver(SessionHost(session))
+        with pytest.raises(RunCancelled):
+            await driver.start(RunPlan(wish().with_terms(wait_s=60)))
+    assert stages == ["awaiting provider"]
+
+
 def test_the_driver_imports_no_torch():
     program = "import sys, cyxnode.client.runs.driver; sys.exit('torch' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0

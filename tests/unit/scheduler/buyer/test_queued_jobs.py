@@ -272,5 +272,38 @@ async def test_the_estimated_start_follows_the_queue(autojump_clock):
         assert await estimate() == 0
         await detach_together(laptop, [job(300)] * 2)
         assert 550 < await estimate() < 700
+        laptop.peer = laptop.world.new_peer("friend")
+        assert 250 < await estimate() < 350, "another home passes the waiting job"
         pause(laptop.world.peers[0])
         assert await estimate() is None
+
+
+async def test_a_paused_gpu_gets_a_verified_job_if_the_only_juror_is_too_expensive_to_work(autojump_clock):
+    async with open_laptop(1, replace(MACHINE, gpu=True), private=True) as laptop:
+        await add_nodes(laptop.world, 1, replace(MACHINE, rate=10 * MACHINE.rate))
+        pause(laptop.world.peers[0])
+        await trio.sleep(40)
+        result = await detach(laptop, wish())
+        assert result.delay.reason == "a game"
+        assert result.verification.jury
+
+
+async def test_a_silent_worker_keeps_a_job_whose_claim_is_open(autojump_clock):
+    async with open_laptop(3, private=True) as laptop:
+        for peer in laptop.world.peers:
+            peer.compute.judge_s = 30
+        laptop.submit(wish().with_terms(replace_after_s=30))
+        await laptop.reaches("claimed")
+        laptop.world.kill(laptop.worker())
+        await laptop.reaches("waiting for worker")
+        assert not laptop.heard("notice")
+
+
+async def test_a_worker_with_slow_steps_is_not_replaced(autojump_clock):
+    async with open_laptop(2, private=True) as laptop:
+        laptop.submit(job(30))
+        await laptop.reaches("started")
+        await trio.sleep(2)
+        laptop.worker().compute.unit_s *= 15
+        assert (await laptop.result()).phase is JobPhase.SETTLED
+        assert not laptop.heard("notice") + laptop.heard("waiting for worker")
