@@ -142,7 +142,12 @@ class SimulatedWork:
             evaluates = eval_steps and ((first + done_count) % eval_steps == 0 or first + done_count == self.spec.steps)
             await emit(
                 BatchDone(
-                    first + done_count, 0, (5,), 1, 1, (validation_at(first + done_count),) if evaluates else None
+                    first + done_count,
+                    0,
+                    (5,),
+                    max(1, round(MICRO * self.unit_s)),
+                    1,
+                    (validation_at(first + done_count),) if evaluates else None,
                 )
             )
         if done_count == last < total:

@@ -9,6 +9,7 @@ import pytest
 import trio
 from msgspec import structs
 
+from cyxnode.executor.inprocess.simulated import SimulatedWork
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.evidence.ranking import audit
 from cyxnode.protocol.messages.queue import QueueBid
@@ -140,6 +141,7 @@ async def test_a_followed_job_moves_to_a_node_that_is_free(autojump_clock, monke
         await laptop.reaches("queued")
         await add_nodes(laptop.world, 1, MACHINE)
         result = await laptop.result()
+        assert laptop.heard("left") == ["another worker is free, and would finish sooner"]
         assert laptop.worker() is laptop.world.peers[1]
         assert result.money.cost_micro_cyx == laptop.told.bound.price
 
@@ -299,11 +301,15 @@ async def test_a_silent_worker_keeps_a_job_whose_claim_is_open(autojump_clock):
         assert not laptop.heard("notice")
 
 
-async def test_a_worker_with_slow_steps_is_not_replaced(autojump_clock):
+async def test_a_worker_with_slow_steps_is_not_replaced(autojump_clock, monkeypatch):
+    compute = SimulatedWork._compute
+
+    async def compute_slowly(work, units, done_count):
+        await trio.sleep(20)
+        return await compute(work, min(units, 5), done_count)
+
+    monkeypatch.setattr(SimulatedWork, "_compute", compute_slowly)
     async with open_laptop(2, private=True) as laptop:
-        laptop.submit(job(30))
-        await laptop.reaches("started")
-        await trio.sleep(2)
-        laptop.worker().compute.unit_s *= 15
+        laptop.submit(job())
         assert (await laptop.result()).phase is JobPhase.SETTLED
         assert not laptop.heard("notice") + laptop.heard("waiting for worker")
