@@ -109,7 +109,7 @@ def test_show_prints_the_new_addresses(command, network, outdated):
 def test_status_asks_the_members_that_it_has_listed_and_dials_the_new_bootstrap_address(
     command, network, outdated, monkeypatch
 ):
-    monkeypatch.setattr("cyxnode.dashboard.survey.SURVEY_TIMEOUT_S", HANG_S)
+    monkeypatch.setattr("cyxnode.client.network.survey.SURVEY_TIMEOUT_S", HANG_S)
     monkeypatch.setattr("cyxnode.dashboard.network.CHAIN_TIMEOUT_S", HANG_S)
     now_ms = SystemClock().unix_ms()
     seen = KnownMember(node=MEMBER.node_id, last_seen_ms=now_ms, addresses=network.member)
