@@ -138,6 +138,8 @@ format: $(READY)
 	$(BIN)/ruff check --fix .
 
 bench: export CYXNODE_UPNP = 0
+bench: export DBUS_SYSTEM_BUS_ADDRESS = unix:path=/nonexistent
+bench: export DBUS_SESSION_BUS_ADDRESS = unix:path=/nonexistent
 bench: $(READY) $(RAY_READY) mock-cuda
 	@missed=; for script in benchmarks/*.py; do \
 		echo "== $$script"; $(BIN)/python "$$script" || missed="$$missed $$script"; done; \

@@ -30,6 +30,7 @@ IDLE_CHECK_S = 5.0
 # The machine counts as in use when other programs take this share of one core, or of a GPU.
 CORES_USED = 0.25
 GPU_USED = 0.1
+UNKNOWN_GPU_LOAD = "the driver does not report who uses the GPU (fix: `up --reset` without --when-idle)"
 USED_CHECKS = 3  # The usage must last for this many consecutive checks, so that brief spikes are ignored.
 
 
@@ -186,7 +187,7 @@ class IdleRule(Rule):
             self._used_checks = 0
             self._in_use &= now_s - self._used_s < self.idle_s
         if gpu is None and self._in_use:
-            return [StopReason("the GPU load of other programs cannot be read (--when-idle)")]
+            return [StopReason(UNKNOWN_GPU_LOAD)]
         return [StopReason(f"waiting until nobody has used this machine for {self.idle_s / 60:g} min")] * self._in_use
 
 
@@ -213,17 +214,9 @@ def rules_for(config: OwnerConfig, folder: Path, slots: Sequence[DeviceSlot], se
     if config.max_memory is not None:
         rules.append(MemoryRule(config.max_memory))
     if config.when_idle is not None:
-        rules.append(IdleRule(60 * config.when_idle, _usage_reader(local)))
+        read_gpus = partial(used_by_others, required=[slot.gpu_id for slot in local if slot.kind == "cuda"])
+        rules.append(IdleRule(60 * config.when_idle, ForeignUsage(read_gpus).look))
     return rules
-
-
-def _usage_reader(slots: Sequence[DeviceSlot]) -> Callable[[], Usage]:
-    """Return a reader of other programs' load. Raises LocalError if a game on one of our GPUs would go unnoticed."""
-    usage = ForeignUsage(partial(used_by_others, required=[slot.gpu_id for slot in slots if slot.kind == "cuda"]))
-    if usage.look().card is None:
-        fix = "leave out --when-idle (`up --reset` forgets it), and use --hours or `cyxnode pause`"
-        raise LocalError("NVML does not report which programs use the GPU", field="when-idle", fix=fix)
-    return usage.look
 
 
 def _sensor_readers(
