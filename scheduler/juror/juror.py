@@ -75,11 +75,8 @@ class Juror:
         return [verification for verification in self.verifications.values() if not verification.postponement.obstacle]
 
     def needs_device(self) -> bool:
-        """Return whether a verification is computing, or waits for memory that the node's own jobs hold."""
-        return any(
-            verification.postponement.reason or (verification.turns is not None and verification.turns.is_computing)
-            for verification in self.active_verifications()
-        )
+        """Return whether the node's next job should wait for a verification."""
+        return any(verification.needs_device for verification in self.active_verifications())
 
     def _why_postponed(self, worker: NodeId) -> str:
         """Return why a worker's claims wait, or an empty string. One postponed claim holds up its others."""

@@ -26,7 +26,7 @@ class ComputingTurns:
         self._limiter = limiter
         self._paid_s = paid_s
         self._remaining_s = paid_s
-        self._has_turn = False
+        self.has_turn = False
         self._turn = trio.CancelScope()
         self._waited_s = 0.0
         self._downloads: trio.Nursery | None = None
@@ -34,7 +34,7 @@ class ComputingTurns:
 
     @property
     def is_computing(self) -> bool:
-        return self._has_turn and self._pending is None
+        return self.has_turn and self._pending is None
 
     async def run(self, compute: Callable[[], Awaitable[T]]) -> T | None:
         """Run `compute` and return its result, or None if the paid time runs out."""
@@ -46,11 +46,11 @@ class ComputingTurns:
                 self._waited_s = 0.0
                 async with self._limiter:
                     with trio.move_on_after(max(0.0, self._remaining_s)) as self._turn:
-                        self._has_turn = True
+                        self.has_turn = True
                         try:
                             result = await compute()
                         finally:
-                            self._has_turn = False
+                            self.has_turn = False
                 if result is not None or self._pending is None:
                     break
                 await self._pending.wait()

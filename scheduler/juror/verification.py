@@ -73,6 +73,13 @@ class Verification:
         return self.contract.job
 
     @property
+    def needs_device(self) -> bool:
+        """Whether it computes, waits for memory, or fills the device while its process waits for a download."""
+        if self.turns is None or not self.turns.has_turn:
+            return bool(self.postponement.reason)
+        return self.turns.is_computing or not self.postponement.capacity.has_free_memory(self.contract.terms)
+
+    @property
     def _open_claim(self) -> OpenClaim:
         assert self.contract.claim is not None
         return self.contract.claim
