@@ -11,6 +11,7 @@ import math
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import count
 
 import trio
@@ -254,6 +255,8 @@ class JobRun:
                     )
                 if reason := await self._final_decline(current.contract, outcome):
                     return await self._ending.end_early(self._plan, "unsold", reason)
+                if self._was_evicted and not await self._has_successor(current.contract):
+                    return await self._end_unsold(Unsold("none that fits it is online"))
                 current = None
         except ContractUndone as error:
             if isinstance(current, Purchase) and current.work is not None:
@@ -330,13 +333,16 @@ class JobRun:
     def _has_paid_work(self) -> bool:
         return self._plan is not None and bool(self._ending.receipts.before(self._plan.request.order.before))
 
+    async def _has_successor(self, contract: Contract) -> bool:
+        return self._plan is None or await self.has_other_worker(self._plan.request, contract.worker)
+
     async def _final_decline(self, contract: Contract, outcome: Unfinished) -> str:
         """Return why a job ends that its only possible worker has closed in its queue, or else an empty string."""
         plan = self._plan
         decline = late_decline(contract, outcome)
         if decline is None or plan is None or plan.failed_contracts or self._has_paid_work:
             return ""
-        if await self.has_other_worker(plan.request, contract.worker):
+        if await self._has_successor(contract):
             return ""
         fix = decline_text(decline.code, decline.hint).buyer if decline.code else "submit it again later"
         return with_fix(f"its worker closed the job free of charge: {outcome.cause}", fix)
@@ -452,8 +458,7 @@ class JobRun:
         return outcome
 
     def _follow(self, contract: Contract) -> Purchase:
-        async def has_other_worker() -> bool:
-            return self._plan is None or await self.has_other_worker(self._plan.request, contract.worker)
+        has_other_worker = partial(self._has_successor, contract)
 
         async def has_jurors() -> bool:
             return self._plan is None or await self.has_jurors(self._plan.request, contract.worker)

@@ -313,3 +313,16 @@ async def test_a_worker_with_slow_steps_is_not_replaced(autojump_clock, monkeypa
         laptop.submit(job())
         assert (await laptop.result()).phase is JobPhase.SETTLED
         assert not laptop.heard("notice") + laptop.heard("waiting for worker")
+
+
+async def test_an_evicted_job_without_another_provider_stops_without_an_auction(autojump_clock):
+    async with open_laptop(1, private=True) as laptop:
+        await detach(laptop, job(100))
+        await trio.sleep(20)
+        laptop.worker().node.worker.evict(laptop.told.job)
+        await laptop.settled()
+        laptop.resume()
+        error = await laptop.result()
+        assert "done and paid: the worker's owner evicted the job" in error.message
+        assert "job cancel" in error.fix
+        assert len(laptop.told.jobs) == 1
