@@ -35,6 +35,7 @@ RECORDS = (
     "PaidUnits",
     "FailedClaim",
     "AcceptedWork",
+    "Delay",
 )
 # AsyncClient's methods are Client's, and those of the others are for internal use.
 WITHOUT_METHODS = {"AsyncClient", "Job", "PredictJob", "Recipe"}
