@@ -21,6 +21,7 @@ from .world.world import World
 COUNTS = ("jobs", "completed", "verified", "accepted", "false_verified", "false_unverified", "failed_claims")
 UNEXPLAINED = "unexplained"
 CAUSES_BY_PHRASE = {
+    "evicted": "it was evicted, and no other worker took it",
     "no provider is online": "no provider was reachable",
     " busy": "the providers were busy",
     "short of jurors": "too few jurors were online",

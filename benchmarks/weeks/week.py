@@ -48,6 +48,7 @@ async def _main(
     registration_s = REGISTRATION_S if real_intervals else LONG_REGISTRATION_S
     waits = Waits(check_in=1_000 * registration_s // SLOT_MS)
     async with open_world(Plan(seed, private=True, real_jobs=1.0), OnDemandChain(seed), waits) as world:
+        world.network.traffic = lambda *message: None  # No figure needs the hash of all messages.
         lines = Lines(world)
         pcs = add_pcs(world, lines)
         laptops = _add_laptops(world, submissions)

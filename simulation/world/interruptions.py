@@ -101,7 +101,8 @@ class InterruptedJob:
             await trio.sleep(self.interruption.lasts_s)
             await self.world.open_requester(self.buyer, self.observe)
             outcome = await self._run_attempt(resume, None)
-        for _ in range(RESUMES_MAX):
+        is_evicted = self.job.unattended is not None and self.job.unattended.is_evicted
+        for _ in range(0 if is_evicted else RESUMES_MAX):  # An evicted job is declined for a day.
             if isinstance(outcome, JobPaused | ResultUnavailable):
                 await trio.sleep(RESUME_AFTER_S)
                 outcome = await self._run_attempt(resume, None)
