@@ -190,7 +190,8 @@ class Trainer:
             leaves = log.resume(digests[:recovered_steps])
             yield leaves
             (loss,) = struct.unpack("<f", digests[recovered_steps - 1].loss)
-            yield StepProgress(step, self._computation.epoch_of(step - 1), (to_micro(loss),), losses=leaves.losses)
+            epoch = self._computation.epoch_of(step - 1)
+            yield StepProgress(step, epoch, (to_micro(loss),), losses=leaves.losses, is_recovered=True)
         return step
 
     def _state_before_fault(self, checkpoints: Checkpoints, log: _StepLog) -> Generator[None, None, State]:

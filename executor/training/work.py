@@ -158,6 +158,7 @@ class TrainingWork:
         losses = bytearray()
         training = trainer.train(units or None, repeating=repeating)
         start_s = time.monotonic()
+        start_step = order.first_step
         progress = BatchDone(order.first_step, self._computation.epoch_of(order.first_step), (), 0, 0)
         means: tuple[int, ...] = ()
         initial_metrics: tuple[int, ...] = ()
@@ -180,7 +181,11 @@ class TrainingWork:
                 case events.StartEvaluated(initial_metrics):
                     start_s = time.monotonic()  # Otherwise the first steps would seem slow.
                 case events.StepProgress(step, epoch, metrics, means):
-                    step_us = round(1e6 * (time.monotonic() - start_s) / max(1, step - order.first_step))
+                    if event.is_recovered:
+                        start_s = time.monotonic()
+                        start_step = step
+                    timed_steps = step - start_step
+                    step_us = round(1e6 * (time.monotonic() - start_s) / timed_steps) if timed_steps else 0
                     rate = self._computation.optimizer(step - 1).rate
                     progress = BatchDone(step, epoch, metrics, step_us, round(1e9 * rate), elapsed_ms=elapsed_ms())
                     yield replace(

@@ -87,7 +87,8 @@ class TrainingMetrics(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
             name: (moment.step, batch.get(name), validation.get(name)) for name in batch | validation
         }
         points[LEARNING_RATE] = moment.step, moment.learning_rate_nano, None
-        points[STEP_TIME] = moment.step, progress.step_time_us, None
+        if progress.step_time_us:  # It is unknown in the first report after a restart.
+            points[STEP_TIME] = moment.step, progress.step_time_us, None
         return self.other_curves | {name: extended(self.other_curves.get(name, ()), points[name]) for name in points}
 
     def with_evaluations(self, evaluations: Mapping[int, Sequence[int]], names: Sequence[str]) -> TrainingMetrics:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import itertools
+from types import SimpleNamespace
+
 import pytest
 
 from cyxnode.executor.steps.delivery import saved_weights
@@ -51,6 +54,15 @@ def test_a_new_session_has_the_checkpoints_without_a_replay_and_repeats_the_last
             check_saved(saved_blob(work, step), done.root, 24, step)
     assert list(validations) == [14, 21, 24] and validations[14] == expected[14]
     assert work._replay.replayed == 0
+
+
+def test_recovered_steps_do_not_count_into_the_step_time(tmp_path, monkeypatch):
+    monkeypatch.setattr("cyxnode.executor.training.work.time", SimpleNamespace(monotonic=itertools.count().__next__))
+    with KeptCheckpoints(tmp_path, b"").open(bytes(36)) as file:
+        result_of(TrainingWork(posted(), CPU, ROOM, file.fileno()).work(23))
+        reports = list(filter(None, TrainingWork(posted(), CPU, ROOM, file.fileno()).work()))
+    assert (reports[0].step, reports[0].step_time_us) == (23, 0)
+    assert reports[-1].step_time_us == 2_000_000  # The clock is read once for the first report, and once for this one.
 
 
 def test_the_largest_claim_is_read_by_nodes_and_by_receipts():
