@@ -25,7 +25,7 @@ from cyxnode.scheduler.buyer.purchase.monitor import WorkerMonitor
 from cyxnode.scheduler.buyer.quote import Quote
 from cyxnode.scheduler.juror import turns
 from cyxnode.scheduler.juror.verification import Verification
-from cyxnode.scheduler.worker import awards, contract_run, quorum, signatures
+from cyxnode.scheduler.worker import contract_run, quorum, signatures, trial
 from cyxnode.simulation import run
 from cyxnode.simulation.cheaters.recruiting import CHEATS
 from cyxnode.simulation.world import world
@@ -214,7 +214,7 @@ def test_an_order_that_no_juror_reproduces_gains_nothing_and_costs_two_workers_o
 )
 def test_no_worker_starts_an_order_that_is_not_as_announced(cheat, check, monkeypatch):
     assert honest(ONE).run.contracts and not lawful(ONE, requester0=cheat).run.contracts
-    monkeypatch.setattr(awards, check, lambda *_: "")
+    monkeypatch.setattr(trial, check, lambda *_: "")
     assert ONE.play(requester0=cheat).run.contracts
 
 
