@@ -123,6 +123,7 @@ class Node:
         self.queued = QueuedContracts(self.queue, self.bidder, self._run_contract)
         self.listing = QueueListing(party.wire, self.queue, self.queued, self.worker.runs)
         queue_bidder = QueueBidder(self.bidder, self.offers, self.queue, self.queued, self.listing)
+        self.queue.resumption_mb = self._resumption_mb
         self.queue.suitable_slots = queue_bidder.suitable_slots
         self.bidder.respond_with_queue = queue_bidder.respond
         self.offers.queue_ends_at_ms = self.listing.ends_at_ms
@@ -170,6 +171,10 @@ class Node:
         if (capability := self.presence.alive().get(node)) is not None:
             return capability.disk_mb >= disk_mb
         return not self.presence.is_tracked(node, self.compute.pools[0])
+
+    def _resumption_mb(self, job: JobId) -> int:
+        run = self.worker.runs.get(job)
+        return run.contract.terms.memory_mb if run is not None and self.party.wire.members.has_list else 0
 
     def _is_outdated(self, node: NodeId) -> bool:
         capability = self.presence.alive().get(node)

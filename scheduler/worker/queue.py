@@ -45,6 +45,7 @@ class JobQueue:
     is_almost_ready: Callable[[JobId], bool] = lambda job: False  # Whether a job is about to wait for its turn.
     close_unbegun: Callable[[JobId, QueueEnding, str], bool] = lambda job, ending, reason: False
     finishing: str = ""  # A pause with this reason holds back only the jobs that have not begun.
+    resumption_mb: Callable[[JobId], int] = lambda job: 0  # The memory that a job needs to continue.
     is_restoring: bool = False  # After a restart, new jobs wait until the interrupted ones are back.
     tickets: dict[JobId, Ticket] = field(default_factory=dict)
     store: QueueStore = field(init=False)
@@ -150,22 +151,26 @@ class JobQueue:
         """Return the slots that a job should take or wait for, or None if later jobs may pass it."""
         candidates, count = self.candidates(ticket, slots)
         candidates = [slot for slot in candidates if slot.name in open_slots]
-        needed_mb = ticket.announce.memory_mb if ticket.announce else 0
-        fitting_slots = [slot for slot in candidates if needed_mb <= slot.memory_mb or self._is_in_use(slot)]
+        fitting_slots = [slot for slot in candidates if self._has_memory(ticket, slot) or self._is_in_use(slot)]
         groups = self.leases.groups(fitting_slots, count)
 
         def rank(group: Group) -> tuple[int, bool, int]:
             taken_count = sum(bool(self.leases.on(slot)) for slot in group)
-            return taken_count, any(needed_mb > slot.memory_mb for slot in group), candidates.index(group[0])
+            return taken_count, not all(self._has_memory(ticket, slot) for slot in group), candidates.index(group[0])
 
         return min(groups, key=rank, default=None)
 
     def lacks_memory(self, ticket: Ticket, slots: Sequence[DeviceSlot]) -> bool:
         """Return whether a job could use none of these slots only because other programs hold their memory."""
-        needed_mb = ticket.announce.memory_mb if ticket.announce else 0
         return bool(slots) and not any(
-            needed_mb <= slot.memory_mb or self._is_in_use(slot) or self.pause_reason((slot,)) for slot in slots
+            self._has_memory(ticket, slot) or self._is_in_use(slot) or self.pause_reason((slot,)) for slot in slots
         )
+
+    def _has_memory(self, ticket: Ticket, slot: DeviceSlot) -> bool:
+        """Return whether a job need not wait for a slot's memory. One that has begun may hold some of it itself."""
+        if ticket.announce is not None:
+            return ticket.announce.memory_mb <= slot.memory_mb
+        return not slot.unshared_memory_mb < self.resumption_mb(ticket.job) <= slot.idle_memory_mb
 
     def _is_in_use(self, slot: DeviceSlot) -> bool:
         """Return whether this node's own work holds some of a slot's memory."""
@@ -174,9 +179,8 @@ class JobQueue:
     def _can_start(self, ticket: Ticket, group: Group) -> bool:
         if ticket.job not in self._waiters or not self.leases.is_free(group):
             return False
-        announce = ticket.announce
         # The previous job keeps its memory until the states of its claim are saved.
-        if announce and (self.is_restoring or any(announce.memory_mb > slot.memory_mb for slot in group)):
+        if (ticket.announce and self.is_restoring) or not all(self._has_memory(ticket, slot) for slot in group):
             return False
         if group[0].kind == "cuda" and self.is_juror_waiting():  # On a CPU, jurors have memory of their own.
             self._jurors_first_until_s = min(self._jurors_first_until_s, trio.current_time() + limits.JURORS_FIRST_S)

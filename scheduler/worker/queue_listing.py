@@ -14,8 +14,10 @@ from ...protocol.evidence.ranking import MB, AwardAudit
 from ...protocol.limits import trade as limits
 from ...protocol.limits.shared import MICRO
 from ...protocol.messages.queue import QueueEntry, QueueList, QueueRequest, QueueState
+from ...protocol.order import decode_order
 from ...protocol.slots import DeviceSlot
 from ...protocol.units import JobId, JobKind, NodeId
+from ..contract.records import HOLDS_INPUTS
 from ..data.weights import DownloadProgress
 from ..wire.wire import Wire
 from .contract_run import ContractRun
@@ -80,7 +82,16 @@ class QueueListing:
         turns = self.expected_turns()
         entries = [self._run_entry(run, turns) for run in self.runs.values() if not run.contract.closed]
         entries += [self._queued_entry(entry, turns) for entry in self.queued.jobs.values() if not entry.ending]
+        for job in self._unresumed_jobs():
+            if (record := self.queue.records.get(job)) is not None and record.order:
+                entry = self._entry(job, NodeId(record.requester), decode_order(record.order).kind, "paused")
+                entries.append(replace(entry, reason="the node has just restarted"))
         return tuple(sorted(entries, key=lambda entry: (not entry.slots, entry.position)))
+
+    def _unresumed_jobs(self) -> list[JobId]:
+        """Return the jobs that a restart has interrupted, and whose contracts have not been read again yet."""
+        journal = self.queue.records.chain.party.journal
+        return [job for job in self.queued.interrupted_jobs if job not in self.runs and journal.get(HOLDS_INPUTS + job)]
 
     def _entry(self, job: JobId, buyer: NodeId, kind: JobKind, state: QueueState) -> QueueEntry:
         return QueueEntry(job, buyer, self.wire.members.home_of(buyer) or "", kind, state)
@@ -98,6 +109,8 @@ class QueueListing:
             reason = run.unpaid.reason
         elif (ticket := self.queue.tickets.get(run.job)) is not None:
             reason = self.pause_reason(self._slots_of(ticket))
+            if self.queue.lacks_memory(ticket, self._slots_of(ticket)):
+                reason = "other programs use the memory that it needs"
             state = "paused" if reason else "queued"
         order = run.progress.order
         progress_ppm = min(MICRO, MICRO * (order.before + _units_done(run)) // (order.before + order.units))
@@ -180,6 +193,8 @@ class QueueListing:
         return 1_000 * (download.total_bytes - download.done_bytes) // self._hub_bytes_per_s
 
     def _free_time(self, slot: DeviceSlot) -> ExpectedTime:
+        if self._unresumed_jobs():
+            return self._unknown()
         remaining_ms = max(map(self._remaining_ms, self.queue.leases.on(slot)), default=0)
         return after_work(self._resumption(slot), remaining_ms, self.queue.working_period)
 

@@ -30,6 +30,7 @@ from ...protocol.order import decode_order
 from ...protocol.ports.compute import Order
 from ...protocol.ports.hub import HubFailed
 from ...protocol.units import JobId
+from ..contract.records import HOLDS_INPUTS
 from ..contract.watcher import NO_JOB, FollowedContract
 from ..data.service import gather_order
 from ..wire.protocols import UPDATE
@@ -80,7 +81,9 @@ class QueuedContracts:
         queue.is_almost_ready = self._is_almost_ready
         queue.close_unbegun = self.close
         self._restored_jobs = self._load()
-        queue.is_restoring = bool(self._restored_jobs)
+        unfinished_jobs = (JobId(key.removeprefix(HOLDS_INPUTS)) for key, _ in self._party.journal.items(HOLDS_INPUTS))
+        self.interrupted_jobs = [job for job in unfinished_jobs if job not in self.jobs]  # They began before a restart.
+        queue.is_restoring = bool(self._restored_jobs or self.interrupted_jobs)
 
     def close(self, job: JobId, ending: QueueEnding, reason: str) -> bool:
         """Close a job's contract free of charge. Return False if the job is unknown or has begun to compute."""
@@ -187,6 +190,7 @@ class QueuedContracts:
         if self._queue.is_restoring:
             await trio.sleep(limits.QUEUE_RESTORE_S)
             self._queue.is_restoring = False
+            self.interrupted_jobs.clear()
             self._queue.dispatch()
 
     async def _resume(self, entry: QueuedJob, contract: Contract | None) -> None:

@@ -77,6 +77,8 @@ async def test_the_order_and_the_turns_survive_a_kill_and_a_month_without_power(
         machine.provider.compute.opened_jobs.clear()
         object.__setattr__(machine.provider.clock, "skew_ms", 30 * 86_400_000)  # Its store uses the same clock.
         await machine.world.start(machine.provider)
+        first_entry, next_entry, *_ = machine.node.listing.entries()
+        assert (first_entry.job, next_entry.job, next_entry.starts_at_ms) == (running_job, bob_job, None)
         assert await machine.finish() == 5
         assert machine.turns == [running_job, bob_job, *ada_jobs]
 
@@ -143,6 +145,7 @@ async def test_a_pause_during_the_trial_keeps_the_job_first(autojump_clock):
         machine.pause()
         await trio.sleep(5)
         assert not machine.provider.compute.sessions
+        assert ada_job in machine.node.queued.jobs
         machine.resume()
         assert await machine.finish() == 2
         assert machine.provider.compute.opened_jobs == [ada_job, ada_job, bob_job]
@@ -279,7 +282,10 @@ async def test_a_frozen_or_paused_job_is_listed_as_paused_and_continues_before_t
             await trio.sleep(2)
             entry, _ = await machine.ask(ada)
             assert (entry.job, entry.state, entry.reason, entry.ends_at_ms) == (ada_job, "paused", GAME, None)
+        machine.provider.compute.slot_changes[0]["ram_mb"] = 100
         machine.resume()
+        assert [entry.state for entry in await machine.ask(ada)] == ["paused", "queued"]
+        machine.provider.compute.slot_changes[0].clear()
         assert await machine.finish() == 2
         assert machine.provider.compute.opened_jobs == [ada_job, ada_job, bob_job]
 
