@@ -11,6 +11,7 @@ import trio
 from cyxnode.scheduler.worker.queue import JobQueue
 
 sys.path.append(str(Path(__file__).parents[2] / "benchmarks"))
+from weeks import laptops
 from weeks.calendar import HOUR_S, Absence, Submission
 from weeks.spans import overlap, total_s, without
 from weeks.week import run_week
@@ -53,3 +54,12 @@ def test_a_slow_and_unfair_queue_shows_in_the_figures(monkeypatch):
     week = week_of_one_pc()
     assert (week["jobs"]["ended"], max(week["jobs_ahead"])) == (4, 3)
     assert week["gpu_seconds"]["idle"] > 1_000
+
+
+def test_a_command_at_a_terminal_waits_for_the_pc_that_holds_its_result(monkeypatch):
+    monkeypatch.setattr(laptops, "LID_CLOSED_S", (4 * HOUR_S, 4 * HOUR_S))
+    absences = ([Absence("shutdown", 3 * HOUR_S, 7 * HOUR_S)], [Absence("shutdown", 10, 1_000 * HOUR_S)])
+    week = run_week(
+        0, [Submission("cleo", 300, 1, 900, 0, is_attached=True)], absences.__getitem__, real_intervals=False
+    )
+    assert (week["stranded"], week["violated"], week["jobs"]["ended"]) == ([], [], 1)
