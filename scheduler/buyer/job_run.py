@@ -86,6 +86,7 @@ class JobRun:
     _seller: JobSeller = field(init=False)
     _wait_scope: trio.CancelScope = field(default_factory=trio.CancelScope)  # Covers the wait before the next auction.
     _is_repriced: bool = False
+    _is_at_terminal: bool = False  # This process has submitted the job, and its user lets it wait without a limit.
     _early_stopping: EarlyStopping = field(default_factory=lambda: EarlyStopping(math.inf))
     _stopped_early: bool = False
     _metrics_reader: MetricsReader | None = None
@@ -106,6 +107,7 @@ class JobRun:
             return await self._run_to_end(first_outcome, detach=detach)
 
     async def _place_and_offer(self, quote: Quote, results: str) -> Purchase | Unsold:
+        self._is_at_terminal = quote.request.terms.waits_for_provider and not quote.request.terms.wait_s
         await self.place(quote, results)
         if quote.absent_nodes:
             self.recorder.warn(f"of the named nodes, {absence_text(quote.absent_nodes)}")
@@ -483,6 +485,7 @@ class JobRun:
             has_free_worker,
             self._seller.promised_delay or job_log.delay,
             self.recorder.set_delay,
+            waits_for_holders=self._is_at_terminal and members.has_list,
         )
         purchase = self.purchases.follow(contract, self.save, rules)
         if self._seller.cancelled:  # The worker started before the cancellation took effect.

@@ -57,8 +57,9 @@ def test_a_slow_and_unfair_queue_shows_in_the_figures(monkeypatch):
 
 
 def test_a_command_at_a_terminal_waits_for_the_pc_that_holds_its_result(monkeypatch):
+    monkeypatch.setattr(laptops, "LID_OPEN_S", (HOUR_S, HOUR_S))
     monkeypatch.setattr(laptops, "LID_CLOSED_S", (4 * HOUR_S, 4 * HOUR_S))
-    absences = ([Absence("shutdown", 3 * HOUR_S, 7 * HOUR_S)], [Absence("shutdown", 10, 1_000 * HOUR_S)])
+    absences = ([Absence("shutdown", 3 * HOUR_S, 7 * HOUR_S)], [Absence("shutdown", 10, HOUR_S)])
     week = run_week(
         0, [Submission("cleo", 300, 1, 900, 0, is_attached=True)], absences.__getitem__, real_intervals=False
     )

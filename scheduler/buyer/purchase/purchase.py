@@ -67,6 +67,7 @@ class JobRules:
     """Returns whether another member can start now, and would finish before a worker that waits this many ms."""
     delay: Delay | None = None  # the last one that is known
     on_delay: Callable[[Delay | None], None] = lambda delay: None
+    waits_for_holders: bool = False  # Whether to wait for members that hold the result and are switched off.
 
 
 @dataclass(frozen=True, slots=True)
@@ -392,6 +393,7 @@ class Purchase:
         The download is retried for as long as the contract is open, since its worker should then be reachable.
         """
         last_error = ""
+        was_offline = False
         started_s = trio.current_time()
         for delay_s in backoff(limits.FETCH_BACKOFF_S):
             if (contract := self.contract).result != digest:
@@ -407,7 +409,15 @@ class Purchase:
                 if not any(map(self._chain.party.wire.members.admits, holders(contract))):
                     raise ResultUnavailable("the result is paid, but no node that holds it is still a member", self.job)
                 if await self.monitor.is_online():
-                    raise await self._missing_result_error(last_error)
+                    missing = await self._missing_result_error(last_error)
+                    if not self._rules.waits_for_holders or self._records.of(self.job).cancelled:
+                        raise missing
+                    if isinstance(missing, ResultUnavailable):
+                        if not was_offline:
+                            self._chain.warn(self.job, "the result is paid; waiting for a node that holds it")
+                    elif not was_offline:  # A node that has just come back gets another try.
+                        raise missing
+                    was_offline = isinstance(missing, ResultUnavailable)
             await trio.sleep(min(delay_s, limits.REDIAL_S))
             with trio.move_on_after(max(0.0, delay_s - limits.REDIAL_S)):
                 await self.followed.until(contract.__ne__)
