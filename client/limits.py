@@ -9,6 +9,7 @@ PACKED_HEAD_MAX_BYTES = 1024**2  # the header of a packed job, which holds its o
 BUFFERED_EVENTS_MAX = 10_000  # events buffered per job for later readers
 FOLLOWED_MAX = 64  # finished jobs whose events stay in memory
 ACCOUNTS_READ_TIMEOUT_S = 15.0  # how long a command that shows costs waits for the chain
+PRIVATE_CHAIN_CONTACT_S = 8.0  # its wait for the first answer of a private chain, whose PC may be off
 COPIED_RECORDS_MAX_BYTES = 256 * 1024**2  # the largest dataset in memory that is copied for reruns
 ID_SHOWN = 10  # length of an abbreviated job id, which is still enough to look the job up
 # Surveys of a network and its queues

@@ -8,7 +8,7 @@ from collections.abc import Collection, Mapping, Sequence
 from msgspec.structs import replace
 
 from ..client.network.roster import KnownMember
-from ..client.requester.activity import DELAYED_STATES, JobActivity
+from ..client.requester.activity import JobActivity
 from ..client.requester.job_state import contract_activity, with_next_command
 from ..client.requester.queue import ProviderQueue
 from ..protocol.contract.accounts import Contract
@@ -16,6 +16,7 @@ from ..protocol.units import base58
 from .status import JobRow, MemberRow, MemberState, WaitingJob
 
 ID_CHARS = 8
+DELAY_ENDS = {"queued": "its turn", "downloading": "the download", "paused": "the end of a pause"}
 
 
 def member_rows(
@@ -96,15 +97,19 @@ def waiting_job(job: JobRow, contract: Contract | None, members: Mapping[str, Me
     if contract is not None and contract.closed:
         waits_for = "its result to be downloaded" if job.role == "bought" else waits_for
         nodes = []
-    elif job.activity is not None and job.activity.state in DELAYED_STATES:
-        waits_for = f"its worker: {job.activity}"
+    elif job.activity is not None and job.activity.state in DELAY_ENDS:
+        waits_for = f"{DELAY_ENDS[job.activity.state]} ({job.activity.detail})"
     elif contract is not None and contract.claim is not None and contract.claim.jury:
         waits_for = "a majority of its jurors to approve an instalment"
         nodes = [*map(base58, contract.claim.jury)]
     elif contract is not None and job.status == "detached":
         waits_for = "the worker's next instalment"
     awaited = tuple(members[node] for node in nodes if node in members)
-    fix = f"`cyxnode job result {job.job_id[:10]}` resumes it." if job.status == "detached" else ""
+    fix = (
+        f"`cyxnode job result {job.job_id[:10]}` waits for it and fetches its result."
+        if job.status == "detached"
+        else ""
+    )
     return WaitingJob(
         job_id=job.job_id,
         role=job.role,

@@ -26,11 +26,13 @@ def read_chain_state(job_index: JobIndex, job_log: JobLog, rpc: str | None, prog
     """Return the on-chain state of an unfinished job, and update `job_log.wait` in memory."""
     from ...client.requester.explanation import OnChain
     from ...client.requester.job_index import ask_chain
+    from ...ledger.client.endpoint import check_url
     from ...scheduler.buyer.log.waits import NO_JURORS, REFUSED
 
     if job_log.ended or not (rpc := job_index.rpc or rpc):
         return None
     if job_index.rpc and job_index.chain_problem:
+        check_url(rpc)  # A malformed --rpc is an error, and not an outage.
         return OnChain(fault=job_index.chain_problem)
     chain = trio.run(ask_chain, rpc, program, job_log)
     if chain is not None and not chain.fault and (job_log.wait is None or job_log.wait.stage in (NO_JURORS, REFUSED)):

@@ -8,8 +8,10 @@ from pathlib import Path
 
 import trio
 
+from ...ledger.client.endpoint import check_url
 from ...ledger.client.http import open_http_rpc
 from ...ledger.client.ledger import LedgerClient
+from ...ledger.client.routes import token_of
 from ...ledger.identity_journal import open_buyer_journal
 from ...protocol.contract.accounts import Contract
 from ...protocol.envelope.identity import KeyPair
@@ -19,7 +21,7 @@ from ...protocol.ports.ledger import Ledger
 from ...scheduler.buyer.bookkeeper import Bookkeeper
 from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.log.job_log import JobLog, read_job_logs
-from ..limits import ACCOUNTS_READ_TIMEOUT_S
+from ..limits import ACCOUNTS_READ_TIMEOUT_S, PRIVATE_CHAIN_CONTACT_S
 from ..network.admission import stored_members
 from ..profile import load_key, program_id
 from ..world import SystemClock
@@ -31,13 +33,17 @@ async def update_jobs(folder: Path, rpc: str, program: str | None, jobs: Sequenc
     If the identity's key is available, its abandoned contracts are settled first.
     """
     try:
+        check_url(rpc)
+        timeout_s = PRIVATE_CHAIN_CONTACT_S if token_of(rpc) else ACCOUNTS_READ_TIMEOUT_S
         has_key = (folder / "key.json").is_file()
         key = load_key(folder / "key.json") if has_key else KeyPair.generate()
-        async with open_http_rpc(rpc) as client:
-            ledger = LedgerClient(client, key, jobs[0].jobs[-1].program if program is None else program_id(program))
-            with trio.move_on_after(ACCOUNTS_READ_TIMEOUT_S):
+        address = jobs[0].jobs[-1].program if program is None else program_id(program)
+        with trio.move_on_after(timeout_s) as timeout:
+            async with open_http_rpc(rpc) as client:
+                ledger = LedgerClient(client, key, address)
                 if (await ledger.config()).genesis not in {job_log.jobs[-1].genesis for job_log in jobs}:
                     return "the RPC endpoint belongs to another network"
+                timeout_s = timeout.relative_deadline = ACCOUNTS_READ_TIMEOUT_S
                 with closing(open_buyer_journal(folder / "journal")) as journal:
                     bookkeeper = Bookkeeper(
                         ledger, journal, SystemClock(), stored_members(folder.parent, ledger.program)
@@ -48,7 +54,7 @@ async def update_jobs(folder: Path, rpc: str, program: str | None, jobs: Sequenc
                 return ""
     except CyxError as error:
         return str(error)
-    return f"the chain did not answer within {ACCOUNTS_READ_TIMEOUT_S:.0f} s"
+    return f"the chain did not answer within {timeout_s:.0f} s"
 
 
 async def update_accounts(folder: Path, ledger: Ledger) -> tuple[list[Contract], list[tuple[list[bytes], Money]]]:

@@ -109,14 +109,16 @@ def local_forecast(at_ms: int | None, sent_at_ms: int, now_ms: int) -> int | Non
 def with_detail(activity: JobActivity, now_ms: int) -> JobActivity:
     """Return the activity with a `detail` that is made from its other fields."""
     progress = f"{int(100 * activity.progress)} % done" if activity.progress else ""
+    start = forecast_text("starts", activity.starts_at_ms, now_ms) or "start time unknown"
     match activity.state:
         case "queued":
-            start = forecast_text("starts", activity.starts_at_ms, now_ms) or "start time unknown"
             parts = [_position_text(activity.position), f"{start} ({activity.reason})" if activity.reason else start]
         case "downloading":
             parts = [*_download_parts(activity), activity.reason]
+            if activity.position is not None:
+                parts += [f"then {_position_text(activity.position)} in the queue", start]
         case "paused":
-            resumption = forecast_text("continues", activity.starts_at_ms, now_ms) or "continues when its worker does"
+            resumption = forecast_text("continues", activity.starts_at_ms, now_ms) or "continues after the pause"
             parts = [activity.reason, progress, resumption]
         case "running":
             parts = [progress, activity.reason or forecast_text("ends", activity.ends_at_ms, now_ms)]

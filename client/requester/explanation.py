@@ -281,7 +281,7 @@ def _explain_detached(job_log: JobLog, chain: OnChain | None, activity: JobActiv
     preamble = "its `submit` process exited before the job ended"
     if job_log.job is None:
         return Explanation(f"{preamble}, before the job was announced: nothing is owed", advice=("submit it again",))
-    resume_advice = f"resume it and download its result: cyxnode job result {job_log.name}"
+    resume_advice = f"wait for it and download its result: cyxnode job result {job_log.name}"
     if chain is None or chain.fault:
         why = f"{preamble}; its state is read from the chain"
         why += f", but the chain could not be reached: {chain.fault}" if chain is not None else ""
@@ -301,6 +301,8 @@ def _explain_detached(job_log: JobLog, chain: OnChain | None, activity: JobActiv
             f"end it and keep what is paid: cyxnode job cancel {job_log.name}",
         )
         return Explanation(f"{preamble}; its contract is closed, and {payment_text}", advice=choices)
+    if activity.state == "running":
+        preamble = "it is detached, and needs no process of yours"
     work_text = "the worker is computing" if activity.state == "running" else "its contract is open"
     waits_for = "the worker's next claim"
     if contract.claim is not None:

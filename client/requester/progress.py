@@ -276,7 +276,7 @@ class JobProgress:
         lines = []
         if previous is None or report.step != previous.step:
             self._step_s = now_s
-            if previous is None or report.share >= 1:
+            if self._delay is None and (previous is None or report.share >= 1):
                 self._line_s = self._stage_s = now_s
                 lines.append((self.label, self._step_text(report)))
         if report.validation:

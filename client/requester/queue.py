@@ -12,7 +12,7 @@ import trio
 
 from ...common.text import plain, plain_name
 from ...protocol.errors import CyxError, PeerUnreachable, RemoteError, TransientError
-from ...protocol.messages.queue import QueueList, QueueRequest
+from ...protocol.messages.queue import QueueEntry, QueueList, QueueRequest
 from ...protocol.ports.ledger import Ledger
 from ...protocol.units import JobId, NodeId, base58, parse_id
 from ...scheduler.buyer.log.job_log import number_of
@@ -23,7 +23,7 @@ from ...scheduler.wire.wire import Wire
 from ..limits import QUEUE_TIMEOUT_S, SURVEY_TIMEOUT_S
 from ..network.roster import KnownMember, load_roster, remember
 from ..network.survey import heard_members, read_jurors, survey_peers
-from .activity import JobActivity, clock_text, entry_activity, forecast_text, local_forecast
+from .activity import JobActivity, clock_text, entry_activity, forecast_text, local_forecast, with_detail
 from .job_index import JobIndex
 
 
@@ -169,6 +169,14 @@ def _offline_provider(wire: Wire, member: KnownMember) -> ProviderQueue:
     )
 
 
+def _listed_activity(entry: QueueEntry, listing: QueueList, now_ms: int) -> JobActivity:
+    """Describe a job without repeating in its `detail` why its whole provider is paused."""
+    activity = entry_activity(entry, listing.sent_at_ms, now_ms)
+    if listing.paused and entry.reason == listing.paused:
+        return replace(activity, detail=with_detail(replace(activity, reason=""), now_ms).detail)
+    return activity
+
+
 def _with_listing(provider: ProviderQueue, listing: QueueList, wire: Wire) -> ProviderQueue:
     now_ms = wire.clock.unix_ms()
     jobs = tuple(
@@ -176,7 +184,7 @@ def _with_listing(provider: ProviderQueue, listing: QueueList, wire: Wire) -> Pr
             job_id=base58(entry.job),
             member=plain_name(wire.members.home_of(NodeId(entry.buyer)) or entry.home) or base58(entry.buyer)[:8],
             kind=entry.kind,
-            activity=entry_activity(entry, listing.sent_at_ms, now_ms),
+            activity=_listed_activity(entry, listing, now_ms),
             slots=tuple(map(plain_name, entry.slots)),
         )
         for entry in listing.entries

@@ -30,6 +30,10 @@ DAY_MS = 86_400_000
         ({"position": 1, "starts_at_ms": 5_000}, "queued, next, starts soon"),
         ({"position": 3, "reason": "a game\x1b"}, "queued, third, start time unknown (a game·)"),
         ({"starts_at_ms": 2**53 - 1}, "queued, start time unknown"),
+        (
+            {"state": "downloading", "download_bytes": 10**8, "position": 2, "starts_at_ms": 40 * MINUTE_MS},
+            "downloading, 0 kB of 100.0 MB, then second in the queue, starts about 21:40",
+        ),
         ({"state": "running", "progress_ppm": 999_999}, "running, 99 % done"),
         (
             {"state": "paused", "reason": "night", "starts_at_ms": 60 * MINUTE_MS},
