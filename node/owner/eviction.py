@@ -34,12 +34,13 @@ class EvictionAnswer(msgspec.Struct, frozen=True):
 
 def evict_by_prefix(node: Node, prefix: str) -> EvictionAnswer:
     """Evict the running or queued job whose id begins with `prefix`, unless there are several."""
-    jobs = [job for job in (*node.worker.runs, *node.queued.jobs) if prefix and base58(job).startswith(prefix)]
+    open_jobs = {*node.records.open_jobs(), *node.worker.runs, *node.queued.jobs}
+    jobs = [job for job in sorted(open_jobs) if prefix and base58(job).startswith(prefix)]
     matches = tuple(map(base58, jobs))
     if len(jobs) != 1:
         return EvictionAnswer(matches)
     node.worker.evict(jobs[0])
-    return EvictionAnswer(matches, has_begun=jobs[0] in node.worker.runs)
+    return EvictionAnswer(matches, has_begun=jobs[0] not in node.queued.jobs)
 
 
 async def serve_evictions(node: Node, folder: Path) -> None:

@@ -206,8 +206,7 @@ class ContractStore:
             weights.reserve(job, files)
 
     def _restore_pins(self) -> None:
-        for key, _ in list(self.chain.party.journal.items(HOLDS_INPUTS)):
-            job = JobId(key.removeprefix(HOLDS_INPUTS))
+        for job in self.open_jobs():
             with suppress(DamagedRecord, RemoteError):  # The contract's own task reports a damaged record.
                 if (record := self.get(job)) is not None:
                     self.data_for(record).blobs.pin(job, record.needed_blobs)
@@ -360,6 +359,10 @@ class ContractStore:
         paid_claims = tuple(entry for entry in record.claims if entry not in unpaid_claims)
         self._needed_blobs[contract.job] = replace(record, claims=paid_claims).needed_blobs
         self._drop_unneeded(record)
+
+    def open_jobs(self) -> list[JobId]:
+        """Return the contracts that this node works on, including those that it has not resumed since its start."""
+        return [JobId(key.removeprefix(HOLDS_INPUTS)) for key, _ in self.chain.party.journal.items(HOLDS_INPUTS)]
 
     def holds_inputs(self, job: JobId) -> bool:
         """Return whether this node works on a contract, so that neither its record nor its blobs may expire."""

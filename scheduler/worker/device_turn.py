@@ -34,8 +34,9 @@ class SessionOwner(Protocol):
     """Holds a contract's compute session. `InstalmentRunner` implements it."""
 
     placement: Placement
-    place: Callable[[], Placement]
 
+    @property
+    def place(self) -> Callable[[], Placement]: ...
     @property
     def has_session(self) -> bool: ...
     def pause(self) -> bool: ...

@@ -136,11 +136,11 @@ class Worker:
         """End a running or queued job for the node's owner. Its finished work is claimed."""
         if (record := self.records.get(job)) is not None:
             remember_eviction(self.chain.party, record.requester, record.order)
-        if (run := self.runs.get(job)) is None:
-            self.queue.close_unbegun(job, "evicted", EVICTED)
+        if self.queue.close_unbegun(job, "evicted", EVICTED) or record is None:
             return
-        self.queue.record_ending(job, run.contract.requester, "evicted", EVICTED)
-        run.hand_over(EVICTED)
+        self.queue.record_ending(job, NodeId(record.requester), "evicted", EVICTED)
+        if (run := self.runs.get(job)) is not None:
+            run.hand_over(EVICTED)
 
     @property
     def has_work(self) -> bool:
@@ -235,8 +235,9 @@ class Worker:
                 self.runs[job] = run
                 self.records.data.weights.watch_jury(job, partial(self._waits_for_jurors, job))
                 nursery.start_soon(supervised, job, request_prefetches, self.records, contract)
-                if (ending := self.queue.store.ending(job)) is not None:  # It was evicted before a restart.
-                    run.stop(ending.reason, immediately=True)
+                if self.queue.store.ending(job) is not None:  # It was evicted before it was resumed.
+                    runner.turn.is_handing_over = True
+                    runner.stop()  # The session then returns the steps of its checkpoint.
                 await run.run()
                 nursery.cancel_scope.cancel()
         finally:

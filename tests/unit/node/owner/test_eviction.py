@@ -17,6 +17,7 @@ from cyxnode.protocol.order import continued, encode_order
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.worker.evictions import check_not_evicted
 from cyxnode.scheduler.worker.quoting import Unfit
+from deal_world import make_private, open_deals
 from node_world import wish
 from queue_world import shared_machine
 
@@ -53,6 +54,21 @@ async def test_an_evicted_job_is_paid_for_its_steps_and_does_not_come_back(autoj
         party = machine.node.party
     await trio.sleep(EVICTED_S)
     check_not_evicted(party, buyer.node_id, rest)
+
+
+async def test_a_job_can_be_evicted_before_a_restarted_node_has_resumed_it(autojump_clock):
+    async with open_deals(1) as world:
+        make_private(world)
+        deal = await world.start(follow=False, instalments=2, min_jury=0, fee=0)
+        await trio.sleep(25)
+        world.kill("worker")
+        await trio.sleep(1)
+        await world.nursery.start(world._run, "worker")
+        node = world["worker"].node
+        node.pause({"cpu0": "its owner plays"}, ["cpu0"])
+        assert evict_by_prefix(node, base58(deal.job)).has_begun
+        await node.worker.resume()
+        assert (await deal.closed()).paid_units == 15 + 8
 
 
 async def test_a_queued_job_is_evicted_by_a_request_file_and_costs_nothing(autojump_clock, tmp_path):
