@@ -81,7 +81,6 @@ class JobRun:
     keep_checkpoint: KeepCheckpoint | None = None  # see `JobRules`
     handed_over: trio.Event = field(default_factory=trio.Event)  # Set once the job no longer needs this process.
     timeout: LocalError | None = None  # Set if the job was cancelled because of its `wait`.
-    _was_evicted: bool = False
     _plan: JobPlan | None = None  # None if no further contract can be bought.
     _seller: JobSeller = field(init=False)
     _wait_scope: trio.CancelScope = field(default_factory=trio.CancelScope)  # Covers the wait before the next auction.
@@ -321,7 +320,7 @@ class JobRun:
         elif not self._seller.cancelled and (outcome.has_failed_claim or not outcome.was_waiting):
             # Otherwise a cheap worker that never delivers would win our other jobs too.
             self.sales.ignored.ignore(contract.worker, self.recorder.clock.monotonic_ms())
-        self._was_evicted = outcome.ending == "evicted"
+        plan = replace(plan, was_evicted=outcome.ending == "evicted")
         inconclusive = (*plan.inconclusive, outcome.cause) if outcome.is_unverifiable else plan.inconclusive
         self._save_plan(replace(plan, quote=quote, after=contract.job, inconclusive=inconclusive, cause=outcome.cause))
         await self._ending.release(contract)
@@ -334,6 +333,10 @@ class JobRun:
     @property
     def _has_paid_work(self) -> bool:
         return self._plan is not None and bool(self._ending.receipts.before(self._plan.request.order.before))
+
+    @property
+    def _was_evicted(self) -> bool:
+        return self._plan is not None and self._plan.was_evicted
 
     async def _has_successor(self, contract: Contract) -> bool:
         return self._plan is None or await self.has_other_worker(self._plan.request, contract.worker)
@@ -518,7 +521,7 @@ class JobRun:
 
     async def _end_unsold(self, unsold: Unsold) -> JobResult:
         plan = self._plan
-        reason = unsold.cause if plan is not None and plan.failed_contracts else unsold.why
+        reason = unsold.cause if plan is not None and (plan.failed_contracts or plan.was_evicted) else unsold.why
         if plan is not None and plan.cause and not self._seller.cancelled:
             cause = plan.inconclusive[-1] if plan.inconclusive else plan.cause
             reason = f"{cause}; no other worker accepts the job: {reason}"

@@ -36,6 +36,7 @@ class _PlanRecord(msgspec.Struct, frozen=True):
     failed_contracts: tuple[bytes, ...] = ()
     failures_excused: int = 0
     worker_home: tuple[NodeId, ...] = ()
+    was_evicted: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +54,7 @@ class JobPlan:
     failed_contracts: tuple[bytes, ...] = ()  # The contracts that closed with an unpaid claim.
     failures_excused: int = 0  # How many of them there were when the buyer last said to go on.
     worker_home: tuple[NodeId, ...] = ()  # The keys of the latest worker's home, which may not list that worker.
+    was_evicted: bool = False  # Whether the last worker's owner ended the contract.
 
     @property
     def request(self) -> JobRequest:
@@ -86,6 +88,7 @@ def write_plan(journal: Journal, number: int, plan: JobPlan) -> None:
         plan.failed_contracts,
         plan.failures_excused,
         plan.worker_home,
+        plan.was_evicted,
     )
     journal.put(_key(number), stored.encode(record))
 
@@ -118,6 +121,7 @@ def read_plan(journal: Journal, number: int) -> JobPlan | None:
         record.failed_contracts,
         record.failures_excused,
         record.worker_home,
+        record.was_evicted,
     )
 
 

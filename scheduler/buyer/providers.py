@@ -10,7 +10,7 @@ import trio
 from msgspec import structs
 
 from ...protocol import stored
-from ...protocol.contract.accounts import Contract
+from ...protocol.contract.accounts import Contract, Registration
 from ...protocol.contract.statements import FLOAT32
 from ...protocol.errors import DamagedRecord, LocalError
 from ...protocol.limits.job import MOVE_DOWNLOAD_BYTES_PER_S, MOVE_GAIN_MS, QUEUE_ASKED_S
@@ -76,7 +76,9 @@ class Providers:
         members = self.party.wire.members
         if not isinstance(request.order, ProgramOrder) or self.online(request):
             return ""
-        if self.presence.exchange.release_mismatch():
+        # A node may appear during this read, so nothing is awaited after it.
+        registrations, pool_registrations = await self._registrations(request.pool)
+        if self.online(request) or self.presence.exchange.release_mismatch():
             return ""
         sellers = request.terms.sellers
         alive = self.presence.alive()
@@ -85,9 +87,10 @@ class Providers:
             return "" if is_anybody_online else NOBODY_ONLINE
         offers = {node: offer for node, offer in self.last_offers().items() if self._is_away(request, node)}
         nodes = {node for node, offer in offers.items() if _may_take(request, node, offer)}
-        for node, memory_mb in (await self._registered_mb(request, request.pool)).items():
+        for entry in pool_registrations:
+            node = entry.key
             is_offer_outdated = node not in offers or offers[node].memory_mb < request.size.memory_mb
-            if is_offer_outdated and memory_mb >= request.size.memory_mb:
+            if is_offer_outdated and entry.memory_mb >= request.size.memory_mb and self._is_away(request, node):
                 nodes.add(node)
         if nodes:
             names = ", ".join(sorted({members.home_of(node) or base58(node)[:8] for node in nodes})[:IDS_SHOWN_MAX])
@@ -96,7 +99,7 @@ class Providers:
             return ""
         workers = [offer for offer in offers.values() if not offer.judge_only]
         memory_sizes = [
-            *(await self._registered_mb(request, FLOAT32)).values(),
+            *(entry.memory_mb for entry in registrations if self._is_away(request, entry.key)),
             *(offer.memory_mb for offer in workers),
         ]
         if memory_sizes:
@@ -107,10 +110,16 @@ class Providers:
         is_allowed = self.party.wire.members.admits(node) and request.terms.sellers.admit(node)
         return is_allowed and node not in self.presence.alive()
 
-    async def _registered_mb(self, request: JobRequest, pool: bytes) -> dict[NodeId, int]:
-        """Return the memory that each offline node last registered. The registry keeps expired entries."""
-        registry = await self.party.ledger.roll(pool)
-        return {entry.key: entry.memory_mb for entry in registry.places if self._is_away(request, entry.key)}
+    async def _registrations(self, pool: bytes) -> tuple[list[Registration], list[Registration]]:
+        """Return the registrations of all providers, also expired ones, and those of the nodes that may be in `pool`.
+
+        A node that is starting joins its pools one by one, so any current registration counts.
+        """
+        ledger = self.party.ledger
+        slot = await ledger.slot()
+        registrations = list((await ledger.roll(FLOAT32)).places)
+        in_pool = registrations if pool == FLOAT32 else (await ledger.roll(pool)).places
+        return registrations, [*in_pool, *(entry for entry in registrations if entry.until >= slot)]
 
     async def starts_in_s(self, request: JobRequest) -> int | None:
         """Ask the suitable members when a job could start first. Returns None if all are paused indefinitely."""

@@ -10,6 +10,7 @@ import trio
 from msgspec import structs
 
 from cyxnode.executor.inprocess.simulated import SimulatedWork
+from cyxnode.protocol.contract.accounts import JurorRegistry, Registration
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.evidence.ranking import audit
 from cyxnode.protocol.messages.queue import QueueBid
@@ -326,3 +327,23 @@ async def test_an_evicted_job_without_another_provider_stops_without_an_auction(
         assert "done and paid: the worker's owner evicted the job" in error.message
         assert "job cancel" in error.fix
         assert len(laptop.told.jobs) == 1
+        laptop.resume()
+        assert "fix" not in (await laptop.result()).message
+        assert len(laptop.told.jobs) == 2, "a later command offers the rest only once"
+
+
+async def test_a_provider_that_registers_during_the_search_is_waited_for(autojump_clock):
+    async with open_laptop(0, private=True) as laptop:
+        registrations = []
+
+        async def read_registry(pool):
+            registry = JurorRegistry(pool, tuple(registrations))
+            registrations.append(Registration(laptop.peer.node_id, 0, 10**6, 16_000))
+            return registry
+
+        async def search_twice(service, run):
+            service.party.ledger.roll = read_registry
+            return [await service.providers.absence(job()) for _ in range(2)]
+
+        laptop._start(search_twice)
+        assert await laptop.result() == ["no provider is online", "no provider is online (offline: buyer)"]
