@@ -43,7 +43,8 @@ async def update_jobs(folder: Path, rpc: str, program: str | None, jobs: Sequenc
                 ledger = LedgerClient(client, key, address)
                 if (await ledger.config()).genesis not in {job_log.jobs[-1].genesis for job_log in jobs}:
                     return "the RPC endpoint belongs to another network"
-                timeout_s = timeout.relative_deadline = ACCOUNTS_READ_TIMEOUT_S
+                timeout_s = ACCOUNTS_READ_TIMEOUT_S
+                timeout.deadline = trio.current_time() + timeout_s
                 with closing(open_buyer_journal(folder / "journal")) as journal:
                     bookkeeper = Bookkeeper(
                         ledger, journal, SystemClock(), stored_members(folder.parent, ledger.program)
