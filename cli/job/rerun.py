@@ -75,7 +75,7 @@ def rerun(job_id: str, allow_changed: bool, changes: dict[str, Any], options: Tr
         return submit_finetuning(plan.spec, options, on_captured)
     options = options.for_spec(plan.spec)
     show_phases()
-    options.check()
+    options = options.check()
     prepared, terms = _capture_module(plan)
     return submit_training(options, terms.name, on_captured(prepared), terms)
 

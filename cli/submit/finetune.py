@@ -40,7 +40,7 @@ def submit_finetuning(
         from ...client.requester.adapter import AdapterPlan, prepare_adapter_folder
 
         folder = "" if options.output is None or options.is_offline else str(prepare_adapter_folder(options.output))
-        options.check()
+        options = options.check()
         with importing("PyTorch and transformers"):
             from ...client.training.finetuning import Finetuning
         finetuning = Finetuning(spec, None if options.is_offline else options.client(), as_flags=True)

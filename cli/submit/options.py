@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial, wraps
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Self
 
 import click
 import trio
@@ -148,19 +148,30 @@ class SubmitOptions(AccountOptions):
     replace_after: int | None = field(default=None, kw_only=True)
     detach: bool = field(default=False, kw_only=True)
     pin: bool = field(default=False, kw_only=True)
+    start_by_ms: int = field(default=0, kw_only=True)  # The end of --wait, if the command has already waited.
 
     @property
     def waits_for_provider(self) -> bool:
         """Whether a person runs this command. A program, which reads --json without a terminal, gets an error soon."""
         return not self.as_json or sys.stderr.isatty()
 
-    def check_network(self) -> None:
-        """Raise for a wrong key, an unwritable folder or a missing network, before the job is prepared."""
+    def check_network(self) -> Self:
+        """Raise for a wrong key, an unwritable folder or a missing network, before the job is prepared.
+
+        At a terminal or with --wait, a joined network is waited for. The returned options record that wait.
+        """
         begin_phase("checking the network")
         from ...client.compose import check_network
+        from ...client.network.waiting import wait_for_network
+        from ...client.world import SystemClock
 
         self.results_folder()
+        terms = terms_of({"wait": self.terms.get("wait")})
+        if not self.estimate and (terms.wait_s or sys.stderr.isatty()):
+            start_by_ms = trio.run(wait_for_network, self.account, terms, SystemClock(), begin_phase)
+            return replace(self, start_by_ms=start_by_ms)
         trio.run(check_network, self.account)
+        return self
 
     def results_folder(self) -> Path:
         """Return the folder for results.

@@ -107,7 +107,7 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
         ensure_writable(file.parent)
         options = replace(options, output=None)
     if not options.dry_run:
-        options.check_network()
+        options = options.check_network()
     with importing("PyTorch"):
         from ...frontend.jobs.predictions import read_predictions
     begin_phase(f"reading {job} and its data, and capturing the model")
@@ -119,4 +119,5 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
 
     if file is not None:
         check_free_space(file.parent, request.size.state_bytes)
-    return submit_job(options, request.with_terms(waits_for_provider=options.waits_for_provider), file=file)
+    request = request.with_terms(waits_for_provider=options.waits_for_provider, start_by_ms=options.start_by_ms)
+    return submit_job(options, request, file=file)

@@ -57,7 +57,7 @@ class TrainOptions(SubmitOptions):
         """Whether the command only inspects or packs the job, and so needs no network."""
         return bool(self.dry_run or self.pack or self.show or self.picture)
 
-    def check(self) -> None:
+    def check(self) -> TrainOptions:
         """Raise for a wrong option, key or reporter, or a missing network, before the model is captured."""
         from ...client.training.reporters import check_reporters
 
@@ -65,8 +65,7 @@ class TrainOptions(SubmitOptions):
         if not self.is_offline and not self.estimate:
             self.check_detach(self.terms.get("report_to"))
             check_reporters(self.terms.get("report_to"), self.tensorboard)
-        if not self.is_offline:
-            self.check_network()
+        return self if self.is_offline else self.check_network()
 
     def check_detach(self, report_to: tuple[str, ...] | None) -> None:
         if self.detach and self.tensorboard:
@@ -143,7 +142,7 @@ def submit_job_file(spec: TrainSpec, options: TrainOptions) -> int:
     check_data(spec.validation)
     check_path(job, "job", "give the path of a Python file")
     show_phases()
-    options.check()
+    options = options.check()
     with importing("PyTorch"):
         from ...frontend.jobs import job_file  # noqa: F401 -- `read_training` imports it only when it is called
         from ...frontend.request import read_training
@@ -171,7 +170,7 @@ def submit_training(
     from .showing import show
     from .team import check_team, estimate_team, train_team
 
-    terms = replace(terms, waits_for_provider=options.waits_for_provider)
+    terms = replace(terms, waits_for_provider=options.waits_for_provider, start_by_ms=options.start_by_ms)
     show_only = options.show or options.picture is not None
     training = Training(prepared, replace(terms, nodes=None, rounds=None) if show_only else terms, adapter)
     request = training.request

@@ -218,9 +218,10 @@ def breaking_changes(released, today):
     for name, properties in today.items():
         if name not in released and properties.get("required") and name.rpartition(" > ")[0] in released:
             found.append(f"{name} is new and required")
-        if properties.get("also a flag") and released.get(name, {}).get("values") == 0:
-            continue
+        was_flag = properties.get("also a flag") and released.get(name, {}).get("values") == 0
         for key, old in released.get(name, {}).items():
+            if was_flag and key in ("values", "type", "default"):  # It still works without a value.
+                continue
             if not COMPATIBLE.get(key, lambda old, new: old == new)(old, properties.get(key)):
                 found.append(f"{name}: {key} was {old!r} and is {properties.get(key)!r}")
     return found

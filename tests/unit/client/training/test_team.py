@@ -300,7 +300,7 @@ def test_the_command_prints_the_combined_result_as_json(tmp_path, monkeypatch):
             return self
 
     monkeypatch.setattr("cyxnode.cli.submit.options.SubmitOptions.client", lambda _: MarketClient())
-    monkeypatch.setattr("cyxnode.cli.submit.options.SubmitOptions.check_network", lambda _: None)
+    monkeypatch.setattr("cyxnode.cli.submit.options.SubmitOptions.check_network", lambda options: options)
     monkeypatch.setattr("cyxnode.cli.submit.options.SubmitOptions.results_folder", lambda _: tmp_path)
     (tmp_path / "job.py").write_text(
         "import torch\n"

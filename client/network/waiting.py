@@ -1,0 +1,40 @@
+"""Waits for a private chain, which is switched off together with the provider if they share a PC."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from ...protocol.errors import ChainUnreachable, RpcRefused
+from ...protocol.ports.machine import Clock
+from ...scheduler.buyer.patience import wait_while, with_deadline
+from ...scheduler.buyer.terms import JobTerms
+from ..account import Account
+from ..compose import check_network
+from .membership import is_url_of, joined_invite
+
+
+async def wait_for_network(account: Account, terms: JobTerms, clock: Clock, report: Callable[[str], None]) -> int:
+    """Check the network like `check_network`, but wait while the chain that the home has joined does not answer.
+
+    Returns the Unix time in ms at which the job's `wait` ends if some of it was used here, and otherwise 0.
+    """
+    profile = account.profile
+    invite = joined_invite(profile.home)
+    terms = with_deadline(terms, clock)
+    start_by_ms = 0
+
+    async def find_obstacle(has_waited: bool) -> str:
+        nonlocal start_by_ms
+        try:
+            await check_network(account)
+        except RpcRefused:  # The chain is up, and the check below reports its answer.
+            return ""
+        except ChainUnreachable:
+            start_by_ms = terms.start_by_ms
+            return "the network's chain does not answer (its PC may be switched off; see `cyxnode network status`)"
+        return ""
+
+    if invite is not None and is_url_of(profile.home, invite, profile.rpc):
+        await wait_while(find_obstacle, terms, clock, report)
+    await check_network(account)
+    return start_by_ms
