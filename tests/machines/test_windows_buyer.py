@@ -50,7 +50,7 @@ def test_a_training_job_delivers_weights_and_readable_output(cyxnode):
 
 
 def test_a_detached_job_is_fetched_later(cyxnode):
-    job = json.loads(cyxnode("submit train job.py --detach --json").splitlines()[-1])["job"]
+    job = json.loads(cyxnode("submit train job.py --detach --json").splitlines()[-1])["job_id"]
     cyxnode("queue")
     assert ".safetensors" in cyxnode(f"job result {job}")
 
