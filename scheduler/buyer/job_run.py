@@ -20,6 +20,7 @@ from ...protocol.contract.accounts import Contract
 from ...protocol.errors import ContractUndone, CyxError, LocalError
 from ...protocol.limits import job as limits
 from ...protocol.messages.deal import Progress
+from ...protocol.messages.trade import Reason
 from ...protocol.order import TrainOrder, decode_order, encode_order
 from ...protocol.ports.machine import Store
 from ...protocol.units import JobId, NodeId, format_cyx
@@ -220,6 +221,8 @@ class JobRun:
             return False
         request = self._plan.request.with_terms(start_by_ms=0, wait_s=limits.WAIT_MAX_S)
         is_busy = not QUEUEING_REASONS.isdisjoint(unsold.reasons.values())
+        # The award has decided that the job has a jury, and one of the nodes for it has gone since.
+        is_busy |= self.recorder.job_log.was_awarded and Reason.ROLL in unsold.reasons.values()
         with trio.CancelScope() as self._wait_scope:
             if not is_busy and await self.providers.any_responds(request, unsold.reasons):
                 return False

@@ -64,3 +64,9 @@ def test_a_command_at_a_terminal_waits_for_the_pc_that_holds_its_result(monkeypa
         0, [Submission("cleo", 300, 1, 900, 0, is_attached=True)], absences.__getitem__, real_intervals=False
     )
     assert (week["stranded"], week["violated"], week["jobs"]["ended"]) == ([], [], 1)
+
+
+def test_a_command_waits_if_its_winner_is_switched_off_during_the_upload():
+    absences = ([Absence("shutdown", 340, 1_000)], [])
+    week = run_week(0, [Submission("cleo", 300, 1, HOUR_S, 0)], absences.__getitem__, real_intervals=False)
+    assert (week["stranded"], week["violated"], week["jobs"]["verified"]) == ([], [], 1)
