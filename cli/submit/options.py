@@ -162,7 +162,7 @@ class SubmitOptions(AccountOptions):
         """
         begin_phase("checking the network")
         from ...client.compose import check_network
-        from ...client.network.waiting import wait_for_network
+        from ...client.requester.network_wait import wait_for_network
         from ...client.world import SystemClock
 
         self.results_folder()

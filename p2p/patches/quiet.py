@@ -6,6 +6,7 @@ from the library's modules, because taking one from a package loads everything i
 
 from __future__ import annotations
 
+import logging
 import warnings
 
 from ...common.postponed import postponed
@@ -36,6 +37,7 @@ MODULES = (
     "prometheus_client",
 )
 
+_log_level = logging.getLogger("libp2p").level
 with warnings.catch_warnings(), postponed(MODULES):
     warnings.simplefilter("ignore")
     import libp2p
@@ -46,6 +48,9 @@ with warnings.catch_warnings(), postponed(MODULES):
     import libp2p.security.noise.transport
     import libp2p.tools.anyio_service
     import libp2p.transport.tcp.tcp
+
+if _log_level:  # The import resets the level that the program has chosen.
+    logging.getLogger("libp2p").setLevel(_log_level)
 
 # Each swarm creates a resolver, which imports all of dnspython and is never used here.
 libp2p.network.swarm.DNSResolver = object  # type: ignore[attr-defined]

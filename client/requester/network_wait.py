@@ -10,7 +10,7 @@ from ...scheduler.buyer.patience import wait_while, with_deadline
 from ...scheduler.buyer.terms import JobTerms
 from ..account import Account
 from ..compose import check_network
-from .membership import is_url_of, joined_invite
+from ..network.membership import is_url_of, joined_invite
 
 
 async def wait_for_network(account: Account, terms: JobTerms, clock: Clock, report: Callable[[str], None]) -> int:
