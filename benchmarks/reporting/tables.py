@@ -469,6 +469,18 @@ TABLES = {
         Figure("False weights called not verified", "private_networks", "hostile/false_unverified", "{}"),
         Figure("Incomplete jobs without a known cause", "private_networks", "hostile/unexplained", "{}", at_most=0),
     ],
+    "shared PC": [
+        Figure(
+            "Jobs that fit and end with no second command",
+            "shared_pcs",
+            "jobs",
+            derive=derived.count_of("ended", "fit"),
+        ),
+        Figure("Time that a free GPU idles with a ready job", "shared_pcs", "idle_share", PERCENT, at_most=0.05),
+        Figure("The same, counting the loading of models", "shared_pcs", "idle_or_loading_share", PERCENT),
+        Figure("Most jobs of one home ahead of a job", "shared_pcs", "most_jobs_of_one_home_ahead", "{}", at_most=1),
+        Figure("Longest use of a GPU during a game", "shared_pcs", "longest_use_in_a_game_s", "{} s"),
+    ],
     "simulation": [
         Figure(
             "Hostile runs that violate an invariant",
