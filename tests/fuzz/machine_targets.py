@@ -144,6 +144,7 @@ def blob(data: bytes) -> None:
     async def fetch() -> bytes:
         transport, clock = SimpleNamespace(open_stream=opened), VirtualClock()
         wire: Any = SimpleNamespace(transport=transport, me=key(1).node_id, clock=clock, find=find)
+        wire.members = SimpleNamespace(has_list=False)
         service = DataService(wire, memory_store(1 << 20, clock))
         return await service.fetch(CID, [PEER, HONEST], job=JOB, max_bytes=4096)
 

@@ -34,7 +34,7 @@ def queue_list(data: bytes) -> None:
     if listing is None:
         return
     assert codec.encode(listing) == data
-    assert (expected_wait_ms(listing, "ada", NOW_MS) or 0) >= 0
+    assert (expected_wait_ms(listing, "ada", slots=2**53) or 0) >= 0
     journal = MemoryJournal()
     for entry in listing.entries:
         assert entry_activity(entry, listing.sent_at_ms, NOW_MS).state

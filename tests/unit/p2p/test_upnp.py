@@ -56,6 +56,17 @@ def gateway(monkeypatch):
     return fake
 
 
+@pytest.fixture
+def virtual_time(autojump_clock, monkeypatch):
+    """Call the router without a thread, since the clock does not wait for a thread that may be abandoned."""
+
+    async def run_inline(function, **options):
+        return function()
+
+    monkeypatch.setattr(trio.to_thread, "run_sync", run_inline)
+    return autojump_clock
+
+
 def forwarded(*ports, host="0.0.0.0", on_change=print, enabled=True, **options):
     return forward_ports(host, ports, on_change, enabled=enabled, **options)
 
@@ -71,12 +82,12 @@ async def test_leases_are_renewed_follow_the_routers_address_and_end_with_the_co
     assert changes == [PortForwarding("11.0.0.11", found.ports)] and not gateway.mappings
 
 
-async def test_searches_become_rare_and_start_again_when_a_link_comes_up(gateway, monkeypatch, autojump_clock):
+async def test_searches_become_rare_and_start_again_when_a_link_comes_up(gateway, monkeypatch, virtual_time):
     searches_s = []
     addresses = set()
 
     def find_gateway(interface):
-        searches_s.append(autojump_clock.current_time())
+        searches_s.append(virtual_time.current_time())
         return gateway if len(searches_s) > 8 else None
 
     monkeypatch.setattr(limits, "UPNP_CHECK_S", 30)
@@ -90,7 +101,7 @@ async def test_searches_become_rare_and_start_again_when_a_link_comes_up(gateway
         assert 4001 in gateway.mappings
 
 
-async def test_a_mapping_follows_a_new_lan_address(gateway, autojump_clock):
+async def test_a_mapping_follows_a_new_lan_address(gateway, virtual_time):
     async with forwarded(4001, same_ports=True):
         gateway.lanaddr = "192.168.1.9"
         await trio.sleep(5 * limits.UPNP_CHECK_S)
