@@ -77,7 +77,9 @@ def expected_wait_ms(queue: QueueList, home: str, slots: int) -> int | None:
     entries = [entry for entry in queue.entries if entry.slots or entry.position]
     turns = 1 + sum(entry.home == home for entry in entries)
     counts = Counter[str]()
-    free_at_ms = [queue.resumes_at_ms or 0] * min(max(1, slots), len(entries) + 1)  # The node names `slots` itself.
+    busy_slots = sum(max(1, len(entry.slots)) for entry in entries)
+    slots = min(slots, busy_slots + 1)  # A node can claim any number, and more would not change the result.
+    free_at_ms = [queue.resumes_at_ms or 0] * slots
     for entry in entries:
         counts[entry.home] += 1
         if entry.position and counts[entry.home] > turns:
