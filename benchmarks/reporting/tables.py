@@ -469,7 +469,7 @@ TABLES = {
         Figure("False weights called not verified", "private_networks", "hostile/false_unverified", "{}"),
         Figure("Incomplete jobs without a known cause", "private_networks", "hostile/unexplained", "{}", at_most=0),
     ],
-    "shared PC": [
+    "sharing": [
         Figure(
             "Jobs that fit and end with no second command",
             "shared_pcs",
