@@ -40,6 +40,7 @@ COMMAND_GROUPS = {
         "finetune": ("submit.finetune:finetune", "Fine-tune a language model on conversations, with LoRA."),
         "submit": ("submit.train:submit", "Submit a training, prediction or inference job."),
         "job": ("job.job:job", "List, watch and cancel jobs, and download their results."),
+        "queue": ("job.queue:queue", "Show whose job runs where, who is next, and when."),
         "export": ("models.export:export", "Merge an adapter into its model, for transformers or GGUF."),
         "data": ("data.data:data", "Store, inspect and export named datasets."),
         "chat": ("chat.chat:chat", "Chat with a model on the network."),
@@ -50,8 +51,9 @@ COMMAND_GROUPS = {
     "Sell compute": {
         "up": ("provider.up:up", "Join a network and sell this machine's compute, in one command."),
         "down": ("provider.down:down", "Stop the node gracefully, and show when its stake comes back."),
-        "pause": ("node.pause:pause", "Stop the node's work; it is paid for what is done."),
+        "pause": ("node.pause:pause", "Free the machine; its jobs continue after resume."),
         "resume": ("node.pause:resume", "Let a paused node work again."),
+        "evict": ("node.evict:evict", "Remove one running or queued job from the node."),
         "run": ("node.run:run", "Run a node that sells compute and verifies other nodes' work."),
         "models": ("models.models:models", "Manage the language models that your nodes serve, and their prices."),
         "status": ("dashboard.dashboard:status", "Show slots, jobs and earnings, and why a node has no work."),
@@ -202,6 +204,7 @@ def main() -> None:
     """Run the command line. An expected error prints one line, and an unexpected one prints a traceback."""
     enable_postponing()
     tolerate_encoding(sys.stdout)
+    tolerate_encoding(sys.stderr)
     warnings.formatwarning = _warning_line
     try:
         code = cli.main(standalone_mode=False)

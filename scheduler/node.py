@@ -17,6 +17,7 @@ from ..protocol.contract.statements import model_pool
 from ..protocol.errors import CyxError
 from ..protocol.limits.compute import OFFERS_POLL_S
 from ..protocol.limits.deal import LEAVING_S, RESTORE_CHECK_S, STAKE_RETRY_S
+from ..protocol.messages.queue import QueueRequest
 from ..protocol.order import ConversationOrder, decode_order
 from ..protocol.ports.compute import Compute, Models, Order
 from ..protocol.ports.ledger import Faucet
@@ -32,10 +33,12 @@ from .contract.records import ContractStore
 from .contract.retention import prune_periodically
 from .contract.stake import StakeKeeper
 from .contract.watcher import NO_JOB
+from .juror.capacity import JudgingCapacity
 from .juror.juror import Juror
 from .juror.registration import JurorRegistrar
 from .peers.known import KnownPeers
 from .peers.service import PresenceService
+from .wire.protocols import QUEUE
 from .wire.supervision import plain_nursery, supervised
 from .wire.wire import Wire
 from .worker.awards import AwardHandler
@@ -44,6 +47,9 @@ from .worker.conversation import ConversationWorker, open_worker, stored_convers
 from .worker.cooldown import BuyerCooldown
 from .worker.offers import NodeSettings, OfferSource
 from .worker.policy import WorkerPolicy
+from .worker.queue_bids import QueueBidder
+from .worker.queue_listing import QueueListing
+from .worker.queued_contracts import QueuedContracts
 from .worker.session import SessionHandle
 from .worker.throughput import Throughput
 from .worker.worker import Worker
@@ -57,7 +63,7 @@ log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class Duties:
-    """The work that a shutdown would interrupt: the node's open contracts and its verifications for other workers."""
+    """The work that a shutdown would interrupt: the node's claims and its verifications for other workers."""
 
     claims: int = 0
     juries: int = 0
@@ -87,9 +93,9 @@ class Node:
         self.compute = compute
         self.settings = settings
         self.conversations = conversations
-        self.juror = Juror(chain, records, compute, settings.rate_micro_per_s)
+        self.juror = Juror(chain, records, compute, JudgingCapacity(compute), settings.rate_micro_per_s)
         stake_keeper = StakeKeeper(party.ledger, settings.stake_grows and faucet is not None, faucet)
-        self.registrar = JurorRegistrar(chain, compute, data.store, settings.judges_least)
+        self.registrar = JurorRegistrar(chain, self.juror.capacity, data.store, settings.judges_least)
         self.offers = OfferSource(settings, data, serves_models=conversations is not None)
         throughput = Throughput(party.journal, party.wire.clock, settings.mflop_per_s, main_slot(compute.slots).kind)
         self.bidder = self.offers.bidder = Bidder(
@@ -108,16 +114,31 @@ class Node:
             cooldown, faucet is not None, party.wire.members, self._is_outdated, settings.checkpoints_bytes
         )
         self.worker = Worker(
-            chain, records, compute, policy, self.bidder.leave, self.bidder.leases, self._is_live, stake_keeper.free
+            chain, records, compute, policy, self.bidder.observe, self.bidder.leases, self._is_live, stake_keeper.free
         )
+        self.queue = self.worker.queue
+        self.queue.pause_reason = self.offers.pause_reason
+        self.queue.is_juror_waiting = self.juror.needs_device
         self.bidder.starts_small = self.worker.starts_small = settings.stake_grows
-        self.awards = AwardHandler(self.bidder, MarketTopics(party), data, self._run_contract)
+        self.queued = QueuedContracts(self.queue, self.bidder, self._run_contract)
+        self.listing = QueueListing(party.wire, self.queue, self.queued, self.worker.runs)
+        queue_bidder = QueueBidder(self.bidder, self.offers, self.queue, self.queued, self.listing)
+        self.queue.resumption_mb = self._resumption_mb
+        self.queue.suitable_slots = queue_bidder.suitable_slots
+        self.bidder.respond_with_queue = queue_bidder.respond
+        self.offers.queue_ends_at_ms = self.listing.ends_at_ms
+        party.wire.serve(QUEUE, QueueRequest, self.listing.serve)
+        open_jobs = ChainMap[JobId, Any](self.queued.jobs, self.worker.runs)
+        self.awards = AwardHandler(
+            self.bidder, MarketTopics(party), data, self._run_contract, queue_bidder.admit, open_jobs
+        )
+        self.listing.downloading_awards = self.awards.downloads.awards
         known_peers = KnownPeers(party.journal, party.wire.clock, party.wire.genesis)
         read_registry = partial(registered_nodes, party.ledger)
         self.presence = PresenceService(
             party.wire, party.randomness, settings.bootstrap, self.offers.capability, read_registry, known_peers
         )
-        self.presence.activity = self.offers.activity
+        self.presence.activity = lambda: (self.offers.activity(), len(self.queued.jobs))
         self._selling = dict[bytes, trio.CancelScope]()
         for service in (data, records, self.worker, self.juror):
             service.start()
@@ -151,6 +172,10 @@ class Node:
             return capability.disk_mb >= disk_mb
         return not self.presence.is_tracked(node, self.compute.pools[0])
 
+    def _resumption_mb(self, job: JobId) -> int:
+        run = self.worker.runs.get(job)
+        return run.contract.terms.memory_mb if run is not None and self.party.wire.members.has_list else 0
+
     def _is_outdated(self, node: NodeId) -> bool:
         capability = self.presence.alive().get(node)
         return capability is not None and capability.version.startswith("0.4.")
@@ -178,7 +203,8 @@ class Node:
     async def _resume_now(self) -> None:
         served = dict.fromkeys(stored_conversations(self.party.journal))
         # Pass a live view: before a slow endpoint responds, we may start a new contract that its response lists.
-        await self.worker.resume(but=ChainMap[JobId, Any](self.bidder.active_leases, served))
+        await self.worker.resume(but=ChainMap[JobId, Any](self.bidder.active_leases, self.queued.jobs, served))
+        await supervised(NO_JOB, self.queued.resume)
 
     async def follow_restores(self, faucet: Faucet | None) -> None:
         """After each restore of the chain, stake again and pick up the contracts that are open in the backup."""
@@ -220,37 +246,49 @@ class Node:
     def pause(self, paused: Mapping[str, str], hand_over: Collection[str]) -> None:
         """Stop accepting work on some slots, without blocking.
 
-        `paused` maps each slot's name to the reason. Jobs on the slots in `hand_over` claim their finished work and
-        end. If that covers all slots, the node also leaves the juror pools that do not depend on it.
+        `paused` maps each slot's name to the reason. Jobs on the slots in `hand_over` free the device, and the others
+        are frozen. If all slots are freed, the node also leaves the juror pools that do not depend on it.
         """
         self.offers.paused = paused
         slots = self.compute.slots
         self.awards.abandon_trials(paused)
-        self.worker.hand_over("the worker's owner paused it", hand_over)
+        self.queued.interrupt_trials(paused)
+        self.queue.dispatch()
+        if not self.offers.is_leaving:
+            self.worker.pause({name: paused[name] for name in hand_over}, paused.keys() - hand_over)
         if self.conversations is not None and main_slot(slots).name in paused:
             self.conversations.interrupt("the worker's owner paused it")
+        self.juror.capacity.set_paused(hand_over)
         self.registrar.set_paused(bool(hand_over) and all(slot.failure or slot.name in hand_over for slot in slots))
+
+    def finish_begun_jobs(self, reason: str) -> None:
+        """Start no new job while there is a `reason`. The jobs that have begun still get their turns."""
+        self.offers.finishing = reason
+        self.queue.finishing = reason
 
     async def leave(self, *, drain: bool = False) -> None:
         """Prepare for shutdown.
 
-        With `drain`, running jobs are handed over, and the caller should stay online for `wait_for_duties`. Otherwise
-        they stay open and resume after a restart, so a shutdown never costs more than a power cut.
+        Jobs are paused and continue after a restart. With `drain`, the caller should stay online for
+        `wait_for_duties`, and a network without a member list gets its running jobs handed over.
         """
         reason = self.offers.away = "this node is shutting down"
+        self.awards.abandon_trials([slot.name for slot in self.compute.slots])
+        if drain and not self.party.wire.members.has_list:
+            self.worker.hand_over(reason)
+        self.offers.is_leaving = True
+        self.queued.interrupt_trials([slot.name for slot in self.compute.slots])
         async with plain_nursery() as nursery:
             nursery.start_soon(self.registrar.retire)
-            if drain:
-                return await self.rest(reason)
-            nursery.start_soon(self.worker.suspend)
+            nursery.start_soon(partial(self.worker.suspend, reason, may_claim=drain))
             if self.conversations is not None:
                 nursery.start_soon(self.conversations.leave)
 
     def duties(self) -> Duties:
-        return Duties(len(self.worker.runs), len(self.juror.verifications))
+        return Duties(sum(run.needs_node for run in self.worker.runs.values()), len(self.juror.active_verifications()))
 
     async def wait_for_duties(self, report: Callable[[Duties], None]) -> None:
-        """Wait until no contract or verification is open, and call `report` whenever their counts change."""
+        """Wait until no claim or verification needs this node, and call `report` whenever their counts change."""
         reported = Duties()
         while duties := self.duties():
             if duties != reported:
@@ -302,7 +340,7 @@ async def open_node(
         node.update_pools()
         await nursery.start(node.presence.run)
         nursery.start_soon(node.resume_contracts)
-        nursery.start_soon(supervised, NO_JOB, Bookkeeper(ports.ledger, ports.journal, ports.clock).run)
+        nursery.start_soon(supervised, NO_JOB, Bookkeeper(ports.ledger, ports.journal, ports.clock, ports.members).run)
         nursery.start_soon(node.publish_changes)
         nursery.start_soon(node.follow_restores, ports.faucet)
         nursery.start_soon(prune_periodically, records)

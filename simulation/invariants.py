@@ -30,6 +30,7 @@ from ..protocol.units import JobId, NodeId, base58
 from ..scheduler.buyer.log.phases import FINAL
 from .continuity import continuity_faults
 from .promises import JUROR_PROMISE, PAYMENT_PROMISE, ContractChange, NoticeWatch, breaches
+from .unattended import ENDS_UNATTENDED, unattended_faults
 from .verification import VerificationAuditor
 from .world.market_job import MarketJob
 from .world.world import World
@@ -51,6 +52,7 @@ INVARIANTS = {
     13: "a claim's steps are drawn once, and a job survives one failed claim, at another home",
     14: "no step of a verified job is paid unverified without its buyer's signature, or called verified then",
     15: "only members connect, and a removed one gets nothing new after a minute",
+    16: "a queued or paused job ends without its buyer, if its worker and jurors come back",
 }
 """The description of each invariant by its number. A run that crashes violates number 0."""
 # These two invariants are checked in `accounts`.
@@ -80,6 +82,7 @@ class Auditor:
     config: Config
     violations: list[Violation] = field(default_factory=list)
     contracts: dict[JobId, Contract] = field(default_factory=dict)  # The latest state of each contract.
+    closed_at_s: dict[JobId, float] = field(default_factory=dict)
     moved: defaultdict[JobId, Counter[NodeId]] = field(default_factory=lambda: defaultdict(Counter))
     purses: dict[NodeId, Purse] = field(default_factory=dict)
     pay: Counter[NodeId] = field(default_factory=Counter)  # Each worker's income from paid claims.
@@ -145,6 +148,8 @@ class Auditor:
         worker = new.worker
         old = self.contracts.get(job)
         self.contracts[job] = new
+        if new.closed:
+            self.closed_at_s.setdefault(job, trio.current_time())
         self.moved[job].update(gains)
         gains[new.requester] = gains.get(new.requester, 0) + _locked(new) - (0 if old is None else _locked(old))
         old = old or Contract(job=job, requester=new.requester, worker=worker, terms=new.terms, started_slot=0)
@@ -204,6 +209,11 @@ class Auditor:
                 self._check_job(record, honest[record.requester])
 
     def _check_job(self, record: MarketJob, buyer: NodeId) -> None:
+        if (absence := record.unattended) is not None:
+            has_failed_claim = self.verification.histories[absence.job].has_failed_claim
+            contract = self.contracts[absence.job]
+            for fault in unattended_faults(self.world, absence, contract, has_failed_claim=has_failed_claim):
+                self.record_violation(ENDS_UNATTENDED, f"job {record.number}: {fault}")
         result = record.result
         if not record.error and (result is None or result.phase not in FINAL):
             return self.record_violation(5, f"job {record.number} never ended; stages {list(record.stages)}")

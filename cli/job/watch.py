@@ -21,34 +21,44 @@ from ...protocol.errors import LocalError
 from ...protocol.messages.deal import Moment, Progress
 from ...protocol.ports.ledger import Ledger
 from ...protocol.units import JobId, base58, format_cyx, parse_id
-from ...scheduler.buyer.request import Measured
+from ...scheduler.buyer.request import Measured, Stage
 from ...scheduler.contract.training_metrics import TrainingMetrics
 from ..limits import GOSSIP_QUEUE_MAX
 from ..options.paying import sends_no_transaction
 from ..options.seeding import IN_HOME, seed_options
-from ..options.settings import chain_options, home_option
+from ..options.settings import chain_options, home_option, name_option
 from ..submit.options import term_options
 
 if TYPE_CHECKING:
     from ...scheduler.peers.service import PresenceService
+    from ...scheduler.wire.wire import Wire
     from ..submit.render import JobView
 
 POLL_INTERVAL_S = 1.0
+QUEUE_INTERVAL_S = 5.0
 
 
 @click.command()
 @click.argument("job_id")
 @sends_no_transaction
 @home_option
+@name_option("requester")
 @chain_options
 @seed_options(IN_HOME)
 @term_options("report_to")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
 def watch(
-    job_id: str, home: Path, rpc: str, program: str | None, bootstrap: SeedSources, as_json: bool, terms: dict[str, Any]
+    job_id: str,
+    home: Path,
+    name: str,
+    rpc: str,
+    program: str | None,
+    bootstrap: SeedSources,
+    as_json: bool,
+    terms: dict[str, Any],
 ) -> None:
-    """Follow the contract and progress of any buyer's job, by its full JOB_ID, until it ends. --report-to gets the
-    losses and the learning rate from now on."""
+    """Follow the contract and progress of JOB_ID until it ends. Another buyer's job needs its full id. --report-to
+    gets the losses and the learning rate from now on."""
     from rich.console import Console
 
     from ...client.network.admission import gate_of
@@ -61,7 +71,7 @@ def watch(
     from ..chain.session import open_wallet
     from ..submit.render import JobView
 
-    job = JobId(parse_id(job_id, field="job_id"))
+    job = _resolve(job_id, home, name)
     key = KeyPair.generate()
     peers = seeds(home, current_sources(home, rpc, bootstrap))
     if not peers:
@@ -82,6 +92,11 @@ def watch(
             for row in progress_rows(digest):
                 record(row)
 
+    async def print_delays(wire: Wire, ledger: Ledger) -> None:
+        if wire.members.has_list and (contract := await ledger.contract(job)) is not None:
+            async for stage in follow_delays(wire, contract):
+                view.observe(stage)
+
     async def main() -> None:
         async with open_wallet(rpc, program, key) as reader:
             genesis = (await reader.ledger.config()).genesis
@@ -94,6 +109,8 @@ def watch(
                 trio.open_nursery() as nursery,
             ):
                 nursery.start_soon(print_progress, presence)
+                if not as_json:
+                    nursery.start_soon(print_delays, wire, reader.ledger)
                 async for contract in follow_contract(reader.ledger, job):
                     if as_json:
                         print_json(contract_json(contract))
@@ -103,6 +120,19 @@ def watch(
 
     with open_reporters(terms.get("report_to", ()), name=base58(job)) as record:
         trio.run(main)
+
+
+def _resolve(text: str, home: Path, name: str) -> JobId:
+    """Return the contract that `text` stands for. A whole id may be any buyer's, and needs no journal."""
+    from ...client.requester.job_index import open_job_index
+
+    with suppress(LocalError):
+        return JobId(parse_id(text, field="job_id"))
+    with open_job_index(home, name) as job_index:
+        job_log = job_index.find(text)
+    if job_log.job is None:
+        raise LocalError("has no contract to watch", field="job_id", fix=f"see cyxnode job explain {job_log.name}")
+    return job_log.job
 
 
 async def follow_contract(ledger: Ledger, job: JobId) -> AsyncIterator[Contract | None]:
@@ -136,6 +166,30 @@ async def follow_progress(presence: PresenceService, job: JobId) -> AsyncIterato
     async with presence.wire.subscribe(job_topic(job), STATUS_KINDS, on_message):
         async for digest in receive_channel:
             yield digest
+
+
+async def follow_delays(wire: Wire, contract: Contract) -> AsyncIterator[Stage]:
+    """Yield the stages of a member's job while it is queued, downloading or paused, until cancelled."""
+    from ...scheduler.buyer.log.delays import RUNNING
+    from ...scheduler.buyer.purchase.queue_watch import delay_of
+    from ...scheduler.buyer.queues import ask_queue
+
+    last_stage = RUNNING
+    while True:
+        listing = await ask_queue(wire, contract.worker)
+        now_ms = wire.clock.unix_ms()
+        stage = None
+        if listing is None:
+            if last_stage != RUNNING:  # A worker of release 0.4.0 never answers, and is not away.
+                stage = Stage("waiting for worker", now_ms, "it does not answer")
+        elif entry := next((entry for entry in listing.entries if entry.job == contract.job), None):
+            stage = Stage(RUNNING, now_ms, "the worker computes the job")
+            if (delay := delay_of(entry, listing.sent_at_ms, now_ms)) is not None:
+                stage = Stage(delay.stage, now_ms, delay.detail, delay=delay)
+        if stage is not None and (stage.delay is not None or stage.name != last_stage):
+            last_stage = stage.name
+            yield stage
+        await trio.sleep(QUEUE_INTERVAL_S)
 
 
 def contract_text(contract: Contract | None) -> str:

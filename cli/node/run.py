@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
@@ -13,6 +14,7 @@ import structlog
 import trio
 
 from ...common.options import options_from
+from ...node.expected_gpu import start_with_gpu
 from ...node.process import NodeProcess
 from ...node.reachability import reachability_line
 from ...p2p.limits.transport import STOP_TIMEOUT_S
@@ -22,6 +24,7 @@ from ...protocol.units import base58, format_cyx
 from ..options.paying import send_policy
 from ..options.serving import print_ready, run_with_graceful_stop
 from .config import NodeConfig
+from .wsl import check_when_idle
 
 if TYPE_CHECKING:
     from ...node.provider import AdjustSettings, Provider
@@ -34,7 +37,9 @@ log = structlog.get_logger()
 @options_from(NodeConfig, "options")
 def run(options: NodeConfig) -> None:
     """Run a node: it stakes, bids for jobs, runs them, verifies the work of others, and is paid."""
-    is_fixed = click.get_current_context().get_parameter_source("stake") is not click.core.ParameterSource.DEFAULT
+    ctx = click.get_current_context()
+    check_when_idle(options, is_new=ctx.get_parameter_source("when_idle") is click.core.ParameterSource.COMMANDLINE)
+    is_fixed = ctx.get_parameter_source("stake") is not click.core.ParameterSource.DEFAULT
     run_node(options, options.profile.identity()[1], partial(serve, options, fixed_stake=is_fixed))
 
 
@@ -61,16 +66,24 @@ async def serve(
     from ...node.provider import open_provider
 
     notify = partial(_notify, options.as_json)
-    async with open_provider(options, notify, adjust, send_policy(), fixed_stake=fixed_stake) as provider:
+    process = NodeProcess(options.profile.identity()[1])
+    async with AsyncExitStack() as stack:
+
+        async def start() -> Provider:
+            context = open_provider(options, notify, adjust, send_policy(), fixed_stake=fixed_stake)
+            return await stack.enter_async_context(context)
+
+        if (provider := await start_with_gpu(start, process, stop)) is None:
+            return
         report_ready(options, provider, await _why_no_sales(provider.node))
         await stop.wait()
-        await _leave(provider.node, NodeProcess(options.profile.identity()[1]), notify)
+        await _leave(provider.node, process, notify)
 
 
 async def _leave(node: Node, process: NodeProcess, notify: Callable[[str], None]) -> None:
     """Leave the network before the process exits.
 
-    After `cyxnode down`, the node hands its jobs over and finishes its open claims and jury duties. After a plain
+    After `cyxnode down`, the node finishes its open claims and jury duties. After a plain
     signal it makes no claim, because the machine may be about to lose power.
     """
 
@@ -80,8 +93,9 @@ async def _leave(node: Node, process: NodeProcess, notify: Callable[[str], None]
     process.enter("stopping")
     drain_s = process.drain_s()
     action = "leaving the juror registries"
-    if node.duties().claims:
-        action = "claiming the work in hand" if drain_s else "open contracts continue when the node is started again"
+    if node.worker.runs:
+        hands_over = drain_s and not node.party.wire.members.has_list
+        action = "claiming the work in hand" if hands_over else "open contracts continue when the node is started again"
     notify(f"stopping within {LEAVING_S + drain_s:.0f} s: {action}; a second signal exits immediately")
     await node.leave(drain=bool(drain_s))
     with trio.move_on_after(drain_s):
@@ -130,6 +144,7 @@ def report_ready(options: NodeConfig, provider: Provider, cannot_sell: str = "")
             if description["sandbox"] == "none"
             else ()
         ),
+        *([f"warning: {provider.sleep_warning}"] if provider.sleep_warning else []),
         f"assumes an upload speed of {mbit_text(node.offers.uplink_bytes_per_s)} (--uplink)",
         *addresses,
         *filter(None, [str(provider.forwarding)]),
@@ -153,6 +168,7 @@ def report_ready(options: NodeConfig, provider: Provider, cannot_sell: str = "")
         models=registry_json(registry) if registry else [],
         rate_micro_per_s=rate,
         cannot_sell=cannot_sell,
+        sleep_warning=provider.sleep_warning,
     )
     NodeProcess(options.profile.home / options.profile.name).enter("ready", fields)
     print_ready(options.as_json, "\n  ".join(lines), **fields)

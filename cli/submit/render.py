@@ -16,6 +16,7 @@ from ...client.runs.events import Estimated, Note, RunEvent
 from ...common.screen import Show, elapsed_s, print_notes, terminal_bar
 from ...common.text import elapsed_text, plain, unmarked
 from ...install import shell_line
+from ...scheduler.buyer.log.delays import DELAY_STAGES, RUNNING
 from ...scheduler.buyer.log.phases import FINAL, JobPhase
 from ...scheduler.buyer.log.waits import WAIT_STAGES
 from ...scheduler.buyer.request import JobUpdate, Stage
@@ -79,9 +80,10 @@ class JobView:
 
     def observe(self, event: JobUpdate) -> None:
         """Show the job's next event."""
+        is_news = isinstance(event, Stage) and self.progress.is_news(event)
         lines = self.progress.update(event, self._now_s())
         self._update_bar()
-        if isinstance(event, Stage) and event.name != "evaluated":
+        if isinstance(event, Stage) and is_news:
             self._print([self.progress.stage_line(event)], COLOURS.get(event.name, ""))
         self._print(lines)
 
@@ -127,9 +129,20 @@ def waterfall(timeline_ms: Mapping[str, int]) -> list[tuple[str, int, int]]:
     for name, start, end in WATERFALL[:-1] if "checkpoint" in timeline_ms else WATERFALL:
         if name == "work" and end not in timeline_ms:  # an unverified claim is paid at once
             end = "carried"
+        if name == "work" and _waited_before_work(timeline_ms):
+            rows.append(("wait to start", timeline_ms[start], timeline_ms[RUNNING] - timeline_ms[start]))
+            start = RUNNING
         if start in timeline_ms and end in timeline_ms and timeline_ms[start] <= timeline_ms[end]:
             rows.append((name, timeline_ms[start], timeline_ms[end] - timeline_ms[start]))
     return rows
+
+
+def _waited_before_work(timeline_ms: Mapping[str, int]) -> bool:
+    """Return whether a job's first delay was a queue or a download before its work, and not an interruption."""
+    if RUNNING not in timeline_ms or "started" not in timeline_ms:
+        return False
+    later_stages = timeline_ms.keys() & {DELAY_STAGES["paused"], "claimed", "carried"}
+    return all(timeline_ms[RUNNING] <= timeline_ms[stage] for stage in later_stages)
 
 
 def show_waterfall(console: Console, timeline_ms: Mapping[str, int]) -> None:
@@ -157,10 +170,13 @@ def last_lines(result: Result) -> list[str]:
     money = [f"{name:13} {text}" for name, text in result.money.rows]
     if JobPhase(result.status) not in FINAL:
         return [
-            *lines,
+            lines[0],
+            f"status        {result.activity or result.status}",
             *money,
             f"verification  {result.verification}",
-            f"detached      fetch the result with: cyxnode job result {result.job}",
+            "detached      the worker has all that it needs, so you can close this laptop or switch it off",
+            "to check      cyxnode job list, or cyxnode queue",
+            f"to fetch it   cyxnode job result {result.job}",
         ]
     if not files:
         return [*lines, *(money if result.money.contracts else ()), f"more          cyxnode job explain {result.job}"]

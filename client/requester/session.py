@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -18,31 +18,43 @@ from ...protocol.order import ProgramOrder, TrainOrder
 from ...protocol.units import Precision, base58, format_cyx, format_sol
 from ...scheduler.buyer.capacity import NoNodeFits
 from ...scheduler.buyer.job_run import JobRun
+from ...scheduler.buyer.log.delays import NO_PROVIDER
 from ...scheduler.buyer.log.job_log import JobLog, numbers_kept, numbers_named, read_job_log
 from ...scheduler.buyer.log.phases import JobPhase
 from ...scheduler.buyer.purchase.unpaid import AcceptedWork
 from ...scheduler.buyer.quote import Quote
-from ...scheduler.buyer.request import JobRequest, JobResult, JobUpdate, Measured
+from ...scheduler.buyer.request import JobRequest, JobResult, JobUpdate, Measured, Stage
 from ...scheduler.buyer.service import BuyerService
 from ...scheduler.buyer.terms import JobTerms
 from ...scheduler.wire.supervision import plain_nursery
 from ..account import Account
 from ..cache import Cache
 from ..compose import connection
-from ..limits import ACCOUNTS_READ_TIMEOUT_S, FOLLOWED_MAX, JOBS_LISTED_MAX, STATUS_CACHE_TTL_S
+from ..limits import (
+    ACCOUNTS_READ_TIMEOUT_S,
+    FOLLOWED_MAX,
+    JOBS_LISTED_MAX,
+    QUEUE_CACHE_TTL_S,
+    QUEUE_TIMEOUT_S,
+    STATUS_CACHE_TTL_S,
+)
 from ..record.describing import order_settings
 from ..record.store import RunRecord
 from ..record.writer import JobWriter
+from .activity import DELAYED_STATES, JobActivity
 from .estimate import Estimate, estimate_of
 from .finishing import finish, keep_checkpoint
 from .followed import FollowedJob
 from .integrity import set_aside_damaged
 from .job_index import RESULTS, JobIndex
+from .job_state import needs_report
 from .locations import RESULTS_FOLDER, stored_location
+from .queue import NetworkQueue, read_queue, with_own_jobs
 from .result import Result, read_result
 from .results import check_free_space, ensure_writable, result_saver, save_result
 from .saved_checkpoints import written_checkpoints
 from .summary import JobSummary, summarise
+from .worker_reports import ask_workers
 
 OTHER_PROGRAM_POLL_S = 0.2  # poll interval while another process of the identity follows a job
 ESTIMATE_WAIT_S = 5.0
@@ -79,6 +91,9 @@ class JobSession:
     jobs: list[FollowedJob] = field(default_factory=list)
     statuses: Cache[int, JobSummary] = field(default_factory=lambda: Cache(JOBS_LISTED_MAX, STATUS_CACHE_TTL_S))
     metrics: Cache[int, Measured] = field(default_factory=lambda: Cache(JOBS_LISTED_MAX, math.inf))
+    _queue: Cache[None, NetworkQueue] = field(default_factory=lambda: Cache(1, QUEUE_CACHE_TTL_S))
+    _queue_lock: trio.Lock = field(default_factory=trio.Lock)
+    _reports: Cache[int, JobActivity] = field(default_factory=lambda: Cache(JOBS_LISTED_MAX, QUEUE_CACHE_TTL_S))
 
     async def estimate(self, request: JobRequest) -> Estimate:
         """Estimate a job once no new node has appeared for a moment. Nothing is ordered or paid."""
@@ -101,7 +116,14 @@ class JobSession:
                     await service.presence.changed.wait()
                 if quiet.cancelled_caught and (service.offers(request) or service.shortfall(request)):
                     break
-        return estimate_of(service, await service.with_jury(Quote.of(request)))
+        quote = await service.with_jury(Quote.of(request))
+        if not service.offers(quote.request) and (absence := await service.offline_fit(quote.request)) is not None:
+            return Estimate(reason=absence.message)
+        estimate = estimate_of(service, quote)
+        if is_program and service.party.wire.members.has_list and service.providers.online(quote.request):
+            starts_in_s = await service.providers.starts_in_s(quote.request)
+            return replace(estimate, starts_in_s=starts_in_s, is_paused=starts_in_s is None)
+        return estimate
 
     async def gpu_precision(self, terms: JobTerms) -> Precision:
         """Return the default precision of a GPU-sized job on this network."""
@@ -110,7 +132,9 @@ class JobSession:
     async def shortfall(self, request: JobRequest) -> NoNodeFits | None:
         """Return why none of the nodes that `estimate` has found can hold the job, if that is so."""
         request = await self.service.resolved(request)
-        return self.service.shortfall((await self.service.with_jury(Quote.of(request))).request)
+        request = (await self.service.with_jury(Quote.of(request))).request
+        refusal = self.service.shortfall(request)
+        return None if refusal is None or await self.service.offline_fit(request) else refusal
 
     async def submit(self, job: JobRequest | Quote, results: Path | None = None, *, detach: bool = False) -> str:
         """Submit a job, and return its id just before it is announced.
@@ -133,6 +157,23 @@ class JobSession:
             followed_job.scope.cancel()  # the caller never gets the id, so it could not cancel the job later
             raise
 
+    async def wait_for_provider(self, request: JobRequest) -> JobRequest:
+        """Wait as `BuyerService.wait_for_provider` does, and tell the observer why."""
+
+        def report(detail: str) -> None:
+            assert self.observe is not None
+            self.observe(Stage(NO_PROVIDER, self.service.party.wire.clock.unix_ms(), detail))
+
+        return await self.service.wait_for_provider(request, None if self.observe is None else report)
+
+    async def wait_until_handed_over(self, name: str) -> None:
+        """Wait until a job that this process has submitted can go on without it. Raises LocalError if it timed out."""
+        job = self._find_or_resume(name)
+        if job is not None and job.run is not None:
+            await job.run.handed_over.wait()
+            if job.run.timeout is not None:
+                raise job.run.timeout
+
     def _with_record(self, request: JobRequest) -> JobRequest:
         """Give a training job a run record, unless it has one."""
         if request.run or not isinstance(request.order, TrainOrder):
@@ -145,13 +186,39 @@ class JobSession:
         """Return up to `limit` jobs, newest first, with costs read from the chain when this process joined or later."""
         with trio.move_on_after(ACCOUNTS_READ_TIMEOUT_S):
             await self.service.funds.bookkeeper.first_pass_done.wait()
-        summaries = [await self._summary(number) for number in numbers_kept(self.service.party.journal)[:limit]]
-        return tuple(summary for summary in summaries if summary is not None)
+        return await self._current_summaries(numbers_kept(self.service.party.journal)[:limit])
 
     async def summary(self, name: str) -> JobSummary | None:
         """Summarise the job with a current or earlier id that begins with `name`. Returns None unless it is unique."""
         numbers = set(numbers_named(self.service.party.journal, name).values())
-        return await self._summary(numbers.pop()) if len(numbers) == 1 else None
+        return next(iter(await self._current_summaries(numbers)), None) if len(numbers) == 1 else None
+
+    async def queue(self) -> NetworkQueue:
+        """Return the queues of all providers. Concurrent callers share one survey."""
+        presence = self.service.presence
+        async with self._queue_lock:
+            if (queue := self._queue.get(None)) is None:
+                queue = await read_queue(presence, self.folder.parent, presence.bootstrap, self.service.party.ledger)
+                self._queue.put(None, queue)
+        return with_own_jobs(queue, self.job_index)
+
+    async def _current_summaries(self, numbers: Iterable[int]) -> tuple[JobSummary, ...]:
+        """Summarise jobs, after asking the workers and the chain about those that are detached."""
+        summaries = {number: await self._summary(number) for number in numbers}
+        detached_logs = [
+            self.job_index.find(summary.job_id)
+            for summary in summaries.values()
+            if summary is not None and summary.left and self._reports.get(summary.number) is None
+        ]
+        reports = await ask_workers(self.service.presence, filter(needs_report, detached_logs))
+        with trio.move_on_after(QUEUE_TIMEOUT_S):
+            for number, report in reports.items():
+                if report.state not in DELAYED_STATES:  # It may have been paid or closed since the last read.
+                    await self.service.funds.bookkeeper.try_update(number)
+        for number, report in reports.items():
+            self._reports.put(number, report)
+            summaries[number] = await self._summary(number)
+        return tuple(summary for summary in summaries.values() if summary is not None)
 
     async def _summary(self, number: int) -> JobSummary | None:
         if (cached_summary := self.statuses.get(number)) is not None:
@@ -160,7 +227,8 @@ class JobSession:
         if (job_log := read_job_log(self.service.party.journal, number)) is None:
             return None
         running = self._is_running(job_log)
-        summary = summarise(job_log, running=running)
+        now_ms = self.service.party.wire.clock.unix_ms()
+        summary = summarise(job_log, running=running, report=self._reports.get(number), now_ms=now_ms)
         # Cache only summaries that can no longer change.
         if job_log.ended and not running and not summary.locked_micro_cyx:
             self.statuses.put(number, summary)
@@ -219,6 +287,7 @@ class JobSession:
         `adapter` replaces the job's own `AdapterPlan`. With `fetch_again`, the files of an already finished job are
         downloaded again.
         """
+        name = self.job_index.find(name).name  # A later job may get the same run name.
         fetch_again = fetch_again and self.job_index.find(name).ended
         job_log = await self.ended(name)
         is_conversation = job_log.placed is not None and job_log.placed.kind == "converse"

@@ -153,6 +153,8 @@ class MachineAgent:
             self._sessions[session].stop()
         for slot, _ in new.interrupted.items() - old.interrupted.items():
             self._slots.interrupt(slot)
+        if new.released != old.released:
+            self._slots.set_released(new.released)
         if new.prepared != old.prepared:
             self._slots.prepare()
         KeptCheckpoints(self._scratch, b"").discard(lambda job: job not in new.jobs and not self._open_jobs[job])
@@ -210,7 +212,7 @@ class MachineAgent:
                     blobs[cid] = await _receive_partial(channel, file.fileno(), Path(file.name), header.sizes[cid])
                 else:
                     await self._cache.add(cid, header.sizes[cid], channel.receive_file)
-            yield Order(header.encoded, blobs, header.job, header.placement)
+            yield Order(header.encoded, blobs, header.job, header.placement, header.has_jury)
 
 
 async def _receive_partial(channel: SlotChannel, file: int, path: Path, size: int) -> BlobFile:

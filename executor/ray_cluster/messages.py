@@ -30,6 +30,7 @@ class Directives:
     stopped: frozenset[int]  # sessions
     prepared: int  # counts the hints that work will come soon
     interrupted: dict[str, int]  # by slot: counts the demands to drop the current step
+    released: frozenset[str] = frozenset()  # slots whose GPU the owner has taken back
 
 
 NO_DIRECTIVES = Directives(frozenset(), frozenset(), frozenset(), 0, {})
@@ -44,6 +45,7 @@ class OrderHeader:
     partial: frozenset[str]  # blobs of which a juror has only some chunks
     job: bytes
     placement: Placement
+    has_jury: bool = True
 
 
 @dataclass(frozen=True, slots=True)

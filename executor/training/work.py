@@ -82,6 +82,7 @@ class TrainingWork:
     ) -> None:
         self._scratch_bytes = scratch_bytes
         self._scratch = scratch
+        self._has_jury = order.has_jury
         available = VRAM_SHARE * gpu_memory(device).free_bytes if device.type == "cuda" else RAM_SHARE * ram_bytes
         self._computation = load(order, device, available_bytes=int(available))
         self._device = device
@@ -151,10 +152,13 @@ class TrainingWork:
 
     def _train(self, units: int, *, repeating: bool) -> Generator[BatchDone | None, None, WorkDone]:
         order = self._computation.order
-        trainer = self._trainer = Trainer(self._computation, bytes_max=self._scratch_bytes, file=self._scratch)
+        trainer = self._trainer = Trainer(
+            self._computation, bytes_max=self._scratch_bytes, file=self._scratch, has_jury=self._has_jury
+        )
         losses = bytearray()
         training = trainer.train(units or None, repeating=repeating)
         start_s = time.monotonic()
+        start_step = order.first_step
         progress = BatchDone(order.first_step, self._computation.epoch_of(order.first_step), (), 0, 0)
         means: tuple[int, ...] = ()
         initial_metrics: tuple[int, ...] = ()
@@ -177,7 +181,11 @@ class TrainingWork:
                 case events.StartEvaluated(initial_metrics):
                     start_s = time.monotonic()  # Otherwise the first steps would seem slow.
                 case events.StepProgress(step, epoch, metrics, means):
-                    step_us = round(1e6 * (time.monotonic() - start_s) / max(1, step - order.first_step))
+                    if event.is_recovered:
+                        start_s = time.monotonic()
+                        start_step = step
+                    timed_steps = step - start_step
+                    step_us = round(1e6 * (time.monotonic() - start_s) / timed_steps) if timed_steps else 0
                     rate = self._computation.optimizer(step - 1).rate
                     progress = BatchDone(step, epoch, metrics, step_us, round(1e9 * rate), elapsed_ms=elapsed_ms())
                     yield replace(

@@ -25,6 +25,23 @@ class ProcessLimiter:
     def __init__(self, limit: int) -> None:
         self._semaphore = trio.Semaphore(limit)
         self._pipes = list[WorkerPipe]()
+        self._unblocked: trio.Event | None = None
+
+    async def block(self) -> None:
+        """Kill all processes and wait for their end. No other starts until `unblock`."""
+        self._unblocked = self._unblocked or trio.Event()
+        for pipe in self._pipes:
+            pipe.kill()
+        await self.wait_for_exits()
+
+    async def wait_for_exits(self) -> None:
+        for pipe in tuple(self._pipes):
+            await pipe.wait_for_exit()
+
+    def unblock(self) -> None:
+        if self._unblocked is not None:
+            self._unblocked.set()
+            self._unblocked = None
 
     @asynccontextmanager
     async def hold(self, worker: AbstractAsyncContextManager[WorkerPipe]) -> AsyncIterator[WorkerPipe]:
@@ -32,6 +49,8 @@ class ProcessLimiter:
         await self._acquire()
         pipe: WorkerPipe | None = None
         try:
+            while self._unblocked is not None:
+                await self._unblocked.wait()
             async with worker as pipe:
                 self._pipes.append(pipe)
                 yield pipe

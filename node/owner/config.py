@@ -66,6 +66,9 @@ class OwnerConfig:
         parse=partial(_in_range, field="max-power", low=1, high=100_000, unit="watts"),
     )
     allow_battery: bool = setting(False, "Also work while the machine runs on battery.")
+    allow_sleep: bool = setting(
+        False, "Let the machine sleep even while the node has work.", flag="--allow-sleep/--no-allow-sleep"
+    )
     when_idle: float | None = setting(
         None,
         "Work only after nobody else has used this machine for this long.",
@@ -81,7 +84,8 @@ class OwnerConfig:
     )
     max_disk: int | None = setting(
         None,
-        "Maximum disk space for the data, checkpoints and results of jobs, as in 200G.",
+        "Maximum disk space for the data, checkpoints and results of jobs, as in 200G. With less space, verified "
+        "jobs write fewer checkpoints to the disk and take longer to replay steps for jurors.",
         metavar="SIZE",
         parse=partial(parse_size, field="max-disk", min_mb=DISK_MIN_MB),
     )

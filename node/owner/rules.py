@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 from statistics import fmean
 
+from ...executor.device.gpus import used_by_others
 from ...executor.device.sensors import Sensors
 from ...executor.device.usage import ForeignUsage, Usage, family_memory_bytes
 from ...protocol.errors import LocalError
@@ -20,6 +21,7 @@ from .config import OwnerConfig
 from .hours import Hours
 
 PAUSE_FILE = "paused"  # in the identity's folder
+AFTER_JOB_FILE = "paused-after-job"
 POLL_INTERVAL_S = 0.5
 COOLING_CELSIUS = 5.0  # Work resumes this far below the temperature limit.
 RESUME_SHARE = 0.9  # Work resumes below this fraction of the power or memory limit.
@@ -28,6 +30,7 @@ IDLE_CHECK_S = 5.0
 # The machine counts as in use when other programs take this share of one core, or of a GPU.
 CORES_USED = 0.25
 GPU_USED = 0.1
+UNKNOWN_GPU_LOAD = "the driver does not report who uses the GPU (fix: `up --reset` without --when-idle)"
 USED_CHECKS = 3  # The usage must last for this many consecutive checks, so that brief spikes are ignored.
 
 
@@ -35,12 +38,14 @@ USED_CHECKS = 3  # The usage must last for this many consecutive checks, so that
 class StopReason:
     """A rule's reason to stop work.
 
-    A `brief` stop may be over within seconds, so jobs are frozen first and handed over only if it lasts.
+    A `brief` stop may be over within seconds, so jobs are frozen first and paused only if it lasts.
     """
 
     why: str
     slot: str | None = None  # None stops all slots.
     brief: bool = False
+    after_job: bool = False  # The jobs that have begun are finished first.
+    until_ms: int = field(default=0, compare=False)  # The Unix time at which the stop ends, or 0 if that is unknown.
 
 
 class Rule:
@@ -61,11 +66,11 @@ class PauseRule(Rule):
     folder: Path
 
     def check(self, now_s: float) -> list[StopReason]:
-        return (
-            [StopReason("the owner has stopped work until `cyxnode resume`")]
-            if (self.folder / PAUSE_FILE).exists()
-            else []
-        )
+        if (self.folder / PAUSE_FILE).exists():
+            return [StopReason("the owner has stopped work until `cyxnode resume`")]
+        if (self.folder / AFTER_JOB_FILE).exists():
+            return [StopReason("the owner allows no further job until `cyxnode resume`", after_job=True)]
+        return []
 
 
 @dataclass
@@ -76,7 +81,16 @@ class HoursRule(Rule):
     unix_s: Callable[[], float] = time.time
 
     def check(self, now_s: float) -> list[StopReason]:
-        return [] if self.hours.contains(self.unix_s()) else [StopReason(f"outside its working hours, {self.hours}")]
+        unix_s = self.unix_s()
+        if self.hours.contains(unix_s):
+            return []
+        begin_s, _ = self.hours.period(int(unix_s // 60))
+        return [StopReason(f"outside its working hours, {self.hours}", until_ms=1_000 * begin_s)]
+
+    def working_period(self, at_ms: int) -> tuple[float, float]:
+        """Return the Unix times in ms between which the node works next, from `at_ms` on."""
+        begin_s, end_s = self.hours.period(int(at_ms // 60_000))
+        return 1_000 * begin_s, 1_000 * end_s
 
     def seconds_left(self) -> float:
         return self.hours.seconds_left(self.unix_s())
@@ -165,13 +179,15 @@ class IdleRule(Rule):
 
     def check(self, now_s: float) -> list[StopReason]:
         cores, gpu = self.read_usage()
-        if math.isnan(self._used_s) or cores >= CORES_USED or gpu >= GPU_USED:
+        if math.isnan(self._used_s) or cores >= CORES_USED or gpu is None or gpu >= GPU_USED:
             self._used_checks += 1
             self._used_s = now_s
             self._in_use |= self._used_checks >= USED_CHECKS
         else:
             self._used_checks = 0
             self._in_use &= now_s - self._used_s < self.idle_s
+        if gpu is None and self._in_use:
+            return [StopReason(UNKNOWN_GPU_LOAD)]
         return [StopReason(f"waiting until nobody has used this machine for {self.idle_s / 60:g} min")] * self._in_use
 
 
@@ -198,7 +214,8 @@ def rules_for(config: OwnerConfig, folder: Path, slots: Sequence[DeviceSlot], se
     if config.max_memory is not None:
         rules.append(MemoryRule(config.max_memory))
     if config.when_idle is not None:
-        rules.append(IdleRule(60 * config.when_idle, ForeignUsage().look))
+        read_gpus = partial(used_by_others, required=[slot.gpu_id for slot in local if slot.kind == "cuda"])
+        rules.append(IdleRule(60 * config.when_idle, ForeignUsage(read_gpus).look))
     return rules
 
 

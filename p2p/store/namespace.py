@@ -63,11 +63,17 @@ class BlobNamespace:
     def write(self, cid: str, index: int, chunk: bytes) -> bool:
         return self._store.write(self._key(cid), index, chunk)
 
+    async def sync(self, cid: str) -> None:
+        await self._store.sync(self._key(cid))
+
     def drop(self, cid: str) -> None:
         self._store.drop(self._key(cid))
 
     def keep(self, cid: str, until_ms: int) -> None:
         self._store.keep(self._key(cid), until_ms)
+
+    def pin(self, job: bytes, cids: Collection[str]) -> None:
+        self._store.pin(job, [self._key(cid) for cid in cids])
 
     def spare(self, cid: str, until_ms: int) -> None:
         self._store.spare(self._key(cid), until_ms)

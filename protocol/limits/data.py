@@ -5,7 +5,8 @@ from .trade import DATA_MIN_BYTES_PER_S
 
 # store
 STORED_MAX_BYTES = 64 * 1024**3  # size of one blob, enough for the frozen weights of a large model
-FETCHED_KEPT_S = 3_600.0  # retention of a partial blob, or of a fetched blob that no contract needs yet
+FETCHED_KEPT_S = 3_600.0  # retention of a fetched blob that no contract needs yet
+PARTIAL_KEPT_S = 3 * 24 * 3_600.0  # further retention of an interrupted download, while there is disk space
 INDEFINITELY_MS = 2**63  # a Unix time that never comes: a blob spared until then stays until its space is needed
 FROZEN_KEPT_S = 30 * 24 * 3_600.0  # retention of frozen weights for later jobs, while there is disk space
 HUB_BYTES_PER_MEMORY_BYTE = 8
@@ -28,10 +29,24 @@ ANSWER_S = 10.0  # time allowed for a source to answer a request, which may need
 assert SERVE_QUEUE_TIMEOUT_S < ANSWER_S, "nobody would hear that a source is busy"
 TRIES_MAX = 3  # consecutive attempts per source without a new chunk
 RETRY_S = 0.5
+RECONNECT_S = 180.0  # how long a transfer that has made progress waits for its peer, as after a router's restart
+RECONNECT_DELAY_S = 5.0  # interval between the attempts in that time
+HUB_MIN_BYTES_PER_S = 250_000  # 2 Mbit/s; on a public network, nobody waits for a slower download of weights
+SLOW_DOWNLOAD_MAX_MS = 12 * 3_600_000  # the longest that an award waits for weights from a hub
+UNPAID_DOWNLOADS_MAX = 4  # awards without a contract for which a worker downloads weights at the same time
+UNPAID_BYTES_PER_DAY = 64 * 10**9  # a worker begins no such download while this much has led to no contract
+DOWNLOAD_POLL_S = 5.0  # interval at which the worker and the buyer look at the progress of such a download
+PREFETCH_INTERVAL_S = 600.0  # interval at which a worker asks the jurors of a small group to download the weights
+JUROR_DISK_WAIT_S = 3_600.0  # after this time, a verification takes the disk space of jobs that wait for their jurors
 HUB_TIMEOUT_S = 30.0  # timeout for a model hub's response, and for each piece of a file
 HUB_REDIRECTS_MAX = 20  # as huggingface_hub
 HUB_RETRY_DELAYS_S = (1.0, 2.0, 4.0, 8.0, 8.0)  # delays between retries without progress, as in huggingface_hub
-HUB_WAIT_MAX_S = 660.0  # total wait for rate limits per download: two of Hugging Face's five-minute windows
+HUB_WAIT_MAX_S = 660.0  # total wait for rate limits without progress: two of Hugging Face's five-minute windows
+DOWNLOAD_BACKOFF_S = (15.0, 300.0)  # initial and maximum backoff while a job waits for a hub that is down
+RATE_WINDOW_S = 20.0  # the period over which the reported download rate is averaged
+DISK_CHECK_S = 120.0  # interval between checks whether other programs have freed the space that a model waits for
+HEADROOM_DIVISOR = 4  # a further model leaves at least a model's size divided by this free, for states and results
+OVERTAKING_S = 2 * 3_600.0  # jobs that arrive this soon after one that waits for disk space may still go before it
 ACCESS_SAMPLES = 8  # samples per gated file, by which a buyer proves that it can read the file
 ACCESS_SAMPLE_BYTES = 4_096
 LOAD_MB_PER_S = 50  # expected speed of checking the data and loading the model before the first step

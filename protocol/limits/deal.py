@@ -48,6 +48,12 @@ CLAIM_RETRY_S = 10.0  # interval between checks whether the jurors and the funds
 RECHECKED_FROM_S = 60.0  # claims with less bid time are not rechecked, since the delay outweighs the risk
 STEPS_RECHECKED = 2  # maximum steps that a worker rechecks before it claims
 LEAVING_S = 60.0  # how long a stopping node waits for the jurors of its open claims
+PAUSE_SAVE_S = 45.0  # a session that has not saved its checkpoint this long after a pause is ended without it
+TURN_IDLE_S = 15.0  # a contract that has not used its slots for this long gives them to the next job
+assert TURN_IDLE_S > CLAIM_RETRY_S, "a job would lose its slots before it computes ahead of missing jurors"
+STOPPED_TURN_WAIT_S = 1.0  # a cancelled job that gets no slot within this time closes without its unclaimed steps
+RELEASE_POLL_S = 0.1  # interval between checks whether the sessions have ended, before a sleep or a shutdown
+EVICTED_S = 24 * 3_600  # how long a worker declines a job that its owner has evicted
 STAKE_STEP = 10 * MICRO  # a node raises its stake in multiples of this amount
 STAKE_RETRY_S = 60.0  # retry interval after a node could not raise its stake
 REFILL_CHECK_S = 600.0  # interval between checks whether the node needs SOL from the faucet
@@ -57,6 +63,7 @@ JUROR_KEEPALIVE_S = 3.0  # interval between keepalives from a juror during verif
 JUROR_SILENT_S = 10.0
 assert 3 * JUROR_KEEPALIVE_S < JUROR_SILENT_S, "one lost sign of life would replace a juror"
 JUROR_BACKOFF_S = (15.0, 300.0)  # initial and maximum backoff for a juror that gave no verdict
+POSTPONED_MAX_S = 7 * 24 * 3_600.0  # how long a member's claim waits for a paused juror before it may be repeated
 
 # the buyer
 WORKER_SILENT_S = 180.0  # a buyer that was online gives notice after this much silence; a restart takes less
@@ -80,6 +87,7 @@ CONCURRENT_VERIFICATIONS = 2
 VERIFICATION_YIELD_S = 5.0  # how long a verification waits for states before it lets another one run
 VERIFICATIONS_MAX = 1_024  # open or cached verifications; each has cost its worker a deposit
 VERIFICATIONS_PER_WORKER_MAX = 16  # open verifications per worker, of which one runs at a time
+BUSY_DEVICE_RETRY_S = (5.0, 600.0)  # initial and maximum delay before a verification that lacked memory is retried
 VERIFICATION_TRIES = 4  # attempts per claim whose states did not arrive
 VERIFICATION_MAX_S = 24 * 3_600.0  # upper limit on a verification, regardless of the judging time
 CONCURRENT_SHOWS_MAX = 32  # concurrent requests for states that a node serves

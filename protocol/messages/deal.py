@@ -10,6 +10,7 @@ from typing import Annotated, Literal
 
 from msgspec import UNSET, Meta, UnsetType
 
+from ..errors import NotReady
 from ..limits.compute import EVALUATIONS_MAX, LEARNING_RATE_NANO_MAX, METRICS_MAX, SAVED_MAX
 from ..limits.data import RANGE_CHUNKS, STORED_MAX_BYTES
 from ..limits.deal import CLAIM_MAX_BYTES, LOSSES_MAX, MOMENTS_MAX, PROOF_MAX, UNPAID_MAX, WORK_REPORT_MAX_BYTES
@@ -194,6 +195,10 @@ class Summons(JobMessage, frozen=True):
     history: CidText | UnsetType = UNSET  # the blob with the earlier claims
 
 
+class PrefetchRequest(JobMessage, frozen=True):
+    """A worker asks a juror of a small group to download the job's frozen weights before the first claim."""
+
+
 class Looking(JobMessage, frozen=True):
     """A keepalive that a juror sends every few seconds while it verifies a claim."""
 
@@ -211,6 +216,11 @@ class Opinion(JobMessage, frozen=True):
     signature: Annotated[bytes, Meta(max_length=64)] = b""  # over `statements.approval_message`
     probe: Annotated[bytes, Meta(max_length=PROBE_BYTES)] = b""  # see `probe.py`
 
+    @property
+    def is_postponed(self) -> bool:
+        """Whether the juror will verify the claim once its device is free. Release 0.4.0 sees only "unavailable"."""
+        return self.status == "unavailable" and self.reason.startswith(NotReady.WIRE_CODE)
+
 
 class ShowRequest(JobMessage, frozen=True):
     """A juror asks for parts of a state."""
@@ -218,6 +228,7 @@ class ShowRequest(JobMessage, frozen=True):
     leaf: Leaf
     parts: Annotated[tuple[PartName, ...], Meta(min_length=1, max_length=5)]
     slices: Annotated[bytes, Meta(max_length=4 * SLICES_MAX)] = b""  # see `evidence/slices.py`; empty: the parts whole
+    offset: UInt53 | UnsetType = UNSET  # the bytes of the first part that have already arrived, and are left out
 
 
 class Shown(Message, frozen=True):

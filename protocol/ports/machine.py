@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, Awaitable, Callable, Collection, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from collections.abc import Set as AbstractSet
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
+
+from .hub import HubFileCache
 
 
 class Journal(Protocol):
@@ -97,11 +99,17 @@ class Blobs(Protocol):
     def write(self, cid: str, index: int, chunk: bytes) -> bool:
         """Write one chunk of a blob that is being downloaded. Returns False if its hash does not match."""
 
+    async def sync(self, cid: str) -> None:
+        """Make a downloaded blob and its expiry time survive a power cut."""
+
     def drop(self, cid: str) -> None:
         """Delete a blob now, regardless of its expiry time."""
 
     def keep(self, cid: str, until_ms: int) -> None:
         """Keep a blob at least until `until_ms`."""
+
+    def pin(self, job: bytes, cids: Collection[str]) -> None:
+        """Protect these blobs from expiry and eviction, in place of the job's earlier ones. Pins are not stored."""
 
     def spare(self, cid: str, until_ms: int) -> None:
         """Cache a blob until `until_ms`. If space runs out, the least recently used such blob is evicted first."""
@@ -123,17 +131,14 @@ class Store(Blobs, Protocol):
         """Pause or resume the deletion of expired blobs. They can still be evicted if their space is needed."""
 
     def is_hub_file(self, name: str) -> bool:
-        """Return whether `put_verified` or `verify` has given this name to a blob."""
+        """Return whether a finished download has given this `HubFile.cid` to a blob."""
 
     def room(self) -> int:
         """Return the number of bytes available for another blob."""
 
-    async def put_verified(self, pieces: AsyncIterable[bytes], size: int, sha256: bytes, name: str) -> bool:
-        """Store a download of `size` bytes if it has this hash; `resolve(name)` then finds it. The caller must `keep`
-        it."""
-
-    async def verify(self, cid: str, sha256: bytes, name: str) -> bool:
-        """Return whether a stored blob has this hash as a whole; if so, `resolve(name)` finds it from now on."""
+    @property
+    def hub_files(self) -> HubFileCache:
+        """The downloads and reservations of hub files."""
 
     def resolve(self, name: str) -> str:
         """Return the CID of the verified blob whose `HubFile.cid` is `name`. Other names are returned unchanged."""

@@ -8,6 +8,7 @@ in a separate namespace, and `retention.py` decides how long they stay.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -20,8 +21,8 @@ from ...protocol import stored
 from ...protocol.bounded_dict import BoundedDict
 from ...protocol.contract.accounts import NO_DIGEST, Contract
 from ...protocol.envelope.envelope import Signed
-from ...protocol.errors import NotReady, Refusal
-from ...protocol.hub import GATED
+from ...protocol.errors import DamagedRecord, LocalError, NotReady, Refusal, RemoteError
+from ...protocol.hub import GATED, HubFile
 from ...protocol.limits.data import FETCHED_KEPT_S, INDEFINITELY_MS
 from ...protocol.limits.deal import CONTRACTS_KNOWN_MAX, RESULTS_KEPT_S
 from ...protocol.messages.deal import (
@@ -45,7 +46,7 @@ from .watcher import ContractWatcher
 PREFIX = b"case/"
 HOLDS_INPUTS = b"inputs/"  # Marks the jobs whose inputs this worker has not released yet.
 IN_USE_S = 5 * 86_400.0
-"""How long a record counts as in use after an access, in running time. No contract waits longer for its next step."""
+"""How long a record counts as in use after an access, in running time."""
 
 
 class StoredClaim(msgspec.Struct, frozen=True, kw_only=True):
@@ -133,6 +134,16 @@ class StoredContract(msgspec.Struct, frozen=True, kw_only=True):
         return claims
 
     @property
+    def hub_files(self) -> tuple[HubFile, ...]:
+        return decode_order(self.order).hub_files if self.order else ()
+
+    @property
+    def frozen_weights(self) -> tuple[str, ...]:
+        """The names of the order's hub files, and the CID of the frozen weights that its buyer has uploaded."""
+        uploaded_cid = getattr(decode_order(self.order), "fixed", None) if self.order else None
+        return *(file.cid for file in self.hub_files), *([uploaded_cid] if uploaded_cid else [])
+
+    @property
     def order_blobs(self) -> tuple[str, ...]:
         order = decode_order(self.order) if self.order else None
         referenced = (*order.blobs, *(file.cid for file in order.hub_files)) if order is not None else ()
@@ -165,6 +176,8 @@ class ContractStore:
     chain: ContractWatcher
     data: DataService
     start_pruning: Callable[[ContractStore], None] = lambda records: None  # see `retention.py`
+    expected_jurors: dict[JobId, set[NodeId]] = field(default_factory=dict)
+    """The jurors that may fetch a job's order and frozen weights before its claim (`worker/prefetch.py`)."""
     _last_used_s: BoundedDict[JobId, float] = field(default_factory=lambda: BoundedDict(CONTRACTS_KNOWN_MAX))
     _needed_blobs: BoundedDict[JobId, frozenset[str]] = field(default_factory=lambda: BoundedDict(CONTRACTS_KNOWN_MAX))
     _delivered: BoundedDict[tuple[JobId, str], None] = field(default_factory=lambda: BoundedDict(CONTRACTS_KNOWN_MAX))
@@ -172,11 +185,31 @@ class ContractStore:
 
     def start(self) -> None:
         """Start serving orders, claims and blobs, including those stored before a restart."""
+        self._reserve_weights()
+        self._restore_pins()
         self.prune()
         self.data.by_contract = self._blobs_to_serve
         self.data.is_unpaid_output = self._is_unpaid_output
         self.chain.party.wire.serve(JUDGED_ORDER, OrderRequest, self._serve_order)
         self.chain.party.wire.serve(CLAIM_FILE, ClaimRequest, self._serve_claim)
+
+    def _reserve_weights(self) -> None:
+        """Protect the hub files of open contracts after a restart. The most complete models get their space first."""
+        weights = self.data.weights
+        models = list[tuple[float, JobId, tuple[HubFile, ...]]]()
+        for key, _ in list(self.chain.party.journal.items(HOLDS_INPUTS)):
+            job = JobId(key.removeprefix(HOLDS_INPUTS))
+            with suppress(DamagedRecord, RemoteError):  # The contract's own task reports a damaged record.
+                if (record := self.get(job)) is not None and (files := record.hub_files):
+                    models.append((weights.missing_bytes(files) / sum(file.size for file in files), job, files))
+        for _, job, files in sorted(models):
+            weights.reserve(job, files)
+
+    def _restore_pins(self) -> None:
+        for job in self.open_jobs():
+            with suppress(DamagedRecord, RemoteError):  # The contract's own task reports a damaged record.
+                if (record := self.get(job)) is not None:
+                    self.data_for(record).blobs.pin(job, record.needed_blobs)
 
     def kept_until_ms(self) -> int:
         """Return the expiry time for data that is stored now, one week ahead."""
@@ -212,6 +245,7 @@ class ContractStore:
         record = self.get(job) or StoredContract(requester=requester, worker=worker, until_ms=0, inherited_blobs=())
         if worker == self.chain.party.me and "order" in fields:
             self.chain.party.journal.note(HOLDS_INPUTS + job, b"1")
+            self.data.weights.reserve(job, replace(record, **fields).hub_files)
         self._save(job, replace(record, **fields))
         self.prune()
 
@@ -260,6 +294,8 @@ class ContractStore:
         data = self.data_for(record)
         self.chain.party.journal.put(PREFIX + job, stored.encode(replace(record, until_ms=until_ms)))
         self._needed_blobs[job] = record.needed_blobs
+        if self.holds_inputs(job):
+            data.blobs.pin(job, self._needed_blobs[job])
         for cid in self._needed_blobs[job]:
             self.data.revoke(cid, job)  # The auction's other winners no longer need access.
             data.keep(cid, until_ms)
@@ -324,6 +360,21 @@ class ContractStore:
         self._needed_blobs[contract.job] = replace(record, claims=paid_claims).needed_blobs
         self._drop_unneeded(record)
 
+    def open_jobs(self) -> list[JobId]:
+        """Return the contracts that this node works on, including those that it has not resumed since its start."""
+        return [JobId(key.removeprefix(HOLDS_INPUTS)) for key, _ in self.chain.party.journal.items(HOLDS_INPUTS)]
+
+    def holds_inputs(self, job: JobId) -> bool:
+        """Return whether this node works on a contract, so that neither its record nor its blobs may expire."""
+        return bool(self.chain.party.journal.get(HOLDS_INPUTS + job))
+
+    def hold_inputs(self, job: JobId) -> None:
+        """Protect an open contract of this worker from expiry, which releases before 0.5.0 did not do."""
+        record = self.of(job)
+        if not self.holds_inputs(job):
+            with suppress(LocalError):  # a full disk
+                self.open(job, NodeId(record.requester), NodeId(record.worker), order=record.order)
+
     def release_inputs(self, is_over: Callable[[JobId], bool]) -> None:
         """Let the inputs of this worker's finished contracts expire, unless the buyer's other contracts need them.
 
@@ -341,6 +392,8 @@ class ContractStore:
                 for cid in record.order_blobs:
                     if (record.requester, cid) not in needed and cid not in record.blobs_outside_namespace:
                         self.data_for(record).blobs.expire(cid, expiry_ms)
+            self.data.weights.release(job)
+            self.data.store.pin(job, ())
             journal.note(HOLDS_INPUTS + job, b"")
 
     # serving --------------------------------------------------------------------------------------------------------
@@ -388,11 +441,14 @@ class ContractStore:
         order is decoded.
         """
         record = self.get(job)
+        if record is not None and node in self.expected_jurors.get(job, ()) and cid in record.frozen_weights:
+            return not cid.startswith(GATED) or any(cid == file.cid for file in record.hub_files)
         if record is None or not await self._is_participant(job, record, node):
             return False
         if cid.startswith(GATED):
             # only the worker has seen the buyer's proof of access, and only for the files of the order
-            is_worker = bool(record.order) and record.worker == self.chain.party.me
+            # A queued job's proof is checked after the download, so the buyer itself is never served.
+            is_worker = bool(record.order) and record.worker == self.chain.party.me and node != record.requester
             return is_worker and any(cid == file.cid for file in decode_order(record.order).gated_files)
         if cid in record.order_blobs:
             return True
@@ -408,7 +464,12 @@ class ContractStore:
     async def _serve_order(self, signed: Signed[OrderRequest]) -> OrderAnswer:
         job = JobId(signed.message.job)
         record = self.get(job)
-        if record is None or not record.order or not await self._is_participant(job, record, signed.sender):
+        is_expected = signed.sender in self.expected_jurors.get(job, ())
+        if (
+            record is None
+            or not record.order
+            or not (is_expected or await self._is_participant(job, record, signed.sender))
+        ):
             raise NotReady("only the worker and the selected jurors may fetch the order")
         return OrderAnswer(order=record.order)
 

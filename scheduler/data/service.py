@@ -9,7 +9,7 @@ make us store other data. Several sources are used in parallel, and take over th
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Hashable, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -35,9 +35,10 @@ from ...protocol.units import Buffer, JobId, NodeId, base58
 from ..wire.protocols import JUDGED_ORDER, ORDER
 from ..wire.supervision import plain_nursery
 from ..wire.wire import DATA, Wire, send_frame
-from .hub import HubFetcher
+from .hub import HubFetcher, Peer
 from .places import PeerLimiter
 from .source import BlobDownload, BlobSource, FetchCause, NotFetched
+from .weights import JobWeights, Reservation
 
 T = TypeVar("T")
 AccessRule = Callable[[NodeId], Awaitable[bool]] | Collection[NodeId]
@@ -70,6 +71,12 @@ class DataService:
     )
     _download_limiter: PeerLimiter = field(default_factory=lambda: PeerLimiter(limits.SERVED_PER_PEER_MAX))
     _namespace: Blobs | None = None
+    _reservations: dict[Hashable, Reservation] = field(default_factory=dict)
+
+    @property
+    def weights(self) -> JobWeights:
+        """The hub files of this node's jobs, which all buyers share."""
+        return JobWeights(self.store, self.wire.clock, self.hub, self._reservations)
 
     @property
     def blobs(self) -> Blobs:
@@ -81,10 +88,8 @@ class DataService:
         return replace(self, _namespace=None if buyer == self.wire.me else self.store.namespace(buyer, inherited))
 
     def keep(self, cid: str, until_ms: int) -> None:
-        """Keep a blob or a hub file at least until `until_ms`."""
+        """Keep a blob at least until `until_ms`. Hub files are kept by reservations in `weights` instead."""
         self.blobs.keep(cid, until_ms)
-        if self.store.is_hub_file(cid):
-            self.store.keep(self.store.resolve(cid), until_ms)
 
     def start(self) -> None:
         self.wire.transport.serve_stream(DATA, self.serve)
@@ -206,12 +211,15 @@ class DataService:
 
         Raise HubFailed if all of them fail.
         """
-        remote_nodes = [node for node in dict.fromkeys(peers) if node != self.wire.me][: limits.SOURCES_MAX]
-        sources = [
-            partial(self._download_from, sources=[BlobSource(self.wire, node, job, self._download_limiter)])
-            for node in remote_nodes
-        ]
-        return await self.hub.lend(file, self.store, self.wire.clock, sources)
+        return await self.hub.lend(file, self.store, self.wire.clock, self.hub_peers(peers, job))
+
+    def hub_peers(self, nodes: Sequence[NodeId], job: JobId) -> Sequence[Peer]:
+        """Return the functions that download a job's hub files from these nodes."""
+
+        async def download(node: NodeId, arrival: BlobDownload) -> None:
+            await self._download_from(arrival, [BlobSource(self.wire, node, job, self._download_limiter)])
+
+        return [partial(download, node) for node in dict.fromkeys(nodes) if node != self.wire.me][: limits.SOURCES_MAX]
 
     async def require_delivery(self, cid: str, sources: Sequence[NodeId], *, job: JobId, max_bytes: int) -> None:
         """Download a second copy of a stored blob and discard it, as proof that a source has more than its CID."""
@@ -275,11 +283,13 @@ class DataService:
 
     async def _download_from(self, arrival: BlobDownload, sources: list[BlobSource]) -> None:
         """Download from the sources in rounds, until the blob is complete or every source has failed for good."""
-        size_and_leaves = None if arrival.unverified else arrival.store.leaves(arrival.cid)
+        size_and_leaves = arrival.store.leaves(arrival.cid)
         if size_and_leaves is not None and size_and_leaves[0] <= arrival.max_bytes:
             await arrival.begin(*size_and_leaves)
         while not arrival.done:
             ready = [source for source in sources if not source.is_abandoned]
+            if not ready and (ready := [source for source in sources if source.may_reconnect]):
+                await trio.sleep(limits.RECONNECT_DELAY_S)
             if not ready:
                 raise NotFetched(
                     arrival.cid, {source.node: source.failure for source in sources if source.failure is not None}
@@ -318,10 +328,10 @@ async def ask_order(wire: Wire, job: JobId, spec_hash: bytes, sources: Sequence[
     raise failure
 
 
-async def _keep_fetched(data: DataService, cids: Collection[str]) -> None:
+async def keep_fetched(data: DataService, cids: Collection[str]) -> None:
     """Keep extending the retention of downloaded blobs, because the rest of a large order can take hours."""
     while True:
-        await trio.sleep(limits.FETCHED_KEPT_S / 2)
+        await trio.sleep(limits.FETCHED_KEPT_S / 4)
         for cid in cids:
             data.keep(cid, data._retention_deadline_ms())
 
@@ -335,7 +345,7 @@ async def gather_order(
     max_total_bytes: int = 2**53,
     juror: Download | None = None,
     holders: Sequence[NodeId] = (),
-    on_hub: Callable[[], None] = lambda: None,
+    with_hub_files: bool = True,
 ) -> Order:
     """Download an order's blobs and hub files, which may total at most `max_total_bytes` bytes.
 
@@ -343,8 +353,7 @@ async def gather_order(
 
     A juror needs only part of the data. It passes as `juror` the function that runs its on-demand downloads.
 
-    `holders` are the fallback for files that no hub delivers. Hub files are downloaded last, each after a call to
-    `on_hub`. They cost the buyer nothing, so the buyer must first deliver its own blobs.
+    `holders` are the fallback for files that no hub delivers. The caller should reserve their space in `data.weights`.
     """
     order = decode_order(encoded)
     blobs = dict[str, Blob]()
@@ -353,7 +362,7 @@ async def gather_order(
             f"the order references {order.hub_bytes} bytes on a hub, but only {max_total_bytes} were announced in total"
         )
     async with plain_nursery() as nursery:
-        nursery.start_soon(_keep_fetched, data, blobs)
+        nursery.start_soon(keep_fetched, data, blobs)
         for cid in as_judged(order).blobs if juror else order.blobs:
             if juror is not None and cid in (getattr(order, "train", None), getattr(order, "data", None)):
                 # A juror reads only the examples of the units that it verifies.
@@ -364,8 +373,7 @@ async def gather_order(
                 if not juror and data.is_unpaid_output is not None and await data.is_unpaid_output(cid, job):
                     await data.require_delivery(cid, nodes, job=job, max_bytes=max_bytes)
                 blobs[cid] = await data.lend(cid, nodes, job=job, max_bytes=max_bytes, keep_cached=keep_cached)
-        for file in order.hub_files:
-            on_hub()
+        for file in order.hub_files if with_hub_files else ():
             blobs[file.cid] = await data.lend_hub_file(file, holders, job=job)
         nursery.cancel_scope.cancel()
     return Order(encoded, blobs, job)

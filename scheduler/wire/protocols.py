@@ -1,5 +1,7 @@
 """The protocol ids that a contract's buyer, worker and jurors use with each other (docs/protocol.md)."""
 
+# Served by the buyer to the providers of a members' network.
+QUEUE_BID = "/cyx/1/queue-bid"
 # Served by the buyer to nodes that received an award.
 ORDER = "/cyx/1/order"
 STARTED = "/cyx/1/started"
@@ -8,10 +10,12 @@ PROGRESS = "/cyx/1/progress"
 UPDATE = "/cyx/1/update"
 # Served by the worker.
 SHOW = "/cyx/1/show"
+SHOW_REST = "/cyx/1/show-rest"  # Release 0.4.0 cannot read a ShowRequest with an offset.
 CANCEL = "/cyx/1/cancel"
 UNPAID = "/cyx/1/unpaid"
 ACCEPT = "/cyx/1/accept"
 METRICS = "/cyx/1/metrics"
+QUEUE = "/cyx/1/queue"
 CONVERSATION = "/cyx/1/conversation"
 # Buyer and worker serve the order to jurors. Nodes that store a paid claim serve it to the buyer.
 JUDGED_ORDER = "/cyx/1/judged-order"
@@ -20,3 +24,4 @@ CLAIM_FILE = "/cyx/1/claim-file"
 SUMMONS = "/cyx/1/summons"
 SUMMONS_AFTER_ACCEPTANCE = "/cyx/1/summons-after-acceptance"  # Release 0.4.0 would refuse such a claim's history.
 SHOW_AGAIN = "/cyx/1/show-again"
+PREFETCH = "/cyx/1/prefetch"

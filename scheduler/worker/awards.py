@@ -2,10 +2,12 @@
 
 Until the contract starts the node is unpaid, so the cost of an award is limited. It holds the job's slots and data of
 the announced size for `ranking.fetch_ms` plus the trial. A slower upload may continue for `ranking.slow_upload_ms`,
-while the slots are offered to other buyers.
+while the slots are offered to other buyers. The same holds for a slow download from a hub (`unpaid_downloads.py`).
 
 An award must contain our bid, which requires an escrow balance that covers the job. A buyer whose award fails is
 ignored for a while: immediately if it lied, and otherwise after the second failure.
+
+The award of a job that may be queued goes to `queued_contracts.py` instead.
 """
 
 from __future__ import annotations
@@ -22,11 +24,9 @@ import trio
 
 from ...protocol.bounded_dict import BoundedDict
 from ...protocol.contract.accounts import Contract
-from ...protocol.contract.instructions import Start
 from ...protocol.envelope.envelope import Signed, open_as
 from ...protocol.envelope.gossip import trade_topic
 from ...protocol.errors import (
-    ChainRejected,
     DeviceFailed,
     ExecutionFailed,
     LocalError,
@@ -37,42 +37,39 @@ from ...protocol.errors import (
 from ...protocol.evidence.ranking import (
     MB,
     AwardAudit,
-    attempt_ms,
     audit,
     fetch_ms,
     min_upload_bytes_per_s,
+    slow_download_ms,
     slow_upload_ms,
 )
 from ...protocol.hub import access_proof
-from ...protocol.limits.data import HUB_BYTES_PER_MEMORY_BYTE
+from ...protocol.limits.data import DOWNLOAD_POLL_S, HUB_BYTES_PER_MEMORY_BYTE
 from ...protocol.limits.trade import (
     BID_MAX_BYTES,
-    CHAIN_REREAD_S,
     JOBS_HEARD_MAX,
+    QUEUED_UPLOAD_MIN_BYTES_PER_S,
     SLOW_UPLOADS_MAX,
-    UNSOLD_AFTER_S,
-    VOID_SLOTS,
 )
-from ...protocol.messages.deal import Started
 from ...protocol.messages.trade import Announce, Award, Bid, NoBid, Reason
-from ...protocol.order import ConversationOrder, decode_order
+from ...protocol.order import AnyOrder, ConversationOrder, decode_order
 from ...protocol.ports.compute import Order
 from ...protocol.ports.hub import HubFailed
-from ...protocol.slots import Placement
 from ...protocol.units import JobId, base58
 from ..contract.instalments import pool_of_order
 from ..contract.market import MarketTopics
 from ..data.hub import stored_access_key
-from ..data.service import DataService, ask_order, gather_order
+from ..data.service import DataService, ask_order, gather_order, keep_fetched
 from ..data.source import FetchCause, NotFetched, buyer_source
-from ..wire.protocols import STARTED
 from ..wire.supervision import plain_nursery, supervised
 from ..wire.wire import Wire
 from .bidding import Bidder
-from .quoting import Unfit, objection, overstated, too_slow
-from .self_checks import perturbed_runs
-from .session import SessionHandle, open_session
-from .throughput import serial_slowdown
+from .contract_start import start_contract
+from .evictions import check_not_evicted
+from .quoting import Unfit
+from .session import SessionHandle
+from .trial import run_trial
+from .unpaid_downloads import DownloadFailed, UnpaidDownloads
 
 LOCAL_REASONS = (Reason.BUSY, Reason.MEMORY, Reason.STAKE, Reason.DRAINING, Reason.DISK)
 """The reasons for declining an award that are not the buyer's fault."""
@@ -92,6 +89,9 @@ class AwardHandler:
     market: MarketTopics
     data: DataService
     engage: Callable[[Contract, Order, SessionHandle], Awaitable[None]]
+    enqueue: Callable[[AwardAudit], Awaitable[None]] | None = None
+    open_jobs: Container[JobId] = ()  # Their awards may be repeated after a restart.
+    downloads: UnpaidDownloads = field(default_factory=UnpaidDownloads)
     _handled_awards: BoundedDict[tuple[JobId, int | None], None] = field(
         default_factory=lambda: BoundedDict(2 * JOBS_HEARD_MAX)
     )
@@ -135,6 +135,8 @@ class AwardHandler:
         bid = open_as(own_bid, genesis, Bid, max_bytes=BID_MAX_BYTES)
         attempt = job, bid.message.starts_in_ms
         is_tried = attempt in self._handled_awards or (job, None) in self._handled_awards
+        if job in self.open_jobs:
+            return
         if bid.sender != party.me or bid.message.job != job or is_tried or job in self.bidder.active_leases:
             return
         audited = audit(signed.raw, genesis, party.ledger.program)
@@ -148,7 +150,10 @@ class AwardHandler:
         buyer = award.requester
         ignore_list = self.bidder.ignored[award.announce.kind]
         began_ms = bidder.now_ms()
+        enqueue = self.enqueue if bidder.has_offered_queue(award.job) else None
         try:
+            if enqueue is not None:
+                return await enqueue(award)
             if not bidder.take_award(award):
                 raise Unfit(Reason.BUSY, "this node accepted another job first")
             with trio.CancelScope() as self._trials[award.job]:
@@ -157,7 +162,9 @@ class AwardHandler:
         except Unfit as error:
             if error.blamed:
                 ignore_list.ignore(buyer, bidder.now_ms())
-            elif error.reason not in LOCAL_REASONS:
+            elif isinstance(error, DownloadFailed):
+                self.downloads.unproven_buyers[buyer] = None
+            elif enqueue is None and error.reason not in LOCAL_REASONS:
                 ignore_list.record_failure(buyer, bidder.now_ms(), began_ms)
             log.info("award declined", job=base58(award.job), peer=base58(buyer), cause=str(error), blamed=error.blamed)
             self._trials.pop(award.job, None)
@@ -169,13 +176,14 @@ class AwardHandler:
         finally:
             self._trials.pop(award.job, None)
             bidder.leave(award.job)
+            if enqueue is None and slow_download_ms(award.announce):
+                self.data.weights.release(award.job)
 
     async def _fetch_and_run(self, award: AwardAudit) -> None:
         wire = self.bidder.party.wire
         wire.transport.learn(award.requester, award.announce.addresses)
-        async with plain_nursery() as nursery:
-            nursery.start_soon(self._revalidate_bid, award)
-            order = await self._fetch(award)
+        order = await self._fetch(award)
+        check_not_evicted(self.bidder.party, award.requester, order.encoded)
         try:
             async with plain_nursery() as nursery:
                 await self._run_trial_and_contract(award, order, nursery)
@@ -194,10 +202,13 @@ class AwardHandler:
         """
         bidder = self.bidder
         began_ms = bidder.now_ms()
-        async with plain_nursery() as nursery:
+        async with plain_nursery() as validation, plain_nursery() as nursery:
+            validation.start_soon(self._revalidate_bid, award)
             nursery.start_soon(self._release_slots, award)
             order = await fetch(bidder.party.wire, self.data, award)
             nursery.cancel_scope.cancel()
+        if decode_order(order.encoded).hub_files:
+            order = await self._add_weights(award, order, began_ms)
         if award.job not in bidder.active_leases:
             if not bidder.take_award(award):
                 # Count this as a failure, or a buyer could block the slot for free with a series of slow jobs.
@@ -206,10 +217,59 @@ class AwardHandler:
             await self._revalidate_bid(award)
         return order
 
+    async def _add_weights(self, award: AwardAudit, order: Order, began_ms: int) -> Order:
+        """Return the order with its hub files. They cost the buyer nothing, so they come after its own upload."""
+        decoded_order = decode_order(order.encoded)
+        files = decoded_order.hub_files
+        is_download_needed = bool(self.data.weights.missing_bytes(files))
+        async with plain_nursery() as nursery:
+            nursery.start_soon(keep_fetched, self.data.of_buyer(award.requester), order.blobs)
+            nursery.start_soon(self._release_if_late, award, began_ms + fetch_ms(award.announce, award.bid))
+            await self.downloads.fetch(self.data.weights, award, files)
+            nursery.cancel_scope.cancel()
+        if is_download_needed or award.requester in self.downloads.unproven_buyers:
+            self.data.weights.release(award.job)  # A bid counts the weights among the disk space that it needs.
+            await self._continue_after_download(award)
+            self.data.weights.reserve(award.job, files)
+        try:
+            weights = {file.cid: await self.data.lend_hub_file(file, (), job=award.job) for file in files}
+            await check_access(self.data, award, decoded_order)
+        except (HubFailed, LocalError) as error:
+            raise DownloadFailed(Reason.DISK, str(error)) from None
+        return replace(order, blobs={**order.blobs, **weights})
+
+    async def _release_if_late(self, award: AwardAudit, due_ms: int) -> None:
+        """Offer the slots to other buyers as soon as the weights are not expected by `due_ms`."""
+        remaining_s = 0.0
+        while self.bidder.now_ms() + 1_000 * remaining_s < due_ms:
+            await trio.sleep(DOWNLOAD_POLL_S)
+            progress = self.data.weights.progress(award.job)
+            remaining_s = (progress.remaining_s or 0.0) if progress is not None else 0.0
+        self.bidder.leave(award.job)
+
+    async def _continue_after_download(self, award: AwardAudit) -> None:
+        """Lease the slots again if the award still stands. Whatever has changed meanwhile is not the buyer's fault."""
+        ledger = self.bidder.party.ledger
+        with suppress(TransientError):
+            purse = await ledger.purse(award.requester)
+            if purse is None or purse.has_used(award.terms.number) or await ledger.slot() > award.terms.last_slot:
+                raise DownloadFailed(Reason.BUSY, "the award ended during the download; this node keeps the weights")
+        if award.job in self.bidder.active_leases:
+            return
+        if not self.bidder.take_award(award):
+            raise DownloadFailed(Reason.BUSY, "this node took another job during the download; it keeps the weights")
+        try:
+            await self._revalidate_bid(award)
+        except Unfit as error:
+            raise DownloadFailed(error.reason, error.hint) from None
+
     async def _release_slots(self, award: AwardAudit) -> None:
         lease_s = fetch_ms(award.announce, award.bid) / 1_000
+        if award.requester in self.downloads.unproven_buyers and slow_download_ms(award.announce):
+            self.bidder.leave(award.job)
         await trio.sleep(lease_s)
-        if sum(job not in self.bidder.active_leases for job in self._trials) >= SLOW_UPLOADS_MAX:
+        other_uploads = self._trials.keys() - self.downloads.awards.keys() - {award.job}
+        if sum(job not in self.bidder.active_leases for job in other_uploads) >= SLOW_UPLOADS_MAX:
             cause = f"your upload takes over {lease_s:.0f} s, and it already waits for {SLOW_UPLOADS_MAX} slow uploads"
             raise Unfit(Reason.SLOW, f"{NO_DATA}: {cause}")
         self.bidder.leave(award.job)
@@ -237,83 +297,32 @@ class AwardHandler:
 
     async def _run_trial_and_contract(self, award: AwardAudit, order: Order, nursery: trio.Nursery) -> None:
         """Run the trial and, if it passes, start the contract and carry it out."""
-        group = self.bidder.group_of(award.job)
-        order = replace(order, placement=Placement(self.bidder.active_leases[award.job].slots))
-        # After `attempt_ms` the buyer also awards the next bid, if there is one. Our award stays valid for longer.
-        timeout_s = max(attempt_ms(award.announce, award.bid) / 1_000, UNSOLD_AFTER_S)
-        with trio.CancelScope(deadline=trio.current_time() + timeout_s) as trial_scope:
-            handle = await open_session(nursery, self.bidder.compute, order)
-            attempt = await handle.session.attempt(perturbed_runs(award.terms, self.bidder.config))
-            trial_scope.deadline = math.inf
-            if award.announce.pool not in self.bidder.pools:
-                raise Unfit(Reason.DRAINING, "this node no longer serves the model")
-            if problem := objection(award.announce, attempt):
-                # Without the tokenizer, a buyer cannot know whether its prompt fits the model.
-                is_honest_mistake = award.announce.kind == "infer" and bool(attempt.objection)
-                raise Unfit(Reason.ORDER, problem, blamed=not is_honest_mistake)
-            if problem := overstated(award.announce, award.terms, attempt):
-                raise Unfit(Reason.FEE, problem)
-            if len(group) == 1:
-                self.bidder.throughput_of(group[0]).observe_job(award.announce, 1, attempt.unit_ms, attempt.work_mflop)
-            if problem := too_slow(award.announce, award.bid, attempt, serial_slowdown(group)):
-                raise Unfit(Reason.SLOW, problem)
-            if pause_reason := self.bidder.offer(award.announce.pool, group).away:
-                raise Unfit(Reason.DRAINING, pause_reason)
-            await trio.lowlevel.checkpoint_if_cancelled()
-            del self._trials[award.job]
-            contract = await self._start_contract(award)
-            if award.announce.kind != "converse":  # A conversation's buyer may still leave without paying.
-                self.bidder.ignored[award.announce.kind].record_success(award.requester)
-            self.bidder.begin(award.job, award.announce, award.bid.work_ms)
-            return await supervised(award.job, self.engage, contract, order, handle)
-        raise Unfit(
-            Reason.SLOW, f"the first steps take more than {timeout_s:.0f} s on this node: the machine may be busy"
-        )
-
-    async def _start_contract(self, award: AwardAudit) -> Contract:
-        """Start the contract on the chain and return it.
-
-        The RPC response may be late or lost, so success is determined by reading the contract.
-        """
-        party = self.bidder.party
-        job = award.job
-        transaction = ""
-        try:
-            transaction = await party.ledger.submit(Start(award.requester, award.terms, award.award.signature))
-        except ChainRejected as error:
-            raise Unfit(Reason.CHAIN, f"the chain rejected the start transaction: {error}") from None
-        except TransientError as error:
-            log.warning("start unconfirmed", job=base58(job), cause=str(error))
-        # Notify the buyer, so that it reads the chain now instead of at its next poll.
-        notification = party.wire.seal(Started(job=job, transaction=transaction))
-        party.nursery.start_soon(supervised, job, party.wire.deliver, award.requester, STARTED, notification)
-        is_void = False
-        while True:
-            with suppress(TransientError):
-                contract = await party.ledger.contract(job)
-                if contract is not None and contract.worker == party.me:
-                    log.info("started", job=base58(job), peer=base58(award.requester), tx=transaction)
-                    return contract
-                if contract is not None:
-                    raise Unfit(Reason.CHAIN, "another worker has started the job")
-                if is_void:  # The award had expired even before this read.
-                    raise Unfit(Reason.CHAIN, "the start transaction was never confirmed")
-                is_void = await party.ledger.slot() > award.terms.last_slot + VOID_SLOTS
-            await trio.sleep(CHAIN_REREAD_S / 4)
+        handle = await run_trial(self.bidder, award, order, nursery)
+        if pause_reason := self.bidder.offer(award.announce.pool, self.bidder.group_of(award.job)).away:
+            raise Unfit(Reason.DRAINING, pause_reason)
+        await trio.lowlevel.checkpoint_if_cancelled()
+        del self._trials[award.job]
+        contract = await start_contract(self.bidder.party, award)
+        self.downloads.record_contract(award)
+        if award.announce.kind != "converse":  # A conversation's buyer may still leave without paying.
+            self.bidder.ignored[award.announce.kind].record_success(award.requester)
+        self.bidder.begin(award.job, award.announce, award.bid.work_ms)
+        await supervised(award.job, self.engage, contract, order, handle)
 
 
-async def fetch(wire: Wire, data: DataService, award: AwardAudit) -> Order:
+async def fetch(wire: Wire, data: DataService, award: AwardAudit, *, is_queued: bool = False) -> Order:
     """Download and validate an awarded order with its blobs, within the time limit and the announced size.
 
+    A job that `is_queued` holds no slot, so it has no time limit. Hub files are left for later.
     Raises Unfit with the reason for declining the award.
     """
     job = award.job
     announce = award.announce
     sources = (award.requester,)
     timeout_s = (fetch_ms(announce, award.bid) + slow_upload_ms(announce)) / 1_000
-    context_token = buyer_source.set((award.requester, min_upload_bytes_per_s(announce, award.bid)))
-    on_hub = trio.Event()
-    with trio.move_on_after(timeout_s):
+    min_bytes_per_s = QUEUED_UPLOAD_MIN_BYTES_PER_S if is_queued else min_upload_bytes_per_s(announce, award.bid)
+    context_token = buyer_source.set((award.requester, min_bytes_per_s))
+    with trio.move_on_after(math.inf if is_queued else timeout_s):
         try:
             encoded = await ask_order(wire, job, announce.spec_hash, sources, award.raw)
             order = decode_order(encoded)
@@ -334,19 +343,14 @@ async def fetch(wire: Wire, data: DataService, award: AwardAudit) -> Order:
                 )
             if bool(order.gated_files) != bool(announce.access):
                 raise RemoteError("the order and its announcement disagree on whether the weights are gated")
-            loaded_order = await gather_order(
+            return await gather_order(
                 data.of_buyer(award.requester),
                 job,
                 encoded,
                 sources,
                 max_total_bytes=announce.data_mb * MB,
-                on_hub=on_hub.set,
+                with_hub_files=False,
             )
-            if announce.access and announce.access != access_proof(await stored_access_key(order, data.store), job):
-                raise RemoteError("the buyer has not proved that it has access to the gated weights")
-            return loaded_order
-        except HubFailed as error:
-            raise Unfit(Reason.GATED if announce.access else Reason.MODEL, str(error)) from None
         except (Refusal, TransientError) as error:
             # A cancellation, a crash or a broken connection is not cheating.
             raise Unfit(Reason.SLOW, f"{NO_DATA}: {_describe_download_error(error)}") from None
@@ -354,11 +358,16 @@ async def fetch(wire: Wire, data: DataService, award: AwardAudit) -> Order:
             raise Unfit(Reason.ORDER, str(error), blamed=True) from None
         finally:
             buyer_source.reset(context_token)
-    if on_hub.is_set():
-        raise Unfit(Reason.MODEL, f"timeout: the weights were not downloaded from the hub within {timeout_s:.0f} s")
     raise Unfit(
         Reason.SLOW, f"{NO_DATA}: your upload of {announce.data_mb - announce.hub_mb} MB took over {timeout_s:.0f} s"
     )
+
+
+async def check_access(data: DataService, award: AwardAudit, order: AnyOrder) -> None:
+    """Raise Unfit unless the buyer has proved its access to the order's gated weights, which must be stored."""
+    proof = award.announce.access
+    if proof and proof != access_proof(await stored_access_key(order, data.store), award.job):
+        raise Unfit(Reason.ORDER, "the buyer has not proved that it has access to the gated weights", blamed=True)
 
 
 def _describe_download_error(error: Exception) -> str:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, replace
 
 from ... import __version__
 from ...protocol.contract.pools import precision_of
@@ -49,7 +49,10 @@ class OfferSource:
     serves_models: bool
     bidder: Bidder = field(init=False)
     away: str = ""  # The reason why the node accepts no work, or empty if it does.
+    finishing: str = ""  # The reason why the node only finishes the jobs that have begun.
     paused: Mapping[str, str] = field(default_factory=dict)  # The reason for each paused slot, by slot name.
+    is_leaving: bool = False  # The node is shutting down, so it does not even queue a job.
+    queue_ends_at_ms: Callable[[], int] = lambda: 0
 
     @property
     def uplink_bytes_per_s(self) -> int:
@@ -68,7 +71,7 @@ class OfferSource:
             kinds=frozenset(("train", "predict") if precision else ("infer", *(("converse",) if model else ()))),
             memory_mb=min(member.memory_mb for member in group) if precision else slot.judging_mb,
             disk_mb=self._disk_for(group),
-            away=self._pause_reason(group),
+            away=self.pause_reason(group),
             mflop_per_s=self.bidder.throughput_of(slot).current(precision) if precision else REFERENCE_MFLOP_PER_S,
             rate_micro_per_s=self.settings.rate_micro_per_s,
             region=self.settings.region,
@@ -79,6 +82,24 @@ class OfferSource:
             uses_hub=bool(hubs),
             has_hub_token=any(hub.has_token for hub in hubs),
         )
+
+    def offer_at_turn(self, pool: bytes, group: Group, queued_mb: int) -> Offer:
+        """Return what a group of slots will offer once no other job, game or pause holds it.
+
+        `queued_mb` is the data of the jobs in the queue, which leaves the disk after them.
+        """
+        return replace(
+            self.offer(pool, group),
+            memory_mb=min(slot.idle_memory_mb for slot in group),
+            host_memory_mb=group[0].idle_ram_mb,
+            disk_mb=min(self.disk_at_turn_mb + queued_mb, self._disk_share_mb(group)),
+            away=self.away if self.is_leaving else "",
+        )
+
+    @property
+    def disk_at_turn_mb(self) -> int:
+        """The free disk space, plus that of the base models that other jobs hold."""
+        return min(COUNT_MAX, self._disk_mb + self.data.weights.reserved_bytes // MICRO)
 
     def capability(self, sequence: int, now_ms: int) -> Capability:
         """Return the capability record that this node publishes."""
@@ -93,14 +114,14 @@ class OfferSource:
             execution_class=compute.pools[0],
             version=__version__,
             device=slot.kind,
-            free_at_ms=bidder.free_at_ms,
+            free_at_ms=max(bidder.free_at_ms, self.queue_ends_at_ms()),
             sandbox=compute.description.get("sandbox", "none")[:64],
             memory_mb=judging_mb(compute.slots),
             region=self.settings.region,
             rate_micro_per_s=self.settings.rate_micro_per_s,
             mflop_per_s=throughput.mflop_per_s,
             bf16_mflop_per_s=throughput.current("bf16") if "bf16" in slot.precisions else 0,
-            disk_mb=self._disk_mb,
+            disk_mb=self.disk_at_turn_mb,
             uplink_kb_per_s=self.uplink_bytes_per_s // 1_000,
             addresses=bidder.party.wire.transport.addresses(),
             models=compute.offers()[:MODELS_OFFERED_MAX],
@@ -119,16 +140,16 @@ class OfferSource:
                 kind=kind,
                 model=model,
                 slots=len(slots),
-                memory_mb=min(COUNT_MAX, max(map(_total_memory_mb, slots))),
+                memory_mb=min(COUNT_MAX, max(slot.unshared_memory_mb for slot in slots)),
                 busy=sum(bool(self.bidder.leases.on(slot)) for slot in slots),
-                paused=sum(bool(slot.failure or self._pause_reason((slot,))) for slot in slots),
+                paused=sum(bool(slot.failure or self.pause_reason((slot,))) for slot in slots),
             )
             for (kind, model), slots in groups.items()
         )[:SLOT_GROUPS_MAX]
 
     def activity(self) -> object:
         """Return a cheap value that changes whenever a slot becomes busy, free or paused."""
-        return frozenset(self.bidder.active_leases), bool(self.away), frozenset(self.paused)
+        return frozenset(self.bidder.active_leases), bool(self.away or self.finishing), frozenset(self.paused)
 
     def slot_status(self) -> tuple[SlotStatus, ...]:
         """Return the detailed status of each slot, for the node's owner."""
@@ -147,30 +168,28 @@ class OfferSource:
                 mflop_per_s=0 if slot.failure else self.bidder.throughput_of(slot).mflop_per_s,
                 jobs=tuple(map(base58, self.bidder.leases.on(slot))),
                 utilization=slot.utilization,
-                paused=slot.failure or self._pause_reason((slot,)),
+                paused=slot.failure or self.pause_reason((slot,)),
             )
             for slot in self.bidder.compute.slots
         )
 
-    def _pause_reason(self, group: Group) -> str:
-        return self.away or next((self.paused[slot.name] for slot in group if slot.name in self.paused), "")
+    def pause_reason(self, group: Group) -> str:
+        return self.away or next((self.paused[slot.name] for slot in group if slot.name in self.paused), self.finishing)
 
     @property
     def _disk_mb(self) -> int:
         return min(COUNT_MAX, self.data.store.room() // MICRO)
+
+    def _disk_share_mb(self, group: Group) -> int:
+        if not self.settings.checkpoints_bytes:
+            return COUNT_MAX
+        return self.settings.checkpoints_bytes * len(group) // max(1, len(self.bidder.compute.slots)) // MICRO
 
     def _disk_for(self, group: Group) -> int:
         """Return the disk space in MB that a group of slots may use.
 
         Reservations on other slots are added to the group's share, because the bidder subtracts them again.
         """
-        if not self.settings.checkpoints_bytes:
-            return self._disk_mb
-        share_mb = self.settings.checkpoints_bytes * len(group) // max(1, len(self.bidder.compute.slots)) // MICRO
+        share_mb = self._disk_share_mb(group)
         other_leases = (lease for lease in self.bidder.active_leases.values() if group[0].name not in lease.slots)
         return min(self._disk_mb, share_mb + sum(lease.disk_mb for lease in other_leases))
-
-
-def _total_memory_mb(slot: DeviceSlot) -> int:
-    """Return a slot's free memory plus the memory that this node's jobs have reserved."""
-    return slot.memory_mb + (slot.reserved_vram_mb if slot.kind == "cuda" else slot.reserved_ram_mb)

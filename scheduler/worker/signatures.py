@@ -12,13 +12,14 @@ from ...protocol.contract.statements import approval_message
 from ...protocol.envelope.envelope import Signed
 from ...protocol.envelope.identity import verify
 from ...protocol.errors import CyxError, RemoteError
-from ...protocol.limits.deal import JUROR_BACKOFF_S, JUROR_SILENT_S
+from ...protocol.limits.deal import JUROR_BACKOFF_S, JUROR_SILENT_S, VERIFICATION_MAX_S
 from ...protocol.limits.trade import REFERENCE_MICRO_PER_S
 from ...protocol.messages.deal import Approval, Looking, Opinion, Summons
 from ...protocol.messages.fields import Message
 from ...protocol.probe import probe_matches
 from ...protocol.units import NodeId, base58
 from ..contract.records import StoredClaim
+from ..contract.state_transfer import slowest_download_s
 from ..contract.watcher import ContractWatcher
 from ..wire.protocols import SUMMONS
 from ..wire.supervision import plain_nursery
@@ -32,7 +33,8 @@ class SignatureCollector:
     """Collects the approvals for an open claim whose jury has been selected.
 
     `probes` returns the expected probes in jury order. `opinions` holds each juror's latest response.
-    `on_change` is called when a juror responds, fails or comes back.
+    `on_change` is called when a juror responds, fails or comes back. Jurors that postpone their verdict are awaited
+    for `postponed_max_s`, even after the judging time, because a new jury would cost the deposit.
     """
 
     def __init__(
@@ -45,6 +47,7 @@ class SignatureCollector:
         *,
         asks_all: bool = False,
         protocol: str = SUMMONS,
+        postponed_max_s: float = 0.0,
     ) -> None:
         assert contract.claim is not None
         self._chain = chain
@@ -53,14 +56,19 @@ class SignatureCollector:
         self._probes = probes
         self._on_change = on_change
         self._protocol = protocol
+        self._postponed_until_s = trio.current_time() + postponed_max_s
         self._summons = Summons(contract.job, contract.claim.number, stored_claim.file, stored_claim.history or UNSET)
         # Before the first approval, summoning more jurors would not help: they would only share our uplink.
         slow_s = contract.terms.judging_slots * chain.slot_s
         paid_s = min(slow_s / 2, PAID_TIME_FACTOR * contract.terms.fee / REFERENCE_MICRO_PER_S)
         self._tracker = QuorumTracker(contract.claim.jury, slow_s, paid_s, asks_all, contract.terms.quorum)
+        # Late jurors may still be downloading. A new jury would cost a deposit, and would have to download too.
+        self._max_wait_s = (
+            VERIFICATION_MAX_S if chain.party.wire.members.has_list else slowest_download_s(contract.terms)
+        )
         self._changed = trio.Event()
         self.opinions: dict[NodeId, Signed[Opinion]] = {}
-        self.absent = set[NodeId]()  # The jurors that did not respond to their latest summons.
+        self.absent = set[NodeId]()  # The jurors that did not respond to their latest summons, or postponed it.
         self.undecided = set[NodeId]()  # Those jurors, and the ones that responded without a verdict.
 
     async def collect(
@@ -84,9 +92,10 @@ class SignatureCollector:
                     if signers or tracker.is_refused():
                         break
                 if not tracker.awaited(now_s) or not (can_show() or tracker.is_anybody_verifying()):
-                    if tracker.asks_all or is_last_round:
+                    keeps_waiting = can_show() and self._awaits_late_jurors(now_s)
+                    if tracker.asks_all or (is_last_round and not keeps_waiting):
                         break
-                    is_last_round = await is_time_over()
+                    is_last_round = not keeps_waiting and await is_time_over()
                     if is_last_round:
                         tracker.forget_absences()
                 for juror in tracker.summon(trio.current_time()) if can_show() else ():
@@ -95,6 +104,14 @@ class SignatureCollector:
                     await self._changed.wait()
             nursery.cancel_scope.cancel()
         return tuple(Approval(juror, self.opinions[juror].message.signature) for juror in signers)
+
+    def _awaits_late_jurors(self, now_s: float) -> bool:
+        """Return whether jurors that still work, or have postponed their verdict, could complete the majority."""
+        jurors = self._tracker.still_working(now_s, self._max_wait_s)
+        for juror, signed in self.opinions.items():
+            if signed.message.status == "valid" or (signed.message.is_postponed and now_s < self._postponed_until_s):
+                jurors.add(juror)
+        return len(jurors) >= self._tracker.needed
 
     @property
     def refusers(self) -> tuple[NodeId, ...]:
@@ -132,6 +149,8 @@ class SignatureCollector:
             if opinion.status == "valid":
                 answer = "approved" if await self._has_right_probe(juror, opinion) else "wrong probe"
                 summary += "" if answer == "approved" else ", with a wrong probe"
+            elif opinion.is_postponed:
+                self.absent.add(juror)
             elif opinion.status != "unavailable":
                 answer = "refused"
         self._chain.reached(self._contract.job, f"juror {base58(juror)[:8]}", summary)

@@ -15,8 +15,8 @@ from cyxnode.client.account import find_account
 from cyxnode.client.network.address_record import NetworkAddresses, sign_record
 from cyxnode.client.network.following import ADDRESSES_PROTOCOL, RecordExchange
 from cyxnode.client.network.joining import join_network
+from cyxnode.client.network.roster import KnownMember, remember
 from cyxnode.client.world import SystemClock, SystemRandomness
-from cyxnode.dashboard.roster import KnownMember, remember
 from cyxnode.ledger.client import locators, routes
 from cyxnode.ledger.client.http import open_http_rpc
 from cyxnode.ledger.identity_journal import open_buyer_journal
@@ -109,7 +109,7 @@ def test_show_prints_the_new_addresses(command, network, outdated):
 def test_status_asks_the_members_that_it_has_listed_and_dials_the_new_bootstrap_address(
     command, network, outdated, monkeypatch
 ):
-    monkeypatch.setattr("cyxnode.dashboard.survey.SURVEY_TIMEOUT_S", HANG_S)
+    monkeypatch.setattr("cyxnode.client.network.survey.SURVEY_TIMEOUT_S", HANG_S)
     monkeypatch.setattr("cyxnode.dashboard.network.CHAIN_TIMEOUT_S", HANG_S)
     now_ms = SystemClock().unix_ms()
     seen = KnownMember(node=MEMBER.node_id, last_seen_ms=now_ms, addresses=network.member)

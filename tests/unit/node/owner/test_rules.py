@@ -176,7 +176,7 @@ def test_when_idle_waits_at_the_start_and_does_not_mind_a_moment():
     usage = [Usage(0.02, 0.0)]
     rule = rules.IdleRule(60.0, lambda: usage[0])
     assert rule.check(0) and rule.check(59) and not rule.check(60)
-    for start, used in ((100, Usage(0.0, 0.9)), (1_000, Usage(0.5, 0.0))):
+    for start, used in ((100, Usage(0.0, 0.9)), (1_000, Usage(0.5, 0.0)), (2_000, Usage(0.0, None))):
         usage[0] = used
         assert [bool(rule.check(start + index)) for index in range(3)] == [False, False, True]
         usage[0] = Usage(0.0, 0.0)
@@ -189,3 +189,23 @@ def test_pause_and_resume_need_no_running_node_and_may_be_repeated(tmp_path):
     for command, said in [("pause", "paused:"), ("pause", "already"), ("resume", "resumed:"), ("resume", "the node")]:
         assert in_process(tmp_path, command).stdout.startswith(said)
         assert bool(rules.PauseRule(tmp_path / "node").check(0.0)) == (command == "pause")
+
+
+def test_a_pause_after_the_job_never_weakens_a_pause_and_ends_at_resume(tmp_path):
+    def stops_after(*arguments):
+        in_process(tmp_path, *arguments)
+        return [stop.after_job for stop in rules.PauseRule(tmp_path / "node").check(0.0)]
+
+    (tmp_path / "node").mkdir()
+    assert stops_after("pause", "--after-job") == [True]
+    assert stops_after("pause") == [False]
+    assert stops_after("pause", "--after-job") == [False]
+    assert stops_after("resume") == []
+
+
+def test_the_hours_tell_the_queue_when_work_resumes_and_ends():
+    noon_s = time.mktime((2026, 1, 15, 12, 0, 0, 0, 0, -1))
+    rule = rules.HoursRule(parse_hours("22-7"), lambda: noon_s + 20)
+    begin_ms = 1_000 * (noon_s + 10 * 3_600)
+    assert [stop.until_ms for stop in rule.check(0.0)] == [begin_ms]
+    assert rule.working_period(1_000 * noon_s) == (begin_ms, begin_ms + 9 * 3_600_000)
