@@ -24,7 +24,7 @@ from reporting.store import store_result
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 
 from commands import ready_line, started
-from cyxnode.executor.backends.llama import LlamaInference, LlamaModel
+from cyxnode.executor.serving.backends.llama import LlamaInference, LlamaModel
 from cyxnode.gateway.limits import MODEL_SEARCH_INTERVAL_S
 from cyxnode.protocol.inference import InferTask, TokensGenerated
 from small_model import small_gguf, small_model

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import trio
 
-from ..executor.models.registry import ModelRegistry
+from ..executor.serving.models.registry import ModelRegistry
 from ..executor.slot_set import SlotSet
 from ..executor.worker.runner import ProcessRunner
 from ..protocol.slots import main_slot

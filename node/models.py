@@ -10,8 +10,8 @@ import psutil
 import structlog
 import trio
 
-from ..executor.models.kinds.table import BACKENDS
-from ..executor.models.registry import ModelRegistry, open_registry
+from ..executor.serving.models.kinds.table import BACKENDS
+from ..executor.serving.models.registry import ModelRegistry, open_registry
 from ..executor.worker.runner import ProcessRunner
 from ..executor.worker.sandbox import SandboxChoice
 from ..protocol.limits.shared import MICRO

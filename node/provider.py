@@ -20,7 +20,7 @@ from ..executor.device.determinism import CpuSettings
 from ..executor.device.sensors import Sensors
 from ..executor.inprocess.simulated import SimulatedCompute
 from ..executor.local_slots import SlotPlan, open_local_slots
-from ..executor.models.registry import ModelRegistry
+from ..executor.serving.models.registry import ModelRegistry
 from ..executor.slot_set import SlotSet
 from ..executor.worker.capacity import default_memory_bytes
 from ..executor.worker.sandbox_layers import LAYER_RISKS

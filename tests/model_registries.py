@@ -9,9 +9,9 @@ from typing import Any
 
 import trio
 
-from cyxnode.executor.models.record import ModelRecord, RegisteredModel, write_record
-from cyxnode.executor.models.registry import ModelRegistry
-from cyxnode.executor.models.sources import AvailableModel
+from cyxnode.executor.serving.models.record import ModelRecord, RegisteredModel, write_record
+from cyxnode.executor.serving.models.registry import ModelRegistry
+from cyxnode.executor.serving.models.sources import AvailableModel
 from cyxnode.executor.text.model import ModelFiles, ModelManifest
 from cyxnode.protocol.errors import CyxError
 from cyxnode.protocol.inference import InferTask

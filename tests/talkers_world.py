@@ -11,7 +11,7 @@ from typing import Any
 import trio
 
 from conversation_world import ORDER, serving
-from cyxnode.executor.answers.compute import AnswerCompute
+from cyxnode.executor.serving.answers.compute import AnswerCompute
 from cyxnode.executor.text.model import ModelManifest
 from cyxnode.protocol.messages.presence import ModelOffer
 from cyxnode.protocol.ports.compute import Models

@@ -35,8 +35,8 @@ async def prepare_inference(
 ) -> JobRequest:
     """Train the model, wait until all nodes serve it, and return the job request that runs `task` on it."""
     from ...client.asking import find_model, inference_request
-    from ...executor.models.kinds.captured import draft_torch
-    from ...executor.models.record import write_record
+    from ...executor.serving.models.kinds.captured import draft_torch
+    from ...executor.serving.models.record import write_record
     from ...frontend.jobs.text_model import captured_text_model
     from ..models.text import registry_folder
 

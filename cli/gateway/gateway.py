@@ -136,7 +136,7 @@ gateway.add_command(keys)
 def _local_models(options: GatewayOptions) -> list[LocalModel]:
     """Return the models that --local serves, downloading and converting them if necessary."""
     from ...client.local.models import name_of
-    from ...executor.models.hub.location import FILES, is_server
+    from ...executor.gguf.location import FILES, is_server
     from ...frontend.exporting.export import servable_gguf
     from .local import LocalModel
 
@@ -145,7 +145,7 @@ def _local_models(options: GatewayOptions) -> list[LocalModel]:
     models = list[LocalModel]()
     for source in options.places or [MODEL]:
         if is_server(source):
-            from ...executor.backends.server import models_at
+            from ...executor.serving.backends.server import models_at
 
             context_lengths = trio.run(models_at, source)
             models += [LocalModel(name, source, min(context, CONTEXT_MAX)) for name, context in context_lengths.items()]

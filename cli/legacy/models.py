@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from ...client.local.models import registry_folders
-from ...executor.models.record import find_registered
+from ...executor.serving.models.record import find_registered
 from ...node.legacy.models import read_migrated
 from ...protocol.errors import LocalError
 from ...protocol.units import format_cyx, parse_cyx

@@ -18,7 +18,7 @@ from click.core import ParameterSource
 from ...common.options import Heading, option
 from ...common.platforms import is_linux, needs_linux
 from ...common.text import plain
-from ...executor.models.hub.location import FILES, QUANTISATIONS
+from ...executor.gguf.location import FILES, QUANTISATIONS
 from ...frontend.exporting.export import measurement_json, servable_model
 from ...protocol.errors import LocalError
 from ...protocol.limits.conversation import CONVERSATIONS_MAX
@@ -26,7 +26,7 @@ from ...protocol.units import parse_cyx
 from ..options.settings import Command, bundled, home_option
 
 if TYPE_CHECKING:
-    from ...executor.models.adding import ModelDraft
+    from ...executor.serving.models.adding import ModelDraft
 
 
 def registry_options(command: Command) -> Command:
@@ -126,7 +126,7 @@ class AddOptions:
 @bundled("options", AddOptions)
 def add(options: AddOptions) -> None:
     """Add a language model to the local registry as MODEL. Running nodes offer it within seconds."""
-    from ...executor.models.record import check_record, write_record
+    from ...executor.serving.models.record import check_record, write_record
     from .text import model_json, price_text, registry_folder, speed_text
 
     if [options.place, options.torch, options.ollama].count(None) != 2:
@@ -181,10 +181,10 @@ def _check_name_unused(folder: Path, model: str) -> None:
 async def _make_draft(
     options: AddOptions, price: int, on_measurement: Callable[[dict[str, object]], None]
 ) -> ModelDraft:
-    from ...executor.models.kinds.captured import draft_torch
-    from ...executor.models.kinds.llama import draft_gguf
-    from ...executor.models.kinds.ollama import draft_ollama
-    from ...executor.models.kinds.table import drafter_for
+    from ...executor.serving.models.kinds.captured import draft_torch
+    from ...executor.serving.models.kinds.llama import draft_gguf
+    from ...executor.serving.models.kinds.ollama import draft_ollama
+    from ...executor.serving.models.kinds.table import drafter_for
 
     if options.torch is not None:
         from ...frontend.jobs.text_model import captured_text_model
@@ -206,8 +206,8 @@ async def _make_draft(
 
 async def _test_model(draft: ModelDraft, on_text: Callable[[str], None]) -> ModelDraft:
     """Load the model and generate a test response. Returns the draft with the measured throughput."""
-    from ...executor.models.adding import try_draft
-    from ...executor.models.kinds.table import BACKENDS
+    from ...executor.serving.models.adding import try_draft
+    from ...executor.serving.models.kinds.table import BACKENDS
 
     if not is_linux():
         raise needs_linux("running a model")

@@ -8,9 +8,9 @@ from typing import Any
 from ...client.json_keys import with_standard_keys
 from ...client.local.models import registry_folders
 from ...common.text import plain
-from ...executor.models.memory import mebibytes
-from ...executor.models.record import ModelRecord, RegisteredModel
-from ...executor.models.registry import ModelRegistry
+from ...executor.serving.models.memory import mebibytes
+from ...executor.serving.models.record import ModelRecord, RegisteredModel
+from ...executor.serving.models.registry import ModelRegistry
 from ...protocol.errors import LocalError
 from ...protocol.limits.shared import MICRO
 from ...protocol.units import format_cyx

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import trio
 
-from ...executor.models.record import read_registry
+from ...executor.serving.models.record import read_registry
 from ...protocol.causes import cause_of_exit
 from ...protocol.errors import LocalError
 

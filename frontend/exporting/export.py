@@ -12,7 +12,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Literal
 
-from ...executor.models.hub.location import QUANTISATIONS, gguf_file
+from ...executor.gguf.location import QUANTISATIONS, gguf_file
 from ...install import shell_line
 from ...protocol.errors import LocalError
 from .ollama.go_text import is_plain

@@ -66,8 +66,8 @@ def write_folder(adapter: Adapter, tokenizer: Any, folder: Path, dtype: str | No
 def write_gguf_file(adapter: Adapter, tokenizer: Any, path: Path, quantisation: str | None) -> WrittenWeights:
     """Write a GGUF file. Scratch files are left beside it."""
     try:
-        from ...executor.models.hub.weights import NOT_TEXT
-        from ...executor.models.hub.writing import check_convertible
+        from ...executor.gguf.weights import NOT_TEXT
+        from ...executor.gguf.writing import check_convertible
         from .gguf_weights import write_merged_gguf
     except ImportError as error:
         raise LocalError(f"gguf needs {error.name}", field="format", fix=extra_command("llama")) from None

@@ -11,11 +11,11 @@ import torch
 from gguf import GGML_QUANT_SIZES, GGMLQuantizationType, quant_shape_to_byte_shape, quants
 from torch import Tensor
 
-from ...executor.models.hub.architecture import Array
-from ...executor.models.hub.families import read_architecture
-from ...executor.models.hub.vocabulary import ChatTokens
-from ...executor.models.hub.weights import StoredTensor, Weights
-from ...executor.models.hub.writing import stored_type, write_gguf
+from ...executor.gguf.architecture import Array
+from ...executor.gguf.families import read_architecture
+from ...executor.gguf.vocabulary import ChatTokens
+from ...executor.gguf.weights import StoredTensor, Weights
+from ...executor.gguf.writing import stored_type, write_gguf
 from ...protocol.errors import LocalError
 from .merging import MergedModel
 from .rounding import FloatFormat, NumberFormat, UpdateMeasurement, values_to_write

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from ...executor.limits import CHAT_FORMAT_MAX_BYTES
-from ...executor.models.hub.vocabulary import ChatTokens
+from ...executor.gguf.vocabulary import ChatTokens
 from ...executor.text.chat_format import ChatFormat
 from ...protocol.causes import cause_of
 from ...protocol.inference import Turn

@@ -13,7 +13,7 @@ from typing import Any, cast
 
 from ...common.hints import extra_command
 from ...common.proxies import route_hugging_face
-from ...executor.models.gguf import read_gguf_header
+from ...executor.serving.models.gguf import read_gguf_header
 from ...protocol.errors import LocalError, TransientError
 from ...protocol.units import Precision
 

@@ -15,7 +15,7 @@ from pathlib import Path
 import msgspec
 
 from ...common.files import write_atomically
-from ...executor.models.record import (
+from ...executor.serving.models.record import (
     NOT_CONVERTED,
     ModelRecord,
     RegisteredModel,

@@ -15,7 +15,7 @@ from typing import Any
 
 import trio
 
-from ...executor.answers.compute import AnswerCompute
+from ...executor.serving.answers.compute import AnswerCompute
 from ...executor.inprocess.simulated import SimulatedCompute
 from ...protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated, max_billable_tokens
 from ...protocol.limits.compute import PREDICT_MAX

@@ -12,10 +12,10 @@ import httpx
 import pytest
 
 from commands import left_over, ready_line, started, until
-from cyxnode.executor.models.kinds.ollama import OllamaSource, draft_ollama
-from cyxnode.executor.models.kinds.server import ServerSource, draft_server
-from cyxnode.executor.models.record import write_record
-from cyxnode.executor.models.registry import ModelRegistry, open_registry
+from cyxnode.executor.serving.models.kinds.ollama import OllamaSource, draft_ollama
+from cyxnode.executor.serving.models.kinds.server import ServerSource, draft_server
+from cyxnode.executor.serving.models.record import write_record
+from cyxnode.executor.serving.models.registry import ModelRegistry, open_registry
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import Generated, InferTask, Penalties, Turn
 from inference_models import Heard

@@ -15,11 +15,11 @@ import msgspec
 import pytest
 import trio
 
-from cyxnode.executor.backends.server import open_server
-from cyxnode.executor.models.adding import try_draft
-from cyxnode.executor.models.kinds.llama import LlamaSource, draft_gguf
-from cyxnode.executor.models.kinds.server import ServerSource, draft_server
-from cyxnode.executor.models.record import write_record
+from cyxnode.executor.serving.backends.server import open_server
+from cyxnode.executor.serving.models.adding import try_draft
+from cyxnode.executor.serving.models.kinds.llama import LlamaSource, draft_gguf
+from cyxnode.executor.serving.models.kinds.server import ServerSource, draft_server
+from cyxnode.executor.serving.models.record import write_record
 from cyxnode.executor.text.model import ModelFiles
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import InferTask

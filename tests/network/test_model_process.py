@@ -17,7 +17,7 @@ import trio
 import trio.testing
 from msgspec import structs
 
-from cyxnode.executor.backends.llama import LlamaInference
+from cyxnode.executor.serving.backends.llama import LlamaInference
 from cyxnode.protocol.errors import ExecutionFailed
 from cyxnode.protocol.inference import Generated, InferTask, TokensGenerated
 from inference_models import Heard, ask
@@ -87,7 +87,7 @@ def test_a_file_that_llama_cpp_aborts_on_ends_no_node(tmp_path: Path) -> None:
 NODE = """
 import sys, trio
 sys.path.insert(0, sys.argv[1])
-from cyxnode.executor.backends.llama import LlamaInference
+from cyxnode.executor.serving.backends.llama import LlamaInference
 from inference_models import ask
 from small_model import small_model
 

@@ -12,14 +12,14 @@ import pytest
 import trio
 
 from cyxnode.executor.limits import MODEL_CONTEXT_DEFAULT, MODEL_IDLE_MAX_S
-from cyxnode.executor.models.adding import ModelDraft, try_draft
-from cyxnode.executor.models.gguf import read_gguf_header
-from cyxnode.executor.models.kinds.captured import TorchSource, draft_torch
-from cyxnode.executor.models.kinds.llama import LlamaSource, draft_gguf
-from cyxnode.executor.models.kinds.ollama import OllamaSource, draft_ollama
-from cyxnode.executor.models.record import RegisteredModel, write_record
-from cyxnode.executor.models.registry import ModelRegistry, open_registry
-from cyxnode.executor.models.sources import ModelSource
+from cyxnode.executor.serving.models.adding import ModelDraft, try_draft
+from cyxnode.executor.serving.models.gguf import read_gguf_header
+from cyxnode.executor.serving.models.kinds.captured import TorchSource, draft_torch
+from cyxnode.executor.serving.models.kinds.llama import LlamaSource, draft_gguf
+from cyxnode.executor.serving.models.kinds.ollama import OllamaSource, draft_ollama
+from cyxnode.executor.serving.models.record import RegisteredModel, write_record
+from cyxnode.executor.serving.models.registry import ModelRegistry, open_registry
+from cyxnode.executor.serving.models.sources import ModelSource
 from cyxnode.executor.worker.runner import open_runner
 from cyxnode.protocol.errors import ExecutionFailed, LocalError, TransientError
 from cyxnode.protocol.inference import Generated, InferTask, ModelKind, TokensGenerated

@@ -17,7 +17,7 @@ from archives import DATA_ONLY
 from cyxnode.client.profile import load_key
 from cyxnode.client.requester.job_index import open_job_index
 from cyxnode.client.requester.summary import summarise
-from cyxnode.executor.models.record import NOT_CONVERTED, read_registry, remove_record
+from cyxnode.executor.serving.models.record import NOT_CONVERTED, read_registry, remove_record
 from cyxnode.ledger.client.ledger import LedgerClient
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
 from cyxnode.ledger.deployment.founding import program_elf

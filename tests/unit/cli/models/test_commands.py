@@ -22,7 +22,7 @@ from cyxnode.cli.models.market import (
     wait_for_nodes,
 )
 from cyxnode.executor.data.tensors import write_tensors
-from cyxnode.executor.models.record import read_registry, write_record
+from cyxnode.executor.serving.models.record import read_registry, write_record
 from cyxnode.protocol.messages.presence import Capability, ModelOffer
 from cyxnode.protocol.units import NodeId, base58
 from cyxnode.scheduler.peers.service import PresenceService

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cyxnode.executor.backends.openai_api import prompt_fields, server_error
+from cyxnode.executor.serving.backends.openai_api import prompt_fields, server_error
 from cyxnode.executor.text.writing import encode_prompts
 from cyxnode.gateway.app import error_response
 from cyxnode.gateway.dialects import anthropic, ollama, openai

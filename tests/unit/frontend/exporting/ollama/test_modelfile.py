@@ -27,7 +27,7 @@ pytest.importorskip("transformers", reason="needs the extra finetune")
 pytest.importorskip("gguf", reason="needs the extra llama")
 import transformers
 
-from cyxnode.executor.models.hub.writing import write_gguf
+from cyxnode.executor.gguf.writing import write_gguf
 from cyxnode.frontend.exporting.ollama import layout
 from cyxnode.frontend.exporting.ollama.modelfile import modelfile_for
 from cyxnode.frontend.exporting.templates import Template

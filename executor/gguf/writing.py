@@ -1,0 +1,141 @@
+"""Writes a model's folder as a GGUF file, one tensor at a time, so that the model need not fit into memory.
+
+The same folder gives the same bytes on every machine, because nodes can only verify each other if they serve identical
+files.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from hashlib import file_digest, sha256
+from pathlib import Path
+
+import numpy as np
+from gguf import (
+    GGML_QUANT_SIZES,
+    GGML_QUANT_VERSION,
+    GGMLQuantizationType,
+    GGUFWriter,
+    LlamaFileType,
+    quant_shape_to_byte_shape,
+    quants,
+)
+
+from ...protocol.causes import shortened
+from ...protocol.errors import LocalError
+from .encoder import POOLING_FOLDER, POSITIONS, TYPES, EncoderShape, write_pooling
+from .families import read_architecture
+from .vocabulary import ChatTokens, check_vocabulary, write_vocabulary
+from .weights import WEIGHTS, Weights, stored_tensors
+from .word_pieces import write_word_pieces
+
+CONVERTER_VERSION = b"1"  # increase it whenever the same folder converts to different bytes
+CONFIG_FILES = [
+    "config.json",
+    "tokenizer.json",
+    "tokenizer_config.json",
+    "chat_template.jinja",
+    "modules.json",
+    "sentence_bert_config.json",
+    f"{POOLING_FOLDER}/config.json",
+]
+_WRITER_ERRORS = (AttributeError, ArithmeticError, LookupError, TypeError, ValueError, struct.error)
+"""The exceptions that the `gguf` package raises for numbers and templates that it cannot write."""
+_UNQUANTISED = (POSITIONS, TYPES, "ffn_gate_inp.weight", "ssm_conv1d.weight")
+
+
+def convert_cached(folder: Path, name: str, cache_folder: Path, quantisation: str) -> Path:
+    """Convert a model to a GGUF file in `cache_folder`, unless it is already there, and return its path.
+
+    Raises LocalError if the model is unsupported or the file cannot be written.
+    """
+    read_architecture(folder)
+    target = cache_folder / f"{name}-{quantisation}-{_digest(folder)}.gguf"
+    if target.exists():
+        return target
+    temporary = target.with_name(f".{target.name}.{os.getpid()}")
+    try:
+        cache_folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        write_gguf(folder, temporary, quantisation)
+        temporary.replace(target)
+    except OSError as error:
+        raise LocalError(
+            f"{target}: {error.strerror or error}", field="home", fix="choose a disk with enough free space"
+        ) from None
+    finally:
+        temporary.unlink(missing_ok=True)
+    return target
+
+
+def _digest(folder: Path) -> str:
+    """Return a short digest of all inputs of the conversion."""
+    hasher = sha256(CONVERTER_VERSION)
+    for path in [*(folder / name for name in CONFIG_FILES), *sorted(folder.glob(WEIGHTS))]:
+        if path.exists():
+            with path.open("rb") as file:
+                name = path.relative_to(folder).as_posix()
+                hasher.update(name.encode() + b"\0" + file_digest(file, "sha256").digest())
+    return hasher.hexdigest()[:12]
+
+
+def check_convertible(folder: Path, chat: ChatTokens | None = None) -> None:
+    """Raise LocalError for any problem that `write_gguf` can detect without the weights."""
+    architecture = read_architecture(folder)
+    if not isinstance(architecture, EncoderShape):
+        check_vocabulary(folder, architecture.vocab_size, chat)
+
+
+def write_gguf(
+    folder: Path, target: Path, quantisation: str, chat: ChatTokens | None = None, weights: Weights | None = None
+) -> dict[str, int]:
+    """Write a folder's model to `target`, and return each tensor's offset in the file.
+
+    `weights` replaces the folder's own. Raises LocalError if the model is unsupported, and OSError if writing fails.
+    """
+    architecture = read_architecture(folder)
+    with _translate_writer_errors(), closing(GGUFWriter(None, architecture.NAME)) as writer:
+        weights = weights or Weights(stored_tensors(folder), architecture)
+        architecture.write_metadata(writer)
+        if isinstance(architecture, EncoderShape):
+            write_word_pieces(folder, architecture.vocab_size, writer)
+            write_pooling(folder, writer)
+        else:
+            write_vocabulary(folder, architecture.vocab_size, writer, chat)
+        writer.add_file_type(LlamaFileType["ALL_F32" if quantisation == "F32" else f"MOSTLY_{quantisation}"])
+        writer.add_quantization_version(GGML_QUANT_VERSION)
+        target_type = GGMLQuantizationType[quantisation]
+        for name, shape in weights.shapes.items():
+            tensor_type = stored_type(name, shape, target_type)
+            size = quant_shape_to_byte_shape(shape, tensor_type)
+            writer.add_tensor_info(name, size, np.dtype(np.uint8), int(np.prod(size)), raw_dtype=tensor_type)
+        writer.write_header_to_file(target)
+        writer.write_kv_data_to_file()
+        writer.write_ti_data_to_file()
+        offsets = {}
+        for name, shape in weights.shapes.items():
+            offsets[name] = writer.ggml_pad(writer.fout[0].tell(), writer.data_alignment)
+            writer.write_tensor_data(quants.quantize(weights.read(name), stored_type(name, shape, target_type)))
+        return offsets
+
+
+@contextmanager
+def _translate_writer_errors() -> Iterator[None]:
+    try:
+        yield
+    except _WRITER_ERRORS as error:
+        message = shortened(f"its configuration cannot be stored in a GGUF file: {error}", 200)
+        raise LocalError(message, field="from", fix="download or save all its files again") from None
+
+
+def stored_type(name: str, shape: tuple[int, ...], target_type: GGMLQuantizationType) -> GGMLQuantizationType:
+    """Return the type in which a tensor is stored.
+
+    Norms, biases and similar tensors are small but sensitive, so they stay float32. Rows that do not divide into whole
+    quantisation blocks are stored as float16.
+    """
+    if len(shape) == 1 or name.endswith(_UNQUANTISED):
+        return GGMLQuantizationType.F32
+    return GGMLQuantizationType.F16 if shape[-1] % GGML_QUANT_SIZES[target_type][0] else target_type

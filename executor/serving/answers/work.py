@@ -1,0 +1,216 @@
+"""A worker's side of a batch inference job.
+
+Each response is one unit of work and one Merkle leaf. Sampling is deterministic, so responses can be regenerated after
+a crash and revealed for as long as the contract lasts.
+"""
+
+from __future__ import annotations
+
+import math
+import struct
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from dataclasses import replace
+from typing import Any
+
+import trio
+
+from ....protocol.envelope.codec import encode
+from ....protocol.errors import CyxError, ExecutionFailed, LocalError, TransientError
+from ....protocol.evidence.replies import Replies, Reply, shown, tree_of
+from ....protocol.inference import InferTask, TokensGenerated, max_billable_tokens
+from ....protocol.limits.conversation import MODEL_TRIAL_LOAD_S
+from ....protocol.limits.verification import PERTURBED_RUNS_MAX
+from ....protocol.order import ConversationOrder
+from ....protocol.ports.compute import BatchDone, InferenceSession, TrialResult, WorkDone
+from ....protocol.tree import Part, ShownState, single
+from ...limits import MODEL_TEST_TOKENS
+
+OpenSession = Callable[[InferTask], AbstractAsyncContextManager[InferenceSession]]
+Emit = Callable[[Any], Awaitable[None]]
+
+
+class AnswerWork:
+    """The work session of one batch inference order.
+
+    `open_session` opens the model for a task. `cached_replies` outlives the session: it holds the responses of earlier
+    sessions and receives those of this one.
+    """
+
+    _uses_own_prompt = False  # if True, the buyer is not at fault when the model refuses the prompt
+
+    def __init__(self, open_session: OpenSession, task: InferTask, cached_replies: list[Reply] | None = None) -> None:
+        self._open = open_session
+        self._task = task
+        self._cached_replies = [] if cached_replies is None else cached_replies
+        self._replies: tuple[Reply, ...] = ()
+        self._stopped = False
+        self._generation_scope = trio.CancelScope()
+
+    async def attempt(self, perturbed_runs: int = PERTURBED_RUNS_MAX) -> TrialResult:
+        """Validate all prompts, and estimate the time per response from the first tokens of the first one."""
+        started_at = trio.current_time()
+        opened = False
+        tokens = 0
+        first_s = 0.0
+        last_s = 0.0
+
+        async def on_piece(piece: TokensGenerated) -> None:
+            nonlocal tokens, first_s, last_s
+            await trio.lowlevel.checkpoint()
+            last_s = trio.current_time() - started_at
+            first_s = first_s or last_s
+            # A model server that reports no token ids usually sends one token per piece.
+            tokens += len(piece.tokens) or bool(piece.text)
+            if piece.last or tokens >= MODEL_TEST_TOKENS:
+                scope.cancel()
+
+        with trio.CancelScope() as scope:
+            try:
+                async with self._open(self._task) as session:
+                    started_at = trio.current_time()
+                    opened = True
+                    await session.generate(on_piece)
+            except CyxError as error:
+                # Once the model is open, a failure is the fault of this machine or its model server.
+                if isinstance(error, TransientError) or (opened and isinstance(error, ExecutionFailed)):
+                    raise
+                if opened and self._uses_own_prompt:
+                    raise ExecutionFailed(str(error)) from None
+                return TrialResult(0, 0, 0, str(error))
+        token_s = (last_s - first_s) / max(1, tokens - 1)
+        response_s = first_s + token_s * (self._task.num_predict - 1)
+        size = 4 * self._task.num_predict
+        tokens = max_billable_tokens(self._task)
+        return TrialResult(max(1, round(1000 * response_s)), size, 0, "", tokens=tokens)
+
+    async def work(self, emit: Emit, units: int = 0) -> WorkDone:
+        """Generate the responses in order, reporting each to `emit`. After `stop`, the current one is finished."""
+        return await self._generate(units or len(self._task.prompts), emit)
+
+    async def repeat(self, units: int) -> WorkDone:
+        """Return the first `units` responses again, regenerating them if they are not cached."""
+        self._stopped = False
+        return await self._generate(units, None)
+
+    async def recheck(self, units: Sequence[int]) -> str:
+        """Report no mismatch, because a model has only one backend and so no second code path to compare with."""
+        await trio.lowlevel.checkpoint()
+        return ""
+
+    async def probes(self, unit: int, keys: Sequence[bytes]) -> tuple[bytes, ...]:
+        """Return empty probes, because model servers expose no intermediate results."""
+        await trio.lowlevel.checkpoint()
+        return (b"",) * len(keys)
+
+    def stop(self) -> None:
+        """End `work` after the current response."""
+        self._stopped = True
+
+    def interrupt(self) -> None:
+        """End `work` immediately and discard the current response. A running `repeat` is not affected."""
+        self._generation_scope.cancel()
+
+    async def copy(self, leaf: int, part: Part) -> ShownState:
+        """Return a response with its Merkle proof, like `show`."""
+        return await self.show(leaf, part)
+
+    async def show(self, leaf: int, part: Part, slices: bytes = b"") -> ShownState:
+        """Return a response with its Merkle proof. Raises LocalError if it has not been generated."""
+        await trio.lowlevel.checkpoint()
+        if not 0 <= leaf <= len(self._replies):
+            raise LocalError(
+                f"there is no response {leaf} among {len(self._replies)}", field="leaf", fix="run the job first"
+            )
+        reply = self._replies[leaf - 1] if leaf else None
+        data = shown(reply)
+        parts = {part: data if part is Part.WEIGHTS else b""}
+        return ShownState(parts, single(data), tree_of(self._replies).proof(leaf))
+
+    async def _generate(self, units: int, emit: Emit | None) -> WorkDone:
+        replies = list[Reply]()
+        pieces = list[TokensGenerated]()
+
+        async def on_piece(piece: TokensGenerated) -> None:
+            pieces.append(piece)
+            if piece.last:
+                replies.append(_join_pieces(pieces))
+                pieces.clear()
+                if emit is not None:
+                    await emit(BatchDone(len(replies), 0, (), 0, 0))
+                if self._stopped or len(replies) == units:
+                    scope.cancel()
+
+        with trio.CancelScope() as scope:
+            if emit is not None:
+                self._generation_scope = scope
+            if emit is None and units <= len(self._cached_replies):
+                replies += self._cached_replies[:units]
+            elif units and not self._stopped:
+                async with self._open(self._task) as session:
+                    await session.generate(on_piece)
+        self._replies = tuple(replies)
+        self._cached_replies[: len(replies)] = replies
+        ended = "" if len(replies) == len(self._task.prompts) else "stopped"
+        result = encode(Replies(replies=self._replies))
+        return WorkDone(len(replies), tree_of(replies).root, b"", result, fault=False, ended=ended)
+
+
+class ConversationTrial(AnswerWork):
+    """The trial before a worker commits to a conversation: the model must load and be as fast as the bid says.
+
+    The conversation's real prompts arrive later and do not pass through this class.
+    """
+
+    _uses_own_prompt = True
+
+    def __init__(
+        self,
+        open_session: OpenSession,
+        order: ConversationOrder,
+        dimensions: int,
+        is_warm: Callable[[], bool] = lambda: True,
+    ) -> None:
+        """Build the trial's task. An embedding model (`dimensions` > 0) reads words instead of generating them."""
+        tokens = MODEL_TEST_TOKENS
+        if dimensions:
+            task = InferTask(prompts=(" ".join(["Hello"] * tokens),), dimensions=dimensions, cut=True)
+        else:
+            task = InferTask(prompts=("Hello",), num_predict=tokens)
+        super().__init__(self._open_in_time, task)
+        self._open_session = open_session
+        self._is_warm = is_warm
+        self._load_timeout = trio.CancelScope()
+        self._units = order.units_of(tokens, 0) if dimensions else order.units_of(0, tokens)
+
+    async def attempt(self, perturbed_runs: int = PERTURBED_RUNS_MAX) -> TrialResult:
+        """Generate a few tokens, and estimate the time per unit from them.
+
+        The trial is skipped for a model that is still loading. The buyer would give up on the contract meanwhile,
+        whereas its first prompt can wait for minutes.
+        """
+        with trio.move_on_after(MODEL_TRIAL_LOAD_S) as self._load_timeout:
+            return await self._run_trial()
+        return await self._run_trial() if self._is_warm() else TrialResult(0, 0, 0, "")
+
+    async def _run_trial(self) -> TrialResult:
+        trial = await super().attempt()
+        return replace(trial, unit_ms=trial.unit_ms // self._units, state_bytes=0)
+
+    @asynccontextmanager
+    async def _open_in_time(self, task: InferTask) -> AsyncIterator[InferenceSession]:
+        async with self._open_session(task) as session:
+            self._load_timeout.deadline = math.inf
+            yield session
+
+
+def _join_pieces(pieces: list[TokensGenerated]) -> Reply:
+    last = pieces[-1]
+    tokens = [token for piece in pieces for token in piece.tokens]
+    assert last.stop_reason is not None
+    return Reply(
+        text="".join(piece.text for piece in pieces),
+        tokens=struct.pack(f"<{len(tokens)}I", *tokens),
+        prompt_tokens=last.prompt_tokens,
+        stop_reason=last.stop_reason,
+    )

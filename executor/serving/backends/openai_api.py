@@ -1,0 +1,199 @@
+"""Requests and responses of OpenAI's API, as model servers implement it.
+
+Each server omits some fields and adds its own. `tests/unit/executor/serving/backends/test_makes.py` has responses of several of
+them.
+"""
+
+from __future__ import annotations
+
+import struct
+from hashlib import sha256
+from typing import Annotated, Any
+
+import msgspec
+from msgspec import Meta
+
+from ....protocol.causes import shortened
+from ....protocol.errors import CyxError, ExecutionFailed, LocalError, TransientError
+from ....protocol.inference import InferTask, Penalties, TokenLogprob, TokenLogprobs
+from ....protocol.limits.compute import CONTEXT_MAX, TOKEN_TEXT_MAX_BYTES
+from ....protocol.limits.shared import MICRO
+
+BUSY_STATUSES = 429, 503  # the server is at capacity or is loading its model
+_SEEDS = 2**31
+_THINK_TAGS = "<think>\n", "\n</think>\n\n"
+"""The tags that the model wrote around its reasoning, which servers strip and report separately."""
+
+
+class Token(msgspec.Struct):
+    token: str
+    logprob: float
+    bytes: list[int] | None = None
+    top_logprobs: list[Token] = []
+
+    def as_pair(self) -> TokenLogprob:
+        text = self.token.encode() if self.bytes is None else bytes(self.bytes)
+        # A token that the output schema forbids is reported with the lowest possible float.
+        return text[:TOKEN_TEXT_MAX_BYTES], min(0, max(-(2**53), round(MICRO * self.logprob)))
+
+
+class Logprobs(msgspec.Struct):
+    content: list[Token] | None = None
+
+
+class Delta(msgspec.Struct):
+    content: str | None = None
+    reasoning_content: str | None = None
+    reasoning: str | None = None
+
+
+class ServerChoice(msgspec.Struct):
+    delta: Delta = msgspec.field(default_factory=Delta)
+    text: str | None = None
+    finish_reason: str | None = None
+    logprobs: Logprobs | None = None
+    token_ids: list[int] | None = None
+
+
+class ServerUsage(msgspec.Struct):
+    prompt_tokens: int = 0
+    completion_tokens: int = 0
+
+
+class Chunk(msgspec.Struct):
+    choices: list[ServerChoice] = []
+    usage: ServerUsage | None = None
+    error: Any = None
+
+
+class PromptLogprob(msgspec.Struct):
+    logprob: float
+
+
+class PromptLogprobs(msgspec.Struct):
+    """The log-probabilities of each prompt token and its likeliest alternatives, by token id; None for the first."""
+
+    prompt_logprobs: list[dict[str, PromptLogprob] | None]
+
+
+class ScoredPrompt(msgspec.Struct):
+    choices: Annotated[list[PromptLogprobs], Meta(min_length=1)]
+
+
+class Tokens(msgspec.Struct):
+    tokens: list[int]
+
+
+class Text(msgspec.Struct):
+    prompt: str
+
+
+class Vector(msgspec.Struct):
+    embedding: list[float]
+
+
+class ServerEmbeddings(msgspec.Struct):
+    data: Annotated[list[Vector], Meta(min_length=1)]
+    usage: ServerUsage = msgspec.field(default_factory=ServerUsage)
+
+
+class ServerInfo(msgspec.Struct):
+    n_ctx: int | None = None
+
+
+class ServerModel(msgspec.Struct):
+    id: str
+    max_model_len: int | None = None
+    meta: ServerInfo | None = None
+
+
+class ServerModels(msgspec.Struct):
+    data: list[ServerModel]
+
+
+def request_of(task: InferTask, index: int, model: str) -> tuple[str, dict[str, Any]]:
+    """Return the path and body of the request for one prompt."""
+    digest = sha256(b"cyx/infer/server" + struct.pack("<2Q", task.seed, index)).digest()
+    penalties = task.penalties or Penalties()
+    repetition = penalties.repetition_micro / MICRO
+    body: dict[str, Any] = {
+        "model": model,
+        "temperature": task.temperature_micro / MICRO,
+        "top_k": task.top_k,
+        "top_p": task.top_p_ppm / MICRO,
+        "min_p": task.min_p_ppm / MICRO,
+        # Set every penalty. vLLM and SGLang default to the model's generation_config.json, and others to their
+        # settings.
+        "frequency_penalty": penalties.frequency_micro / MICRO,
+        "presence_penalty": penalties.presence_micro / MICRO,
+        "repetition_penalty": repetition,  # vLLM, SGLang
+        "repeat_penalty": repetition,  # llama-server, LM Studio
+        "repeat_last_n": penalties.window or CONTEXT_MAX,
+        "max_tokens": task.num_predict,
+        "seed": int.from_bytes(digest[:8], "little") % _SEEDS,
+        "stream": True,
+        "stream_options": {"include_usage": True, "continuous_usage_stats": True},
+        "return_token_ids": True,  # vLLM
+    }
+    if task.salt:
+        body["cache_salt"] = task.salt  # vLLM, SGLang
+    if task.form:
+        schema = {"name": "answer", "schema": msgspec.json.decode(task.form), "strict": True}
+        body["response_format"] = {"type": "json_schema", "json_schema": schema}
+    if task.logprobs is not None and not task.plain:
+        body |= {"logprobs": True, "top_logprobs": task.logprobs}
+    return "completions" if task.plain else "chat/completions", body | prompt_fields(task, index)
+
+
+def prompt_fields(task: InferTask, index: int) -> dict[str, Any]:
+    """Return the request fields that make up the model's input for one prompt."""
+    if task.plain:
+        return {"prompt": task.prompts[index]}
+    messages = [{"role": turn.role, "content": turn.text} for turn in task.dialogue(index)]
+    fields: dict[str, Any] = {"messages": messages}
+    if isinstance(task.thinking, bool):  # templates use either of these two names
+        fields["chat_template_kwargs"] = {"enable_thinking": task.thinking, "thinking": task.thinking}
+    if not task.begun:
+        return fields
+    messages.append({"role": "assistant", "content": task.begun})
+    return fields | {"add_generation_prompt": False, "continue_final_message": True}
+
+
+def text_of(choice: ServerChoice, is_thinking: bool) -> tuple[str, bool]:
+    """Return the text that a chunk adds, with reasoning tags restored, and whether the model is still reasoning."""
+    reasoning = choice.delta.reasoning_content or choice.delta.reasoning or ""
+    text = choice.delta.content or choice.text or ""
+    if reasoning:
+        reasoning = reasoning if is_thinking else _THINK_TAGS[0] + reasoning
+    if text and (is_thinking or reasoning):
+        text = _THINK_TAGS[1] + text
+    return reasoning + text, not text and (is_thinking or bool(reasoning))
+
+
+def chunk_logprobs(choice: ServerChoice, top_count: int | None) -> tuple[TokenLogprobs, ...]:
+    """Return a chunk's log-probabilities with `top_count` alternatives per token, or none if `top_count` is None."""
+    tokens = (choice.logprobs and choice.logprobs.content) or []
+    if top_count is None:
+        return ()
+    return tuple((token.as_pair(), *(other.as_pair() for other in token.top_logprobs[:top_count])) for token in tokens)
+
+
+def read_chunk(data: bytes, index: int) -> Chunk:
+    chunk = msgspec.json.decode(data, type=Chunk)
+    if chunk.error is not None:
+        status = chunk.error.get("code") if isinstance(chunk.error, dict) else None
+        # SGLang has already sent status 200, even for an invalid request.
+        raise server_error(status if isinstance(status, int) else 500, msgspec.json.encode(chunk.error), index)
+    return chunk
+
+
+def server_error(status: int, body: bytes, index: int) -> CyxError:
+    """Convert a server's error response to the exception that says whose fault it is."""
+    detail = shortened(" ".join(body.decode(errors="replace").split()), 200)
+    # llama-server returns 500 for an embedding input that is longer than its batch size.
+    if status in (400, 413, 422) or "too large to process" in detail:
+        fix = "shorten or change the prompt"
+        return LocalError(f"the model server rejected the request: {detail}", field=f"task.prompts[{index}]", fix=fix)
+    if status in BUSY_STATUSES:
+        return TransientError(f"the model server is busy or still loading its model: {detail}")
+    return ExecutionFailed(f"the model server failed ({status}): {detail}")

@@ -1,0 +1,81 @@
+"""GGUF files, which llama.cpp runs."""
+
+from __future__ import annotations
+
+from hashlib import sha256
+from pathlib import Path
+
+import trio
+
+from .....protocol.errors import LocalError
+from ...backends.llama import LlamaInference, LlamaModel
+from ....limits import MODEL_FILE_MAX_BYTES
+from ....text.model import ModelFiles, ModelManifest
+from ....worker.sandbox import SandboxChoice
+from ..adding import ModelDraft, checked_record, context_length, known_quantisation
+from ..gguf import GgufHeader, read_gguf_header
+from ..record import RegisteredModel
+from ..sources import AvailableModel, stat_files
+
+_READ_BYTES = 1 << 20
+
+
+def draft_gguf(name: str, path: Path, price: int = 0, *, context: int | None = None) -> ModelDraft:
+    """Build the draft of a GGUF model, reading the whole file for its digest.
+
+    Without `context`, the file's context length is used, up to the default limit.
+    """
+    header = read_gguf_header(path)
+    manifest = ModelManifest(
+        name=name,
+        kind="gguf",
+        digest=_digest(path),
+        tokenizer="model",
+        quantisation=known_quantisation(header.quantisation),
+        context_length=context_length(context, header.context_length),
+    )
+    return ModelDraft(checked_record(manifest, price, path=str(path.resolve())))
+
+
+def _digest(path: Path) -> bytes:
+    try:
+        if path.stat().st_size > MODEL_FILE_MAX_BYTES:
+            raise LocalError(f"has more than {MODEL_FILE_MAX_BYTES} bytes", field="gguf", fix="serve a smaller model")
+        hasher = sha256()
+        with path.open("rb") as file:
+            while part := file.read(_READ_BYTES):
+                hasher.update(part)
+    except OSError as error:
+        raise LocalError(f"{path}: {error.strerror}", field="gguf", fix="correct the path") from None
+    return hasher.digest()
+
+
+class LlamaSource:
+    """Loads each GGUF file into its own llama.cpp process."""
+
+    def __init__(self, sandbox: SandboxChoice = "auto") -> None:
+        self._sandbox = sandbox
+        self._backend: LlamaInference | None = None
+        self._headers: dict[str, GgufHeader] = {}
+
+    async def probe(self, registered: RegisteredModel) -> AvailableModel:
+        """Check that the file exists, and estimate its memory as its size plus a KV cache for the whole context."""
+        (path,) = registered.files
+        sizes, stamp = stat_files((path,), MODEL_FILE_MAX_BYTES)
+        if self._backend is None:
+            self._backend = await trio.to_thread.run_sync(LlamaInference, self._sandbox)
+        if stamp not in self._headers:
+            self._headers[stamp] = await trio.to_thread.run_sync(read_gguf_header, path)
+        header = self._headers[stamp]
+        cache_bytes = header.cache_bytes_per_token * registered.record.manifest.context_length
+        return AvailableModel(
+            self._backend.execution_class, sizes[0] + cache_bytes, stamp, dimensions=header.dimensions
+        )
+
+    async def load(self, registered: RegisteredModel) -> LlamaModel:
+        """Verify the file's digest and load it."""
+        availability = await self.probe(registered)
+        assert self._backend is not None
+        return await self._backend.load(
+            ModelFiles(registered.record.manifest, path=registered.record.path), availability.size
+        )

@@ -1,0 +1,89 @@
+"""Models of an Ollama server."""
+
+from __future__ import annotations
+
+import re
+
+from .....protocol.errors import ExecutionFailed, LocalError
+from .....protocol.limits.compute import MODEL_SERVER_LOAD_S
+from ...backends.ollama import OllamaInference, num_ctx_of, open_ollama
+from ....limits import MODEL_POLL_TIMEOUT_S
+from ....text.model import ModelManifest
+from ..adding import ModelDraft, checked_record, context_length, known_quantisation
+from ..record import RegisteredModel
+from ..sources import AvailableModel, ModelHandle
+from .remote import ServerLoaded
+
+
+async def draft_ollama(name: str, server: str, model: str, price: int = 0, *, context: int | None = None) -> ModelDraft:
+    """Build the draft of an Ollama server's model. Raises TransientError if the server does not answer."""
+    if not re.fullmatch(r"https?://[^\s/]+/?", server):
+        raise LocalError(f"{server[:80]!r} is not a URL", field="ollama", fix="write it like http://127.0.0.1:11434")
+    async with open_ollama(server, silence_max_s=MODEL_POLL_TIMEOUT_S) as backend:
+        digest = await backend.digest_of(model)
+        quantisation, trained = await backend.model_details(model)
+    if len(digest) != 32:
+        fix = "serve it with Ollama: without a digest the model cannot be identified"
+        raise LocalError(f"the server reports no digest for {model}", field="ollama", fix=fix)
+    manifest = ModelManifest(
+        name=name,
+        kind="ollama",
+        digest=digest,
+        tokenizer="model",
+        quantisation=known_quantisation(quantisation),
+        context_length=context_length(context, trained),
+    )
+    return ModelDraft(checked_record(manifest, price, server=server, server_model=model))
+
+
+class OllamaSource:
+    """Serves models through Ollama, which loads and unloads them. They use none of the node's memory budget."""
+
+    async def probe(self, registered: RegisteredModel) -> AvailableModel:
+        """Check that the server answers and has the model with the manifest's digest."""
+        record = registered.record
+        async with open_ollama(record.server, silence_max_s=MODEL_POLL_TIMEOUT_S) as backend:
+            await _check_digest(backend, registered)
+            warm = await backend.in_memory(record.server_model)
+            return AvailableModel(backend.execution_class, 0, backend.execution_class.hex(), warm)
+
+    async def load(self, registered: RegisteredModel) -> ModelHandle:
+        """Have the server load the model."""
+        record = registered.record
+        async with open_ollama(record.server) as backend:
+            await _check_digest(backend, registered)
+            loaded = OllamaLoaded(registered, backend.execution_class)
+        await loaded.reload()
+        return loaded
+
+
+class OllamaLoaded(ServerLoaded):
+    """A model of an Ollama server, which unloads it when it is idle or another one needs the memory."""
+
+    def __init__(self, registered: RegisteredModel, execution_class: bytes | None) -> None:
+        super().__init__(registered, open_ollama, execution_class)
+
+    async def is_evicted(self) -> bool:
+        """Return whether the server reports that it would have to load the model for the next prompt."""
+        record = self._registered.record
+        async with open_ollama(record.server) as backend:
+            return await backend.in_memory(record.server_model, num_ctx_of(record.manifest)) is False
+
+    async def evict(self) -> None:
+        """Have the server unload the model, which frees its VRAM."""
+        record = self._registered.record
+        async with open_ollama(record.server, silence_max_s=MODEL_POLL_TIMEOUT_S) as backend:
+            await backend.unload(record.server_model)
+
+    async def reload(self) -> None:
+        """Have the server load the model, and wait until it has."""
+        record = self._registered.record
+        async with open_ollama(record.server, silence_max_s=MODEL_SERVER_LOAD_S) as backend:
+            await backend.load(record.server_model, num_ctx_of(record.manifest), embeds=bool(record.dimensions))
+
+
+async def _check_digest(backend: OllamaInference, registered: RegisteredModel) -> None:
+    digest = await backend.digest_of(registered.record.server_model)
+    if digest != registered.record.manifest.digest:
+        name = registered.record.server_model
+        raise ExecutionFailed(f"the model server's {name} is now a different model: its digest is {digest.hex()[:16]}")

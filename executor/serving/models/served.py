@@ -1,0 +1,84 @@
+"""The run-time state of a registered model: whether it is offered, loaded and in use."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+import structlog
+import trio
+
+from ....protocol.errors import CyxError
+from ....protocol.messages.presence import ModelOffer
+from .record import RegisteredModel
+from .session import Speed
+from .sources import AvailableModel, ModelHandle
+
+log = structlog.get_logger()
+
+
+@dataclass(slots=True)
+class BackgroundLoad:
+    """A model load that continues even if the tasks waiting for it are cancelled."""
+
+    done: trio.Event = field(default_factory=trio.Event)
+    error: CyxError | None = None
+    reloading: bool = False  # its server had unloaded the model
+
+
+@dataclass(eq=False, slots=True)
+class ServedModel:
+    """The run-time state of one model in the registry."""
+
+    registered: RegisteredModel
+    speed: Speed
+    availability: AvailableModel | None = None
+    reason: str = "has not been checked yet"  # why there is no offer; empty when there is one
+    loaded: ModelHandle | None = None
+    size: int = 0  # bytes of memory while it is loaded
+    users: int = 0
+    used_s: float = 0.0
+    load_failure: tuple[str, float, str] | None = None  # the files' stamp, the time and the error message
+    failures: int = 0  # consecutive sessions that failed on this machine
+    removed: bool = False  # if the model is registered again, it gets a new ServedModel
+    stale: bool = False  # to be unloaded once nobody uses it
+    loading: trio.Lock = field(default_factory=trio.Lock)
+    background_load: BackgroundLoad | None = None
+
+    @property
+    def warm(self) -> bool:
+        """Whether the model is ready to respond, according to its server if that reports it.
+
+        A load in progress never counts, because Ollama lists a model before it has finished loading.
+        """
+        if (self.loaded is None and self.loading.locked()) or (
+            self.background_load is not None and self.background_load.reloading
+        ):
+            return False
+        server_warm = self.availability.warm if self.availability is not None else None
+        return self.loaded is not None if server_warm is None else server_warm
+
+    def withdraw(self, reason: str) -> None:
+        """Stop offering the model until a refresh finds it healthy."""
+        if self.reason != reason:
+            log.warning("model_withdrawn", model=self.registered.record.manifest.name, cause=reason)
+        self.reason = reason
+
+    def offer(self) -> ModelOffer | None:
+        """Return the model's offer for the market, or None while it is not served."""
+        if self.availability is None or self.reason:
+            return None
+        record = self.registered.record
+        manifest = record.manifest
+        return ModelOffer(
+            name=manifest.name,
+            kind=manifest.kind,
+            model=self.registered.id,
+            backend=self.availability.backend,
+            quantisation=manifest.quantisation,
+            context_length=manifest.context_length,
+            price=record.price_at(self.speed.tokens_per_s_micro),
+            tokens_per_s_micro=self.speed.tokens_per_s_micro,
+            warm=self.warm,
+            dimensions=self.availability.dimensions,
+            at_once=record.at_once,
+        )

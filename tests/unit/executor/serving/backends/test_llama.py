@@ -1,0 +1,210 @@
+"""llama.cpp with a real model of 135 million parameters."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from dataclasses import replace
+from hashlib import sha256
+from pathlib import Path
+
+import msgspec
+import pytest
+import trio
+
+from cyxnode.executor.serving.backends.llama import LlamaInference
+from cyxnode.executor.serving.backends.llama_library import THREADS, LoadedFile, open_library
+from cyxnode.executor.serving.backends.llama_process import LlamaEngine
+from cyxnode.executor.serving.backends.repeated_text import compare
+from cyxnode.executor.text.model import ModelFiles, ModelManifest
+from cyxnode.executor.text.writing import TextGenerator, generate
+from cyxnode.executor.worker import landlock
+from cyxnode.protocol.errors import ExecutionFailed, LocalError, PeerUnreachable
+from cyxnode.protocol.inference import Generated, TokensGenerated, Turn
+from inference_models import Heard, answers, ask, judged
+from small_model import small_model
+
+FRANCE = ask("What is the capital of France?", system="You are a helpful assistant.", num_predict=12)
+CLAIM = Generated(0, "a b", (1, 2), 7, 2, "end", 5, b"tracetra")
+
+
+@pytest.fixture(scope="module")
+def model() -> ModelFiles:
+    return small_model(256)
+
+
+@pytest.mark.slow
+async def test_it_knows_the_capital_of_france_and_can_be_checked(model: ModelFiles) -> None:
+    backend, heard = LlamaInference(), Heard()
+    async with backend.inference_session(model, FRANCE) as session:
+        (claim,) = await session.generate(heard)
+        check = await session.check(claim)
+        forged = await session.check(replace(claim, tokens=(*claim.tokens[:-1], claim.tokens[-1] + 1)))
+    assert "Paris" in claim.text
+    assert (claim.stop_reason, claim.prompt_tokens > 10) == ("end", True)
+    assert "".join(event.text for event in heard.events) == claim.text
+    assert tuple(token for event in heard.events for token in event.tokens) == claim.tokens
+    assert [event.last for event in heard.events] == [False] * (len(heard.events) - 1) + [True]
+    assert len(heard.events) > 3
+    assert len(claim.trace) == 4 * len(claim.tokens) == 4 * claim.generated_tokens
+    assert (check.ok, check.trace) == (True, claim.trace)
+    assert not forged.ok
+
+
+@pytest.mark.slow
+async def test_it_reads_turns_and_goes_on_with_what_is_begun(model: ModelFiles) -> None:
+    said = (Turn("user", "What is the capital of France?"), Turn("assistant", "The capital of France is Paris."))
+    task = ask("Which language do they speak there?", turns=said, num_predict=12)
+    (named,) = await answers(LlamaInference(), model, task)
+    assert "French" in named.text
+    half = named.text.rsplit(" ", 1)[0]
+    (rest,) = await answers(LlamaInference(), model, msgspec.structs.replace(task, begun=half))
+    assert half + rest.text == named.text
+    (plain,) = await answers(LlamaInference(), model, ask("One, two, three, four,", plain=True, num_predict=3))
+    assert plain.text.startswith(" five") and plain.prompt_tokens < 12
+
+
+@pytest.mark.slow
+def test_what_was_said_is_read_once_for_each_buyer() -> None:
+    library = open_library(pytest.importorskip("xllamacpp").xllamacpp.__file__)
+    kept, file = list[int](), LoadedFile(library, small_model(512).path, 512, THREADS, lambda: None)
+    engine, forget = LlamaEngine(file, 512), file.begin
+
+    def begin(text: Sequence[int] = ()) -> int:
+        kept.append(forget(text))
+        return kept[-1]
+
+    file.begin = begin  # type: ignore[method-assign]
+
+    def answer(salt: str) -> tuple[int, str]:
+        """How much was known of the second prompt, and the answer to it."""
+        said = (Turn("user", "What is the capital of France?"), Turn("assistant", "The capital of France is Paris."))
+        tasks = ask(said[0].text, num_predict=12), ask("Which language do they speak?", turns=said, num_predict=12)
+        for task in tasks:
+            engine.serve(salt)
+            written = generate(TextGenerator(engine, msgspec.structs.replace(task, salt=salt)))
+            with pytest.raises(StopIteration) as ended:
+                while True:
+                    next(written)
+        return kept[-1], ended.value.value[0].text
+
+    first, again = answer("mine"), answer("")
+    assert first[0] > 20 and again[0] == 0 and first[1] == again[1]
+    assert answer("mine")[0] == first[0]
+    engine.serve("yours")
+    engine.begin()
+    engine.advance(engine.encode(ask("What is the capital of France?"), 0))
+    assert kept[-1] == 0, "another buyer would hear by the clock what was asked"
+    file.free()
+
+
+@pytest.mark.slow
+async def test_sampling_is_repeated_in_another_session(model: ModelFiles) -> None:
+    backend = LlamaInference()
+    task, heard = ask("Tell me about boats.", num_predict=6, temperature_micro=1_500_000, seed=3), Heard()
+    async with backend.inference_session(model, task) as session:
+        (claim,) = await session.generate(heard)
+    assert [event.last for event in heard.events].index(True) == len(heard.events) - 1
+    assert (claim.stop_reason, claim.generated_tokens) == ("length", 6)
+    assert (await judged(backend, model, task, claim)).ok
+    other = ask("Tell me about boats.", num_predict=6, temperature_micro=1_500_000, seed=4)
+    assert not (await judged(backend, model, other, claim)).ok
+
+
+@pytest.mark.slow
+async def test_another_quantisation_of_the_same_model_is_found(model: ModelFiles) -> None:
+    cheaper = small_model(256, "Q4_0")
+    task = ask("Explain in three sentences why the sky is blue.", num_predict=40)
+    (claim,) = await answers(LlamaInference(), cheaper, task)
+    assert (await judged(LlamaInference(), cheaper, task, claim)).ok
+    check = await judged(LlamaInference(), model, task, replace(claim, trace=b""))
+    assert not check.ok
+    assert check.excess_ppm > 1_000_000
+
+
+@pytest.mark.slow
+async def test_cancelling_ends_the_generation(model: ModelFiles) -> None:
+    backend, events = LlamaInference(), 0
+    async with backend.inference_session(model, ask("Tell me a long story.", num_predict=200)) as session:
+        with trio.CancelScope() as scope:
+
+            async def emit(_: TokensGenerated) -> None:
+                nonlocal events
+                events += 1
+                if events == 3:
+                    scope.cancel()
+
+            await session.generate(emit)
+        assert scope.cancelled_caught
+        assert events == 3
+
+
+@pytest.mark.slow
+async def test_whose_fault_it_is(model: ModelFiles, tmp_path: Path) -> None:
+    backend = LlamaInference()
+    with pytest.raises(LocalError) as caught:
+        await answers(backend, model, ask("boats " * 300))
+    assert caught.value.field == "task.prompts[0]"
+    with pytest.raises(ExecutionFailed, match="cannot be opened"):
+        await answers(backend, replace(model, path=str(tmp_path / "none.gguf")), FRANCE)
+    (tmp_path / "other.gguf").write_bytes(b"GGUF and nothing else")
+    with pytest.raises(ExecutionFailed, match="not match the model's manifest"):
+        await answers(backend, replace(model, path=str(tmp_path / "other.gguf")), FRANCE)
+    digest = sha256(b"GGUF and nothing else").digest()
+    manifest = ModelManifest(
+        name="bad", kind="gguf", digest=digest, tokenizer="model", quantisation="Q4_1", context_length=64
+    )
+    with pytest.raises(ExecutionFailed, match="cannot load"):
+        await answers(backend, ModelFiles(manifest, path=str(tmp_path / "other.gguf")), FRANCE)
+
+
+@pytest.mark.slow
+async def test_what_the_receiver_raises_comes_back_as_it_is(model: ModelFiles) -> None:
+    async def emit(_: TokensGenerated) -> None:
+        raise PeerUnreachable("the requester is gone")
+
+    async with LlamaInference().inference_session(model, ask("Tell me a long story.", num_predict=200)) as session:
+        with pytest.raises(PeerUnreachable):
+            await session.generate(emit)
+
+
+def test_a_node_without_any_walls_says_so(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    pytest.importorskip("xllamacpp")
+    assert LlamaInference("none").description["sandbox"] == ("landlock" if landlock.version() else "none")
+    monkeypatch.setattr(landlock, "version", lambda: 0)
+    assert LlamaInference("none").description["sandbox"] == "none"
+    assert "this node's key" in capsys.readouterr().out
+
+
+def test_without_the_package_the_fix_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "xllamacpp", None)
+    with pytest.raises(LocalError, match=r"-m pip install .*xllamacpp"):
+        LlamaInference()
+
+
+@pytest.mark.parametrize(
+    ("claim", "reason"),
+    [
+        (CLAIM, ""),
+        (replace(CLAIM, compute_ms=9, trace=b""), ""),
+        (replace(CLAIM, tokens=(1, 3)), "tokens[1]"),
+        (replace(CLAIM, tokens=(1,)), "tokens[1]"),
+        (replace(CLAIM, tokens=(1, 2, 2)), "tokens[2]"),
+        (replace(CLAIM, text="a c"), "text"),
+        (replace(CLAIM, generated_tokens=3), "generated_tokens"),
+        (replace(CLAIM, prompt_tokens=8), "prompt_tokens"),
+        (replace(CLAIM, stop_reason="length"), "stop_reason"),
+    ],
+)
+def test_a_repetition_must_be_equal(claim: Generated, reason: str) -> None:
+    check = compare(claim, CLAIM)
+    assert (check.ok, check.reason.partition(":")[0]) == (not reason, reason)
+    assert check.trace == CLAIM.trace
+
+
+def test_text_alone_is_compared_where_there_are_no_tokens() -> None:
+    own = replace(CLAIM, tokens=(), trace=b"")
+    assert compare(own, own).ok
+    check = compare(replace(own, text="a x"), own)
+    assert (check.ok, check.exact_ppm, check.reason.partition(":")[0]) == (False, 666_666, "text[2]")
+    assert not compare(replace(own, tokens=(1,)), own).ok

@@ -1,0 +1,310 @@
+"""What the makes of model servers say each in their own way, as vLLM 0.35, SGLang 1.0 and llama-server wrote it."""
+
+from __future__ import annotations
+
+import json
+import struct
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from typing import Any
+
+import msgspec
+import pytest
+import trio
+
+from cyxnode.executor.serving.backends.reading import template_suffix
+from cyxnode.executor.serving.backends.server import ServerInference, digest_of, open_server
+from cyxnode.executor.text.model import ModelFiles, ModelManifest
+from cyxnode.protocol.errors import ExecutionFailed, LocalError, TransientError
+from cyxnode.protocol.inference import Generated, InferTask
+from inference_models import Heard, answers, ask
+from ollama_script import Server
+
+MODEL = ModelFiles(
+    ModelManifest(
+        name="big",
+        kind="server",
+        digest=digest_of("big"),
+        tokenizer="model",
+        quantisation="unknown",
+        context_length=512,
+    )
+)
+FORBIDDEN = -3.4028234663852886e38
+"""What SGLang and llama-server say of a token without a probability, for which JSON has no number."""
+Say = Callable[[dict[str, Any]], tuple[int, object]]
+
+
+class Make(Server):
+    """Answers each request with a status, and with one document or a stream of them."""
+
+    def __init__(self, say: Say) -> None:
+        super().__init__()
+        self.say = say
+
+    async def _generate(self, stream: trio.SocketStream, request: dict[str, Any]) -> None:
+        self.requests.append(request)
+        status, said = self.say(request)
+        events = "".join(f"data: {json.dumps(one)}\n\n" for one in said) if isinstance(said, list) else ""
+        await self._reply(stream, status, f"{events}data: [DONE]\n\n" if events else json.dumps(said))
+
+
+@asynccontextmanager
+async def backend_of(say: Say) -> AsyncIterator[tuple[ServerInference, Make]]:
+    make = Make(say)
+    async with make.listening() as url, open_server(f"{url}/v1") as backend:
+        yield backend, make
+
+
+def choice(reason: str | None = None, logprobs: object = None, **delta: object) -> dict[str, Any]:
+    return {"choices": [{"index": 0, "delta": delta, "logprobs": logprobs, "finish_reason": reason}]}
+
+
+def odds(*tokens: str, least: float = -2.5) -> dict[str, Any]:
+    def one(token: str, logprob: float) -> dict[str, Any]:
+        return {"token": token, "bytes": list(token.encode()), "logprob": logprob}
+
+    return {"content": [one(token, -0.25) | {"top_logprobs": [one(token, -0.25), one("x", least)]} for token in tokens]}
+
+
+def usage(read: int, written: int) -> dict[str, Any]:
+    counts = {"prompt_tokens": read, "total_tokens": read + written, "completion_tokens": written}
+    return {"choices": [], "usage": counts | {"prompt_tokens_details": None}}
+
+
+async def test_odds_are_told_once_for_a_step_in_which_thoughts_end() -> None:
+    def sglang(_: dict[str, Any]) -> tuple[int, object]:
+        return 200, [
+            choice(role="assistant", content="", reasoning_content=None),
+            choice(reasoning_content="Hm", logprobs=odds("Hm")),
+            choice(reasoning_content=".", logprobs=odds(".", "</think>", "Good")),
+            choice(content="Good", reasoning_content=None),
+            choice(logprobs=odds("\n")),  # text that may yet turn out to be a mark is held back
+            choice(content="\nday", logprobs=odds("day")),
+            choice("stop", reasoning_content=None),
+            usage(32, 6),
+        ]
+
+    heard = Heard()
+    async with (
+        backend_of(sglang) as (backend, _),
+        backend.inference_session(MODEL, ask("Hello", logprobs=1)) as session,
+    ):
+        (claim,) = await session.generate(heard)
+    assert (claim.text, claim.generated_tokens) == ("<think>\nHm.\n</think>\n\nGood\nday", 6)
+    told = [[chosen[0].decode() for chosen, *_ in event.logprobs] for event in heard.events]
+    assert told == [["Hm"], [".", "</think>", "Good"], [], ["\n", "day"], []]
+
+
+async def test_a_token_that_was_forbidden_has_odds_that_a_message_can_carry() -> None:
+    def sglang(_: dict[str, Any]) -> tuple[int, object]:
+        return 200, [choice(content="{", logprobs=odds("{", least=FORBIDDEN)), choice("stop"), usage(32, 1)]
+
+    heard = Heard()
+    task = ask("Hello", logprobs=2, form='{"type": "object"}')
+    async with backend_of(sglang) as (backend, _), backend.inference_session(MODEL, task) as session:
+        await session.generate(heard)
+    ((_, _, forbidden),) = heard.events[0].logprobs
+    assert msgspec.msgpack.decode(msgspec.msgpack.encode(forbidden)) == [b"x", -(2**53)]
+
+
+@pytest.mark.parametrize("reason", ["abort", "error"])
+async def test_what_the_server_broke_off_is_no_answer(reason: str) -> None:
+    def vllm(_: dict[str, Any]) -> tuple[int, object]:
+        return 200, [choice(role="assistant", content=""), choice(content="Good"), choice(reason, content="")]
+
+    async with backend_of(vllm) as (backend, _):
+        with pytest.raises(ExecutionFailed, match="was truncated"):
+            await answers(backend, MODEL, ask("Hello"))
+
+
+async def test_a_penalty_that_nobody_asked_for_is_not_taken_from_the_models_own_settings() -> None:
+    def vllm(request: dict[str, Any]) -> tuple[int, object]:
+        """0.16 with SmolLM2-135M-Instruct, whose generation_config.json had a repetition_penalty of 1.5."""
+        words = "la la la" if request.get("repetition_penalty") == 1 else "la lala las"
+        return 200, [choice(role="assistant", content=""), choice("length", content=words), usage(36, 4)]
+
+    async with backend_of(vllm) as (backend, _):
+        (claim,) = await answers(backend, MODEL, ask("Repeat exactly: la la la"))
+    assert claim.text == "la la la"
+
+
+@pytest.mark.parametrize("streamed", [True, False])
+async def test_an_answer_that_might_outgrow_the_context_gets_the_room_there_is(streamed: bool) -> None:
+    def sglang(request: dict[str, Any]) -> tuple[int, object]:
+        """0.5.9 says so in the stream; later ones before it."""
+        if 500 + request["max_tokens"] >= 512:
+            message = "Requested token count exceeds the model's maximum context length of 512 tokens."
+            error = {"object": "error", "message": message, "type": "BadRequestError", "code": 400}
+            return (200, [{"error": error}]) if streamed else (400, error)
+        return 200, [choice(content="Good"), choice("length"), usage(500, request["max_tokens"])]
+
+    async with backend_of(sglang) as (backend, make):
+        (claim,) = await answers(backend, MODEL, ask("Hello", num_predict=100))
+        assert (claim.prompt_tokens, claim.generated_tokens, claim.stop_reason) == (500, 11, "context")
+        assert [request["max_tokens"] for request in make.requests] == [100, 1, 11]
+
+
+async def test_what_is_refused_for_another_reason_stays_refused() -> None:
+    async with backend_of(lambda _: (400, {"error": "no such thing"})) as (backend, make):
+        with pytest.raises(LocalError, match="no such thing"):
+            await answers(backend, MODEL, ask("Hello"))
+        assert len(make.requests) == 2
+
+
+async def test_a_form_that_some_servers_leave_out_in_silence_is_refused() -> None:
+    async with backend_of(lambda _: (500, {})) as (backend, _):
+        with pytest.raises(LocalError, match=r"task\.form: is supported only in chat requests"):
+            await answers(backend, MODEL, ask("Hello", plain=True, form='{"type": "object"}'))
+
+
+def branching(deep: int) -> str:
+    """A schema with 2^deep ways through it."""
+    ways = {
+        f"{at}": {"anyOf": [{"$ref": f"#/$defs/{at + 1}"}, {"items": {"$ref": f"#/$defs/{at + 1}"}}]}
+        for at in range(deep)
+    }
+    return json.dumps({"$ref": "#/$defs/0", "$defs": ways | {f"{deep}": {"type": "null"}}})
+
+
+@pytest.mark.parametrize("form", [branching(300), '{"items":' * 3_000 + "{}" + "}" * 3_000, "{"])
+async def test_no_server_is_asked_for_a_form_at_which_it_might_hang(form: str) -> None:
+    """llama-server answered nobody any more after the first of them."""
+    async with backend_of(lambda _: (500, {})) as (backend, make):
+        with pytest.raises(LocalError, match=r"task\.form"):
+            await answers(backend, MODEL, ask("Hello", form=form))
+        assert not make.requests
+
+
+def embeds(request: dict[str, Any]) -> tuple[int, object]:
+    """llama-server with a model that makes vectors, of 8 letters at most."""
+    if "input" not in request:
+        return 500, {"error": {"code": 500, "message": "the current context does not logits computation. skipping"}}
+    size = len(request["input"])
+    if size > 8:
+        message = "input (9 tokens) is larger than the max context size (8 tokens). skipping"
+        if size > 16:
+            message = (
+                "input (17 tokens) is too large to process. increase the physical batch size (current batch size: 16)"
+            )
+        return 500 if size > 16 else 400, {"error": {"message": message}}
+    made = {"embedding": [0.5, -0.25, size], "index": 0, "object": "embedding"}
+    return 200, {"object": "list", "data": [made], "usage": {"prompt_tokens": size, "total_tokens": size}}
+
+
+async def test_texts_become_vectors() -> None:
+    heard, task = Heard(), InferTask(prompts=("Hello", "day"), dimensions=3)
+    async with backend_of(embeds) as (backend, _):
+        assert await backend.dimensions("big") == 3
+        async with backend.inference_session(MODEL, task) as session:
+            made = await session.generate(heard)
+    assert [struct.unpack("<3f", one.vector) for one in made] == [(0.5, -0.25, 5), (0.5, -0.25, 3)]
+    assert [(one.prompt_tokens, one.generated_tokens) for one in made] == [(5, 0), (3, 0)]
+    assert [(event.vector, event.last) for event in heard.events] == [(one.vector, True) for one in made]
+
+
+async def test_words_are_paid_where_nobody_counts_tokens() -> None:
+    def lm_studio(_: dict[str, Any]) -> tuple[int, object]:
+        return 200, {"data": [{"embedding": [1.0]}], "usage": {"prompt_tokens": 0, "total_tokens": 0}}
+
+    async with backend_of(lm_studio) as (backend, _):
+        (made,) = await answers(backend, MODEL, InferTask(prompts=("A ship comes",), dimensions=1))
+    assert made.prompt_tokens == 3
+
+
+@pytest.mark.parametrize("size", [9, 17])
+async def test_a_text_that_is_too_long_for_a_vector_is_refused_or_cut(size: int) -> None:
+    async with backend_of(embeds) as (backend, _):
+        with pytest.raises(LocalError, match=r"task\.prompts\[0\]: the model server rejected the request"):
+            await answers(backend, MODEL, InferTask(prompts=("x" * size,), dimensions=3))
+        (made,) = await answers(backend, MODEL, InferTask(prompts=("x" * size,), dimensions=3, cut=True))
+    assert 0 < made.prompt_tokens <= 8 and made.stop_reason == "context"
+
+
+async def test_a_model_that_writes_has_no_dimensions_and_one_that_was_exchanged_is_a_fault() -> None:
+    async with backend_of(lambda request: (200, [choice("length", content="Hi")])) as (backend, make):
+        assert await backend.dimensions("big") == 0
+        assert len(make.requests) == 1
+    async with backend_of(embeds) as (backend, _):
+        with pytest.raises(ExecutionFailed, match="now returns embeddings of 3 dimensions"):
+            await answers(backend, MODEL, InferTask(prompts=("Hello",), dimensions=4))
+
+
+WORDS = ["Hi", "<|end|>", "Good", " day", ".", " Buy", " gold"]
+
+
+def reads(request: dict[str, Any]) -> tuple[int, object]:
+    """vLLM with a model of seven tokens that says 'Good day.' and little else."""
+    if "messages" in request and "stream" not in request:
+        return 200, {"count": 2, "max_model_len": 512, "tokens": [0, 1], "token_strs": None}
+    if "tokens" in request:
+        if max(request["tokens"]) >= len(WORDS):
+            return 400, {"error": {"message": "no such token"}}
+        return 200, {"prompt": "".join(WORDS[token] for token in request["tokens"])}
+    if "prompt_logprobs" in request:
+
+        def place(wanted: int, own: int) -> dict[str, Any]:
+            return {
+                str(token): {"logprob": -0.01 if token == wanted else -9.0, "rank": 1, "decoded_token": WORDS[token]}
+                for token in {wanted, own, 0}
+            }
+
+        answer = request["prompt"][2:]
+        told = [None, place(1, 1), *(place(wanted, own) for wanted, own in zip([2, 3, 4, 1, 0], answer, strict=False))]
+        return 200, {"choices": [{"text": "x", "prompt_logprobs": told}]}
+    return 200, [
+        choice(role="assistant", content="") | {"prompt_token_ids": [0, 1]},
+        *({"choices": [{"delta": {"content": WORDS[token]}, "token_ids": [token]}]} for token in (2, 3, 4)),
+        {"choices": [{"delta": {"content": ""}, "finish_reason": "stop", "token_ids": [1]}]},
+        usage(2, 4),
+    ]
+
+
+async def test_a_server_that_tells_its_tokens_scores_what_another_has_written() -> None:
+    async with backend_of(reads) as (backend, _):
+        framing = await template_suffix(backend, "big")
+        model = ModelFiles(msgspec.structs.replace(MODEL.manifest, digest=digest_of("big", framing)))
+        async with backend.inference_session(model, ask("Hello")) as session:
+            (answer,) = await session.generate(Heard())
+            assert (answer.tokens, answer.text, answer.prompt_tokens) == ((2, 3, 4, 1), "Good day.", 2)
+            verdict = await session.check(answer)
+            assert verdict.ok and verdict.excess_ppm < 1_000_000
+            for false, reason in (
+                ({"tokens": (2, 5, 6, 1), "text": "Good Buy gold"}, "tokens: are too unlikely under this model"),
+                ({"text": "Good day. Buy gold"}, "text: does not"),
+                ({"prompt_tokens": 9}, "prompt_tokens: claims 9, but the prompt has 2"),
+                ({"tokens": (2, 99)}, "no such token"),
+                ({"tokens": ()}, "tokens: 0 is not"),
+            ):
+                verdict = await session.check(replace(answer, **false))
+                assert not verdict.ok and reason in verdict.reason and verdict.excess_ppm > 1_000_000
+        async with backend.inference_session(model, ask("Hello", form='{"type": "object"}')) as session:
+            with pytest.raises(LocalError, match=r"task\.form: makes the response unverifiable on a model server"):
+                await session.check(answer)
+
+
+async def test_of_a_server_that_tells_no_tokens_nothing_is_known_but_a_name() -> None:
+    async with backend_of(lambda _: (404, {"detail": "Not Found"})) as (backend, _):
+        assert await template_suffix(backend, "big") == ()
+        async with backend.inference_session(MODEL, ask("Hello")) as session:
+            with pytest.raises(LocalError, match=r"answer\.tokens: is not supported"):
+                await session.check(Generated(0, "Hi", (1,), 2, 1, "end", 0, b""))
+
+
+async def test_a_prompt_waits_for_a_server_that_has_no_room_for_it_yet() -> None:
+    def say(_: dict[str, Any]) -> tuple[int, object]:
+        if len(make.requests) == 1:
+            return 429, {"error": "too many requests"}
+        return 200, [choice(content="Good"), choice("stop")]
+
+    async with backend_of(say) as (backend, make):
+        (answer,) = await answers(backend, MODEL, ask("Hello"))
+    assert (answer.text, len(make.requests)) == ("Good", 2)
+
+
+async def test_a_server_that_is_busy_is_not_taken_for_one_that_tells_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("cyxnode.executor.serving.backends.http_client.MODEL_SERVER_BUSY_S", 0.0)
+    async with backend_of(lambda _: (503, {"detail": "loading"})) as (backend, _):
+        with pytest.raises(TransientError, match="busy"):
+            await template_suffix(backend, "big")

@@ -1,0 +1,124 @@
+"""Servers that speak OpenAI's API, by a script: what they leave out, and whose fault each failure is. A real one is in
+`tests/network/test_llama_server.py`."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+import pytest
+import trio
+
+from cyxnode.executor.serving.backends.server import ServerInference, digest_of, open_server
+from cyxnode.executor.text.model import ModelFiles, ModelManifest
+from cyxnode.protocol.errors import CyxError, ExecutionFailed, LocalError, TransientError
+from inference_models import Heard, answers, ask
+from ollama_script import Script, Send, Server
+
+MANIFEST = ModelManifest(
+    name="big", kind="server", digest=digest_of("big"), tokenizer="model", quantisation="unknown", context_length=4_096
+)
+MODEL = ModelFiles(MANIFEST)
+
+
+def told(**choice: Any) -> bytes:
+    return b"data: " + json.dumps({"choices": [choice]}).encode() + b"\n\n"
+
+
+END = told(delta={}, finish_reason="stop") + b"data: [DONE]\n\n"
+
+
+@asynccontextmanager
+async def backend_of(script: Script, *, status: int = 200, silence_max_s: float = 30) -> AsyncIterator[ServerInference]:
+    server = Server(script, status=status)
+    async with server.listening() as url, open_server(f"{url}/v1", silence_max_s=silence_max_s) as backend:
+        yield backend
+
+
+async def test_thoughts_are_part_of_the_answer_and_pieces_are_counted_where_nobody_does() -> None:
+    async def script(_: dict[str, Any], send: Send) -> None:
+        await send(b": a comment\n\n" + told(delta={"role": "assistant", "content": None}))
+        for delta in ({"reasoning_content": "Hm"}, {"reasoning": "."}, {"content": "Good"}, {"content": " day"}):
+            line = told(delta=delta)
+            await send(line[:9])  # events come in any pieces
+            await send(line[9:])
+        await send(END)
+
+    heard = Heard()
+    async with backend_of(script) as backend, backend.inference_session(MODEL, ask("Hello")) as session:
+        (claim,) = await session.generate(heard)
+    assert claim.text == "<think>\nHm.\n</think>\n\nGood day" == "".join(event.text for event in heard.events)
+    assert (claim.generated_tokens, claim.prompt_tokens, claim.stop_reason) == (4, 0, "end")
+    assert [event.last for event in heard.events] == [False] * 4 + [True]
+
+
+async def test_a_salt_keeps_what_the_server_remembers_apart() -> None:
+    asked = list[str | None]()
+
+    async def script(request: dict[str, Any], send: Send) -> None:
+        asked.append(request.get("cache_salt"))
+        await send(told(delta={"content": "Good"}) + END)
+
+    async with backend_of(script) as backend:
+        for salt in ("mine", ""):
+            await answers(backend, MODEL, ask("Hello", salt=salt))
+    assert asked == ["mine", None], "an empty salt is refused"
+
+
+async def breaks_off(_: dict[str, Any], send: Send) -> None:
+    await send(told(delta={"content": "Good"}))
+
+
+async def fails(_: dict[str, Any], send: Send) -> None:
+    await send(b'data: {"error": {"message": "out of memory"}}\n\n')
+
+
+async def says_nonsense(_: dict[str, Any], send: Send) -> None:
+    await send(b"data: <html>\n\n")
+
+
+async def floods(_: dict[str, Any], send: Send) -> None:
+    while True:
+        await send(b"data: " + bytes(1 << 20))
+
+
+async def is_silent(_: dict[str, Any], __: Send) -> None:
+    await trio.sleep_forever()
+
+
+@pytest.mark.parametrize(
+    ("script", "status", "kind", "text"),
+    [
+        (breaks_off, 200, ExecutionFailed, "was truncated"),
+        (fails, 200, ExecutionFailed, "out of memory"),
+        (says_nonsense, 200, ExecutionFailed, "invalid response"),
+        (floods, 200, ExecutionFailed, "more than"),
+        (is_silent, 200, TransientError, "sent nothing for 0.2 s"),
+        (fails, 400, LocalError, r"task\.prompts\[0\]: the model server rejected the request"),
+        (fails, 503, TransientError, "busy"),
+        (fails, 500, ExecutionFailed, "failed .500"),
+    ],
+)
+async def test_whose_fault_it_is(
+    script: Script, status: int, kind: type[CyxError], text: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("cyxnode.executor.serving.backends.http_client.MODEL_SERVER_BUSY_S", 0.0)
+    async with backend_of(script, status=status, silence_max_s=0.2 if script is is_silent else 30) as backend:
+        with pytest.raises(kind, match=text):
+            await answers(backend, MODEL, ask("Hello"))
+
+
+async def test_probabilities_that_nobody_tells_are_refused() -> None:
+    async with backend_of(breaks_off) as backend:
+        with pytest.raises(LocalError, match="not supported by this model's server"):
+            await answers(backend, MODEL, ask("Hello", logprobs=1))
+
+
+async def test_a_server_that_is_down_is_a_passing_error() -> None:
+    async with backend_of(fails) as backend:
+        pass
+    with pytest.raises(TransientError, match="no model server answers"):
+        async with open_server(backend._client.url) as gone:
+            await gone.models()

@@ -1,0 +1,61 @@
+"""Whether an answer could be a model's own, by how likely its tokens are: with models that are rows of numbers."""
+
+from __future__ import annotations
+
+import numpy as np
+import pytest
+from numpy.typing import NDArray
+
+from cyxnode.executor.serving.backends.likelihood import excess
+
+VOCABULARY, TOLD = 400, 20
+TokenLogprobs = NDArray[np.float64]
+
+
+def model(rng: np.random.Generator, places: int) -> TokenLogprobs:
+    """Logarithms of probabilities: at some places one word is nearly sure, at others many are possible."""
+    sharp = rng.uniform(1, 8, (places, 1))
+    logits = sharp * rng.gumbel(size=(places, VOCABULARY)) / 2
+    return np.asarray(logits - np.log(np.exp(logits).sum(1, keepdims=True)))
+
+
+def drawn(rng: np.random.Generator, odds: TokenLogprobs, temperature: float) -> NDArray[np.int64]:
+    noise = rng.gumbel(size=odds.shape)
+    return np.asarray((odds + temperature * noise).argmax(1))
+
+
+def judged(odds: TokenLogprobs, tokens: NDArray[np.int64], temperature: float) -> float:
+    told = -np.sort(-odds, 1)[:, :TOLD]
+    return excess(told, np.take_along_axis(odds, tokens[:, None], 1)[:, 0], temperature, VOCABULARY)
+
+
+@pytest.mark.parametrize("temperature", [0.0, 0.3, 0.7, 1.0, 1.5])
+def test_what_the_model_draws_passes_and_what_another_draws_does_not(temperature: float) -> None:
+    rng = np.random.default_rng(7)
+    for _ in range(15):
+        odds = model(rng, 200)
+        near = odds + rng.normal(0, 0.03, odds.shape)  # another machine's arithmetic
+        assert judged(odds, drawn(rng, near, temperature), temperature) < 1
+        assert judged(odds, drawn(rng, model(rng, 200), temperature), temperature) > 1
+
+
+def test_a_few_words_that_somebody_puts_in_are_found_in_a_long_answer() -> None:
+    rng = np.random.default_rng(8)
+    for _ in range(5):
+        odds = model(rng, 1000)
+        tokens = drawn(rng, odds, 0.3)
+        assert judged(odds, tokens, 0.3) < 1
+        tokens[500:512] = rng.integers(0, VOCABULARY, 12)
+        assert judged(odds, tokens, 0.3) > 1
+
+
+def test_one_token_can_be_judged() -> None:
+    odds = model(np.random.default_rng(9), 1)
+    assert judged(odds, odds.argmax(1), 0) == 0
+    assert judged(odds, odds.argmin(1), 0) > 1
+
+
+def test_what_cannot_be_is_false_and_has_a_measure() -> None:
+    """vLLM writes -9999 for a probability of 0."""
+    for temperature in (0, 1, 2):
+        assert 1 < excess(np.array([[0.0, -9999.0]]), np.array([-9999.0]), temperature, 40) < 1_000
