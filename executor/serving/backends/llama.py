@@ -40,6 +40,7 @@ from ...worker.pipes import WorkerPipe
 from ...worker.pool import first_frame
 from ...worker.sandbox import NO_SANDBOX, SandboxChoice, choose_sandbox, worker_command
 from ...worker.wire import LoadModel, Ready, StopTraining
+from .llama_cpp.options import LoadOptions
 from .llama_library import THREADS
 
 log = structlog.get_logger()
@@ -150,7 +151,9 @@ class LlamaInference:
         finally:
             await loaded.free()
 
-    async def load(self, model: ModelFiles, size: int = MODEL_FILE_MAX_BYTES) -> LlamaModel:
+    async def load(
+        self, model: ModelFiles, size: int = MODEL_FILE_MAX_BYTES, options: LoadOptions | None = None
+    ) -> LlamaModel:
         """Load a GGUF model that needs at most `size` bytes, including its KV cache.
 
         Raises LocalError for the manifest of another kind of model, and ExecutionFailed if the file is missing, has the

@@ -9,6 +9,7 @@ import trio
 
 from .....protocol.errors import LocalError
 from ...backends.llama import LlamaInference, LlamaModel
+from ...backends.llama_cpp.options import Hardware, LoadOptions
 from ....limits import MODEL_FILE_MAX_BYTES
 from ....text.model import ModelFiles, ModelManifest
 from ....worker.sandbox import SandboxChoice
@@ -53,7 +54,8 @@ def _digest(path: Path) -> bytes:
 class LlamaSource:
     """Loads each GGUF file into its own llama.cpp process."""
 
-    def __init__(self, sandbox: SandboxChoice = "auto") -> None:
+    def __init__(self, sandbox: SandboxChoice = "auto", hardware: Hardware | None = None) -> None:
+        self._hardware = hardware or Hardware()
         self._sandbox = sandbox
         self._backend: LlamaInference | None = None
         self._headers: dict[str, GgufHeader] = {}
@@ -72,10 +74,13 @@ class LlamaSource:
             self._backend.execution_class, sizes[0] + cache_bytes, stamp, dimensions=header.dimensions
         )
 
-    async def load(self, registered: RegisteredModel) -> LlamaModel:
+    async def load(
+        self, registered: RegisteredModel, *, hardware: Hardware | None = None, adapter: str = "", template: str = ""
+    ) -> LlamaModel:
         """Verify the file's digest and load it."""
         availability = await self.probe(registered)
         assert self._backend is not None
+        options = LoadOptions(hardware or self._hardware, adapter=adapter, template=template)
         return await self._backend.load(
-            ModelFiles(registered.record.manifest, path=registered.record.path), availability.size
+            ModelFiles(registered.record.manifest, path=registered.record.path), availability.size, options
         )

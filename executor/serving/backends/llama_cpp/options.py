@@ -1,0 +1,74 @@
+"""How a GGUF model is to be loaded, and where it runs once it is."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from hashlib import sha256
+from pathlib import Path
+from typing import Annotated
+
+from msgspec import Meta
+
+SEQUENCES_MAX = 8
+ANY_GPU = "any"
+_READ_BYTES = 1 << 20
+_Name = Annotated[str, Meta(max_length=200)]
+_Count = Annotated[int, Meta(ge=0, le=2**53)]
+
+
+@dataclass(frozen=True, slots=True)
+class Hardware:
+    """The part of the machine that a model may use."""
+
+    gpu: str = ""  # a value of CUDA_VISIBLE_DEVICES, ANY_GPU for all that llama.cpp finds, or empty for the CPU
+    threads: int = 1
+    vram_bytes: int | None = None  # None allows all that is free
+
+
+@dataclass(frozen=True, slots=True)
+class LoadOptions:
+    """The settings of one model process."""
+
+    hardware: Hardware = Hardware()
+    shards: tuple[str, ...] = ()  # the files of a split model, except the first
+    projector: str = ""  # the GGUF file of a vision encoder
+    adapter: str = ""  # the GGUF file of a LoRA adapter, which applies to every request
+    template: str = ""  # a Jinja chat template that replaces the model's own
+    sequences: int = SEQUENCES_MAX  # the most requests to decode in one batch
+
+
+@dataclass(frozen=True, slots=True)
+class GpuDevice:
+    """A GPU that the installed build of llama.cpp can use."""
+
+    backend: _Name  # CUDA, Vulkan or ROCm
+    name: _Name
+    free_bytes: _Count
+    total_bytes: _Count
+
+
+@dataclass(frozen=True, slots=True)
+class Placement:
+    """Where a loaded model runs, and what it supports."""
+
+    device: _Name  # 'cpu', or the name of the GPU
+    backend: _Name  # CPU, CUDA, Vulkan or ROCm
+    gpu_layers: _Count
+    layers: _Count
+    vram_bytes: _Count
+    threads: _Count
+    sequences: Annotated[int, Meta(ge=1, le=SEQUENCES_MAX)]
+    context: _Count  # tokens of one sequence
+    verifiable: bool  # whether jurors can replay its responses
+    images: bool
+
+
+def files_digest(paths: Iterable[str | Path]) -> bytes:
+    """Return the SHA-256 of the concatenated files: a model's shards in order, then its projector. Raises OSError."""
+    hasher = sha256()
+    for path in paths:
+        with Path(path).open("rb") as file:
+            while part := file.read(_READ_BYTES):
+                hasher.update(part)
+    return hasher.digest()
