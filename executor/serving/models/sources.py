@@ -17,6 +17,7 @@ from ....protocol.errors import ExecutionFailed, LocalError
 from ....protocol.inference import InferTask
 from ....protocol.ports.compute import InferenceSession
 from ...text.model import Inference
+from .placement import DEFAULT_PLACEMENT, ModelPlacement
 from .record import RegisteredModel
 
 
@@ -29,6 +30,7 @@ class AvailableModel:
     stamp: str  # changes whenever the model's files or its server may have changed
     warm: bool | None = None  # whether its server has it loaded; None to go by the node's own state
     dimensions: int = 0  # the embedding size, or 0 for a generative model
+    uses_gpu: bool = False  # whether its back end can run it on the GPU of its slot
 
 
 class ModelHandle(Protocol):
@@ -57,7 +59,7 @@ class ModelSource(Protocol):
     async def probe(self, registered: RegisteredModel) -> AvailableModel:
         """Check that the model can be served now. If not, raise LocalError, ExecutionFailed or TransientError."""
 
-    async def load(self, registered: RegisteredModel) -> ModelHandle:
+    async def load(self, registered: RegisteredModel, placement: ModelPlacement = DEFAULT_PLACEMENT) -> ModelHandle:
         """Load the model. Raises ExecutionFailed or TransientError."""
 
 

@@ -17,6 +17,7 @@ from ....data.tokens import encode_prompt
 from ....text.model import ModelFiles, ModelManifest
 from ....text.writing import encode_prompts
 from ..adding import ModelDraft, checked_record
+from ..placement import DEFAULT_PLACEMENT, ModelPlacement
 from ..record import RegisteredModel
 from ..sources import AvailableModel, ModelHandle, TorchRunner, stat_files
 
@@ -54,7 +55,7 @@ class TorchSource:
         sizes, stamp = stat_files(registered.files, STATE_MAX_BYTES)
         return AvailableModel(self._runner.execution_class, sum(sizes), stamp)
 
-    async def load(self, registered: RegisteredModel) -> ModelHandle:
+    async def load(self, registered: RegisteredModel, placement: ModelPlacement = DEFAULT_PLACEMENT) -> ModelHandle:
         """Read and verify the files, and keep a worker ready, since starting one takes longer than a response."""
         files = await trio.to_thread.run_sync(read_torch, registered)
         await self._runner.hold()

@@ -10,6 +10,7 @@ from ...backends.ollama import OllamaInference, num_ctx_of, open_ollama
 from ....limits import MODEL_POLL_TIMEOUT_S
 from ....text.model import ModelManifest
 from ..adding import ModelDraft, checked_record, context_length, known_quantisation
+from ..placement import DEFAULT_PLACEMENT, ModelPlacement
 from ..record import RegisteredModel
 from ..sources import AvailableModel, ModelHandle
 from .remote import ServerLoaded
@@ -47,7 +48,7 @@ class OllamaSource:
             warm = await backend.in_memory(record.server_model)
             return AvailableModel(backend.execution_class, 0, backend.execution_class.hex(), warm)
 
-    async def load(self, registered: RegisteredModel) -> ModelHandle:
+    async def load(self, registered: RegisteredModel, placement: ModelPlacement = DEFAULT_PLACEMENT) -> ModelHandle:
         """Have the server load the model."""
         record = registered.record
         async with open_ollama(record.server) as backend:

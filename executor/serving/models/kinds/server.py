@@ -14,6 +14,7 @@ from ....limits import (
 )
 from ....text.model import ModelManifest
 from ..adding import ModelDraft, checked_record, context_length
+from ..placement import DEFAULT_PLACEMENT, ModelPlacement
 from ..record import RegisteredModel
 from ..sources import AvailableModel, ModelHandle
 from .ollama import OllamaLoaded
@@ -74,7 +75,7 @@ class ServerSource:
                 warm = await ollama.in_memory(name) is not False
         return AvailableModel(backend.execution_class, 0, name, warm, registered.record.dimensions)
 
-    async def load(self, registered: RegisteredModel) -> ModelHandle:
+    async def load(self, registered: RegisteredModel, placement: ModelPlacement = DEFAULT_PLACEMENT) -> ModelHandle:
         """Return a handle for the model. An Ollama server is used through its native API; see `backends/ollama.py`."""
         if await is_ollama(registered.record.server):
             return OllamaLoaded(registered, None)
