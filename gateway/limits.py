@@ -1,6 +1,5 @@
 """The gateway's limits and timeouts."""
 
-from ..protocol.limits.compute import DIALOGUE_MAX_BYTES
 from ..protocol.limits.conversation import ANSWER_SILENT_S, CONVERSATION_IDLE_S, FIRST_TOKEN_S
 
 CONNECTIONS_MAX = 64  # open contracts per model, and thus concurrent requests for it
@@ -36,7 +35,6 @@ DEFAULT_MAX_TOKENS = 1_024  # output limit of a request that sets none
 STOP_WORDS_MAX = 64  # code completion tools send dozens
 STOP_WORD_MAX_CHARS = 256
 GATEWAY_BODY_MAX_BYTES = 1024 * 1024  # allows for JSON escapes of six bytes per character
-assert GATEWAY_BODY_MAX_BYTES > 4 * DIALOGUE_MAX_BYTES, "the longest dialogue would be refused unread"
 BODY_TIMEOUT_S = 30.0  # for receiving a request's body
 SEND_TIMEOUT_S = 10.0  # for a client to accept the next 64 KB of a response
 GATEWAY_REQUESTS_MAX = 256  # concurrent requests

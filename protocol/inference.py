@@ -8,6 +8,7 @@ fields have a scale of 10^6.
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Literal
 
@@ -35,13 +36,61 @@ temperature, top-k, top-p and structured output apply."""
 Tokens = tuple[Annotated[int, Meta(ge=0, lt=2**32)], ...]
 InputTokenCount = Annotated[int, Meta(ge=0, le=limits.CONTEXT_MAX)]
 Vector = Annotated[bytes, Meta(max_length=4 * limits.DIMENSIONS_MAX)]
+ToolName = Annotated[str, Meta(max_length=limits.TOOL_NAME_MAX_CHARS)]
+CallId = Annotated[str, Meta(max_length=limits.TOOL_NAME_MAX_CHARS)]
+ImageType = Literal["image/png", "image/jpeg", "image/gif", "image/webp"]
+
+
+class Tool(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A function of the client that the model may call."""
+
+    name: ToolName
+    description: PromptText = ""
+    parameters: PromptText = '{"type":"object","properties":{}}'  # the JSON schema of its arguments
+
+
+class ToolCall(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A model's call of a tool."""
+
+    name: ToolName
+    arguments: PromptText  # a JSON object, which is incomplete if the response was cut off
+    id: CallId = ""  # assigned by the client's side, so it is empty in a response
+
+
+class CallDelta(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A streamed part of a tool call. The first part of a call has its whole name, and later parts have none."""
+
+    index: Annotated[int, Meta(ge=0, lt=limits.CALLS_MAX)]  # the call's position in the response
+    name: ToolName = ""
+    arguments: PromptText = ""  # the added text
+
+
+def merge_calls(deltas: Iterable[CallDelta]) -> tuple[ToolCall, ...]:
+    """Assemble streamed parts into tool calls."""
+    parts_by_call = dict[int, list[CallDelta]]()
+    for delta in deltas:
+        parts_by_call.setdefault(delta.index, []).append(delta)
+    return tuple(ToolCall(parts[0].name, "".join(part.arguments for part in parts)) for parts in parts_by_call.values())
+
+
+class Image(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """An image file in a turn. It is never a URL, so no node fetches anything for a buyer."""
+
+    media_type: ImageType
+    data: Annotated[bytes, Meta(min_length=1, max_length=limits.IMAGES_MAX_BYTES)]
+    offset: Annotated[int, Meta(ge=0, le=limits.PROMPT_MAX_BYTES)] = 0  # characters of the turn's text before it
 
 
 class Turn(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One turn of a dialogue."""
+    """One turn of a dialogue. A turn with the role "tool" is the result of a call."""
 
-    role: Literal["system", "user", "assistant"]
+    role: Literal["system", "user", "assistant", "tool"]
     text: PromptText
+    reasoning: PromptText | UnsetType = UNSET  # assistant only
+    calls: Annotated[tuple[ToolCall, ...], Meta(max_length=limits.CALLS_MAX)] | UnsetType = UNSET  # assistant only
+    call_id: CallId | UnsetType = UNSET  # tool only: the call that this result belongs to
+    name: ToolName | UnsetType = UNSET  # tool only: the tool that was called
+    images: Annotated[tuple[Image, ...], Meta(max_length=limits.IMAGES_MAX)] | UnsetType = UNSET  # user or tool
 
 
 class Penalties(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -78,17 +127,60 @@ class InferTask(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     salt: Annotated[str, Meta(max_length=64)] = ""
     """Partitions the prefix cache, which prevents a timing side channel. A buyer uses one salt per customer."""
     thinking: bool | UnsetType = UNSET  # the chat template's reasoning switch; absent for the model's default
+    tools: Annotated[tuple[Tool, ...], Meta(max_length=limits.TOOLS_MAX)] | UnsetType = UNSET
+    tool_choice: Literal["required"] | UnsetType = UNSET  # absent if the model decides whether to call a tool
+    single_call: bool | UnsetType = UNSET  # allow at most one call per response
+    date: Annotated[str, Meta(max_length=10, pattern=r"^[0-9]{4}-[0-9]{2}-[0-9]{2}\Z")] | UnsetType = UNSET
+    """The date that the chat template sees, as YYYY-MM-DD, so that a verifier renders the same prompt on a later day."""
 
     def dialogue(self, index: int) -> tuple[Turn, ...]:
-        """Return the input for one prompt: the system prompt if there is one, the earlier turns, and the prompt."""
+        """Return the input for one prompt: the system prompt if there is one, the earlier turns, and the prompt.
+
+        The prompt is empty, and left out, if the dialogue ends with a tool's result or a turn with images.
+        """
         system = (Turn("system", self.system),) if self.system else ()
-        return (*system, *self.turns, Turn("user", self.prompts[index]))
+        prompt = (Turn("user", self.prompts[index]),) if self.prompts[index] else ()
+        return (*system, *self.turns, *prompt)
+
+    def with_dialogue(self, turns: Sequence[Turn]) -> InferTask:
+        """Return the task with `turns` as its turns and its only prompt. They end with a user's or a tool's turn."""
+        if turns[-1].role == "user" and not turns[-1].images:
+            return msgspec.structs.replace(self, turns=tuple(turns[:-1]), prompts=(turns[-1].text,))
+        return msgspec.structs.replace(self, turns=tuple(turns), prompts=("",))
+
+    @property
+    def images(self) -> tuple[Image, ...]:
+        """The images of all turns."""
+        return tuple(image for turn in self.turns for image in turn.images or ())
+
+    @property
+    def uses_tools(self) -> bool:
+        """Whether the task defines tools, or has calls or their results in its turns."""
+        return bool(self.tools) or any(turn.calls or turn.role == "tool" for turn in self.turns)
+
+    def shared_texts(self) -> dict[str, str]:
+        """Return every non-empty text that the model reads besides the prompts, by the path of its field."""
+        texts = {"system": self.system, "begun": self.begun}
+        parts: dict[str, Tool | Turn | ToolCall] = {f"tools[{i}]": tool for i, tool in enumerate(self.tools or ())}
+        for index, turn in enumerate(self.turns):
+            parts[f"turns[{index}]"] = turn
+            parts |= {f"turns[{index}].calls[{i}]": call for i, call in enumerate(turn.calls or ())}
+        for path, part in parts.items():
+            for name, value in msgspec.structs.asdict(part).items():
+                if isinstance(value, str) and name != "role":
+                    texts[f"{path}.{name}"] = value
+        return {path: text for path, text in texts.items() if text}
 
 
 def max_prompt_tokens(task: InferTask) -> int:
-    """Return an upper bound on the input tokens of all prompts: one per byte, plus the chat template's overhead."""
-    turns = sum(len(turn.text.encode()) + limits.TURN_TOKENS_MAX for turn in task.turns)
-    shared_tokens = len(task.system.encode()) + turns + len(task.begun.encode()) + limits.FRAMING_TOKENS_MAX
+    """Return the most input tokens that a buyer pays for: one per byte, plus allowances for template and images.
+
+    A model may read more, for example a long default system prompt. The excess is free.
+    """
+    parts = len(task.tools or ()) + sum(1 + len(turn.calls or ()) for turn in task.turns)
+    shared_tokens = sum(len(text.encode()) for text in task.shared_texts().values())
+    shared_tokens += limits.FRAMING_TOKENS_MAX + parts * limits.TURN_TOKENS_MAX
+    shared_tokens += len(task.images) * limits.IMAGE_TOKENS_MAX
     return sum(len(prompt.encode()) + shared_tokens for prompt in task.prompts)
 
 
@@ -100,7 +192,10 @@ def max_billable_tokens(task: InferTask) -> int:
 
 @dataclass(frozen=True, slots=True)
 class TokensGenerated:
-    """One chunk of a streamed response. Backends that report only text leave `tokens` empty."""
+    """One chunk of a streamed response. Backends that report only text leave `tokens` empty.
+
+    A chunk without any output reports progress: its `prompt_tokens` are the input tokens that were read so far.
+    """
 
     prompt_index: int
     position: int  # index of the first of `tokens` in the response; without tokens, the index of the chunk
@@ -111,6 +206,8 @@ class TokensGenerated:
     stop_reason: StopReason | None = None  # set in the final chunk
     vector: Vector = b""  # the embedding, if requested, as little-endian float32
     logprobs: tuple[TokenLogprobs, ...] = ()  # one entry for each of `tokens`, if requested
+    reasoning: str = ""  # the added reasoning, without its tags
+    calls: tuple[CallDelta, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,6 +225,8 @@ class Generated:
     """The logit of each chosen token as little-endian float32, bit for bit as a verifier of the same execution class
     computes it. It is empty if the backend has no logits, or if they are withheld."""
     vector: Vector = b""  # the embedding, if one was requested instead of text
+    reasoning: str = ""
+    calls: tuple[ToolCall, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -121,12 +121,12 @@ def check_manifest(manifest: ModelManifest) -> None:
 def check_task(task: InferTask) -> None:
     """Check a task's limits and that its texts are valid Unicode. Raises LocalError with field 'task.…'."""
     _check_bounds(task, "task")
-    shared_texts = {"system": task.system, "begun": task.begun}
-    shared_texts |= {f"turns[{i}].text": turn.text for i, turn in enumerate(task.turns)}
+    shared_texts = task.shared_texts()
     prompts = {f"prompts[{i}]": text for i, text in enumerate(task.prompts)}
     sizes = {field: _checked_size(field, text) for field, text in (shared_texts | prompts).items()}
+    ends_in_turns = len(prompts) == 1 and any(turn.role == "tool" or turn.images for turn in task.turns[-1:])
     for field in prompts:
-        if not sizes[field]:
+        if not sizes[field] and not ends_in_turns:
             raise LocalError("is empty", field=f"task.{field}", fix="write at least one character")
     if task.dimensions:
         return _check_embedding_task(task, sum(sizes.values()), any(shared_texts.values()))

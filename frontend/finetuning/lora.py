@@ -15,7 +15,7 @@ from ...common.screen import print_notes
 from ...executor.data.columns import Columns
 from ...protocol.causes import cause_of, shortened
 from ...protocol.errors import LocalError
-from ...protocol.limits.compute import CONTEXT_MAX
+from ...protocol.limits.compute import SEQUENCE_MAX
 from ...protocol.precision import parse_precision
 from ...scheduler.buyer.terms import terms_of
 from ..datasets.notes import warn, warn_of_joined_splits
@@ -149,7 +149,7 @@ def _max_length(max_length: int | None, context: int | None) -> int:
         raise LocalError(
             f"{max_length} exceeds the model's context length", field="max_length", fix=f"at most {context}"
         )
-    return max_length or min(context or CONTEXT_MAX, CONTEXT_MAX)
+    return max_length or min(context or SEQUENCE_MAX, SEQUENCE_MAX)
 
 
 def _tokenize(source: Any, tokenizer: Any, length: int, choice: ObjectiveChoice) -> TokenExamples | Columns:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from ...protocol.limits.compute import CONTEXT_MAX
+from ...protocol.limits.compute import SEQUENCE_MAX
 from ..datasets.class_checks import NOT_AVAILABLE
 from .chat_forms import ChatTranscript, ConversationError, is_text, parse_conversation, parse_text
 from .chat_masks import LabelColumn
@@ -39,7 +39,7 @@ def _text_windows(record: ChatRecord, encoder: ChatEncoder, changes: Changes) ->
     text = parse_text(record.value)
     changes.count(record, "text")
     tokens = encoder.plain("", text).tokens if text.strip() else []
-    length = changes.length or CONTEXT_MAX
+    length = changes.length or SEQUENCE_MAX
     changes.add(_NO_TEXT, record, len(tokens) < 2)
     changes.add(_MISSING_TEXT, record, text.strip() in NOT_AVAILABLE - {""})
     changes.add(NO_END, record, not encoder.has_end_token)
@@ -91,8 +91,8 @@ def truncate_examples(examples: list[Example], record: ChatRecord, changes: Chan
     """Cut examples to the maximum length, and drop those left without labels. Raises ConversationError."""
     length = changes.length
     longest = max(len(example.tokens) for example in examples)
-    if length is None and longest > CONTEXT_MAX:
-        raise ConversationError(f" has {longest} tokens", f"give a maximum length of up to {CONTEXT_MAX}")
+    if length is None and longest > SEQUENCE_MAX:
+        raise ConversationError(f" has {longest} tokens", f"give a maximum length of up to {SEQUENCE_MAX}")
     if not all(_is_trainable(example.labels) for example in examples):
         raise ConversationError(" has no answer to learn", "add an assistant's message that is not empty")
     if length is None or longest <= length:
@@ -205,4 +205,4 @@ class Changes:
         return tuple(f"{note}: {', '.join(names)}" if any(names) else note for note, names in names_by_note.items())
 
     def _describe(self, change: str) -> str:
-        return change.format(length=self.length or CONTEXT_MAX, longest=self.longest)
+        return change.format(length=self.length or SEQUENCE_MAX, longest=self.longest)

@@ -23,7 +23,7 @@ from ...executor.data.token_stream import TokenStream, masked_tokens
 from ...executor.limits import DATASET_MAX_BYTES, EXAMPLES_MAX, PIECE_MAX_BYTES
 from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
-from ...protocol.limits.compute import CONTEXT_MAX
+from ...protocol.limits.compute import SEQUENCE_MAX
 from ..datasets.token_examples import TokenExamples
 from .audit import RecordAudit
 from .chat_examples import SKIPPED, Changes, RecordFormat, supervised_examples
@@ -66,8 +66,8 @@ def chat_tokens(
     if tokenizer is None:
         fix = "give the tokenizer, or its folder"
         raise LocalError("needs the model's tokenizer", field=name, fix=fix)
-    if length is not None and (type(length) is not int or not 2 <= length <= CONTEXT_MAX):
-        raise LocalError(f"{length!r} is not allowed", field="length", fix=f"a whole number from 2 to {CONTEXT_MAX}")
+    if length is not None and (type(length) is not int or not 2 <= length <= SEQUENCE_MAX):
+        raise LocalError(f"{length!r} is not allowed", field="length", fix=f"a whole number from 2 to {SEQUENCE_MAX}")
     tokenizer = tokenizer_of(tokenizer)
     encoder = ChatEncoder(tokenizer)
     changes = Changes(length)

@@ -7,7 +7,7 @@ from typing import Annotated, Any, ClassVar
 from msgspec import UNSET, UnsetType
 
 from ...common.options import Heading
-from ...protocol.limits.compute import CONTEXT_MAX
+from ...protocol.limits.compute import SEQUENCE_MAX
 from .job import FRACTION, JobSpec
 from .setting import Setting
 from .value_types import Choice, Integer, Names, Number, Switch, Text
@@ -111,7 +111,7 @@ class FinetuneSpec(JobSpec, frozen=True, kw_only=True):
     max_length: Annotated[
         int | UnsetType,
         Setting(
-            Integer(2, CONTEXT_MAX),
+            Integer(2, SEQUENCE_MAX),
             "Truncate conversations, and split texts, at this many tokens.",
             group=Heading.DATA,
             default_text="the context length",

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from typing import Annotated, Literal
 
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
-from ..inference import InferTask, TokenLogprobs
-from ..limits.compute import CONTEXT_MAX, DIMENSIONS_MAX, PREDICT_MAX, PROMPTS_MAX
+from ..inference import CallDelta, InferTask, TokenLogprobs
+from ..limits.compute import CALLS_MAX, CONTEXT_MAX, DIMENSIONS_MAX, PREDICT_MAX, PROMPTS_MAX
 from ..limits.conversation import PIECE_MAX_CHARS, PIECES_MAX, REPLY_MAX_BYTES
 from ..units import Bytes32
 from .fields import Count, JobMessage, Text, UInt53
@@ -50,7 +50,7 @@ class Stop(JobMessage, frozen=True):
 
 
 class Piece(JobMessage, frozen=True):
-    """One chunk of a response: more text, or the embedding of the next input."""
+    """One chunk of a response: more reasoning, text or tool calls, or the embedding of the next input."""
 
     number: Number  # the prompt's number
     sequence: Annotated[int, Meta(ge=0, lt=PIECES_MAX)]
@@ -60,6 +60,9 @@ class Piece(JobMessage, frozen=True):
     logprobs: Annotated[
         tuple[TokenLogprobs, ...], Meta(max_length=PREDICT_MAX)
     ] = ()  # for each of `tokens`, if that was asked
+    reasoning: Annotated[str, Meta(max_length=PIECE_MAX_CHARS)] | UnsetType = UNSET
+    calls: Annotated[tuple[CallDelta, ...], Meta(max_length=CALLS_MAX)] | UnsetType = UNSET
+    status: Text | UnsetType = UNSET  # what the worker is doing before the first token, for people to read
 
 
 class Answered(JobMessage, frozen=True):

@@ -6,13 +6,14 @@ from collections.abc import Iterable
 from hashlib import sha256
 from typing import Annotated, Literal
 
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
 from ..inference import LOCAL_KINDS, ModelKind, ModelName
 from ..limits.compute import (
     CONTEXT_MAX,
     DIMENSIONS_MAX,
     GENERATED_TOKEN_UNITS,
+    IMAGE_TOKENS_MAX,
     MODELS_OFFERED_MAX,
     PROMPT_TOKEN_UNITS,
 )
@@ -60,6 +61,8 @@ class ModelOffer(Message, frozen=True):
     warm: bool  # whether the model is loaded
     dimensions: Annotated[int, Meta(ge=0, le=DIMENSIONS_MAX)] = 0  # embedding size; 0 for a text model
     at_once: Annotated[int, Meta(ge=1, le=CONVERSATIONS_MAX)] = 1  # maximum concurrent conversations
+    image_tokens: Annotated[int, Meta(ge=1, le=IMAGE_TOKENS_MAX)] | UnsetType = UNSET
+    """The input tokens that an image is expected to take. It is absent if the model cannot read images."""
 
     def cost(self, tokens: int) -> int:
         """Return the price of this many billable tokens, in micro-CYX."""
