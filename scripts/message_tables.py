@@ -11,7 +11,7 @@ from cyxnode.protocol import inference, order
 from cyxnode.protocol.envelope.envelope import KINDS, Envelope
 from cyxnode.protocol.evidence import replies
 from cyxnode.protocol.evidence.frozen import receipt3
-from cyxnode.protocol.messages import deal, metrics, presence, queue
+from cyxnode.protocol.messages import deal, hosting, metrics, presence, queue
 from cyxnode.scheduler.wire import protocols, wire
 from cyxnode.scheduler.wire.protocols import CONVERSATION, ORDER, STARTED
 
@@ -36,6 +36,8 @@ ROUTES: dict[str, str] = {
     "QueueBid": f"`{protocols.QUEUE_BID}`, provider to buyer",
     "QueueRequest": f"`{protocols.QUEUE}`, member to provider",
     "QueueList": "answer to QueueRequest",
+    "HostRequest": f"`{protocols.HOSTING}`, buyer to provider",
+    "HostStatus": "answer to HostRequest",
     "UnpaidRequest": f"`{protocols.UNPAID}`, buyer to worker",
     "AcceptRequest": f"`{protocols.ACCEPT}`, buyer to worker",
     "Unpaid": f"answer to `{protocols.UNPAID}` and `{protocols.ACCEPT}`",
@@ -71,6 +73,8 @@ NESTED_TYPES: dict[str, tuple[type[msgspec.Struct], str]] = {
     "UnpaidInstalment": (deal.UnpaidInstalment, "inside Unpaid"),
     "Acceptance": (deal.Acceptance, "inside AcceptRequest"),
     "QueueEntry": (queue.QueueEntry, "inside QueueList"),
+    "HubModel": (hosting.HubModel, "inside HostRequest"),
+    "LoraAdapter": (hosting.LoraAdapter, "inside HubModel"),
     "WorkReport": (receipt3.WorkReport, "encoded, inside ClaimFile"),
     "Replies": (replies.Replies, "encoded: the blob that the ClaimFile of a job of prompts names"),
     "Reply": (replies.Reply, "inside Replies; encoded, inside Prompt, and the part 'w' of an answer's leaf"),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.inference import InferTask
-from cyxnode.protocol.messages import conversation, deal, queue, trade
+from cyxnode.protocol.messages import conversation, deal, hosting, queue, trade
 from cyxnode.protocol.messages.fields import Message
 from cyxnode.protocol.messages.presence import Capability, Heartbeat, ModelOffer, PeersAnswer, PeersRequest, SlotGroup
 
@@ -94,6 +94,10 @@ MESSAGES: tuple[Message, ...] = (
     queue.QueueBid(job=JOB, response=b"bid", position=2, starts_at_ms=NOW_MS),
     queue.QueueRequest(job=JOB),
     queue.QueueList(NOW_MS, (queue.QueueEntry(JOB, run(19), "ada", "train", "queued", 2, NOW_MS),), "a game runs"),
+    hosting.HostRequest(model=hosting.HubModel(
+        repository="a/b", adapter=hosting.LoraAdapter(weights=CID, size=9, alpha_micro=16, stop_tokens=(2, "</s>")),
+    )),
+    hosting.HostStatus(state="ready", offer=OFFERED),
     deal.Cancel(job=JOB),
     deal.ClaimRequest(job=JOB, digest=run(19)),
     conversation.Prompt(job=JOB, number=3, task=InferTask(prompts=("Why?",)), reply=b""),

@@ -15,7 +15,7 @@ from msgspec import Meta
 
 from ..errors import RemoteError, VersionMismatch
 from ..limits.shared import RESPONSE_MAX_BYTES
-from ..messages import conversation, deal, presence, queue, trade
+from ..messages import conversation, deal, hosting, presence, queue, trade
 from ..messages.fields import Message, Sig
 from ..units import Bytes32, NodeId
 from . import codec
@@ -33,7 +33,7 @@ KINDS: dict[str, type[Message]] = {kind.__name__: kind for kind in (
     deal.OrderRequest, deal.OrderAnswer, deal.Started, deal.Progress, deal.Cancel, deal.Update, deal.ClaimRequest,
     deal.Claimed, deal.Summons, deal.Looking, deal.Opinion, deal.ShowRequest, deal.Shown, deal.AcceptAnswer,
     deal.UnpaidRequest, deal.Unpaid, deal.AcceptRequest, deal.PrefetchRequest,
-    queue.QueueBid, queue.QueueRequest, queue.QueueList,
+    queue.QueueBid, queue.QueueRequest, queue.QueueList, hosting.HostRequest, hosting.HostStatus,
     conversation.Prompt, conversation.Stop, conversation.Piece, conversation.Answered,
 )}  # fmt: skip
 """The message types that an envelope can carry, by their name on the wire."""

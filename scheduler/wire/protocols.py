@@ -16,6 +16,7 @@ UNPAID = "/cyx/1/unpaid"
 ACCEPT = "/cyx/1/accept"
 METRICS = "/cyx/1/metrics"
 QUEUE = "/cyx/1/queue"
+HOSTING = "/cyx/1/hosting"
 CONVERSATION = "/cyx/1/conversation"
 # Buyer and worker serve the order to jurors. Nodes that store a paid claim serve it to the buyer.
 JUDGED_ORDER = "/cyx/1/judged-order"

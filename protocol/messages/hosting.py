@@ -1,0 +1,84 @@
+"""The messages by which a buyer has a node prepare a hub model, with or without the buyer's LoRA adapter.
+
+The buyer repeats its HostRequest until the HostStatus is "ready", and then buys ordinary conversations with the offer
+in that status. The offer is never gossiped, and the node bids only to the buyers that have requested the model.
+"""
+
+from __future__ import annotations
+
+from hashlib import sha256
+from typing import Annotated, Literal
+
+from msgspec import Meta
+
+from ..hub import REPOSITORY_PATTERN
+from ..limits.hosting import ADAPTER_LAYERS_MAX, ADAPTER_MAX_BYTES, STOP_TOKENS_MAX, TEMPLATE_MAX_CHARS
+from ..units import Bytes32, CidText, JobId, Precision
+from .fields import Count, Message, Text, UInt53
+from .presence import ModelOffer
+
+AlphaMicro = Annotated[int, Meta(ge=1, le=10**12)]
+LayerName = Annotated[str, Meta(max_length=160)]
+Token = Count | Annotated[str, Meta(min_length=1, max_length=128)]  # an id or a text in the base model's vocabulary
+HostState = Literal[
+    "available", "waiting", "receiving", "downloading", "converting", "loading", "ready", "gated", "refused", "failed"
+]
+"""How far a node is with a model.
+
+"available" answers a request without `start`. "gated" asks for `HostRequest.access`. "refused" means that this node
+will not serve the request as it is, and "failed" that a later attempt may succeed.
+"""
+PREPARING_STATES = ("waiting", "receiving", "downloading", "converting", "loading")
+
+
+class LoraAdapter(Message, frozen=True, kw_only=True):
+    """A PEFT LoRA adapter, and the chat settings with which it was trained. Ranks follow from the tensors."""
+
+    weights: CidText  # the safetensors blob, which the buyer grants to the node under `adapter_job`
+    size: Annotated[int, Meta(ge=1, le=ADAPTER_MAX_BYTES)]
+    alpha_micro: AlphaMicro
+    layer_alphas_micro: Annotated[tuple[tuple[LayerName, AlphaMicro], ...], Meta(max_length=ADAPTER_LAYERS_MAX)] = ()
+    """The layers with another alpha. A layer's name is that of its tensors, up to `.lora_A.weight`."""
+    rslora: bool = False  # alpha is divided by the square root of the rank, instead of the rank
+    nf4: Precision | None = None  # the precision of the training, if its base model was rounded to NF4
+    chat_template: Annotated[str, Meta(max_length=TEMPLATE_MAX_CHARS)] = ""  # Jinja; empty for the base model's
+    bos_token: Token | None = None  # None for the base model's
+    eos_token: Token | None = None
+    stop_tokens: Annotated[tuple[Token, ...], Meta(max_length=STOP_TOKENS_MAX)] = ()  # these also end a response
+
+
+class HubModel(Message, frozen=True, kw_only=True):
+    """A model on the node's hub. The node resolves a `revision` that is a branch or a tag to its commit."""
+
+    repository: Annotated[str, Meta(pattern=REPOSITORY_PATTERN)]
+    revision: Annotated[str, Meta(pattern=r"^[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}\Z")] = "main"
+    adapter: LoraAdapter | None = None
+
+
+class HostRequest(Message, frozen=True, kw_only=True):
+    """Asks a node how far it is with a model. With `start`, the node prepares the model unless it already does."""
+
+    model: HubModel
+    start: bool = False
+    access: Bytes32 | None = None  # `config_proof`, for a gated repository
+
+
+class HostStatus(Message, frozen=True, kw_only=True):
+    """The answer to a HostRequest."""
+
+    state: HostState
+    done_bytes: UInt53 = 0
+    total_bytes: UInt53 = 0  # with `done_bytes`, the progress of this state; if "available", that of the download
+    reason: Text = ""  # why the node waits, refuses or has failed
+    fix: Text = ""
+    offer: ModelOffer | None = None  # set if the state is "ready"
+
+
+def adapter_job(node: bytes) -> JobId:
+    """Return the job id under which a node downloads adapters from their buyers."""
+    return JobId(sha256(b"cyx/hosting/adapter" + node).digest())
+
+
+def config_proof(config: bytes, buyer: bytes) -> bytes:
+    """Return a buyer's proof that it can read the `config.json` of a gated repository."""
+    return sha256(b"cyx/hosting/access" + buyer + config).digest()
