@@ -92,16 +92,12 @@ CHAT_FORMAT_MAX_BYTES = 16_384
 UNIT_VECTORS_KEY = "cyxnode.unit_vectors"
 """The GGUF metadata key that says whether embeddings are L2-normalized. They are if the key is absent."""
 # Structured output
-FORM_PARTS_MAX = 2_000
-FORM_DEPTH_MAX = 32
-FORM_ITEMS_MAX = 256  # the largest item count that a schema may specify
-FORM_PARSES_MAX = 128  # alternative parses of one prefix of the output
-FORM_STEPS_MAX = 50_000  # budget for validating a grammar; a large one takes a few thousand steps
-FORM_PREFIX_STEPS_MAX = 200_000
-"""The budget for parsing a response's prefix, about one second. A 64 KiB document takes a few thousand steps."""
-FORM_STACK_CACHE_SIZE = 4_096  # parser stacks whose allowed continuations are cached
-FORM_BLANKS_MAX = 24  # consecutive whitespace characters, which a model could otherwise emit forever
-FORM_DIGITS_MAX = 16
+SCHEMA_PARTS_MAX = 2_000  # subschemas
+SCHEMA_DEPTH_MAX = 32
+SCHEMA_WHITESPACE_MAX = 24  # consecutive whitespace characters, which a model could otherwise emit forever
+SCHEMA_INTEGER_MAX = 10**17  # the magnitude of an integer whose schema sets no bounds
+SCHEMA_CHECK_TIMEOUT_S = 60  # for the compiler's process, whose CPU time has a much lower limit
+SCHEMA_CACHE_SIZE = 256  # schemas whose check is remembered
 # Captured graphs, which are untrusted input
 PROGRAM_MAX_BYTES = 64 * 1024**2
 MODEL_TENSORS_MAX = TENSORS_MAX  # tensors of a model

@@ -16,8 +16,8 @@ from typing import Any
 
 import pytest
 
-from cyxnode.executor.serving.backends.llama_library import LoadedFile, open_library
 from cyxnode.executor.gguf.location import gguf_file
+from cyxnode.executor.serving.backends.llama_library import LoadedFile, open_library
 from cyxnode.executor.text.model import ModelFiles, ModelManifest
 from cyxnode.protocol.errors import CyxError
 

@@ -10,7 +10,13 @@ import msgspec
 
 from ...client.local.models import registry_folders
 from ...common.text import aligned, plain
-from ...executor.serving.models.record import RegisteredModel, UnreadableRecord, find_registered, remove_record, write_record
+from ...executor.serving.models.record import (
+    RegisteredModel,
+    UnreadableRecord,
+    find_registered,
+    remove_record,
+    write_record,
+)
 from ...node.legacy.models import read_migrated
 from ...protocol.units import format_cyx
 from .add import add, parse_price, registry_options

@@ -21,8 +21,8 @@ from ..data.tokens import TextStream
 from ..device.failures import translate_torch_errors
 from ..limits import TOKENS_DELAY_MAX_MS
 from .claimed_text import judge, malformed, stop_reason
+from .constrained import GrammarCursor
 from .engine import Engine, text_of
-from .kept import GrammarCursor, begun
 from .model import EXCESS_MAX_PPM, check_task
 from .penalties import penalised
 from .sampling import SamplingParameters, choose, gaps
@@ -55,11 +55,11 @@ class TextGenerator:
         self.engine = engine
         self.task = task
         self.prompts = encode_prompts(task, engine.encode, engine.context)
-        self._grammar_start = begun(task)
+        self._grammar_start = GrammarCursor.at_start(engine, task) if task.form else None
 
-    def grammar_cursor(self, sampling: SamplingParameters) -> GrammarCursor | None:
+    def grammar_cursor(self) -> GrammarCursor | None:
         """Return a new cursor for constrained decoding, or None if the task has no output schema."""
-        return None if self._grammar_start is None else GrammarCursor(self.engine, *self._grammar_start, sampling)
+        return None if self._grammar_start is None else self._grammar_start.copy()
 
 
 def generate(generator: TextGenerator) -> Generator[TokensGenerated | None, None, tuple[Generated, ...]]:
@@ -79,7 +79,7 @@ def _generate_one(generator: TextGenerator, index: int) -> Generator[TokensGener
     tokens = list[int]()
     chosen_logits = list[float]()
     buffer = TokenBuffer(index, len(prompt), engine.spell)
-    grammar = generator.grammar_cursor(sampling)
+    grammar = generator.grammar_cursor()
     engine.begin()
     next_input: tuple[int, ...] = prompt
     while True:
@@ -197,7 +197,7 @@ def check(generator: TextGenerator, claimed: Generated) -> Generator[None, None,
     border = generator.engine.tolerance.token
     token_gaps = list[float]()
     trace = b""
-    grammar = generator.grammar_cursor(sampling)
+    grammar = generator.grammar_cursor()
     yield
     with translate_torch_errors():
         for logits, tokens in _prefill(generator, prompt, claimed.tokens):

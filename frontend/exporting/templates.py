@@ -10,8 +10,8 @@ from typing import Any
 
 import msgspec
 
-from ...executor.limits import CHAT_FORMAT_MAX_BYTES
 from ...executor.gguf.vocabulary import ChatTokens
+from ...executor.limits import CHAT_FORMAT_MAX_BYTES
 from ...executor.text.chat_format import ChatFormat
 from ...protocol.causes import cause_of
 from ...protocol.inference import Turn

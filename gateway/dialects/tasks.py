@@ -8,7 +8,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from ...executor.text.json_form import json_form
+from ...executor.text.grammar import check_schema
 from ...executor.text.model import check_task
 from ...protocol.errors import LocalError
 from ...protocol.inference import InferTask, Turn
@@ -196,7 +196,7 @@ def parse_output_schema(output_format: object, field: str) -> str:
     schema = _schema(output_format, field)
     try:
         if schema:
-            json_form(schema)
+            check_schema(schema)
     except LocalError as error:
         where = error.field.removeprefix("task.form")
         raise LocalError(error.message, field=f"{field}{where}", fix=error.fix) from None

@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from ...executor.text.json_form import json_form
+from ...executor.text.grammar import check_schema
 from ...protocol.errors import LocalError
 from ...protocol.inference import Turn
 from ..limits import TOOLS_MAX
@@ -92,7 +92,7 @@ class Tools:
             [(tool.name, tool.parameters or {"type": "object"}) for tool in self.tools], output_schema
         )
         try:
-            json_form(schema)
+            check_schema(schema)
         except LocalError:
             return _call_schema([(tool.name, {"type": "object"}) for tool in self.tools], output_schema)
         return schema

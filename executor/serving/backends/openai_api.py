@@ -1,7 +1,7 @@
 """Requests and responses of OpenAI's API, as model servers implement it.
 
-Each server omits some fields and adds its own. `tests/unit/executor/serving/backends/test_makes.py` has responses of several of
-them.
+Each server omits some fields and adds its own. `tests/unit/executor/serving/backends/test_makes.py` has responses of
+several of them.
 """
 
 from __future__ import annotations

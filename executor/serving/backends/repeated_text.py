@@ -16,7 +16,7 @@ import trio
 from ....protocol.errors import LocalError
 from ....protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated
 from ....protocol.limits.shared import MICRO
-from ...text.json_form import json_form
+from ...text.grammar import check_schema
 from ...text.model import ModelFiles
 
 Emit = Callable[[TokensGenerated], Awaitable[None]]
@@ -30,7 +30,7 @@ class RepeatingSession(ABC):
         self._model = model.manifest
         self._task = task
         if task.form:
-            json_form(task.form)
+            check_schema(task.form)
 
     @abstractmethod
     async def _answer(self, index: int, emit: Emit | None) -> Generated:
@@ -56,7 +56,7 @@ def refuse_partial_json(task: InferTask) -> None:
 
     A model server starts its grammar at the first new token, so it would write a second document into the first.
     """
-    if task.form and task.begun.strip() and json_form(task.form).begun(task.begun.encode()):
+    if task.form and task.begun.lstrip().startswith(("{", "[", '"')):
         raise LocalError(
             "is a partial JSON document, which this server cannot continue", field="task.begun", fix="remove it"
         )

@@ -25,9 +25,9 @@ from ....protocol.limits.shared import MICRO
 from ....protocol.limits.trade import REFERENCE_MICRO_PER_S
 from ....protocol.messages.fields import Amount
 from ....protocol.units import MicroCyx
+from ...gguf.location import FILES
 from ...limits import MODEL_RECORD_MAX_BYTES, REGISTERED_MODELS_MAX
 from ...text.model import ModelManifest, check_manifest, model_id
-from ...gguf.location import FILES
 
 SHORT_ID_CHARS = 16
 NOT_CONVERTED = "is a record of release 0.1.0 (fix: `cyxnode models list` converts it, or says why it cannot)"

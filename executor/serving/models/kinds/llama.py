@@ -8,11 +8,11 @@ from pathlib import Path
 import trio
 
 from .....protocol.errors import LocalError
-from ...backends.llama import LlamaInference, LlamaModel
-from ...backends.llama_cpp.options import Hardware, LoadOptions
 from ....limits import MODEL_FILE_MAX_BYTES
 from ....text.model import ModelFiles, ModelManifest
 from ....worker.sandbox import SandboxChoice
+from ...backends.llama import LlamaInference, LlamaModel
+from ...backends.llama_cpp.options import Hardware, LoadOptions
 from ..adding import ModelDraft, checked_record, context_length, known_quantisation
 from ..gguf import GgufHeader, read_gguf_header
 from ..record import RegisteredModel

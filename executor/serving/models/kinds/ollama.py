@@ -6,9 +6,9 @@ import re
 
 from .....protocol.errors import ExecutionFailed, LocalError
 from .....protocol.limits.compute import MODEL_SERVER_LOAD_S
-from ...backends.ollama import OllamaInference, num_ctx_of, open_ollama
 from ....limits import MODEL_POLL_TIMEOUT_S
 from ....text.model import ModelManifest
+from ...backends.ollama import OllamaInference, num_ctx_of, open_ollama
 from ..adding import ModelDraft, checked_record, context_length, known_quantisation
 from ..placement import DEFAULT_PLACEMENT, ModelPlacement
 from ..record import RegisteredModel

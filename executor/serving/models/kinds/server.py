@@ -5,14 +5,14 @@ from __future__ import annotations
 from .....protocol.causes import shortened
 from .....protocol.errors import ExecutionFailed, LocalError
 from .....protocol.limits.compute import CONTEXT_MAX, MODEL_SERVER_LOAD_S
-from ...backends.ollama import is_ollama, open_ollama
-from ...backends.reading import template_suffix
-from ...backends.server import digest_of, models_at, open_server
 from ....limits import (
     MODEL_POLL_TIMEOUT_S,
     SERVER_CONCURRENCY_DEFAULT,
 )
 from ....text.model import ModelManifest
+from ...backends.ollama import is_ollama, open_ollama
+from ...backends.reading import template_suffix
+from ...backends.server import digest_of, models_at, open_server
 from ..adding import ModelDraft, checked_record, context_length
 from ..placement import DEFAULT_PLACEMENT, ModelPlacement
 from ..record import RegisteredModel

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from .....protocol.inference import ModelKind
+from ....gguf.location import is_server
 from ....worker.sandbox import SandboxChoice
 from ..adding import ModelDraft
-from ....gguf.location import is_server
 from ..sources import ModelSource, TorchRunner
 from .captured import TorchSource
 from .llama import LlamaSource

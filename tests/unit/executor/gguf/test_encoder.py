@@ -13,9 +13,9 @@ from typing import Any
 import numpy as np
 import pytest
 
+from cyxnode.executor.gguf.location import gguf_file
 from cyxnode.executor.serving.backends.llama import LlamaInference
 from cyxnode.executor.serving.models.adding import try_draft
-from cyxnode.executor.gguf.location import gguf_file
 from cyxnode.executor.serving.models.kinds.llama import LlamaSource, draft_gguf
 from cyxnode.executor.text.model import ModelFiles
 from cyxnode.protocol.errors import LocalError

@@ -13,8 +13,8 @@ from typing import Any
 import httpx
 import pytest
 
-from cyxnode.executor.serving.backends.llama import LlamaInference
 from cyxnode.executor.gguf.location import gguf_file
+from cyxnode.executor.serving.backends.llama import LlamaInference
 from cyxnode.executor.text.model import ModelFiles
 from cyxnode.protocol.errors import LocalError
 from inference_models import EXAMPLES, Heard, ask

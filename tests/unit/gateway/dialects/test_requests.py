@@ -120,13 +120,13 @@ async def test_anthropics_blocks_are_read() -> None:
         (openai.chat, {"messages": [HELLO | {"content": ""}]}, "messages"),
         (
             openai.chat,
-            {"response_format": {"type": "json_schema", "schema": {"minimum": 1}}},
-            "response_format.minimum",
+            {"response_format": {"type": "json_schema", "schema": {"uniqueItems": True}}},
+            "response_format.uniqueItems",
         ),
         (anthropic.message, {"max_tokens": 0}, "max_tokens"),
         (anthropic.message, {"mcp_servers": [{}]}, "mcp_servers"),
         (ollama.chat, {"options": {"repeat_penalty": 0}}, "options.repeat_penalty"),
-        (ollama.chat, {"format": {"pattern": "a"}}, "format.pattern"),
+        (ollama.chat, {"format": {"not": {}}}, "format.not"),
     ],
 )
 async def test_a_refusal_has_the_askers_own_word(endpoint: Any, extra: dict[str, Any], field: str) -> None:

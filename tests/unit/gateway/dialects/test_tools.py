@@ -86,9 +86,9 @@ async def test_a_call_that_is_demanded_has_a_form() -> None:
         got = msgspec.json.decode(await ask(openai.chat, worker, FOR_OPENAI | {"tool_choice": choice}))
         assert got["choices"][0]["message"]["tool_calls"][0]["function"]["name"] == "weather"
         assert worker.asked is not None and '"city"' in worker.asked.task.form
-    loose = {"name": "weather", "parameters": {"type": "object", "properties": {"n": {"minimum": 1}}}}
+    loose = {"name": "weather", "parameters": {"type": "object", "properties": {"n": {"uniqueItems": True}}}}
     await ask(openai.chat, worker, FOR_OPENAI | {"tool_choice": "required", "tools": [{"function": loose}]})
-    assert worker.asked is not None and "minimum" not in worker.asked.task.form
+    assert worker.asked is not None and "uniqueItems" not in worker.asked.task.form
     with pytest.raises(LocalError, match="tool_choice"):
         await ask(openai.chat, worker, FOR_OPENAI | {"tool_choice": {"function": {"name": "rockets"}}})
 

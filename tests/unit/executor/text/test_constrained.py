@@ -8,13 +8,13 @@ from dataclasses import replace
 from hashlib import sha256
 from typing import Any, TypeVar
 
+import jsonschema
 import numpy as np
 import pytest
 from numpy.typing import NDArray
 
 from cyxnode.executor.data.tokens import END, VOCABULARY, encode_prompt, spell
 from cyxnode.executor.text.engine import FLOAT32
-from cyxnode.executor.text.json_form import json_form
 from cyxnode.executor.text.sampling import SamplingParameters, choose, gaps
 from cyxnode.executor.text.writing import TextGenerator, check, generate
 from cyxnode.protocol.errors import LocalError
@@ -154,6 +154,17 @@ def test_only_tokens_near_the_likeliest_are_chosen() -> None:
         assert gaps(logits[None], law, 0, [int(logits.argmin())])[0] > 1
 
 
-def test_a_form_may_hold_any_value() -> None:
-    form = json_form('{"type": "object"}')
-    assert form.next_bytes(form.start) == frozenset(b"{")
+@pytest.mark.parametrize("seed", range(5))
+def test_bounds_patterns_and_formats_are_enforced(seed):
+    properties = {
+        "stars": {"type": "integer", "minimum": 1, "maximum": 5},
+        "even": {"type": "integer", "minimum": 0, "maximum": 99, "multipleOf": 2},
+        "day": {"type": "string", "format": "date"},
+        "code": {"type": "string", "pattern": "^[A-Z]{3}$"},
+        "title": {"type": "string", "maxLength": 20},
+    }
+    schema = {"properties": properties, "required": list(properties)}
+    generator = author(form=json.dumps(schema), num_predict=1_000, temperature_micro=900_000, seed=seed)
+    (response,) = last(generate(generator))
+    jsonschema.validate(json.loads(response.text), schema, format_checker=jsonschema.FormatChecker())
+    assert last(check(generator, response)).ok
