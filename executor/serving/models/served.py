@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 import structlog
 import trio
+from msgspec import UNSET
 
 from ....protocol.errors import CyxError
 from ....protocol.messages.presence import ModelOffer
@@ -80,5 +81,6 @@ class ServedModel:
             tokens_per_s_micro=self.speed.tokens_per_s_micro,
             warm=self.warm,
             dimensions=self.availability.dimensions,
+            image_tokens=self.availability.image_tokens or UNSET,
             at_once=record.at_once,
         )

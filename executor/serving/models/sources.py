@@ -31,6 +31,7 @@ class AvailableModel:
     warm: bool | None = None  # whether its server has it loaded; None to go by the node's own state
     dimensions: int = 0  # the embedding size, or 0 for a generative model
     uses_gpu: bool = False  # whether its back end can run it on the GPU of its slot
+    image_tokens: int = 0  # the input tokens that an image is expected to take; 0 if the model cannot read images
 
 
 class ModelHandle(Protocol):
