@@ -1,7 +1,7 @@
 """Verifies generated text, without torch.
 
 The cheap checks come first: counts, limits, text and stop reason must agree with each other and with the task. Then
-each token's gap to the best token is measured in one prefill by the verifier (see docs/inference.md). Both the largest
+each token's gap to the best token is measured by the verifier (see docs/inference.md). Both the largest
 gap and the sum are limited, and the sum allows for one maximal gap even in the shortest response.
 """
 
@@ -17,18 +17,35 @@ from .engine import Engine, Tolerance, text_of
 from .model import EXCESS_MAX_PPM
 
 
+def refusal(reason: str) -> InferenceCheck:
+    """Return the verdict on a claim that no honest worker could have sent."""
+    return InferenceCheck(False, 0, reason, b"", EXCESS_MAX_PPM)
+
+
+def inconsistent(claim: Generated, task: InferTask) -> str:
+    """Return how a claim contradicts itself or the task, whatever the model, or '' if it does not."""
+    count = len(claim.tokens)
+    if not 0 <= claim.prompt_index < len(task.prompts):
+        return f"prompt_index: there is no prompt {claim.prompt_index}"
+    if claim.generated_tokens != count:
+        return f"generated_tokens: claims {claim.generated_tokens}, but {count} were delivered"
+    if not 1 <= count <= task.num_predict:
+        return f"tokens: has {count}, but must have from 1 to {task.num_predict}"
+    if claim.trace and (len(claim.trace) != 4 * count or not np.isfinite(np.frombuffer(claim.trace, "<f4")).all()):
+        return f"trace: is not {count} finite numbers"
+    return ""
+
+
 def malformed(claim: Generated, engine: Engine, prompts: Sequence[Sequence[int]], task: InferTask) -> str:
     """Return why no honest worker could have sent this claim, or '' if it is well-formed."""
-    if not 0 <= claim.prompt_index < len(prompts):
-        return f"prompt_index: there is no prompt {claim.prompt_index}"
+    if reason := inconsistent(claim, task):
+        return reason
     prompt = prompts[claim.prompt_index]
     tokens = claim.tokens
     max_tokens = min(task.num_predict, engine.context - len(prompt))
     if claim.prompt_tokens != len(prompt):
         return f"prompt_tokens: claims {claim.prompt_tokens}, but the prompt has {len(prompt)}"
-    if claim.generated_tokens != len(tokens):
-        return f"generated_tokens: claims {claim.generated_tokens}, but {len(tokens)} were delivered"
-    if not 1 <= len(tokens) <= max_tokens:
+    if len(tokens) > max_tokens:
         return f"tokens: has {len(tokens)}, but must have from 1 to {max_tokens}"
     if not all(0 <= token < engine.vocabulary for token in tokens):
         return f"tokens: a token id is not below the vocabulary size {engine.vocabulary}"
@@ -38,11 +55,6 @@ def malformed(claim: Generated, engine: Engine, prompts: Sequence[Sequence[int]]
         return f"stop_reason: {claim.stop_reason} does not fit {len(tokens)} tokens that end with {tokens[-1]}"
     if claim.text != text_of(engine, tokens):
         return "text: does not match the decoded tokens"
-    if not claim.trace:
-        # The trace is sealed. It is compared with the verifier's when it is revealed.
-        return ""
-    if len(claim.trace) != 4 * len(tokens) or not np.isfinite(np.frombuffer(claim.trace, "<f4")).all():
-        return f"trace: is not {len(tokens)} finite numbers"
     return ""
 
 

@@ -21,17 +21,20 @@ def penalised(logits: Rows, penalties: Penalties | None, prompt: Sequence[int], 
     if penalties is None:
         return logits
     first = len(answer) - len(logits) + 1
+    prompt_ids = np.array(prompt, np.int64)
     return np.stack(
-        [_penalise_row(row, penalties, prompt, answer[: first + index]) for index, row in enumerate(logits)]
+        [penalise_row(row, penalties, prompt_ids, answer[: first + index]) for index, row in enumerate(logits)]
     )
 
 
-def _penalise_row(logits: Rows, penalties: Penalties, prompt: Sequence[int], answer: Sequence[int]) -> Rows:
+def penalise_row(logits: Rows, penalties: Penalties, prompt_ids: NDArray[np.int64], answer: Sequence[int]) -> Rows:
+    """Return a penalised copy of the logits that follow `answer`, of shape (vocabulary,)."""
     row = logits.copy()
-    recent_ids = np.unique(np.array((*prompt, *answer)[-penalties.window :], np.int64))  # a window of 0 covers all
+    answer_ids = np.array(answer, np.int64)
+    recent_ids = np.concatenate([prompt_ids, answer_ids])[-penalties.window :]  # a window of 0 covers all
     repetition = np.float32(penalties.repetition_micro / MICRO)
     row[recent_ids] = np.where(row[recent_ids] > 0, row[recent_ids] / repetition, row[recent_ids] * repetition)
-    output_ids, counts = np.unique(np.array(answer, np.int64), return_counts=True)
+    output_ids, counts = np.unique(answer_ids, return_counts=True)
     row[output_ids] -= np.float32(penalties.frequency_micro / MICRO) * counts.astype(np.float32)
     row[output_ids] -= np.float32(penalties.presence_micro / MICRO)
     return row

@@ -27,6 +27,8 @@ Floats = NDArray[np.float64]
 _LN2 = 0.6931471805599453
 _SQRT_HALF = 0.7071067811865476
 _TERMS = tuple(1.0 / power for power in range(23, 1, -2))
+_WORDS_PER_JUMP = 600  # Philox generates about this many words in the time of one jump
+_TOP_K_GROUPS = 1024
 
 
 class SamplingParameters(NamedTuple):
@@ -73,13 +75,16 @@ def noise(sampling: SamplingParameters, position: int, tokens: NDArray[np.int64]
     Word t of the stream of Philox4x64-10 whose key is the first 16 bytes of sha256("cyx/infer/gumbel" ‖ seed ‖ prompt
     index ‖ position) belongs to token t; u = (word >> 12 + 1/2) / 2^52, noise = -ln(-ln u).
     """
-    return _gumbel(_philox_words(sampling, position, vocabulary)[tokens])
-
-
-def _philox_words(sampling: SamplingParameters, position: int, vocabulary: int) -> NDArray[np.uint64]:
     digest = sha256(b"cyx/infer/gumbel" + struct.pack("<3Q", sampling.seed, sampling.prompt_index, position)).digest()
-    words: NDArray[np.uint64] = np.random.Philox(key=int.from_bytes(digest[:16], "little")).random_raw(vocabulary)
-    return words
+    philox = np.random.Philox(key=int.from_bytes(digest[:16], "little"))
+    if vocabulary <= _WORDS_PER_JUMP * len(tokens):
+        return _gumbel(philox.random_raw(vocabulary)[tokens])
+    blocks = dict[int, NDArray[np.uint64]]()
+    next_block = 0
+    for block in sorted(set((tokens // 4).tolist())):
+        blocks[block] = philox.advance(block - next_block).random_raw(4)
+        next_block = block + 1
+    return _gumbel(np.array([blocks[token // 4][token % 4] for token in tokens.tolist()], np.uint64))
 
 
 def _gumbel(words: NDArray[np.uint64]) -> Floats:
@@ -89,37 +94,37 @@ def _gumbel(words: NDArray[np.uint64]) -> Floats:
 
 def choose(logits: NDArray[np.float32], sampling: SamplingParameters, first: int) -> NDArray[np.int64]:
     """Sample one token per row of finite `logits`, of shape (positions, vocabulary), starting at position `first`."""
+    return np.array([choose_token(row, sampling, position) for position, row in enumerate(logits, first)], np.int64)
+
+
+def choose_token(logits: NDArray[np.float32], sampling: SamplingParameters, position: int) -> int:
+    """Sample the token at `position` of the response from `logits` of shape (vocabulary,)."""
     if sampling.temperature == 0.0:
-        greedy_ids: NDArray[np.int64] = logits.argmax(axis=1).astype(np.int64)
-        return greedy_ids
+        return int(logits.argmax())
+    candidates = top_k_ids(logits, sampling.top_k)
     if sampling.top_p < 1.0 or sampling.min_p > 0.0:
-        logits = np.stack([_mask_tail(row, sampling) for row in logits])
-    candidates = np.stack([_top_k_ids(row, sampling.top_k) for row in logits])
-    words = [_philox_words(sampling, first + row, logits.shape[1])[chosen] for row, chosen in enumerate(candidates)]
-    scores = np.take_along_axis(logits, candidates, 1).astype(np.float64) + sampling.temperature * _gumbel(
-        np.stack(words)
-    )
-    best: NDArray[np.int64] = np.take_along_axis(candidates, scores.argmax(axis=1)[:, None], 1)[:, 0]
-    return best
+        ordered = np.sort(logits[candidates])[::-1].astype(np.float64)
+        candidates = candidates[logits[candidates] >= ordered[_nucleus_size(ordered, sampling, 1.0) - 1]]
+    gumbel = noise(sampling, position, candidates, len(logits))
+    scores = logits[candidates].astype(np.float64) + sampling.temperature * gumbel
+    return int(candidates[scores.argmax()])
 
 
-def _top_k_ids(logits: NDArray[np.float32], count: int) -> NDArray[np.int64]:
+def top_k_ids(logits: NDArray[np.float32], count: int) -> NDArray[np.int64]:
     """Return the ids of the `count` largest logits, preferring lower ids on a tie.
 
     The ids are sorted, so that the lower id also wins among equal scores.
     """
     if count >= len(logits):
         return np.arange(len(logits))
-    cutoff = np.partition(logits, len(logits) - count)[len(logits) - count]
-    above = np.flatnonzero(logits > cutoff)
-    return np.sort(np.concatenate([above, np.flatnonzero(logits == cutoff)[: count - len(above)]]))
-
-
-def _mask_tail(logits: NDArray[np.float32], sampling: SamplingParameters) -> NDArray[np.float32]:
-    """Return the logits with the tokens that `top_p` and `min_p` exclude set to minus infinity."""
-    ordered = np.sort(logits)[::-1][: sampling.top_k].astype(np.float64)
-    cutoff = ordered[_nucleus_size(ordered, sampling, 1.0) - 1]
-    return np.where(logits >= cutoff, logits, np.float32(-np.inf))
+    # At least `count` logits reach the count-th largest of the groups' maxima, and usually few more do.
+    groups = min(len(logits), max(count, _TOP_K_GROUPS))
+    maxima = logits[: len(logits) // groups * groups].reshape(-1, groups).max(axis=0)
+    bound = np.partition(maxima, -count)[-count]
+    ids = np.flatnonzero(logits > bound)
+    if len(ids) < count:
+        return np.sort(np.concatenate([ids, np.flatnonzero(logits == bound)[: count - len(ids)]]))
+    return np.sort(ids[np.argsort(-logits[ids], kind="stable")[:count]])
 
 
 def _nucleus_size(ordered: Floats, sampling: SamplingParameters, slack: float) -> int:
@@ -165,7 +170,7 @@ def _gap(logits: NDArray[np.float32], sampling: SamplingParameters, position: in
     if sampling.temperature == 0.0:
         return float(np.float64(logits.max()) - np.float64(logits[token]))
     k = min(sampling.top_k, len(logits))
-    ordered = np.sort(logits)[::-1].astype(np.float64)
+    ordered = np.sort(logits[top_k_ids(logits, k + 1)])[::-1].astype(np.float64)
     slack = math.exp(min(700.0, 2.0 * border / sampling.temperature))
     min_count, max_count = (_nucleus_size(ordered[:k], sampling, factor) for factor in (1.0 / slack, slack))
     last_in = ordered[max_count - 1]

@@ -15,15 +15,14 @@ from numpy.typing import NDArray
 
 from ...protocol.errors import LocalError
 from ...protocol.inference import Generated, InferenceCheck, InferTask, StopReason, TokenLogprobs, TokensGenerated
-from ...protocol.limits.compute import TOKEN_TEXT_MAX_BYTES
-from ...protocol.limits.shared import MICRO
 from ..data.tokens import TextStream
 from ..device.failures import translate_torch_errors
 from ..limits import TOKENS_DELAY_MAX_MS
-from .claimed_text import judge, malformed, stop_reason
+from .claimed_text import judge, malformed, refusal, stop_reason
 from .constrained import GrammarCursor
 from .engine import Engine, text_of
-from .model import EXCESS_MAX_PPM, check_task
+from .logprobs import token_logprobs
+from .model import check_task
 from .penalties import penalised
 from .sampling import SamplingParameters, choose, gaps
 
@@ -92,7 +91,9 @@ def _generate_one(generator: TextGenerator, index: int) -> Generator[TokensGener
         tokens.append(token)
         chosen_logits.append(float(logits[token]))
         stop = stop_reason(engine, generator.task, len(prompt), tokens)
-        yield buffer.push(token, stop, _logprobs(engine, logits, token, generator.task.logprobs))
+        top_count = generator.task.logprobs
+        logprobs = None if top_count is None else token_logprobs(logits, token, top_count, engine.spell)
+        yield buffer.push(token, stop, logprobs)
         if stop is not None:
             break
         next_input = (token,)
@@ -125,20 +126,6 @@ def _prefill(
 
 def _trace(logits: NDArray[np.float32], tokens: Sequence[int]) -> bytes:
     return b"".join(struct.pack("<f", row[token]) for row, token in zip(logits, tokens, strict=True))
-
-
-def _logprobs(engine: Engine, logits: NDArray[np.float32], token: int, top_count: int | None) -> TokenLogprobs | None:
-    """Return the log-probabilities of `token` and the `top_count` likeliest tokens, or None if not requested."""
-    if top_count is None:
-        return None
-    logprobs = logits.astype(np.float64) - logits.max()
-    logprobs -= np.log(np.exp(logprobs).sum())
-    top_ids = np.argpartition(-logprobs, min(top_count, len(logprobs) - 1))[:top_count]
-    token_ids = [token, *top_ids[np.argsort(-logprobs[top_ids], kind="stable")].tolist()]
-    return tuple(
-        (engine.spell(token_id)[:TOKEN_TEXT_MAX_BYTES], min(0, round(MICRO * logprobs[token_id])))
-        for token_id in token_ids
-    )
 
 
 class TokenBuffer:
@@ -191,7 +178,7 @@ def check(generator: TextGenerator, claimed: Generated) -> Generator[None, None,
     """Verify a claimed response. An invalid claim yields a verdict, never an exception."""
     reason = malformed(claimed, generator.engine, generator.prompts, generator.task)
     if reason:
-        return InferenceCheck(False, 0, reason, b"", EXCESS_MAX_PPM)
+        return refusal(reason)
     prompt = generator.prompts[claimed.prompt_index]
     sampling = SamplingParameters.of(generator.task, claimed.prompt_index)
     border = generator.engine.tolerance.token
