@@ -86,6 +86,7 @@ MODEL_CONTEXT_DEFAULT = 4_096  # default cap on the context length of a GGUF or 
 MODEL_TEST_TOKENS = 16  # length of the test generation before a model is registered
 GGUF_HEADER_MAX_BYTES = 256 * 1024**2
 GGUF_KEYS_MAX = 4_096
+GGUF_SHARDS_MAX = 32  # llama.cpp opens all shards at once, within WORKER_FILES_MAX
 MODEL_TEXTS_MAX_BYTES = 64 * 1024**2  # per JSON file of a hub model, such as its config or tokenizer
 CHAT_FORMAT_KEY = "cyxnode.chat_format"  # GGUF metadata key that holds a ChatFormat as JSON
 CHAT_FORMAT_MAX_BYTES = 16_384

@@ -18,7 +18,7 @@ from click.core import ParameterSource
 from ...common.options import Heading, option
 from ...common.platforms import is_linux, needs_linux
 from ...common.text import plain
-from ...executor.gguf.location import FILES, QUANTISATIONS
+from ...executor.gguf.location import FILES, QUANTISATIONS, gguf_file, is_hub_file, is_server
 from ...frontend.exporting.export import measurement_json, servable_model
 from ...protocol.errors import LocalError
 from ...protocol.limits.conversation import CONVERSATIONS_MAX
@@ -49,6 +49,7 @@ class AddOptions:
     home: Path
     name: str | None
     place: str | None
+    mmproj: str | None
     torch: tuple[Path, Path] | None
     ollama: tuple[str, str] | None
     price: str
@@ -68,9 +69,17 @@ class AddOptions:
     metavar="SOURCE",
     default=None,
     help=(
-        "A Hugging Face repository, a transformers folder, a LoRA adapter's folder or a GGUF file, served with "
-        "llama.cpp (extra llama); or the URL of an OpenAI-compatible server, such as http://127.0.0.1:8000/v1."
+        "A Hugging Face repository, a transformers folder, a LoRA adapter's folder or a GGUF file (any one of its "
+        "shards), served with llama.cpp (extra llama); or the URL of an OpenAI-compatible server, such as "
+        "http://127.0.0.1:8000/v1."
     ),
+    group=Heading.DATA,
+)
+@option(
+    "--mmproj",
+    metavar="FILE",
+    default=None,
+    help="Vision projector that lets a GGUF model read images: a file, or OWNER/NAME/FILE.gguf on Hugging Face.",
     group=Heading.DATA,
 )
 @option(
@@ -133,6 +142,8 @@ def add(options: AddOptions) -> None:
         raise LocalError("has no source", field="model", fix="give one of --from, --torch and --ollama")
     if options.torch is not None and options.context is not None:
         raise LocalError("is fixed by the model with --torch", field="context", fix="leave it out")
+    if options.mmproj is not None and (options.place is None or is_server(options.place)):
+        raise LocalError("applies only to a model that llama.cpp runs", field="mmproj", fix="leave it out")
     price = parse_price(options.price)
     folder = registry_folder(options.home, options.name)
     response_parts = list[str]()
@@ -194,14 +205,29 @@ async def _make_draft(
         return await draft(options.model, options.place, price, context=options.context)
     if options.place is not None:
         report = partial(click.echo, err=True)
+        projector = None if options.mmproj is None else _projector_file(options.mmproj, options.home, report)
         is_default = click.get_current_context().get_parameter_source("quantisation") is ParameterSource.DEFAULT
         model = servable_model(
             options.place, options.home / FILES, report, None if is_default else options.quantisation
         )
         on_measurement(measurement_json(model))
-        return draft_gguf(options.model, model.path, price, context=options.context)
+        return draft_gguf(options.model, model.path, price, context=options.context, projector=projector)
     assert options.ollama is not None
     return await draft_ollama(options.model, *options.ollama, price, context=options.context)
+
+
+def _projector_file(source: str, home: Path, on_progress: Callable[[str], None]) -> Path:
+    """Return the local file for --mmproj, downloading it if it is on Hugging Face."""
+    path = Path(source).expanduser()
+    if path.is_file():
+        return path
+    if not is_hub_file(source) or path.exists():
+        fix = "give a GGUF file, or OWNER/NAME/FILE.gguf on Hugging Face"
+        raise LocalError(f"{plain(source)} is not a file", field="mmproj", fix=fix)
+    try:
+        return gguf_file(source, home / FILES, on_progress)
+    except LocalError as error:
+        raise LocalError(error.message, field="mmproj", fix=error.fix) from None
 
 
 async def _test_model(draft: ModelDraft, on_text: Callable[[str], None]) -> ModelDraft:

@@ -83,7 +83,7 @@ def model_location(registered: RegisteredModel) -> str:
     record = registered.record
     if record.server:
         return f"{record.server} {record.server_model}"
-    return str(registered.files[-1])
+    return record.path or str(registered.weights_path)
 
 
 def missing_file_text(registered: RegisteredModel) -> str:

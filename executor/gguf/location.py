@@ -8,17 +8,23 @@ from pathlib import Path
 
 from ...common.hints import extra_command
 from ...protocol.errors import LocalError
+from .shards import shard_names
 
 QUANTISATIONS = ("Q8_0", "Q5_1", "Q5_0", "Q4_1", "Q4_0", "BF16", "F16", "F32")
 """The supported weight formats. The first is the default; smaller ones are faster and less accurate."""
 FILES = "gguf"  # folder of --home for converted models, which all nodes of the home share
 _REPOSITORY = re.compile(r"([\w-][\w.-]*/[\w-][\w.-]*)(?:/([\w./-]+\.gguf))?", re.ASCII)
-_SHARD_SUFFIX = re.compile(r"-\d{5}-of-\d{5}\.gguf$")
 
 
 def is_server(source: str) -> bool:
     """Return whether `source` is the URL of a model server."""
     return source.startswith(("http://", "https://"))
+
+
+def is_hub_file(source: str) -> bool:
+    """Return whether `source` has the form OWNER/NAME/FILE.gguf."""
+    match = _REPOSITORY.fullmatch(source)
+    return match is not None and match[2] is not None
 
 
 def gguf_file(
@@ -52,9 +58,7 @@ def gguf_file(
         check_convertible(fetch_repository(repository, CONFIG_FILES, on_progress))
         folder = fetch_repository(repository, [*CONFIG_FILES, WEIGHTS], on_progress)
         return convert_cached(folder, repository.partition("/")[2], cache_folder, quantisation)
-    if _SHARD_SUFFIX.search(file):
-        raise LocalError(f"{file} is one shard of a split model", field="from", fix="use a single-file GGUF")
-    path = fetch_repository(repository, [file], on_progress) / file
+    path = fetch_repository(repository, list(shard_names(file)), on_progress) / file
     if not path.is_file():
         raise LocalError(f"{repository} has no {file}", field="from", fix="check its list of files")
     return path

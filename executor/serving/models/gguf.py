@@ -37,6 +37,10 @@ class GgufHeader:
     context_length: int  # the trained context length, or 0 if it is missing
     cache_bytes_per_token: int  # of a 16-bit KV cache, or 0 if unknown
     dimensions: int  # the embedding size, or 0 for a generative model
+    shards: int = 1  # the number of files of the model; only the first has the metadata above
+    shard_index: int = 0
+    is_projector: bool = False  # whether the file encodes images or audio for a language model
+    encodes_images: bool = False
 
 
 class _BoundedReader:
@@ -108,8 +112,8 @@ def read_gguf_header(path: Path) -> GgufHeader:
         raise LocalError(f"{path} is not a GGUF file: {error}", field="gguf", fix="download it again") from None
     architecture = metadata.get("general.architecture", "")
 
-    def positive_int(key: str) -> int:
-        value = metadata.get(f"{architecture}.{key}", 0)
+    def positive_int(key: str, section: object = architecture) -> int:
+        value = metadata.get(f"{section}.{key}", 0)
         return value if isinstance(value, int) and 0 < value < 2**32 else 0
 
     heads = positive_int("attention.head_count")
@@ -124,6 +128,10 @@ def read_gguf_header(path: Path) -> GgufHeader:
         context_length=min(positive_int("context_length"), CONTEXT_MAX),
         cache_bytes_per_token=2 * 2 * positive_int("block_count") * kv_heads * head_size,
         dimensions=min(embedding_size, DIMENSIONS_MAX),
+        shards=positive_int("count", "split") or 1,
+        shard_index=positive_int("no", "split"),
+        is_projector=architecture == "clip",
+        encodes_images=metadata.get("clip.has_vision_encoder") is True,
     )
 
 

@@ -8,13 +8,13 @@ untrusted: an invalid file is reported with its reason and does not affect the o
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Literal
 
 import msgspec
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
 from ....protocol.causes import cause_of, shortened
 from ....protocol.errors import LocalError
@@ -26,7 +26,8 @@ from ....protocol.limits.trade import REFERENCE_MICRO_PER_S
 from ....protocol.messages.fields import Amount
 from ....protocol.units import MicroCyx
 from ...gguf.location import FILES
-from ...limits import MODEL_RECORD_MAX_BYTES, REGISTERED_MODELS_MAX
+from ...gguf.shards import shard_names
+from ...limits import GGUF_SHARDS_MAX, MODEL_RECORD_MAX_BYTES, REGISTERED_MODELS_MAX
 from ...text.model import ModelManifest, check_manifest, model_id
 
 SHORT_ID_CHARS = 16
@@ -44,7 +45,11 @@ class ModelRecord(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     manifest: ModelManifest
     price: Amount = 0  # micro-CYX per 1,000 output tokens (input tokens for embeddings); 0: see `price_at`
     path: Annotated[str, Meta(max_length=4_096)] = ""
-    """The file of a GGUF model. It is absolute in memory, and may be relative on disk."""
+    """The file of a GGUF model, or its first shard. It is absolute in memory, and may be relative on disk."""
+    shards: Annotated[int, Meta(ge=2, le=GGUF_SHARDS_MAX)] | UnsetType = UNSET
+    """The number of files of a sharded GGUF model. Their names follow from `path`."""
+    projector: Annotated[str, Meta(min_length=1, max_length=4_096)] | UnsetType = UNSET
+    """The vision projector of a GGUF model, stored like `path`."""
     server: Annotated[str, Meta(max_length=512, pattern=r"^(https?://[^\s]+)?\Z")] = ""
     """The URL of an Ollama or OpenAI-compatible server."""
     server_model: Annotated[str, Meta(max_length=MODEL_NAME_MAX_CHARS)] = ""
@@ -95,11 +100,23 @@ class RegisteredModel:
         return self.folder / f"{self.short_id}{_WEIGHTS}"
 
     @property
+    def gguf_paths(self) -> tuple[Path, ...]:
+        """A GGUF model's file, or its shards in order."""
+        if self.record.shards is not UNSET:
+            return tuple(map(Path, shard_names(self.record.path)))
+        return (Path(self.record.path),) if self.record.path else ()
+
+    @property
+    def projector_path(self) -> Path | None:
+        """A GGUF model's vision projector, if it has one."""
+        return None if self.record.projector is UNSET else Path(self.record.projector)
+
+    @property
     def files(self) -> tuple[Path, ...]:
         """The local files that are needed to serve the model."""
         if self.record.manifest.kind == "torch":
             return (self.program_path, self.weights_path)
-        return (Path(self.record.path),) if self.record.path else ()
+        return (*self.gguf_paths, self.projector_path) if self.projector_path else self.gguf_paths
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,13 +169,18 @@ def _read_record(path: Path) -> ModelRecord:
     if b'"generated_rate":' in data:  # release 0.1.0 also wrote `"version": 1`
         raise ValueError(NOT_CONVERTED)
     record = msgspec.json.decode(data, type=ModelRecord)
-    record = msgspec.structs.replace(record, path=locate_file(record.path, path.parent))
+    record = _with_paths(record, locate_file, path.parent)
     check_record(record)
     if path.stem != short_id(model_id(record.manifest)):
         raise ValueError(
             f"describes the model {short_id(model_id(record.manifest))}, which does not match its file name"
         )
     return record
+
+
+def _with_paths(record: ModelRecord, convert: Callable[[str, Path], str], folder: Path) -> ModelRecord:
+    projector = UNSET if record.projector is UNSET else convert(record.projector, folder)
+    return msgspec.structs.replace(record, path=convert(record.path, folder), projector=projector)
 
 
 def locate_file(stored: str, folder: Path) -> str:
@@ -205,8 +227,15 @@ def check_record(record: ModelRecord) -> None:
         raise LocalError(
             f"must be 1 for {kind}, which serves one request at a time", field="model.at_once", fix="remove it"
         )
-    if record.path and not Path(record.path).is_absolute():
-        raise LocalError("is not absolute", field="model.path", fix="give an absolute path")
+    for name in ("shards", "projector"):
+        if getattr(record, name) is not UNSET and not record.path:
+            raise LocalError(f"does not apply to {kind}", field=f"model.{name}", fix="remove it")
+    for name, path in (("path", record.path), ("projector", record.projector)):
+        if path and not Path(path).is_absolute():
+            raise LocalError("is not absolute", field=f"model.{name}", fix="give an absolute path")
+    if record.shards is not UNSET and not record.path.endswith(f"-00001-of-{record.shards:05}.gguf"):
+        problem = f"is not the first of {record.shards} shards"
+        raise LocalError(problem, field="model.path", fix="cyxnode models remove, then add it again")
 
 
 def write_record(folder: Path, record: ModelRecord, *, program: bytes = b"", weights: bytes = b"") -> RegisteredModel:
@@ -221,7 +250,7 @@ def write_record(folder: Path, record: ModelRecord, *, program: bytes = b"", wei
         for path, data in ((registered.program_path, program), (registered.weights_path, weights)):
             if data:
                 _write_atomically(path, data)
-        stored = msgspec.structs.replace(record, path=_stored_path(record.path, folder))
+        stored = _with_paths(record, _stored_path, folder)
         _write_atomically(folder / f"{registered.short_id}{_RECORD}", msgspec.json.format(msgspec.json.encode(stored)))
     except OSError as error:
         raise LocalError(f"{folder}: {error.strerror}", field="home", fix="choose a writable --home") from None

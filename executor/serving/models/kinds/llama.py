@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from hashlib import sha256
 from pathlib import Path
 
 import trio
@@ -12,43 +11,47 @@ from ....limits import MODEL_FILE_MAX_BYTES
 from ....text.model import ModelFiles, ModelManifest
 from ....worker.sandbox import SandboxChoice
 from ...backends.llama import LlamaInference, LlamaModel
-from ...backends.llama_cpp.options import Hardware, LoadOptions
+from ...backends.llama_cpp.options import Hardware, LoadOptions, files_digest
 from ..adding import ModelDraft, checked_record, context_length, known_quantisation
 from ..gguf import GgufHeader, read_gguf_header
+from ..gguf_files import check_projector, model_shards
 from ..record import RegisteredModel
 from ..sources import AvailableModel, stat_files
 
-_READ_BYTES = 1 << 20
 
-
-def draft_gguf(name: str, path: Path, price: int = 0, *, context: int | None = None) -> ModelDraft:
-    """Build the draft of a GGUF model, reading the whole file for its digest.
+def draft_gguf(
+    name: str, path: Path, price: int = 0, *, context: int | None = None, projector: Path | None = None
+) -> ModelDraft:
+    """Build the draft of a GGUF model from its file or any of its shards, reading all its files for their digest.
 
     Without `context`, the file's context length is used, up to the default limit.
     """
-    header = read_gguf_header(path)
+    shards = model_shards(path)
+    header = read_gguf_header(shards[0])
+    location: dict[str, object] = {"path": str(shards[0])}
+    if len(shards) > 1:
+        location["shards"] = len(shards)
+    if projector is not None:
+        check_projector(projector, header)
+        location["projector"] = str(projector.resolve())
     manifest = ModelManifest(
         name=name,
         kind="gguf",
-        digest=_digest(path),
+        context_length=context_length(context, header.context_length),
+        digest=_digest((*shards, projector) if projector else shards),
         tokenizer="model",
         quantisation=known_quantisation(header.quantisation),
-        context_length=context_length(context, header.context_length),
     )
-    return ModelDraft(checked_record(manifest, price, path=str(path.resolve())))
+    return ModelDraft(checked_record(manifest, price, **location))
 
 
-def _digest(path: Path) -> bytes:
+def _digest(paths: tuple[Path, ...]) -> bytes:
     try:
-        if path.stat().st_size > MODEL_FILE_MAX_BYTES:
+        if sum(path.stat().st_size for path in paths) > MODEL_FILE_MAX_BYTES:
             raise LocalError(f"has more than {MODEL_FILE_MAX_BYTES} bytes", field="gguf", fix="serve a smaller model")
-        hasher = sha256()
-        with path.open("rb") as file:
-            while part := file.read(_READ_BYTES):
-                hasher.update(part)
+        return files_digest(paths)
     except OSError as error:
-        raise LocalError(f"{path}: {error.strerror}", field="gguf", fix="correct the path") from None
-    return hasher.digest()
+        raise LocalError(f"{error.filename}: {error.strerror}", field="gguf", fix="correct the path") from None
 
 
 class LlamaSource:
@@ -62,8 +65,8 @@ class LlamaSource:
 
     async def probe(self, registered: RegisteredModel) -> AvailableModel:
         """Check that the file exists, and estimate its memory as its size plus a KV cache for the whole context."""
-        (path,) = registered.files
-        sizes, stamp = stat_files((path,), MODEL_FILE_MAX_BYTES)
+        path = registered.files[0]
+        sizes, stamp = stat_files(registered.files, MODEL_FILE_MAX_BYTES)
         if self._backend is None:
             self._backend = await trio.to_thread.run_sync(LlamaInference, self._sandbox)
         if stamp not in self._headers:
@@ -71,7 +74,7 @@ class LlamaSource:
         header = self._headers[stamp]
         cache_bytes = header.cache_bytes_per_token * registered.record.manifest.context_length
         return AvailableModel(
-            self._backend.execution_class, sizes[0] + cache_bytes, stamp, dimensions=header.dimensions
+            self._backend.execution_class, sum(sizes) + cache_bytes, stamp, dimensions=header.dimensions
         )
 
     async def load(
@@ -80,7 +83,13 @@ class LlamaSource:
         """Verify the file's digest and load it."""
         availability = await self.probe(registered)
         assert self._backend is not None
-        options = LoadOptions(hardware or self._hardware, adapter=adapter, template=template)
+        options = LoadOptions(
+            hardware or self._hardware,
+            shards=tuple(map(str, registered.gguf_paths[1:])),
+            projector=str(registered.projector_path or ""),
+            adapter=adapter,
+            template=template,
+        )
         return await self._backend.load(
             ModelFiles(registered.record.manifest, path=registered.record.path), availability.size, options
         )
