@@ -13,6 +13,7 @@ from enum import IntEnum
 
 import psutil
 
+from ...protocol.callers import is_loopback
 from ..addresses import PeerAddress
 from ..limits.reach import DIAL_FAR_TIMEOUT_S, DIAL_TIMEOUT_S
 
@@ -46,8 +47,9 @@ def likeliest_first(addresses: Iterable[PeerAddress], networks: Sequence[Network
 
 
 def dial_timeout_s(address: PeerAddress, networks: Sequence[Network]) -> float:
-    """Return the timeout for dialling `address`."""
-    return DIAL_FAR_TIMEOUT_S if address_rank(address, networks) is AddressRank.FAR else DIAL_TIMEOUT_S
+    """Return the timeout for connecting to `address`. It is short where packets may be dropped without notice."""
+    may_be_unrouted = address_rank(address, networks) is AddressRank.FAR and not is_loopback(address.host)
+    return DIAL_FAR_TIMEOUT_S if may_be_unrouted else DIAL_TIMEOUT_S
 
 
 def own_networks() -> list[Network]:

@@ -165,16 +165,23 @@ class Dialler:
         if address.relay is not None:
             await self._dial_through(address, address.relay)
         elif not (from_source and await self._try_dial_from_source(address)):
-            await bounded(lambda: self._dial_socket(address), "dial", address.node, within_s)
+            # A short timeout only tests the route. Once a host answers, its handshake gets the usual time.
+            total_s = max(within_s, DIAL_TIMEOUT_S)
+            await bounded(lambda: self._dial_socket(address, connect_s=within_s), "dial", address.node, total_s)
         self.book.worked(address)
 
-    async def _dial_socket(self, address: PeerAddress, source_port: int = 0) -> None:
-        """Dial an address directly.
+    async def _dial_socket(self, address: PeerAddress, source_port: int = 0, connect_s: float = math.inf) -> None:
+        """Dial an address directly. `connect_s` limits the wait for the TCP connection to an IP address.
 
         Only host names go through the library's dialler, which leaks a socket if it is cancelled during the handshake.
         """
         if _is_ip(address.host):
-            await upgrade(self._network, await dial_from(source_port, address.host, address.port), address.node)
+            try:
+                with trio.fail_after(connect_s):
+                    connection = await dial_from(source_port, address.host, address.port)
+            except trio.TooSlowError:
+                raise PeerUnreachable(f"no answer within {connect_s:g} s") from None
+            await upgrade(self._network, connection, address.node)
         else:
             await self._network.dial_addr(Multiaddr(str(address)), libp2p_id(address.node))
 

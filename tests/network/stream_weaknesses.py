@@ -9,7 +9,6 @@ from typing import Any
 import trio
 from weaknesses import ECHO, link, patience, raw_stream, scenario, still_serves, until
 
-from cyxnode.p2p.limits import transport
 from cyxnode.p2p.transport import Libp2pTransport
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import LocalError
@@ -36,18 +35,11 @@ async def peer_falls_silent(victim: Any, stranger: Any) -> None:
     async def say_nothing(_frame: bytes) -> None:
         await trio.lowlevel.checkpoint()
 
-    patient = transport.PING_INTERVAL_S, transport.CONNECTION_SILENCE_MAX_S
-    transport.PING_INTERVAL_S, transport.CONNECTION_SILENCE_MAX_S = 0.2, 1.0
-    try:
-        await stranger.disconnect(victim.node_id)
-        await until(lambda: not victim.connected())
-        await stranger.connect(victim.addresses()[0])
-        mute = link(stranger, victim)
-        mute._write_frame, mute.send_data_now, mute.send_now = say_nothing, lambda *_: True, lambda _frame: None
-        await until(lambda: stranger.node_id not in victim.connected())
-        await until(lambda: victim.node_id not in stranger.connected())
-    finally:
-        transport.PING_INTERVAL_S, transport.CONNECTION_SILENCE_MAX_S = patient
+    await until(lambda: stranger.node_id in victim.connected())
+    mute = link(stranger, victim)
+    mute._write_frame, mute.send_data_now, mute.send_now = say_nothing, lambda *_: True, lambda _frame: None
+    await until(lambda: stranger.node_id not in victim.connected())
+    await until(lambda: victim.node_id not in stranger.connected())
     await still_serves(victim, stranger)
 
 

@@ -83,3 +83,21 @@ async def test_a_connection_that_is_being_made_is_not_taken_for_another_and_brok
     async with two() as (near, far):
         near.learn(far.node_id, far.addresses())
         assert await near.request(far.node_id, ECHO, b"hello", timeout_s=HANG_S) == b"hello"
+
+
+async def test_the_short_timeout_of_a_distant_address_does_not_limit_the_handshake(monkeypatch):
+    """A peer behind a slow VPN, or a busy one, accepts the connection long before the handshake ends."""
+    deadlines = []
+    upgrade = dialling.upgrade
+
+    async def record_deadline(*arguments):
+        deadlines.append(trio.current_effective_deadline() - trio.current_time())
+        await upgrade(*arguments)
+
+    monkeypatch.setattr(dialling, "upgrade", record_deadline)
+    monkeypatch.setattr(dialling, "dial_timeout_s", lambda _address, _networks: HANG_S)
+    monkeypatch.setattr(dialling, "DIAL_TIMEOUT_S", 10 * HANG_S)
+    async with two() as (near, far):
+        near.learn(far.node_id, far.addresses())
+        await near._dialler.reach(far.node_id)
+    assert deadlines[0] > HANG_S

@@ -34,6 +34,7 @@ def test_the_address_at_somebody_elses_home_comes_last_and_is_waited_for_briefly
     told = [at("10.0.0.1"), CIRCUIT, at("8.8.8.8"), at("192.168.1.7")]
     assert likeliest_first(told, HOME) == [at("8.8.8.8"), at("192.168.1.7"), CIRCUIT, at("10.0.0.1")]
     assert dial_timeout_s(at("10.0.0.1"), HOME) == DIAL_FAR_TIMEOUT_S
+    assert dial_timeout_s(at("127.0.0.1"), HOME) == DIAL_TIMEOUT_S
     assert dial_timeout_s(at("8.8.8.8"), HOME) == dial_timeout_s(CIRCUIT, HOME) == DIAL_TIMEOUT_S
 
 
