@@ -8,7 +8,9 @@ from typing import Any
 
 import click
 
-_MEANT_AS_DURATION = re.compile(r"-?[0-9]+(\.[0-9]+)?[ :0-9A-Za-z]*")
+_MEANT_AS_DURATION = re.compile(
+    r"-?[0-9]([0-9.: ]|[smhdw]|(sec|second|min|minute|hr|hour|day|week)s?+)*", re.IGNORECASE
+)
 
 
 class WaitOption(click.Option):
