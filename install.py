@@ -1,4 +1,4 @@
-"""Installs cyxnode without a compiler, with the build of PyTorch that suits this machine.
+"""Installs cyxnode without a compiler, with the builds of PyTorch and llama.cpp that suit this machine.
 
     python3 install.py [SOURCE]    installs a checkout (default: this one), a wheel or a git URL into ./.venv
     python -m cyxnode.install      completes or repairs the environment that cyxnode is already in
@@ -17,6 +17,7 @@ import os
 import re
 import shlex
 import shutil
+import struct
 import subprocess
 import sys
 import tempfile
@@ -32,6 +33,16 @@ PYTHONS = ("3.11", "3.12", "3.13", "3.14")  # the tested versions of all package
 SKIPPED_REQUIREMENTS = ("coincurve", "fastecdsa", "miniupnpc")  # of py-libp2p; see p2p/patches/unused_modules.py
 TORCH_INDEX = "https://download.pytorch.org/whl"
 PYPI_TORCH_BUILD = "cu130"  # what PyPI serves for Linux at the version of constraints.txt
+LLAMA_INDEX = "https://xorbitsai.github.io/xllamacpp/whl"
+# All builds of xllamacpp have the same name and version. Only the libraries that they link tell them apart.
+LLAMA_GPU_LIBRARIES = {
+    "cu128": rb"libcu(dart|blas)[\w-]*\.so\.12",
+    "cu132": rb"libcu(dart|blas)[\w-]*\.so\.13",
+    "rocm-6.4.1": rb"libamdhip64[\w-]*\.so\.6",
+    "rocm-7.2.4": rb"libamdhip64[\w-]*\.so\.7",
+    "vulkan": rb"libvulkan[\w-]*\.so",
+}
+ELF_DYNAMIC_SECTION = 6
 INDEX_TIMEOUT_S = 10
 PROBE_TIMEOUT_S = 30
 FAILURE_LINES = 30
@@ -227,6 +238,135 @@ def install_torch(choice: str, version: str, index: str, *, exact: bool) -> None
     print(f"warning: {problem}; {fallback}. `cyxnode doctor` tells whether it can use a GPU.", file=sys.stderr)
 
 
+# llama.cpp
+
+
+def choose_llama_build(gpus: NvidiaGpus | None) -> tuple[str, str]:
+    """Return the build of xllamacpp that suits these GPUs, and the reason for the choice.
+
+    A build has machine code for some GPUs, which runs on every driver of its major CUDA version. For other GPUs it has
+    PTX, which needs a driver at least as new as the build: 570 for CUDA 12.8.
+    """
+    if gpus is None:
+        return "cpu", "no NVIDIA driver was found"
+    driver = f"NVIDIA driver {gpus.driver}"
+    capabilities = set(gpus.capabilities)
+    if min(capabilities, default=5) < 5:
+        return "cpu", f"llama.cpp does not support GPUs of compute capability {min(capabilities)}"
+    if gpus.driver >= 580 and capabilities and capabilities <= {7.5, 8.6, 8.9, 12.0, 12.1}:
+        return "cu132", driver
+    if gpus.driver >= 570 or (gpus.driver >= 525 and capabilities and capabilities <= {8.6, 8.9}):
+        return "cu128", driver
+    return "cpu", f"{driver} is too old for llama.cpp on this GPU; update it to 580 or newer and run this again"
+
+
+def _dynamic_strings(library: Path) -> bytes:
+    """Return the dynamic string table of a 64-bit ELF file, which names the libraries that it links."""
+    with library.open("rb") as file:
+        magic, table_offset, section_count = struct.unpack("<6s34xQ12xH2x", file.read(64))
+        if magic != b"\x7fELF\x02\x01":
+            return b""
+        file.seek(table_offset)
+        sections = list(struct.iter_unpack("<4xI16xQQI20x", file.read(64 * section_count)))
+        for kind, _, _, link in sections:
+            if kind == ELF_DYNAMIC_SECTION:
+                _, offset, size, _ = sections[link]
+                file.seek(offset)
+                return file.read(size)
+    return b""
+
+
+def installed_llama_build() -> str | None:
+    """Return the installed build of xllamacpp, such as `cpu` or `cu128`, or None if it is missing or damaged.
+
+    This does not import it, because a GPU build would load the driver.
+    """
+    invalidate_caches()
+    try:
+        folder = Path(str(metadata.distribution("xllamacpp").locate_file("xllamacpp")))
+        strings = b"".join(map(_dynamic_strings, folder.glob("*.so")))
+    except (metadata.PackageNotFoundError, OSError, struct.error, IndexError):
+        return None
+    return next((build for build, pattern in LLAMA_GPU_LIBRARIES.items() if re.search(pattern, strings)), "cpu")
+
+
+def llama_import_error() -> str:
+    """Import xllamacpp in another process. Return why that fails, or an empty string if it works."""
+    program = "try: import xllamacpp\nexcept ImportError as error: print(error, end='')"
+    output = _output([sys.executable, "-P", "-c", program])
+    return "it crashes or hangs when it is imported" if output is None else output
+
+
+def llama_library_fix(import_error: str) -> str:
+    """Return the command that installs the system library which an import error names, or an empty string."""
+    if "libgomp" in import_error:
+        return system_install_command("libgomp1", "libgomp", "gcc-libs")
+    if "libvulkan" in import_error:
+        return system_install_command("libvulkan1", "vulkan-loader", "vulkan-icd-loader")
+    return ""
+
+
+def _install_llama_build(build: str, version: str, index: str, *, quiet: bool = False) -> bool:
+    """Install one build of xllamacpp unless it is installed, and return whether it is there afterwards."""
+    if installed_llama_build() == build and metadata.version("xllamacpp") == version:
+        return True
+    arguments = ["--no-deps", "--force-reinstall", "--only-binary", ":all:", f"xllamacpp=={version}"]
+    if build != "cpu":
+        arguments += ["--index-url", f"{index}/{build}", "--retries", "1", "--timeout", str(INDEX_TIMEOUT_S)]
+    # An extra index in pip's configuration may supply the CPU build in place of a GPU build.
+    return _pip_install(*arguments, quiet=quiet) and installed_llama_build() == build
+
+
+def install_llama(choice: str, version: str, index: str) -> None:
+    """Install xllamacpp, the package of llama.cpp.
+
+    `auto` keeps the kind of an installed GPU build. It falls back to the CPU build if a new GPU build is unavailable or
+    does not load.
+    """
+    previous_build = installed_llama_build()
+    if choice != "auto":
+        build, reason = choice, "chosen with --llama"
+    elif previous_build in LLAMA_GPU_LIBRARIES:
+        build, reason = str(previous_build), "it is installed"
+    else:
+        build, reason = choose_llama_build(find_nvidia_gpus())
+    print(f"llama.cpp: the {build} build ({reason}).", flush=True)
+    has_fallback = choice == "auto" and build != "cpu"
+    if _install_llama_build(build, version, index, quiet=has_fallback):
+        if not (import_error := llama_import_error()):
+            return
+        problem = f"the {build} build of llama.cpp does not load here: {import_error}"
+        fix = llama_library_fix(import_error)
+        # The driver may be missing only for now, as it is while an image is built.
+        if fix or not has_fallback or build == previous_build:
+            print(f"warning: {problem}" + (fix and f" (fix: {fix})"), file=sys.stderr)
+            return
+    elif build == "cpu":
+        raise InstallError(f"pip could not install xllamacpp {version} (fix: see its message above)")
+    else:
+        problem = f"the {build} build of xllamacpp {version}, which needs glibc 2.35, is not available from {index}"
+        if not has_fallback:
+            raise InstallError(f"{problem} (fix: choose another --llama, or give a mirror with --llama-index URL)")
+    retry = shell_line(sys.executable, "-m", "cyxnode.install", "--llama", build)
+    print(f"warning: {problem}. Models will run on the CPU. To try again: {retry}", file=sys.stderr)
+    if not _install_llama_build("cpu", version, index):
+        raise InstallError(f"pip could not install xllamacpp {version} (fix: see its message above)")
+
+
+def wants_llama(options: argparse.Namespace) -> bool:
+    """Return whether to choose a build of llama.cpp and install the extra `llama`.
+
+    A machine that can sell its GPU gets it by default, so that it can serve the adapters that it trains.
+    """
+    if options.llama == "none" or sys.platform != "linux":
+        return False
+    if options.llama != "auto" or "llama" in options.extras:
+        return True
+    if options.torch == "none":
+        return False
+    return installed_llama_build() is not None or (options.torch != "cpu" and find_nvidia_gpus() is not None)
+
+
 # Completing the current environment
 
 
@@ -243,6 +383,9 @@ def complete_environment(options: argparse.Namespace) -> None:
         dependencies = [text for text in dependencies if package_name(text) != "torch"]
     else:
         install_torch(options.torch, pins["torch"], options.torch_index.rstrip("/"), exact=options.exact)
+    if wants_llama(options):
+        install_llama(options.llama, pins["xllamacpp"], options.llama_index.rstrip("/"))
+        dependencies += requirements("cyxnode", "llama")
     if not options.exact:
         for installed in metadata.distributions():
             pins.pop(package_name(installed.metadata["Name"] or ""), None)
@@ -334,6 +477,8 @@ def install_source(options: argparse.Namespace) -> None:
     if not _pip_install("--no-deps", "--force-reinstall", *editable, source, python=python):
         raise InstallError(f"pip could not install {source} (fix: see its message above)")
     arguments = ["--torch", options.torch, "--torch-index", options.torch_index, "--extras", ",".join(options.extras)]
+    if (options.llama, options.llama_index) != ("auto", LLAMA_INDEX):  # the installers of older releases lack these
+        arguments += ["--llama", options.llama, "--llama-index", options.llama_index]
     command = [python, "-P", "-m", "cyxnode.install", *arguments, *(["--exact"] if options.exact else [])]
     sys.exit(subprocess.run(command, check=False).returncode)
 
@@ -353,6 +498,9 @@ def parse_arguments(arguments: Sequence[str] | None = None) -> argparse.Namespac
     add("--extras", type=lambda text: text.replace(",", " ").split(), default=[], help="such as data,finetune")
     add("--torch", type=_torch_choice, default="auto", help="auto (default), cpu, cuda, a build such as cu126, or none")
     add("--torch-index", default=TORCH_INDEX, metavar="URL", help="a mirror of PyTorch's package index")
+    llama_choices = ("auto", "cpu", *LLAMA_GPU_LIBRARIES, "none")
+    add("--llama", choices=llama_choices, default="auto", help="the build of llama.cpp on Linux (default: auto)")
+    add("--llama-index", default=LLAMA_INDEX, metavar="URL", help="a mirror of xllamacpp's index of GPU builds")
     add("--editable", action="store_true", help="run the checkout's files in place")
     add("--exact", action="store_true", help="also move packages that are already installed to the tested versions")
     return parser.parse_args(arguments)

@@ -30,6 +30,8 @@ def installer_command(*arguments: str) -> str:
 
 def extra_command(extra: str) -> str:
     """Return a command that installs one of the extras in pyproject.toml."""
+    if extra == "llama":  # pip alone would install the CPU build
+        return installer_command("--extras", extra)
     try:
         packages = requirements("cyxnode", extra)
     except metadata.PackageNotFoundError:

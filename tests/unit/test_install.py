@@ -1,5 +1,6 @@
 """The installer's choices, with real pip where it matters, and the commands that hints print."""
 
+import hashlib
 import os
 import shlex
 import subprocess
@@ -80,17 +81,22 @@ def write_torch_wheel(folder, version, cuda):
         index.write(f'<!DOCTYPE html><a href="{name}">{name}</a>')
 
 
+def create_environment(tmp_path):
+    """Create a virtual environment with pip and the installer. Return variables that give it a local index."""
+    venv.create(tmp_path / "venv", symlinks=True)
+    packages = Path(sysconfig.get_path("purelib", vars={"base": str(tmp_path / "venv")}))
+    (packages / "pip").symlink_to(Path(pip.__file__).parent)
+    (packages / "install.py").symlink_to(install.__file__)
+    return {"PATH": str(tmp_path), "PIP_CONFIG_FILE": os.devnull, "PIP_INDEX_URL": (tmp_path / "pypi").as_uri()}
+
+
 @pytest.mark.slow
 @pytest.mark.long
 def test_pip_installs_the_chosen_build_and_an_index_without_it_leaves_the_old_one(tmp_path):
     write_torch_wheel(tmp_path / "pypi" / "torch", "2.13.0", "13.0")
     write_torch_wheel(tmp_path / "pytorch" / "cpu" / "torch", "2.13.0+cpu", None)
     write_torch_wheel(tmp_path / "pytorch" / "cu126" / "torch", "2.13.0+cu126", "12.6")
-    venv.create(tmp_path / "venv", symlinks=True)
-    packages = Path(sysconfig.get_path("purelib", vars={"base": str(tmp_path / "venv")}))
-    (packages / "pip").symlink_to(Path(pip.__file__).parent)
-    (packages / "install.py").symlink_to(install.__file__)
-    variables = {"PATH": str(tmp_path), "PIP_CONFIG_FILE": os.devnull, "PIP_INDEX_URL": (tmp_path / "pypi").as_uri()}
+    variables = create_environment(tmp_path)
 
     def installed(choice, driver, index="pytorch"):
         program(tmp_path, "nvidia-smi", f"echo '{driver}.1, 8.6'" if driver else "exit 9")
@@ -108,6 +114,100 @@ def test_pip_installs_the_chosen_build_and_an_index_without_it_leaves_the_old_on
     assert installed("cuda", 550)[0] == "cu126"
     build, said = installed("cu999", 550)
     assert build is None and "the cu999 build of PyTorch 2.13.0 is not available" in said
+
+
+@pytest.mark.parametrize(
+    ("gpus", "build"),
+    [
+        (None, "cpu"),
+        (NvidiaGpus(580, (7.5, 12.0)), "cu132"),
+        (NvidiaGpus(580, (8.0,)), "cu128"),  # this driver cannot compile the PTX of CUDA 13.2
+        (NvidiaGpus(580, (8.6, 6.1)), "cu128"),
+        (NvidiaGpus(591), "cu128"),
+        (NvidiaGpus(570, (12.0,)), "cu128"),
+        (NvidiaGpus(525, (8.6, 8.9)), "cu128"),
+        (NvidiaGpus(565, (7.5,)), "cpu"),
+        (NvidiaGpus(520, (8.6,)), "cpu"),
+        (NvidiaGpus(570, (3.7,)), "cpu"),
+    ],
+)
+def test_the_build_of_llama_cpp_suits_driver_and_gpus(gpus, build):
+    assert install.choose_llama_build(gpus)[0] == build
+
+
+@pytest.mark.parametrize(
+    ("arguments", "has_gpu", "installed", "expected"),
+    [
+        ("--extras finetune", True, None, True),
+        ("--extras finetune", False, None, False),
+        ("--extras finetune,llama", False, None, True),
+        ("--llama vulkan", False, None, True),
+        ("", False, "cpu", True),
+        ("--llama none", True, None, False),
+        ("--torch cpu", True, None, False),
+        ("--torch none", True, None, False),
+    ],
+)
+def test_a_machine_with_a_gpu_gets_llama_cpp_by_default(monkeypatch, arguments, has_gpu, installed, expected):
+    monkeypatch.setattr(install, "find_nvidia_gpus", lambda: NvidiaGpus(580) if has_gpu else None)
+    monkeypatch.setattr(install, "installed_llama_build", lambda: installed)
+    assert install.wants_llama(install.parse_arguments(arguments.split())) == expected
+
+
+def write_llama_wheel(index, library, *, version="1.0", import_error=""):
+    """Publish a wheel whose extension links `library`, with its hash in the index. Return the wheel's path."""
+    folder = index / "xllamacpp"
+    folder.mkdir(parents=True, exist_ok=True)
+    link = ["cc", "-shared", "-nostdlib", "-Wl,--no-as-needed"]
+    subprocess.run([*link, "-x", "c", os.devnull, "-o", library], cwd=folder, check=True)
+    subprocess.run([*link, library, "-o", "extension"], cwd=folder, check=True)
+    path = folder / f"xllamacpp-{version}-py3-none-any.whl"
+    info = f"xllamacpp-{version}.dist-info"
+    with zipfile.ZipFile(path, "w") as wheel:
+        wheel.write(folder / "extension", "xllamacpp/xllamacpp.abi3.so")
+        wheel.writestr("xllamacpp/__init__.py", import_error and f"raise ImportError({import_error!r})")
+        wheel.writestr(f"{info}/METADATA", f"Metadata-Version: 2.1\nName: xllamacpp\nVersion: {version}\n")
+        wheel.writestr(f"{info}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
+        wheel.writestr(f"{info}/RECORD", "".join(f"{name},,\n" for name in [*wheel.namelist(), f"{info}/RECORD"]))
+    with (folder / "index.html").open("a") as page:
+        page.write(f'<!DOCTYPE html><a href="{path.name}#sha256={hashlib.sha256(path.read_bytes()).hexdigest()}">w</a>')
+    return path
+
+
+@pytest.mark.slow
+@pytest.mark.long
+def test_pip_installs_a_gpu_build_of_llama_cpp_or_falls_back_to_the_cpu_build(tmp_path):
+    write_llama_wheel(tmp_path / "pypi", "libgomp.so.1")
+    write_llama_wheel(tmp_path / "gpu/cu128", "libcudart-c3a75b33.so.12.8.90", import_error="no libcuda.so.1")
+    for version in "1.0", "2.0":
+        write_llama_wheel(tmp_path / "gpu/cu132", "libcudart.so.13", version=version)
+    write_llama_wheel(tmp_path / "gpu/vulkan", "libvulkan.so.1", import_error="no libvulkan.so.1")
+    altered = write_llama_wheel(tmp_path / "altered/cu132", "libcudart.so.13")
+    altered.write_bytes(altered.read_bytes() + b" ")
+    variables = create_environment(tmp_path)
+
+    def installed(choice, driver, index="gpu", version="1.0"):
+        program(tmp_path, "nvidia-smi", f"echo '{driver}.1, 8.6'" if driver else "exit 9")
+        call = f"i.install_llama({choice!r}, {version!r}, {(tmp_path / index).as_uri()!r})"
+        script = f"import install as i; {call}; print(i.installed_llama_build(), i.metadata.version('xllamacpp'))"
+        command = [tmp_path / "venv/bin/python", "-c", script]
+        process = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True, timeout=HANG_S)
+        return process.stdout.splitlines()[-1] if process.returncode == 0 else None, process.stderr
+
+    for index in "unreachable", "altered":
+        build, errors = installed("auto", 580, index)
+        assert build == "cpu 1.0" and "Models will run on the CPU" in errors and "--llama cu132" in errors
+    build, errors = installed("auto", 550)
+    assert build == "cpu 1.0" and "does not load here: no libcuda.so.1" in errors
+    assert installed("auto", 580) == ("cu132 1.0", "")
+    assert installed("auto", None, "unreachable") == ("cu132 1.0", "")
+    assert installed("auto", None, version="2.0") == ("cu132 2.0", "")
+    assert installed("cu128", None)[0] == "cu128 1.0"
+    build, errors = installed("vulkan", None)
+    assert build == "vulkan 1.0" and "install -y libvulkan1" in errors
+    variables["PIP_EXTRA_INDEX_URL"] = variables["PIP_INDEX_URL"]
+    build, errors = installed("cu132", 580, "unreachable")
+    assert build is None and "--llama-index URL" in errors
 
 
 @pytest.mark.parametrize("code", [0, 1])

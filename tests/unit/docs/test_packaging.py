@@ -11,7 +11,7 @@ from string import Template
 import click
 
 from cyxnode.cli.main import cli
-from cyxnode.install import parse_arguments
+from cyxnode.install import parse_arguments, wants_llama
 from cyxnode.p2p.limits.transport import STOP_TIMEOUT_S
 
 PACKAGING = Path(__file__).resolve().parents[3] / "packaging"
@@ -52,6 +52,7 @@ def test_the_provider_image_joins_with_the_mounted_invite_and_keeps_its_home_in_
     defaults = dict(re.findall(r"^ARG (\w+)=(.*)$", image, re.MULTILINE))
     (arguments,) = re.findall(r"python install.py (.+)", image)
     options = parse_arguments(shlex.split(Template(arguments).substitute(defaults)))
+    assert wants_llama(options) and options.llama.startswith("cu") and "libgomp1" in image.rpartition("\nFROM ")[2]
     assert options.torch.startswith("cu") and f"COPY --from=built {options.venv} {options.venv}" in image
     (command,) = re.findall(r"^CMD (\[.+\])$", image, re.MULTILINE)
     words = json.loads(command)
